@@ -4,55 +4,72 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::client::HttpConnector;
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::local::LocalFileSystem;
-use object_store::{BackoffConfig, Certificate, ClientOptions, ObjectStore, RetryConfig};
+use object_store::{BackoffConfig, ObjectStore, RetryConfig};
 use url::Url;
 
+use crate::connector::StorageConnector;
 use crate::error::FailureReason::{BucketNotFound, InvalidConfiguration};
 use crate::error::{Result, describe};
 use crate::options::{RepositoryOptions, StorageLocation, given, invalid, is_plain_name, trim};
+use crate::service::{RequestSigner, StorageService};
+use crate::store::StorageExtras;
+
+type StorageClients = (Arc<dyn ObjectStore>, StorageExtras);
 
 pub(crate) fn build(
     options: &RepositoryOptions,
     location: &StorageLocation<'_>,
     timeout: Duration,
-) -> Result<Arc<dyn ObjectStore>> {
-    // This fails only if a provider is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+) -> Result<StorageClients> {
     // Retries end before the timeout, so that the error names the cause.
     let max_backoff = (timeout / 8).clamp(Duration::from_millis(200), Duration::from_secs(5));
     let backoff = BackoffConfig { max_backoff, ..BackoffConfig::default() };
     let retry = RetryConfig { backoff, max_retries: 20, retry_timeout: timeout / 2 };
     match location {
         StorageLocation::Directory(path) if path.is_dir() => {
-            shared(LocalFileSystem::new_with_prefix(path).map(|store| store.with_fsync(true)))
+            let store = configured(LocalFileSystem::new_with_prefix(path))?.with_fsync(true);
+            Ok((Arc::new(store), StorageExtras::default()))
         }
         StorageLocation::Directory(path) => {
             Err(BucketNotFound.error(format!("--repository {path:?} is not a directory: create or mount it")))
         }
-        StorageLocation::S3(bucket) => shared(s3(options, bucket)?.with_retry(retry).build()),
-        StorageLocation::Google(bucket) => shared(google(options, bucket)?.with_retry(retry).build()),
-        StorageLocation::Azure(container) => shared(azure(options, container)?.with_retry(retry).build()),
+        StorageLocation::S3(bucket) => s3(options, bucket, retry),
+        StorageLocation::Google(bucket) => google(options, bucket, retry),
+        StorageLocation::Azure(container) => azure(options, container, retry),
     }
 }
 
-fn shared(built: object_store::Result<impl ObjectStore>) -> Result<Arc<dyn ObjectStore>> {
-    Ok(Arc::new(built.map_err(|error| {
-        let text = describe(&error);
-        let remedy = if text.contains("CA certificates") {
-            "set --storage-cacert, or install the system's CA bundle"
-        } else {
-            "check the credentials and the --storage flags"
-        };
-        InvalidConfiguration.error(format!("cannot configure the storage client: {text}; {remedy}"))
-    })?))
+fn configured<T, E: std::error::Error + 'static>(built: Result<T, E>) -> Result<T> {
+    built.map_err(|error| {
+        let cause = describe(&error);
+        InvalidConfiguration.error(format!(
+            "cannot configure the storage client: {cause}; check the credentials and the --storage flags"
+        ))
+    })
 }
 
-fn s3(options: &RepositoryOptions, bucket: &str) -> Result<AmazonS3Builder> {
-    use AmazonS3ConfigKey::{AccessKeyId, Endpoint, Region, S3Endpoint, SecretAccessKey, Token};
+/// `unusual_modes` are the provider's switches that change the URL or the signature of requests. If any is on, the
+/// repository sends no requests of its own.
+fn extras(
+    connector: &StorageConnector,
+    bucket_url: &str,
+    signer: RequestSigner,
+    unusual_modes: &[Option<String>],
+) -> Result<StorageExtras> {
+    let (client, bucket) = (configured(connector.connect(&connector.options))?, configured(Url::parse(bucket_url))?);
+    let is_usual = unusual_modes.iter().flatten().all(|value| value == "false");
+    Ok(StorageExtras { service: is_usual.then_some(StorageService { client, bucket, signer }), ..Default::default() })
+}
+
+fn s3(options: &RepositoryOptions, bucket: &str, retry: RetryConfig) -> Result<StorageClients> {
+    use AmazonS3ConfigKey::{
+        AccessKeyId, Endpoint, Region, S3Endpoint, S3Express, SecretAccessKey, SkipSignature, Token,
+    };
     let mut builder = variables("AWS_").fold(AmazonS3Builder::new(), |all, (key, value)| all.with_config(key, value));
     let value = |key| builder.get_config_value(&key);
     require_credentials(
@@ -65,12 +82,11 @@ fn s3(options: &RepositoryOptions, bucket: &str) -> Result<AmazonS3Builder> {
             .error("AWS_ACCESS_KEY_ID and AWS_SESSION_TOKEN must each be one word of ASCII characters"));
     }
     let region = given(&options.storage_region).map(str::to_owned).or(value(Region));
+    let (region, unusual_modes) =
+        (region.unwrap_or_else(|| "us-east-1".to_owned()), [S3Express, SkipSignature].map(value));
     let endpoint = endpoint(options, value(S3Endpoint).or(value(Endpoint)))?;
-    if let Some(region) = region {
-        if !is_plain_name(&region) {
-            return Err(invalid("storage-region", &region, "use a name such as eu-west-1"));
-        }
-        builder = builder.with_region(region);
+    if !is_plain_name(&region) {
+        return Err(invalid("storage-region", &region, "use a name such as eu-west-1"));
     }
     let is_virtual = match given(&options.storage_addressing) {
         // A wildcard certificate does not match a bucket name with dots.
@@ -79,38 +95,86 @@ fn s3(options: &RepositoryOptions, bucket: &str) -> Result<AmazonS3Builder> {
         Some("virtual") => true,
         Some(other) => return Err(invalid("storage-addressing", other, "use path or virtual")),
     };
-    if let Some(endpoint) = &endpoint {
-        let url = if is_virtual { endpoint.replacen("://", &format!("://{bucket}."), 1) } else { endpoint.clone() };
+    let host = endpoint.clone().unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
+    let url = if is_virtual { host.replacen("://", &format!("://{bucket}."), 1) } else { host };
+    let parsed =
         Url::parse(&url).map_err(|_| invalid("storage-addressing", "virtual", "use path with an IP address"))?;
-        builder = builder.with_config(S3Endpoint, url);
+    if endpoint.is_some() {
+        builder = builder.with_config(S3Endpoint, &url);
     }
+    let connector = StorageConnector::new(options, endpoint.as_deref())?;
     // Bulk deletion needs checksum headers on which compatible services disagree.
-    let builder = builder.with_bucket_name(bucket).with_disable_bulk_delete(true);
-    Ok(builder.with_virtual_hosted_style_request(is_virtual).with_client_options(client(options, endpoint.as_deref())?))
+    let builder = builder.with_bucket_name(bucket).with_region(&region).with_disable_bulk_delete(true);
+    let builder = builder.with_virtual_hosted_style_request(is_virtual).with_retry(retry);
+    let builder = builder.with_client_options(connector.options.clone()).with_http_connector(connector.clone());
+    let store = configured(builder.clone().build())?;
+    let credentials = store.credentials().clone();
+    let mut extras = {
+        let signer = RequestSigner::S3 { credentials: credentials.clone(), region };
+        extras(&connector, &if is_virtual { url } else { format!("{url}/{bucket}") }, signer, &unusual_modes)?
+    };
+    if builder.get_config_value(&AmazonS3ConfigKey::Checksum).is_none() {
+        let checksummed = builder.with_credentials(credentials).with_checksum_algorithm(Checksum::SHA256).build();
+        extras.checksummed = Some(Arc::new(configured(checksummed)?));
+        extras.needs_checksums = is_amazon(&parsed).into();
+    }
+    Ok((Arc::new(store), extras))
 }
 
-fn google(options: &RepositoryOptions, bucket: &str) -> Result<GoogleCloudStorageBuilder> {
-    use GoogleConfigKey::{ApplicationCredentials, BaseUrl, ServiceAccount, ServiceAccountKey};
+fn is_amazon(endpoint: &Url) -> bool {
+    endpoint.domain().is_some_and(|host| host.trim_end_matches(".cn").ends_with(".amazonaws.com"))
+}
+
+fn google(options: &RepositoryOptions, bucket: &str, retry: RetryConfig) -> Result<StorageClients> {
+    use GoogleConfigKey::{ApplicationCredentials, BaseUrl, ServiceAccount, ServiceAccountKey, SkipSignature};
     let mut builder =
         variables("GOOGLE_").fold(GoogleCloudStorageBuilder::new(), |all, (key, value)| all.with_config(key, value));
     let is_static = [ServiceAccount, ServiceAccountKey, ApplicationCredentials]
         .iter()
         .any(|key| builder.get_config_value(key).is_some());
     require_credentials(options, is_static, "GOOGLE_SERVICE_ACCOUNT_KEY or GOOGLE_APPLICATION_CREDENTIALS")?;
+    if let Some(path) = builder.get_config_value(&ApplicationCredentials) {
+        check_google_credentials_file(&path)?;
+    }
     let endpoint = endpoint(options, builder.get_config_value(&BaseUrl))?;
     if let Some(endpoint) = &endpoint {
         builder = builder.with_base_url(endpoint);
     }
-    Ok(builder.with_bucket_name(bucket).with_client_options(client(options, endpoint.as_deref())?))
+    let connector = StorageConnector::new(options, endpoint.as_deref())?;
+    // A service account for an emulator can name its own endpoint.
+    let file = builder.get_config_value(&ServiceAccount).and_then(|path| std::fs::read_to_string(path).ok());
+    let account = builder.get_config_value(&ServiceAccountKey).or(file).unwrap_or_default();
+    let account: serde_json::Value = serde_json::from_str(&account).unwrap_or_default();
+    let endpoint = endpoint.or(account["gcs_base_url"].as_str().map(str::to_owned));
+    let unusual_modes = [builder.get_config_value(&SkipSignature)];
+    let builder = builder.with_bucket_name(bucket).with_retry(retry).with_client_options(connector.options.clone());
+    let store = configured(builder.with_http_connector(connector.clone()).build())?;
+    let url = format!("{}/{bucket}", endpoint.as_deref().unwrap_or("https://storage.googleapis.com"));
+    let extras = extras(&connector, &url, RequestSigner::Google(store.credentials().clone()), &unusual_modes)?;
+    Ok((Arc::new(store), extras))
 }
 
-fn azure(options: &RepositoryOptions, container: &str) -> Result<MicrosoftAzureBuilder> {
-    use AzureConfigKey::{AccessKey, AccountName, ClientSecret, Endpoint, SasKey};
+/// `object_store` supports two types of credentials file. It reports a missing or malformed file itself.
+fn check_google_credentials_file(path: &str) -> Result<()> {
+    let file: serde_json::Value = serde_json::from_slice(&std::fs::read(path).unwrap_or_default()).unwrap_or_default();
+    match file["type"].as_str() {
+        None | Some("service_account" | "authorized_user") => Ok(()),
+        Some(other) => Err(InvalidConfiguration.error(format!(
+            "GOOGLE_APPLICATION_CREDENTIALS {path:?} has the unsupported type {other:?}: use a service account key, \
+             or --workload-identity on Google Cloud"
+        ))),
+    }
+}
+
+fn azure(options: &RepositoryOptions, container: &str, retry: RetryConfig) -> Result<StorageClients> {
+    use AzureConfigKey::{
+        AccessKey, AccountName, ClientSecret, Endpoint, SasKey, SkipSignature, UseEmulator, UseFabricEndpoint,
+    };
     let mut builder =
         variables("AZURE_").fold(MicrosoftAzureBuilder::new(), |all, (key, value)| all.with_config(key, value));
-    if !builder.get_config_value(&AccountName).is_some_and(|name| is_plain_name(&name)) {
+    let Some(account) = builder.get_config_value(&AccountName).filter(|name| is_plain_name(name)) else {
         return Err(InvalidConfiguration.error("set AZURE_STORAGE_ACCOUNT_NAME to the name of the storage account"));
-    }
+    };
     let kinds = [(AccessKey, "access_key"), (SasKey, "sas_token"), (ClientSecret, "client_secret")];
     let kind = kinds.into_iter().find(|(key, _)| builder.get_config_value(key).is_some());
     require_credentials(options, kind.is_some(), "AZURE_STORAGE_ACCOUNT_KEY or AZURE_STORAGE_SAS_KEY")?;
@@ -121,7 +185,14 @@ fn azure(options: &RepositoryOptions, container: &str) -> Result<MicrosoftAzureB
     if let Some(endpoint) = &endpoint {
         builder = builder.with_endpoint(endpoint.clone());
     }
-    Ok(builder.with_container_name(container).with_client_options(client(options, endpoint.as_deref())?))
+    let connector = StorageConnector::new(options, endpoint.as_deref())?;
+    let unusual_modes = [SkipSignature, UseEmulator, UseFabricEndpoint].map(|key| builder.get_config_value(&key));
+    let builder = builder.with_container_name(container).with_retry(retry);
+    let builder = builder.with_client_options(connector.options.clone()).with_http_connector(connector.clone());
+    let store = configured(builder.build())?;
+    let host = endpoint.unwrap_or_else(|| format!("https://{account}.blob.core.windows.net"));
+    let signer = RequestSigner::Azure { credentials: store.credentials().clone(), account };
+    Ok((Arc::new(store), extras(&connector, &format!("{host}/{container}"), signer, &unusual_modes)?))
 }
 
 /// The provider's environment variables, trimmed. Empty ones count as unset.
@@ -157,16 +228,19 @@ fn endpoint(options: &RepositoryOptions, from_provider: Option<String>) -> Resul
     }
 }
 
-fn client(options: &RepositoryOptions, endpoint: Option<&str>) -> Result<ClientOptions> {
-    let is_plain = endpoint.is_some_and(|url| url.starts_with("http://"));
-    let client = ClientOptions::new().with_timeout_disabled().with_allow_http(is_plain);
-    let client = client.with_no_system_certificates(is_plain && !options.workload_identity);
-    let Some(path) = given(&options.storage_cacert) else { return Ok(client) };
-    let pem = std::fs::read(path).map_err(|error| invalid("storage-cacert", path, error))?;
-    let pem = String::from_utf8_lossy(&pem).split(['\n', '\r']).map(trim).collect::<Vec<_>>().join("\n");
-    let certificates = Certificate::from_pem_bundle(pem.as_bytes()).unwrap_or_default();
-    if certificates.is_empty() {
-        return Err(invalid("storage-cacert", path, "the file must contain certificates in PEM format"));
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_amazon_receives_checksums_from_the_first_upload() {
+        for (host, expected) in [
+            ("b.s3.eu-west-1.amazonaws.com", true),
+            ("s3.cn-north-1.amazonaws.com.cn", true),
+            ("amazonaws.com.example.org", false),
+            ("127.0.0.1:9000", false),
+        ] {
+            assert_eq!(is_amazon(&Url::parse(&format!("https://{host}")).unwrap()), expected, "{host}");
+        }
     }
-    Ok(certificates.into_iter().fold(client, ClientOptions::with_root_certificate))
 }

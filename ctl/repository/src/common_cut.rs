@@ -1,5 +1,7 @@
 //! Makes clusters that are backed up at consistent cuts choose the same cut, although each restores on its own.
 
+use jiff::Timestamp;
+
 use crate::error::FailureReason::{AmbiguousHistory, BackupNotFound};
 use crate::error::Result;
 use crate::inventory::{BackupHealth, Inventory, StoredBackup};
@@ -30,6 +32,10 @@ impl Repository {
     pub(crate) async fn ensure_no_partner_has_cut(&self) -> Result<()> {
         for partner in self.partners().await? {
             let theirs = self.sibling(&partner).inventory().await?;
+            let unreadable = theirs.ensure_readable_since(Timestamp::MIN, None);
+            unreadable.map_err(|error| {
+                error.about(format!("this cluster has no backup, and its partner {partner} may have a cut"))
+            })?;
             if let Some(cut) = theirs.backups.iter().rfind(|backup| !backup.manifest.cut.is_empty()) {
                 return Err(BackupNotFound.error(format!(
                     "this cluster has no backup, but its partner {partner} has the cut {}: to start empty, delete that cut or this cluster's folder",
@@ -102,6 +108,18 @@ pub(crate) fn common_cut<'a>(
         return if is_separate { Ok(None) } else { Err(BackupNotFound.error(why)) };
     };
     for (cluster, theirs) in members {
+        // If a later cut is only unreadable from here, the partner might choose it.
+        let is_later_cut = |name: &str| {
+            own.of_history(history).any(|backup| {
+                let StoredBackup { manifest, .. } = backup;
+                manifest.name == name && !manifest.cut.is_empty() && manifest.created_at > cut.manifest.created_at
+            })
+        };
+        if let Some((folder, error)) = theirs.unreadable.iter().find(|(folder, _)| is_later_cut(&folder.name)) {
+            return Err(error
+                .clone()
+                .about(format!("cut {} of {cluster} is unreadable, so choose with --backup", folder.name)));
+        }
         let their_newest = counterpart(theirs, cut).and_then(|same| theirs.newest(same.manifest.history).ok());
         if their_newest.is_some_and(|backup| backup.manifest.cut.is_empty() != is_separate) {
             return Err(AmbiguousHistory.error(format!(

@@ -3,6 +3,8 @@
 //! The checksum is outside the encryption, which distinguishes a damaged object from a wrong key. Both cover the
 //! object's path, so objects cannot be swapped or reordered.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use bytes::Bytes;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
 use ring::hkdf::{HKDF_SHA256, Salt};
@@ -16,6 +18,8 @@ const SALT_BYTES: usize = 32;
 const KEY_CHARS_MIN: usize = 32;
 /// A line of the key file that admits objects from before encryption was enabled.
 const ALLOW_PLAIN: &str = "unencrypted";
+/// A line of the key file that permits new objects although no key can read the newest existing ones.
+pub(crate) const ALLOW_LOST_KEYS: &str = "lost-keys";
 
 /// The size of an object minus that of its payload.
 pub(crate) fn overhead(is_encrypted: bool) -> u64 {
@@ -27,7 +31,10 @@ pub(crate) fn overhead(is_encrypted: bool) -> u64 {
 #[derive(Default)]
 pub(crate) struct Keyring {
     keys: Vec<String>,
+    /// For each key, whether it has decrypted an object in this process.
+    used: Vec<AtomicBool>,
     refuses_plain: bool,
+    allows_lost_keys: bool,
 }
 
 impl std::fmt::Debug for Keyring {
@@ -42,7 +49,8 @@ impl Keyring {
         let text = str::from_utf8(file).ok().filter(|text| !text.contains('\0'));
         let text = text.ok_or_else(|| invalid("the file is not UTF-8 text"))?;
         let lines = text.split(['\n', '\r']).map(crate::options::trim).filter(|line| !line.is_empty());
-        let (plain, keys): (Vec<_>, Vec<_>) = lines.map(str::to_owned).partition(|line| line == ALLOW_PLAIN);
+        let is_option = |line: &String| line == ALLOW_PLAIN || line == ALLOW_LOST_KEYS;
+        let (options, keys): (Vec<_>, Vec<_>) = lines.map(str::to_owned).partition(is_option);
         if keys.is_empty() {
             return Err(invalid("the file has no key"));
         }
@@ -52,7 +60,26 @@ impl Keyring {
         {
             return Err(invalid(&format!("key {} is a comment or has fewer than {KEY_CHARS_MIN} characters", bad + 1)));
         }
-        Ok(Keyring { keys, refuses_plain: plain.is_empty() })
+        let has = |option: &str| options.iter().any(|line| line == option);
+        let used = keys.iter().map(|_| AtomicBool::new(false)).collect();
+        Ok(Keyring { keys, used, refuses_plain: !has(ALLOW_PLAIN), allows_lost_keys: has(ALLOW_LOST_KEYS) })
+    }
+
+    /// A keyring that reads only objects that are encrypted as this keyring would encrypt them now.
+    pub(crate) fn current_key_only(&self) -> Keyring {
+        let keys = self.keys.iter().take(1).cloned().collect();
+        Keyring { keys, used: vec![AtomicBool::new(false)], refuses_plain: self.encrypts(), allows_lost_keys: false }
+    }
+
+    pub(crate) fn allows_lost_keys(&self) -> bool {
+        self.allows_lost_keys
+    }
+
+    /// The positions, from 1, of the keys that are older than every key that has decrypted an object. The first key encrypts,
+    /// so it is always in use.
+    pub(crate) fn unused(&self) -> Vec<usize> {
+        let oldest_used = self.used.iter().rposition(|used| used.load(Ordering::Relaxed)).unwrap_or_default();
+        (oldest_used + 2..=self.keys.len()).collect()
     }
 
     pub(crate) fn encrypts(&self) -> bool {
@@ -87,7 +114,10 @@ impl Keyring {
                 Err(WrongKey.error("the object is encrypted; set --encryption-key-file"))
             }
             Some((ENCRYPTED, sealed)) => {
-                self.keys.iter().find_map(|key| decrypt(key, path, sealed)).ok_or_else(|| {
+                let attempt = |(key, used): (&String, &AtomicBool)| {
+                    decrypt(key, path, sealed).inspect(|_| used.store(true, Ordering::Relaxed))
+                };
+                self.keys.iter().zip(&self.used).find_map(attempt).ok_or_else(|| {
                     WrongKey.error("no key decrypts the object; add the key that wrote it to the key file")
                 })
             }
@@ -157,17 +187,20 @@ mod tests {
     #[test]
     fn older_keys_and_plain_objects_are_accepted_only_if_listed() {
         let rotated = keys(&format!("\u{feff}{NEW} \r\n\r\n{OLD}\r\nunencrypted\r\n"));
+        assert_eq!(rotated.unused(), [2]);
         for earlier in [keys(OLD), Keyring::default()] {
             let object = earlier.seal("a", b"payload");
             assert_eq!(open(&keys(NEW), "a", &object), Err(WrongKey));
+            assert_eq!(open(&rotated.current_key_only(), "a", &object), Err(WrongKey));
             assert_eq!(open(&rotated, "a", &object).unwrap(), "payload");
         }
+        assert!(rotated.unused().is_empty());
         assert_eq!(open(&keys(NEW), "a", &rotated.seal("a", b"new")).unwrap(), "new");
     }
 
     #[test]
     fn weak_key_files_are_refused() {
-        for text in ["", "\n", "short", "unencrypted", "# the key for the backups of the orders cluster"] {
+        for text in ["", "\n", "short", "unencrypted", "lost-keys", "# the key for the backups of the orders cluster"] {
             assert_eq!(Keyring::parse(text.as_bytes()).unwrap_err().reason, InvalidConfiguration, "{text}");
         }
     }

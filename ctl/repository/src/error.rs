@@ -21,8 +21,12 @@ pub enum FailureReason {
     LogGap,
     StorageUnreachable,
     AccessDenied,
+    /// The archiver may not delete expired objects. Unlike after `AccessDenied`, archiving continues.
+    DeletionRefused,
     BucketNotFound,
     StorageFull,
+    /// The object is in an archival storage class, from which it must be restored before it can be read.
+    ColdStorage,
     WrongKey,
     Corrupt,
     UnsupportedFormat,
@@ -54,6 +58,12 @@ impl RepositoryError {
         self.reason.error(format!("{subject}: {}", self.message))
     }
 
+    /// Whether one object cannot be read, although others may be readable.
+    pub fn is_unreadable_object(&self) -> bool {
+        use FailureReason::{AccessDenied, ColdStorage, Corrupt, WrongKey};
+        matches!(self.reason, Corrupt | WrongKey | ColdStorage | AccessDenied)
+    }
+
     /// Classifies an error of the storage, as opposed to one of a local scratch file.
     pub(crate) fn of_storage(error: &(dyn Error + 'static)) -> RepositoryError {
         let text = describe(error);
@@ -61,11 +71,14 @@ impl RepositoryError {
         let reason = local.unwrap_or_else(|| reason_of_response(&text));
         let summary = match reason {
             FailureReason::StorageFull => "the storage is full; free space or raise its quota",
-            FailureReason::AccessDenied => "the storage denied access; check the credentials and their permissions",
+            FailureReason::AccessDenied => {
+                "the storage denied access; check the credentials, their permissions, and any lock on the object"
+            }
+            FailureReason::ColdStorage => "the object is in cold storage; restore it with the provider's tools",
             FailureReason::BucketNotFound => "the bucket does not exist; create it, or check its name and the endpoint",
             FailureReason::InvalidConfiguration => "the storage refused the request; check the region and the endpoint",
             _ if text.contains("peer certificate") => {
-                "the storage's certificate is not trusted; check --storage-cacert"
+                "the storage's certificate is not accepted; check --storage-cacert, and the certificate's host names and dates"
             }
             _ => "the storage is unreachable or failing; check the endpoint and the network",
         };
@@ -117,16 +130,20 @@ fn reason_of_io(kind: ErrorKind) -> Option<FailureReason> {
 
 /// `object_store` exposes the status and the body of most failed responses only as text.
 fn reason_of_response(text: &str) -> FailureReason {
-    let Some((_, response)) = text.split_once("status code: ") else {
+    // The second form is the result of a deletion within a batch on Azure.
+    let Some((_, response)) = text.split_once("status code: ").or_else(|| text.rsplit_once("(code: ")) else {
         let is_redirect = text.contains("redirect without LOCATION");
         return if is_redirect { FailureReason::InvalidConfiguration } else { FailureReason::StorageUnreachable };
     };
     let mentions = |codes: &[&str]| codes.iter().any(|code| response.contains(code));
     match response.get(..3).and_then(|status| status.parse::<u16>().ok()) {
         _ if mentions(&["QuotaExceeded", "StorageFull", "cap exceeded"]) => FailureReason::StorageFull,
-        _ if mentions(&["ExpiredToken", "InvalidToken", "InvalidIdentityToken"]) => FailureReason::AccessDenied,
+        _ if mentions(&["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"]) => FailureReason::ColdStorage,
+        _ if mentions(&["ExpiredToken", "InvalidToken", "InvalidIdentityToken", "<Code>KMS."]) => {
+            FailureReason::AccessDenied
+        }
         Some(507) => FailureReason::StorageFull,
-        Some(401 | 403 | 409) => FailureReason::AccessDenied,
+        Some(401 | 403 | 409 | 412) => FailureReason::AccessDenied,
         Some(404) => FailureReason::BucketNotFound,
         Some(300..=400 | 405) => FailureReason::InvalidConfiguration,
         _ => FailureReason::StorageUnreachable,
@@ -136,6 +153,19 @@ fn reason_of_response(text: &str) -> FailureReason {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn cold_and_locked_objects_are_distinguished_from_outages() {
+        for (response, reason) in [
+            ("status code: 403 Forbidden: <Code>InvalidObjectState</Code>", FailureReason::ColdStorage),
+            ("status code: 409 Conflict: <Code>BlobArchived</Code>", FailureReason::ColdStorage),
+            ("status code: 400 Bad Request: <Code>KMS.DisabledException</Code>", FailureReason::AccessDenied),
+            ("Bulk delete request failed for key a: legal hold (code: 409)", FailureReason::AccessDenied),
+            ("Bulk delete request failed for key a: busy (code: 503)", FailureReason::StorageUnreachable),
+        ] {
+            assert_eq!(reason_of_response(response), reason, "{response}");
+        }
+    }
 
     #[test]
     fn storage_errors_are_classified_and_reveal_no_tokens() {

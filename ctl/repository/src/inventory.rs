@@ -7,7 +7,7 @@ use jiff::Timestamp;
 
 use crate::envelope::overhead;
 use crate::error::FailureReason::{
-    AccessDenied, BackupNotFound, Corrupt, InvalidConfiguration, NoBackup, StorageUnreachable, UnsupportedFormat,
+    AccessDenied, BackupNotFound, Corrupt, InvalidConfiguration, NoBackup, StorageUnreachable, WrongKey,
 };
 use crate::error::{RepositoryError, Result};
 use crate::manifest::{BackupManifest, HistoryId, MANIFEST};
@@ -17,7 +17,7 @@ use crate::store::{CONCURRENCY, Repository, StoredObject};
 pub struct Inventory {
     /// Grouped by history, oldest first within each.
     pub backups: Vec<StoredBackup>,
-    /// Backups whose manifest is damaged, too new, or listed but not found.
+    /// Backups whose manifest cannot be read: it is damaged, too new, in cold storage, denied, or has an unknown key.
     pub(crate) unreadable: Vec<(BackupFolder, RepositoryError)>,
     /// Folders without a manifest: uploads and deletions that are running or were killed.
     pub(crate) unfinished: Vec<BackupFolder>,
@@ -25,6 +25,8 @@ pub struct Inventory {
     pub(crate) incomplete: BTreeSet<String>,
     /// The newest modification time, which is a lower bound for the clock of the storage.
     pub(crate) modified: Timestamp,
+    /// When the newest readable manifest was stored.
+    pub(crate) last_readable: Option<Timestamp>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -56,6 +58,11 @@ pub(crate) struct BackupFolder {
 impl BackupFolder {
     pub fn manifest(&self) -> Option<&StoredObject> {
         self.objects.iter().find(|object| file_name(&object.path) == MANIFEST)
+    }
+
+    /// When the backup was completed. A later verification does not change this time.
+    pub fn stored_at(&self) -> Timestamp {
+        self.manifest().map_or(self.modified, |manifest| manifest.modified)
     }
 
     pub fn parts(&self) -> impl Iterator<Item = &StoredObject> {
@@ -109,7 +116,16 @@ impl BackupHealth {
 
 impl Inventory {
     pub fn warnings(&self) -> Vec<String> {
-        self.unreadable.iter().map(|(folder, error)| format!("backup {} is unreadable: {error}", folder.name)).collect()
+        let warning = |(BackupFolder { name, history, .. }, error): &(BackupFolder, RepositoryError)| {
+            format!("backup {name} is unreadable, in history {history}: {error}")
+        };
+        self.unreadable.iter().map(warning).collect()
+    }
+
+    /// If backups exist but the key file or the credentials give access to none of them, the reason for that.
+    pub fn access_failure(&self) -> Option<RepositoryError> {
+        let mut errors = self.unreadable.iter().map(|(_, error)| error).filter(|_| self.backups.is_empty());
+        errors.find(|error| matches!(error.reason, AccessDenied | WrongKey)).cloned()
     }
 
     /// Whether the listing has all parts of the backup, with the right total size.
@@ -136,14 +152,14 @@ impl Inventory {
 }
 
 impl Repository {
-    /// Reads every manifest, so it also checks the credentials and the encryption keys.
+    /// Reads every manifest. An unreadable manifest affects only its own backup.
     pub async fn inventory(&self) -> Result<Inventory> {
         let mut inventory = Inventory::default();
         for history in self.histories().await? {
             let folders = folders(history, &self.list(&history.backups_prefix()).await?);
             let reads = stream::iter(folders).map(|folder| async move {
                 match if folder.manifest().is_some() { self.manifest(&folder).await.map(Some) } else { Ok(None) } {
-                    Err(error) if !matches!(error.reason, Corrupt | UnsupportedFormat) => Err(error),
+                    Err(error) => self.isolate(error).await.map(|error| (folder, Err(error))),
                     manifest => Ok((folder, manifest)),
                 }
             });
@@ -151,6 +167,7 @@ impl Repository {
                 inventory.modified = inventory.modified.max(folder.modified);
                 match manifest {
                     Ok(Some(manifest)) => {
+                        inventory.last_readable = inventory.last_readable.max(Some(folder.stored_at()));
                         inventory.incomplete.extend((!folder.has_all_parts(&manifest)).then_some(folder.path));
                         inventory.backups.push(StoredBackup { manifest, health: folder.health });
                     }
@@ -163,12 +180,10 @@ impl Repository {
         Ok(inventory)
     }
 
-    /// The inventory before an upload. Without backups, only the log archive shows whether the key is the right one.
+    /// The inventory before an upload. Fails if the key file is not the one that the repository uses.
     pub async fn inventory_for_upload(&self) -> Result<Inventory> {
         let inventory = self.inventory().await?;
-        if inventory.backups.is_empty() {
-            self.check_archive_key().await?;
-        }
+        self.check_key(&inventory).await?;
         Ok(inventory)
     }
 
@@ -194,7 +209,7 @@ impl Repository {
                 object.path
             ));
         }
-        if let Err(error) = self.ensure_no_partner_has_cut().await {
+        if let Err(error) = self.ensure_no_hidden_backup().await.and(self.ensure_no_partner_has_cut().await) {
             return error;
         }
         // Any web page parses as an empty listing. S3 denies this read if listing is allowed only below a prefix.
@@ -207,6 +222,16 @@ impl Repository {
                 InvalidConfiguration.error("the endpoint does not behave like object storage: check --storage-endpoint")
             }
         }
+    }
+
+    /// In a versioned bucket, deleted backups still exist and can be recovered, so the repository is not empty.
+    async fn ensure_no_hidden_backup(&self) -> Result<()> {
+        self.find_version("", is_trace_of_backup).await?.map_or(Ok(()), |path| {
+            Err(BackupNotFound.error(format!(
+                "the backups were deleted, but the bucket still has a version of {path}: remove the delete markers to \
+                 recover them, or use another prefix to start empty"
+            )))
+        })
     }
 }
 

@@ -26,7 +26,7 @@ pub struct RepositoryOptions {
     /// S3 region [default: AWS_REGION, or us-east-1]
     #[arg(long, env = "QUORATE_STORAGE_REGION", value_name = "REGION", help_heading = HEADING)]
     pub storage_region: Option<String>,
-    /// CA certificates in PEM format, trusted in addition to the system's
+    /// CA certificates or a self-signed certificate in PEM format, trusted in addition to the system's
     #[arg(long, env = "QUORATE_STORAGE_CACERT", value_name = "FILE", help_heading = HEADING)]
     pub storage_cacert: Option<String>,
     /// S3 addressing style [default: path with a custom endpoint, otherwise virtual]
@@ -66,9 +66,9 @@ impl RepositoryOptions {
             let parsed = quorate_duration::parse(text).ok().filter(|timeout| !timeout.is_zero());
             parsed.ok_or_else(|| invalid("storage-timeout", text, "use a positive duration such as 60s"))
         })?;
-        let store = crate::backends::build(self, &location, timeout)?;
+        let (store, extras) = crate::backends::build(self, &location, timeout)?;
         let directory = if let StorageLocation::Directory(path) = location { Some(path) } else { None };
-        Ok(Repository::new(store, directory, prefix, keys, timeout))
+        Ok(Repository::new(store, directory, prefix, keys, timeout).with_extras(extras))
     }
 
     /// The prefix is empty or ends with a slash.

@@ -2,17 +2,20 @@
 
 #[cfg(test)]
 mod bucket;
+mod histories;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod unreadable_tests;
 
 use std::path::Path;
 
 use jiff::Timestamp;
 
 use crate::common_cut::complete_cut;
-use crate::error::FailureReason::{BackupNotFound, Corrupt, LastVerifiedBackup, StorageFull, StorageUnreachable};
+use crate::error::FailureReason::{AmbiguousHistory, Corrupt, LastVerifiedBackup, StorageFull, StorageUnreachable};
 use crate::error::{RepositoryError, Result};
-use crate::inventory::{BackupHealth, Inventory, StoredBackup};
+use crate::inventory::{BackupFolder, BackupHealth, Inventory, StoredBackup};
 use crate::manifest::{BackupManifest, HistoryId, MANIFEST};
 use crate::retention::{RetentionPolicy, abandoned};
 use crate::store::Repository;
@@ -23,11 +26,15 @@ pub struct PruneOutcome {
     pub backups: Vec<String>,
     /// The number of removed unfinished uploads.
     pub leftovers: usize,
+    pub histories: Vec<HistoryId>,
+    /// The folders of the removed backups and histories.
+    pub folders: Vec<String>,
     pub failures: Vec<RepositoryError>,
 }
 
 impl Repository {
-    /// Applies the policy to one history and removes abandoned uploads. A locked backup does not stop the others.
+    /// Applies the policy to one history and its predecessors, and removes abandoned uploads. A locked backup does not stop
+    /// the others. Unreadable backups stay, because it is unknown whether other backups replace them.
     pub async fn prune(
         &self,
         inventory: &Inventory,
@@ -43,16 +50,24 @@ impl Repository {
         folders.extend(abandoned(inventory, now).into_iter().map(|folder| (&folder.path, None)));
         for (folder, name) in folders {
             match (if dry_run { Ok(()) } else { self.remove_upload(folder).await }, name) {
-                (Ok(()), Some(name)) => outcome.backups.push(name.clone()),
+                (Ok(()), Some(name)) => {
+                    outcome.backups.push(name.clone());
+                    outcome.folders.push(folder.clone());
+                }
                 (Ok(()), None) => outcome.leftovers += 1,
                 (Err(error), _) => {
                     let is_down = error.reason == StorageUnreachable;
                     outcome.failures.push(error.about(format!("cannot remove {folder}")));
                     if is_down {
-                        break;
+                        return outcome;
                     }
                 }
             }
+        }
+        if let Some(period) = policy.keep_histories_for
+            && let Err(error) = self.prune_histories(inventory, history, period, dry_run, &mut outcome).await
+        {
+            outcome.failures.push(error);
         }
         outcome
     }
@@ -89,6 +104,11 @@ impl Repository {
         }
         match self.cut_members(inventory, history).await {
             Ok(members) => {
+                // A cut that a partner has, but that is unreadable now, may be the last complete cut.
+                let unreadable: Vec<_> = members.iter().flat_map(|(_, theirs)| &theirs.unreadable).collect();
+                expired.retain(|StoredBackup { manifest, .. }| {
+                    manifest.cut.is_empty() || unreadable.iter().all(|(folder, _)| folder.name != manifest.name)
+                });
                 let cautious_members: Vec<_> =
                     members.iter().map(|(name, theirs)| (*name, theirs.with_incomplete_failed())).collect();
                 for (own, members) in [(inventory, &members), (&cautious, &cautious_members)] {
@@ -131,33 +151,44 @@ impl Repository {
         self.upload(file, manifest, progress).await.map_err(|error| error.about(notice))
     }
 
-    /// Deletes a backup by name, and returns whether it existed.
-    pub async fn delete_backup(&self, name: &str, history: Option<HistoryId>, force: bool) -> Result<bool> {
+    /// Deletes a backup by name, and returns the folders of its uploads. A backup that is unreadable but may be intact needs
+    /// `force`.
+    pub async fn delete_backup(&self, name: &str, history: Option<HistoryId>, force: bool) -> Result<Vec<String>> {
         let inventory = self.inventory().await?;
-        let mut folders = Vec::new();
+        let (mut history, mut folders) = (history, Vec::new());
         match inventory.named(name, history) {
             Ok(backup) => {
-                let history = backup.manifest.history;
-                if !force && inventory.last_verified(history).is_some_and(|last| last.manifest.name == name) {
+                let own = *history.insert(backup.manifest.history);
+                if !force && inventory.last_verified(own).is_some_and(|last| last.manifest.name == name) {
                     return Err(LastVerifiedBackup.error(format!(
-                        "{name} is the last verified backup of history {history}: create a newer one, or use --force"
+                        "{name} is the last verified backup of history {own}: create a newer one, or use --force"
                     )));
                 }
-                let namesakes = inventory.of_history(history).filter(|backup| backup.manifest.name == name);
-                folders.extend(namesakes.map(|backup| &backup.manifest.data.folder));
+                let namesakes = inventory.of_history(own).filter(|backup| backup.manifest.name == name);
+                folders.extend(namesakes.map(|backup| backup.manifest.data.folder.clone()));
             }
-            Err(error) if matches!(error.reason, BackupNotFound | Corrupt) => {
-                let others = inventory.unreadable.iter().map(|(folder, _)| folder).chain(&inventory.unfinished);
-                let others =
-                    others.filter(|folder| folder.name == name && history.is_none_or(|id| id == folder.history));
-                folders.extend(others.map(|folder| &folder.path));
+            Err(error) if error.reason == AmbiguousHistory => return Err(error),
+            Err(_) => {}
+        }
+        let is_selected = |folder: &BackupFolder| folder.name == name && history.is_none_or(|id| id == folder.history);
+        if folders.is_empty() {
+            folders.extend(inventory.unfinished.iter().filter(|f| is_selected(f)).map(|folder| folder.path.clone()));
+        }
+        let unreadable: Vec<_> = inventory.unreadable.iter().filter(|(folder, _)| is_selected(folder)).collect();
+        for (folder, error) in &unreadable {
+            if folder.history != unreadable[0].0.history {
+                return Err(AmbiguousHistory
+                    .error(format!("several histories have a backup named {name:?}: choose with --history")));
             }
-            Err(error) => return Err(error),
+            if !force && error.reason != Corrupt {
+                return Err(error.clone().about(format!("backup {name} is unreadable, so deleting it needs --force")));
+            }
+            folders.push(folder.path.clone());
         }
         for folder in &folders {
             self.remove_upload(folder).await?;
         }
-        Ok(!folders.is_empty())
+        Ok(folders)
     }
 
     /// The manifest goes first, so that an interruption never leaves a listed backup without its data.

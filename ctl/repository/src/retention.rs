@@ -22,6 +22,10 @@ pub struct RetentionPolicy {
     /// Keep the backups of this period, such as 30d. The last verified backup is always kept
     #[arg(long, value_name = "DURATION", value_parser = quorate_duration::parse)]
     pub keep_for: Option<Duration>,
+    /// Remove each history from before a restore, with its log archive, this long after a command with this flag first found
+    /// it replaced by a verified backup [default: keep all histories]
+    #[arg(long, value_name = "DURATION", value_parser = quorate_duration::parse)]
+    pub keep_histories_for: Option<Duration>,
 }
 
 impl RetentionPolicy {
@@ -103,7 +107,8 @@ mod tests {
 
     fn expired(mut inventory: Inventory, history: HistoryId, keep: usize, hours: Option<u64>) -> Vec<i64> {
         inventory.sort();
-        let policy = RetentionPolicy { keep: NonZeroUsize::new(keep), keep_for: hours.map(Duration::from_hours) };
+        let keep_for = hours.map(Duration::from_hours);
+        let policy = RetentionPolicy { keep: NonZeroUsize::new(keep), keep_for, keep_histories_for: None };
         policy.expired(&inventory, history, hour(4)).iter().map(|backup| backup.manifest.revision).collect()
     }
 

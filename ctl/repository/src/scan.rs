@@ -5,11 +5,12 @@
 //! changes neither a size nor a time.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 
-use crate::error::FailureReason::Corrupt;
+use crate::error::FailureReason::{ColdStorage, Corrupt};
 use crate::error::Result;
 use crate::inventory::{BackupFolder, folders};
 use crate::manifest::HistoryId;
@@ -17,6 +18,8 @@ use crate::store::{CONCURRENCY, Repository, StoredObject};
 
 /// In a repository that was copied, any part can be newer than its manifest.
 const REWRITTEN_PARTS_READ_MAX: usize = 2;
+/// An unreadable backup can become readable without a change in the listing, so it is read again after this time.
+const UNREADABLE_RETRY: Duration = Duration::from_hours(1);
 
 /// The names are part of the JSON output.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
@@ -24,16 +27,18 @@ pub enum BackupState {
     Intact,
     Missing,
     Damaged,
+    /// The backup may be intact, but it is in cold storage, its key is lost, or access to it is denied.
+    Unreadable,
 }
 
 /// Remembers its results, so that it sends no request about an upload whose objects have not changed.
 #[derive(Debug, Default)]
 pub(crate) struct BackupScanner {
-    known: BTreeMap<String, (Vec<StoredObject>, BackupState)>,
+    known: BTreeMap<String, (Vec<StoredObject>, Result<BackupState>, Instant)>,
 }
 
 impl BackupScanner {
-    /// The state of each backup among `objects`, by name.
+    /// The state of each backup among `objects`, by name. Fails if the key file or the credentials can read none of them.
     pub async fn scan(
         &mut self,
         repository: &Repository,
@@ -45,14 +50,31 @@ impl BackupScanner {
         uploads.sort_by_key(|upload| (upload.health.is_verified(), !upload.health.is_failed()));
         let known = &self.known;
         let examined = stream::iter(uploads).map(|upload| async move {
-            match known.get(&upload.path).filter(|(objects, _)| *objects == upload.objects) {
-                Some((_, state)) => Ok((*state, upload)),
-                None => repository.examine(&upload).await.map(|state| (state, upload)),
-            }
+            let cached = known.get(&upload.path).filter(|(objects, state, read_at)| {
+                *objects == upload.objects
+                    && state
+                        .as_ref()
+                        .err()
+                        .is_none_or(|error| error.is_unreadable_object() && read_at.elapsed() < UNREADABLE_RETRY)
+            });
+            let (state, read_at) = match cached {
+                Some((_, state, read_at)) => (state.clone(), *read_at),
+                None => match repository.examine(&upload).await {
+                    Err(error) => (Err(repository.isolate(error).await?), Instant::now()),
+                    state => (state, Instant::now()),
+                },
+            };
+            Result::<_>::Ok((upload, state, read_at))
         });
         let examined: Vec<_> = examined.buffered(CONCURRENCY).try_collect().await?;
-        let states = examined.iter().map(|(state, upload)| (upload.name.clone(), *state)).collect();
-        self.known = examined.into_iter().map(|(state, upload)| (upload.path, (upload.objects, state))).collect();
+        let errors: Vec<_> = examined.iter().filter_map(|(_, state, _)| state.as_ref().err()).collect();
+        if let Some(error) = errors.iter().find(|error| errors.len() == examined.len() && error.reason != ColdStorage) {
+            return Err((*error).clone());
+        }
+        let named = examined.iter().map(|(upload, state, _)| (upload.name.clone(), state.clone()));
+        let states = named.map(|(name, state)| (name, state.unwrap_or(BackupState::Unreadable))).collect();
+        let remember = |(upload, state, read_at): (BackupFolder, _, _)| (upload.path, (upload.objects, state, read_at));
+        self.known = examined.into_iter().map(remember).collect();
         Ok(states)
     }
 }

@@ -11,14 +11,26 @@ use crate::restore_points::HistoryWindow;
 /// Concurrent backups and small clock errors can put times and revisions out of order by this much.
 const ORDER_TOLERANCE: SignedDuration = SignedDuration::from_mins(5);
 
+const UNKNOWN_REVISION: i64 = 0;
+
 /// A point that a history is known to have reached, from a backup or the archived log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct HistoryEnd {
     pub history: HistoryId,
+    /// [`UNKNOWN_REVISION`] for a backup that cannot be read.
     pub revision: i64,
     pub time: Timestamp,
     /// Writes to registers do not raise the revision.
     pub has_registers: bool,
+}
+
+impl std::fmt::Display for HistoryEnd {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.revision {
+            UNKNOWN_REVISION => write!(f, "history {} (an unreadable backup at {:.0})", self.history, self.time),
+            revision => write!(f, "history {} (revision {revision} at {:.0})", self.history, self.time),
+        }
+    }
 }
 
 impl HistoryEnd {
@@ -35,13 +47,12 @@ impl HistoryEnd {
 /// The history that was active last. It must descend from all others that ever held data.
 pub(crate) fn newest_history(ends: &[HistoryEnd]) -> Result<Option<HistoryId>> {
     // An empty replacement of a lost cluster must not hide the backups of that cluster.
-    let is_written = |end: &HistoryEnd| end.revision > 1 || end.has_registers;
+    let is_written = |end: &HistoryEnd| end.revision > 1 || end.revision == UNKNOWN_REVISION || end.has_registers;
     let Some(newest) = ends.iter().max_by_key(|end| (is_written(end), end.time)) else { return Ok(None) };
     match ends.iter().find(|other| is_written(other) && !newest.continues(other)) {
         None => Ok(Some(newest.history)),
         Some(other) => Err(AmbiguousHistory.error(format!(
-            "the repository has data of different clusters, in history {} (revision {} at {:.0}) and history {} (revision {} at {:.0}): choose with --history or --backup",
-            newest.history, newest.revision, newest.time, other.history, other.revision, other.time
+            "the repository has data of different clusters, in {newest} and {other}: choose with --history or --backup"
         ))),
     }
 }
@@ -68,15 +79,21 @@ impl Inventory {
     }
 
     pub(crate) fn ends(&self) -> Vec<HistoryEnd> {
-        let manifests = self.backups.iter().map(|backup| &backup.manifest);
-        manifests
-            .map(|m| HistoryEnd {
-                history: m.history,
-                revision: m.revision,
-                time: m.created_at,
-                has_registers: m.registers > 0,
-            })
-            .collect()
+        let readable = self.backups.iter().map(|StoredBackup { manifest, .. }| HistoryEnd {
+            history: manifest.history,
+            revision: manifest.revision,
+            time: manifest.created_at,
+            has_registers: manifest.registers > 0,
+        });
+        // A history whose backups are all unreadable may hold the real data, so it takes part in the choice.
+        let hidden = self.unreadable.iter().filter(|(folder, _)| self.of_history(folder.history).next().is_none());
+        let hidden = hidden.map(|(folder, _)| HistoryEnd {
+            history: folder.history,
+            revision: UNKNOWN_REVISION,
+            time: folder.stored_at(),
+            has_registers: false,
+        });
+        readable.chain(hidden).collect()
     }
 
     pub fn last_verified(&self, history: HistoryId) -> Option<&StoredBackup> {
@@ -87,7 +104,13 @@ impl Inventory {
     pub fn newest(&self, history: HistoryId) -> Result<&StoredBackup> {
         // Below cluster version 0.2, an empty replacement has the same history as the lost cluster.
         let is_written = |backup: &StoredBackup| backup.manifest.revision > 1;
+        let unreadable = self.unreadable.iter().filter(|(folder, _)| folder.history == history);
+        let unreadable = unreadable.max_by_key(|(folder, _)| folder.stored_at());
         let was_written = self.of_history(history).any(is_written);
+        let may_hide_data = !was_written && (history.dataset_id == 0 || self.of_history(history).next().is_none());
+        if let Some((folder, error)) = unreadable.filter(|_| may_hide_data) {
+            return Err(error.clone().about(format!("backup {} is unreadable", folder.name)));
+        }
         match self.of_history(history).rfind(|backup| !backup.health.is_failed() && is_written(backup) == was_written) {
             Some(backup) => Ok(backup),
             None if self.of_history(history).next().is_some() => Err(VerificationFailed.error(format!(
@@ -100,7 +123,7 @@ impl Inventory {
     /// Fails if an unreadable backup may be newer than `time`.
     pub fn ensure_readable_since(&self, time: Timestamp, history: Option<HistoryId>) -> Result<()> {
         let mut relevant = self.unreadable.iter().filter(|(folder, _)| history.is_none_or(|id| id == folder.history));
-        relevant.find(|(folder, _)| folder.modified >= time).map_or(Ok(()), |(folder, error)| {
+        relevant.find(|(folder, _)| folder.stored_at() >= time).map_or(Ok(()), |(folder, error)| {
             Err(error.clone().about(format!("backup {} may be the newest, so choose with --backup", folder.name)))
         })
     }
@@ -118,7 +141,9 @@ impl Inventory {
                 }
             });
         };
-        match found.map(|backup| backup.manifest.history).find(|id| *id != best.manifest.history) {
+        let unreadable = self.unreadable.iter().filter(|(folder, _)| matches(&folder.name, folder.history));
+        let histories = found.map(|backup| backup.manifest.history);
+        match histories.chain(unreadable.map(|(folder, _)| folder.history)).find(|id| *id != best.manifest.history) {
             None => Ok(best),
             Some(other) => Err(AmbiguousHistory.error(format!(
                 "histories {} and {other} both have a backup named {name:?}: choose with --history",

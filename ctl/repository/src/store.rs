@@ -1,21 +1,30 @@
 //! Whole objects: atomic, checksummed or encrypted, and with a time limit on every request.
 
+mod deletion;
+mod pages;
+
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use std::{fs, io};
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use object_store::path::Path as ObjectPath;
 use object_store::{ObjectStore, ObjectStoreExt};
 
 use crate::directory;
 use crate::envelope::Keyring;
-use crate::error::FailureReason::{Corrupt, InvalidConfiguration, StorageUnreachable};
+use crate::error::FailureReason::{
+    AccessDenied, BucketNotFound, Corrupt, InvalidConfiguration, StorageUnreachable, UnsupportedFormat, WrongKey,
+};
 use crate::error::{RepositoryError, Result};
 use crate::manifest::HistoryId;
+use crate::service::StorageService;
+
+pub(crate) use deletion::RefusedDeletions;
+pub(crate) use pages::LISTING_PAGE;
 
 /// Concurrent requests for small objects.
 pub(crate) const CONCURRENCY: usize = 8;
@@ -26,10 +35,22 @@ const OBJECT_BYTES_MAX: u64 = 256 << 20;
 #[derive(Clone, Debug)]
 pub struct Repository {
     store: Arc<dyn ObjectStore>,
+    extras: Arc<StorageExtras>,
     directory: Option<PathBuf>,
     prefix: String,
     keys: Arc<Keyring>,
     timeout: Duration,
+}
+
+/// The clients that only some kinds of storage have, and what this process has learned about the storage.
+#[derive(Default, Debug)]
+pub(crate) struct StorageExtras {
+    pub service: Option<StorageService>,
+    /// An S3 client that sends a checksum with each upload. Object Lock requires that, but some services reject it.
+    pub checksummed: Option<Arc<dyn ObjectStore>>,
+    pub needs_checksums: AtomicBool,
+    /// Whether a read has failed before any key could be tried.
+    pub has_failed_reads: AtomicBool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -49,7 +70,11 @@ impl Repository {
         keys: Keyring,
         timeout: Duration,
     ) -> Repository {
-        Repository { store, directory, prefix, keys: Arc::new(keys), timeout }
+        Repository { store, extras: Arc::default(), directory, prefix, keys: Arc::new(keys), timeout }
+    }
+
+    pub(crate) fn with_extras(self, extras: StorageExtras) -> Repository {
+        Repository { extras: Arc::new(extras), ..self }
     }
 
     /// The repository in a folder of this one.
@@ -68,13 +93,49 @@ impl Repository {
         self.keys.encrypts()
     }
 
+    pub(crate) fn keys(&self) -> &Keyring {
+        &self.keys
+    }
+
+    /// Whether the object is known to be encrypted with an older key, or not encrypted although there is a key.
+    pub(crate) async fn has_older_key(&self, path: &str) -> bool {
+        let current = Repository { keys: Arc::new(self.keys.current_key_only()), ..self.clone() };
+        current.get(path).await.is_err_and(|error| error.reason == WrongKey)
+    }
+
+    pub(crate) fn has_failed_reads(&self) -> bool {
+        self.extras.has_failed_reads.load(Ordering::Relaxed)
+    }
+
     /// Stores an object durably. Readers see all of it or nothing.
     pub async fn put(&self, path: &str, payload: Bytes) -> Result<()> {
         let object = self.keys.seal(path, &payload);
         if object.len() as u64 > OBJECT_BYTES_MAX {
             return Err(InvalidConfiguration.error(format!("{path} exceeds {OBJECT_BYTES_MAX} bytes")));
         }
-        self.request(self.store.put(&self.locate(path)?, object.into())).await.map(drop)
+        let Err(error) = self.put_sealed(&self.locate(path)?, object.into()).await else { return Ok(()) };
+        // A write-once bucket refuses the retry of an upload that succeeded although its response was late or lost.
+        let is_stored = error.reason == AccessDenied && self.find(path).await == Ok(Some(payload));
+        if is_stored { Ok(()) } else { Err(error) }
+    }
+
+    async fn put_sealed(&self, location: &ObjectPath, object: Bytes) -> Result<()> {
+        let StorageExtras { checksummed, needs_checksums, .. } = &*self.extras;
+        let put = |store: &Arc<dyn ObjectStore>| {
+            let (store, payload) = (store.clone(), object.clone().into());
+            async move { self.request(store.put(location, payload)).await.map(drop) }
+        };
+        let Some(checksummed) = checksummed else { return put(&self.store).await };
+        if needs_checksums.load(Ordering::Relaxed) {
+            return put(checksummed).await;
+        }
+        match put(&self.store).await {
+            // A bucket with Object Lock responds to an upload without a checksum with status 400.
+            Err(error) if error.reason == InvalidConfiguration => {
+                put(checksummed).await.inspect(|()| needs_checksums.store(true, Ordering::Relaxed))
+            }
+            result => result,
+        }
     }
 
     /// Reads an object that must exist.
@@ -92,33 +153,66 @@ impl Repository {
                 found => found?.bytes().await.map(Some),
             }
         };
-        let object = self.request(read).await?;
+        let failed = |_: &RepositoryError| self.extras.has_failed_reads.store(true, Ordering::Relaxed);
+        let object = self.request(read).await.inspect_err(failed)?;
         object.map(|object| self.keys.open(path, &object).map_err(|error| error.about(path))).transpose()
+    }
+
+    /// Whether the object exists. This also works for an object in cold storage.
+    pub(crate) async fn contains(&self, path: &str) -> Result<bool> {
+        let location = self.locate(path)?;
+        let head = async {
+            match self.store.head(&location).await {
+                Err(error) if is_absent(&error) => Ok(false),
+                found => found.map(|_| true),
+            }
+        };
+        self.request(head).await
+    }
+
+    /// Reads one byte of an object, to find out whether the storage serves it. A missing or empty object passes.
+    pub(crate) async fn probe(&self, path: &str) -> Result<()> {
+        let location = self.locate(path)?;
+        let read = self.request(self.store.get_range(&location, 0..1)).await;
+        read.map(drop).or_else(|error| if error.is_unreadable_object() { Err(error) } else { Ok(()) })
+    }
+
+    /// Returns the error of a failed read if it concerns only that object. Fails if the whole storage is failing.
+    pub(crate) async fn isolate(&self, error: RepositoryError) -> Result<RepositoryError> {
+        if !error.is_unreadable_object() && error.reason != UnsupportedFormat {
+            self.histories().await?;
+        }
+        Ok(error)
     }
 
     /// All objects below a folder, sorted by path.
     pub async fn list(&self, folder: &str) -> Result<Vec<StoredObject>> {
-        let (location, mut objects) = (self.locate(folder)?, Vec::new());
-        if let Some(root) = &self.directory {
-            let folder = format!("{location}/").trim_start_matches('/').to_owned();
-            objects = self.on_disk(root, move |root| directory::walk(root, &folder)).await?;
-        } else {
-            let mut listing = self.store.list(Some(&location));
-            while let Some(meta) = self.request(listing.try_next()).await? {
-                let modified = Timestamp::from_millisecond(meta.last_modified.timestamp_millis());
-                objects.push(StoredObject {
-                    path: meta.location.into(),
-                    size: meta.size,
-                    modified: modified.unwrap_or(Timestamp::MAX),
-                });
-            }
+        let (mut pages, mut objects) = (self.pages_of_size(folder, None, usize::MAX)?, Vec::new());
+        while let Some(page) = pages.next_page().await? {
+            objects.extend(page);
         }
-        let relative = |object: StoredObject| {
-            Some(StoredObject { path: object.path.strip_prefix(&self.prefix)?.to_owned(), ..object })
-        };
-        let mut objects: Vec<_> = objects.into_iter().filter_map(relative).collect();
         objects.sort_unstable_by(|a, b| a.path.cmp(&b.path));
         Ok(objects)
+    }
+
+    /// The first matching path below `folder` in a listing that includes deleted objects whose versions the bucket keeps.
+    /// Returns `None` if the storage offers no such listing, or if the credentials do not permit it.
+    pub(crate) async fn find_version(&self, folder: &str, matches: fn(&str) -> bool) -> Result<Option<String>> {
+        let Some(service) = &self.extras.service else { return Ok(None) };
+        let (prefix, mut cursor) = (format!("{}/", self.locate(folder)?), Vec::new());
+        loop {
+            let page = self.limited(service.versions(prefix.trim_start_matches('/'), &cursor)).await?;
+            let found = page.keys.iter().filter_map(|key| key.strip_prefix(&self.prefix)).find(|path| matches(path));
+            if found.is_some() || page.next.is_empty() || page.next == cursor {
+                return Ok(found.map(str::to_owned));
+            }
+            cursor = page.next;
+        }
+    }
+
+    /// Whether the bucket is known to keep versions of the objects in a folder that was deleted.
+    pub async fn keeps_deleted_objects(&self, folder: &str) -> bool {
+        self.find_version(folder, |_| true).await.is_ok_and(|found| found.is_some())
     }
 
     /// The histories that have a folder, in ascending order.
@@ -136,33 +230,8 @@ impl Repository {
         Ok(histories)
     }
 
-    /// Succeeds if the object does not exist.
-    pub async fn delete(&self, path: &str) -> Result<()> {
-        let location = self.locate(path)?;
-        if let Some(root) = &self.directory {
-            let remove = move |root: &Path| directory::if_present(fs::remove_file(root.join(location.as_ref())));
-            return self.on_disk(root, remove).await.map(drop);
-        }
-        let delete =
-            async { self.store.delete(&location).await.or_else(|e| if is_absent(&e) { Ok(()) } else { Err(e) }) };
-        self.request(delete).await
-    }
-
-    /// Deletes all objects below a folder, and stops at the first failure.
-    pub async fn delete_folder(&self, folder: &str) -> Result<()> {
-        let objects = stream::iter(self.list(folder).await?).map(Ok);
-        objects.try_for_each_concurrent(CONCURRENCY, |object| async move { self.delete(&object.path).await }).await?;
-        let Some(root) = &self.directory else { return Ok(()) };
-        let (base, folder) = (root.join(&self.prefix), PathBuf::from(folder));
-        self.on_disk(&base, move |base| {
-            // This ends at the first directory that is not empty.
-            let _ = folder
-                .ancestors()
-                .filter(|path| path.file_name().is_some())
-                .try_for_each(|path| fs::remove_dir(base.join(path)));
-            Ok(())
-        })
-        .await
+    fn relative(&self, object: StoredObject) -> Option<StoredObject> {
+        Some(StoredObject { path: object.path.strip_prefix(&self.prefix)?.to_owned(), ..object })
     }
 
     fn locate(&self, path: &str) -> Result<ObjectPath> {
@@ -184,13 +253,26 @@ impl Repository {
         &self,
         request: impl Future<Output = Result<T, E>>,
     ) -> Result<T> {
-        match tokio::time::timeout(self.timeout, request).await {
-            Ok(result) => result.map_err(|error| RepositoryError::of_storage(&error)),
-            Err(_) => Err(StorageUnreachable.error(format!(
+        self.limited(async {
+            let result = request.await.map_err(|error| RepositoryError::of_storage(&error));
+            // `object_store` reports the response of an identity provider as if the storage had sent it.
+            if let (Err(error), Some(service)) = (&result, &self.extras.service)
+                && matches!(error.reason, AccessDenied | BucketNotFound | InvalidConfiguration)
+            {
+                service.check_credentials().await?;
+            }
+            result
+        })
+        .await
+    }
+
+    async fn limited<T>(&self, request: impl Future<Output = Result<T>>) -> Result<T> {
+        tokio::time::timeout(self.timeout, request).await.unwrap_or_else(|_| {
+            Err(StorageUnreachable.error(format!(
                 "the storage did not complete a request within {:?}; check it, or raise --storage-timeout",
                 self.timeout
-            ))),
-        }
+            )))
+        })
     }
 }
 

@@ -127,8 +127,10 @@ fn export(data_dir: &Path, file: &Path) -> anyhow::Result<RestoredState> {
 async fn run(command: &mut Command, data_dir: &Path, limit: Duration) -> Result<()> {
     let program = command.as_std().get_program().display().to_string();
     let failed = |why: String| VerificationFailed.error(format!("{program} {why}; {REQUIREMENTS}"));
+    // The scratch member opens no socket, so it can keep the participant settings, which are then compared.
+    command.arg("--data-dir").arg(data_dir).arg("--confirm-participants");
     // Variables such as ETCD_NAME would configure the scratch member.
-    let output = command.arg("--data-dir").arg(data_dir).env_clear().stdin(Stdio::null()).kill_on_drop(true).output();
+    let output = command.env_clear().stdin(Stdio::null()).kill_on_drop(true).output();
     let output =
         tokio::time::timeout(limit, output).await.map_err(|_| failed(format!("did not finish in {limit:?}")))?;
     let output = output.map_err(|error| failed(format!("cannot be started: {error}")))?;

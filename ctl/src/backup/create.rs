@@ -70,11 +70,14 @@ impl CreateBackupArgs {
             format!("no new backup was stored, because this name exists since {:.0}", old.manifest.created_at)
         }));
         match repository.restore_points().await {
-            Ok(points) => {
+            Ok(mut points) => {
                 let mut pruned = repository.prune_after(&backup, &points.inventory, self.retention).await;
                 pruned.leftovers += cleaned.leftovers;
                 report.add_pruned(&pruned, "removed");
+                let unreadable = repository.exclude_unreadable(&mut points, Some(history)).await;
                 report.add_history(&points, history);
+                report.window = report.window.filter(|_| unreadable.is_ok());
+                report.warnings.extend(unreadable.unwrap_or_else(|error| vec![error.message]));
                 if let Some(verifier) = &verifier
                     && let Err(error) = verifier.verify_archive(&repository, &points, history).await
                 {

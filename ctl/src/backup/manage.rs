@@ -1,7 +1,7 @@
 //! `backup list`, `verify`, `prune` and `delete`. They need no cluster.
 
-use anyhow::Result;
-use quorate_repository::{BackupName, HistoryId, HistoryWindow, RetentionPolicy, StoredBackup, Verifier};
+use anyhow::{Context, Result};
+use quorate_repository::{BackupName, HistoryId, HistoryWindow, Repository, RetentionPolicy, StoredBackup, Verifier};
 
 use super::job::{BackupJobArgs, progress, size};
 use super::report::{CommandReport, ReportedBackup};
@@ -44,12 +44,15 @@ pub struct PruneBackupsArgs {
 #[derive(clap::Args, Debug)]
 pub struct DeleteBackupArgs {
     /// The backup to remove
-    #[arg(long, value_name = "NAME")]
-    backup: BackupName,
+    #[arg(long, value_name = "NAME", required_unless_present = "all")]
+    backup: Option<BackupName>,
+    /// Remove all backups and the log archive of --history
+    #[arg(long, requires = "history", conflicts_with = "backup")]
+    all: bool,
     /// Consider only this history
     #[arg(long)]
     history: Option<HistoryId>,
-    /// Remove it even if it is the last verified backup of its history
+    /// Also remove an unreadable backup, the last verified backup of a history, or a history that no later one replaces
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -58,7 +61,9 @@ pub struct DeleteBackupArgs {
 
 impl ListBackupsArgs {
     pub async fn list(&self) -> Result<CommandReport> {
-        let (points, mut report) = (self.job.repository.open()?.restore_points().await?, CommandReport::default());
+        let (repository, mut report) = (self.job.repository.open()?, CommandReport::default());
+        let mut points = repository.restore_points().await?;
+        report.warnings = repository.exclude_unreadable(&mut points, self.history).await?;
         match points.history(self.history) {
             Ok(Some(history)) => report.add_history(&points, history),
             Err(error) if self.history.is_some() => return Err(error.into()),
@@ -82,6 +87,13 @@ impl ListBackupsArgs {
                 "log archive of {history}: revisions {from_revision} to {to_revision}, {from_time} to {to_time}"
             ));
         }
+        if self.history.is_none() {
+            report.unused_keys = repository.unused_keys(&points).await;
+            for position in report.unused_keys.clone() {
+                report.add_line(&format!("key {position} of the key file is no longer needed for this prefix"));
+            }
+        }
+        report.failure = points.inventory.access_failure().filter(|_| windows.is_empty());
         Ok(CommandReport { backups: Some(backups), windows: Some(windows), ..report })
     }
 }
@@ -130,7 +142,9 @@ impl VerifyBackupArgs {
             verifier.verify_archive(&repository, &points, backup.manifest.history).await?;
         }
         let mut report = CommandReport::of_backup(&backup);
-        report.add_history(&repository.restore_points().await?, backup.manifest.history);
+        let (mut points, history) = (repository.restore_points().await?, backup.manifest.history);
+        report.warnings.extend(repository.exclude_unreadable(&mut points, Some(history)).await?);
+        report.add_history(&points, history);
         Ok(report)
     }
 }
@@ -138,11 +152,16 @@ impl VerifyBackupArgs {
 impl PruneBackupsArgs {
     pub async fn prune(&self) -> Result<CommandReport> {
         let repository = self.job.repository.open()?;
-        let (points, mut report) = (repository.restore_points().await?, CommandReport::default());
+        let (mut points, mut report) = (repository.restore_points().await?, CommandReport::default());
+        repository.check_key(&points.inventory).await?;
         let history = points.history(self.history)?.unwrap_or_default();
+        report.warnings = repository.exclude_unreadable(&mut points, Some(history)).await?;
         let pruned = repository.prune(&points.inventory, history, self.retention, self.dry_run).await;
         report.add_pruned(&pruned, if self.dry_run { "would remove" } else { "removed" });
         report.add_history(&points, history);
+        if !self.dry_run {
+            report.warnings.extend(versioning_warning(&repository, &pruned.folders).await);
+        }
         if let Some(first) = pruned.failures.first() {
             let (removed, failed) = (pruned.backups.len(), pruned.failures.len());
             report.failure =
@@ -156,9 +175,24 @@ impl PruneBackupsArgs {
 
 impl DeleteBackupArgs {
     pub async fn delete(&self) -> Result<CommandReport> {
-        let name = self.backup.as_str();
-        let found = self.job.repository.open()?.delete_backup(name, self.history, self.force).await?;
-        let text = if found { format!("removed {name}") } else { format!("there is no backup named {name}") };
-        Ok(CommandReport { text, found: Some(found), ..CommandReport::default() })
+        let repository = self.job.repository.open()?;
+        let (folders, subject, absent) = if let Some(name) = self.backup.as_ref().map(BackupName::as_str) {
+            let folders = repository.delete_backup(name, self.history, self.force).await?;
+            (folders, name.to_owned(), format!("there is no backup named {name}"))
+        } else {
+            let history = self.history.context("--all requires --history")?;
+            let folder = repository.delete_history(history, self.force).await?.then(|| history.to_string());
+            (Vec::from_iter(folder), format!("history {history}"), format!("there is no history {history}"))
+        };
+        let text = if folders.is_empty() { absent } else { format!("removed {subject}") };
+        let warnings = Vec::from_iter(versioning_warning(&repository, &folders).await);
+        Ok(CommandReport { text, found: Some(!folders.is_empty()), warnings, ..CommandReport::default() })
     }
+}
+
+/// A warning if the bucket still stores the data of the folders that were just removed.
+async fn versioning_warning(repository: &Repository, removed: &[String]) -> Option<String> {
+    let warning =
+        "the bucket keeps versions of the removed objects, so no space is freed until a lifecycle rule expires them";
+    repository.keeps_deleted_objects(removed.first()?).await.then(|| warning.to_owned())
 }

@@ -7,8 +7,10 @@ use quorate_repository::{
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// Kubernetes cuts a termination message at 4,096 bytes.
-const COMPACT_BYTES: usize = 4_000;
+/// The kubelet divides 12 KiB among the termination messages of a pod's containers. This size fits with up to six containers.
+const COMPACT_BYTES: usize = 2_000;
+/// The kubelet never keeps more than 4,096 bytes. The result of a cut needs all its backups, so they may use that much.
+const BACKUPS_BYTES: usize = 4_000;
 
 #[derive(Default, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -23,7 +25,7 @@ pub struct CommandReport {
     pub last_verified: Option<ReportedBackup>,
     pub window: Option<HistoryWindow>,
     pub windows: Option<Vec<HistoryWindow>>,
-    /// In the order of the arguments, which keeps hundreds of them within a termination message.
+    /// In the order of the arguments, which keeps more than a hundred of them within a termination message.
     pub states: Option<Vec<BackupState>>,
     pub found: Option<bool>,
     pub empty: Option<bool>,
@@ -33,6 +35,12 @@ pub struct CommandReport {
     pub time: Option<Timestamp>,
     pub keys: Option<usize>,
     pub pruned: Option<Value>,
+    /// The positions in the key file, from 1, of the keys that the repository no longer needs.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unused_keys: Vec<usize>,
+    /// The effects of a restore on its target.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -100,9 +108,13 @@ impl CommandReport {
         self.warnings.extend(points.inventory.warnings());
     }
 
-    /// `verb` tells a dry run from a real one.
-    pub fn add_pruned(&mut self, PruneOutcome { backups, leftovers, failures }: &PruneOutcome, verb: &str) {
-        self.pruned = Some(json!({"backups": backups.len(), "leftovers": leftovers, "failed": failures.len()}));
+    /// `verb` distinguishes a dry run from a real run.
+    pub fn add_pruned(&mut self, outcome: &PruneOutcome, verb: &str) {
+        let PruneOutcome { backups, leftovers, histories, failures, .. } = outcome;
+        let (removed, failed) = (backups.len(), failures.len());
+        self.pruned =
+            Some(json!({"backups": removed, "leftovers": leftovers, "histories": histories.len(), "failed": failed}));
+        histories.iter().for_each(|history| self.add_line(&format!("{verb} history {history}")));
         backups.iter().for_each(|name| self.add_line(&format!("{verb} {name}")));
         if *leftovers > 0 {
             self.add_line(&format!("{verb} {leftovers} abandoned uploads"));
@@ -120,8 +132,9 @@ impl CommandReport {
     /// Shortens the fields of unbounded size, least important first, until the JSON fits a termination message.
     pub fn compact(&self) -> String {
         let mut json = self.json();
-        for field in ["warnings", "windows", "backups", "message"] {
-            while json.to_string().len() > COMPACT_BYTES {
+        for field in ["warnings", "changes", "windows", "backups", "message"] {
+            let is_result_of_cut = field == "backups" && self.windows.is_none();
+            while json.to_string().len() > if is_result_of_cut { BACKUPS_BYTES } else { COMPACT_BYTES } {
                 match json.get_mut(field) {
                     Some(Value::Array(items)) if !items.is_empty() => items.truncate(items.len() * 3 / 4),
                     Some(Value::String(text)) if !text.is_empty() => {

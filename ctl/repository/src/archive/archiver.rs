@@ -15,20 +15,27 @@ use super::locked;
 use super::shipping::TimelineWriter;
 use super::source::ArchiveSource;
 use super::status::{ArchiverActivity, ArchiverState, ArchiverStatus, BackupScan};
-use crate::error::FailureReason::Corrupt;
-use crate::error::Result;
+use crate::error::FailureReason::{AccessDenied, Corrupt};
+use crate::error::{RepositoryError, Result};
 use crate::manifest::HistoryId;
 use crate::store::Repository;
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// For the last read and upload when the archiver stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The default of `--idle-every` is this multiple of `--max-lag`,
+const IDLE_LAG_MULTIPLE: u32 = 9;
+/// up to this limit, so that an alert on the end of the window works for idle clusters too.
+const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(90);
 
 #[derive(clap::Args, Clone, Copy, Debug)]
 pub struct ArchiveOptions {
     /// Longest time that a write may stay unarchived. Segments are uploaded three times as often
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = period)]
     pub max_lag: Duration,
+    /// While nothing is written, advance the end of the window this often [default: 9 times --max-lag, at most 90s]
+    #[arg(long, value_name = "DURATION", value_parser = quorate_duration::parse)]
+    pub idle_every: Option<Duration>,
     /// Keep what is needed to restore to any point in this period
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = period)]
     pub keep_for: Duration,
@@ -41,6 +48,13 @@ pub struct ArchiveOptions {
     /// List the repository this often, to find missing and damaged objects. A large archive is listed less often
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = period)]
     pub scan_every: Duration,
+}
+
+impl ArchiveOptions {
+    pub(super) fn idle_interval(&self) -> Duration {
+        // A base becomes due when the end of the window advances.
+        self.idle_every.unwrap_or((self.max_lag * IDLE_LAG_MULTIPLE).min(IDLE_INTERVAL_MAX).min(self.base_every))
+    }
 }
 
 fn period(text: &str) -> Result<Duration, String> {
@@ -122,26 +136,36 @@ impl Archiver {
         let (history, now) = self.source.survey().await?;
         self.state().waits_for_cluster = false;
         let folder = ArchiveFolder { repository: self.repository.clone(), history };
-        let listing = folder.list().await?;
-        let resumed = match folder.last_position(&listing).await {
-            Err(error) if error.reason == Corrupt => {
-                (self.log)(&format!("the archive cannot be continued: {error}"));
-                None
-            }
-            found => found?
-                .filter(|(end, _)| ended != Some(TimelineEnd { history, timeline: end.timeline, index: end.index })),
+        let listing = folder.summary().await?;
+        let (resumed, obstacle) = match folder.last_position(&listing).await {
+            Err(error) if error.is_unreadable_object() => (None, Some(error)),
+            found => (found?, None),
         };
+        let resumed =
+            resumed.filter(|(end, _)| ended != Some(TimelineEnd { history, timeline: end.timeline, index: end.index }));
         let (timeline, start) = if let Some((end, mark)) = resumed {
             (self.log)(&format!("history {history}: resuming after revision {}", mark.revision));
             (end.timeline, mark)
         } else {
-            // The inventory checks the key against the backups.
-            self.repository.inventory().await?;
-            self.repository.check_archive_key().await?;
+            folder.ensure_can_begin_window(&listing, obstacle.as_ref()).await?;
+            if let Some(error) = obstacle {
+                (self.log)(&format!("the archive cannot be continued: {error}"));
+            }
             (self.log)(&format!("history {history}: beginning a new window at revision {}", now.revision));
             (listing.names.last().map_or(0, |name| name.timeline.saturating_add(1)).max(now.complete_us), now)
         };
+        let unreadable = folder.unreadable_ranges(&listing).await?;
+        if let Some(warning) = unreadable.warning(history) {
+            (self.log)(&warning);
+        }
+        // After a key rotation, a new base makes the latest state independent of the older key.
+        let newest_base = listing.current_plan(timeline).map(|plan| folder.path(plan.base));
+        let has_older_key = match newest_base {
+            Some(path) => self.repository.has_older_key(&path).await,
+            None => false,
+        };
         let mut state = self.state();
+        (state.unreadable, state.wants_base) = (unreadable.records, has_older_key);
         state.gaps += u64::from(resumed.is_none() && !listing.windows().is_empty());
         (state.history, state.listing, state.needs_base) = (Some(history), listing, resumed.is_none());
         Ok(TimelineWriter::new(self, folder, timeline, start))
@@ -169,6 +193,23 @@ impl Archiver {
 }
 
 impl ArchiveFolder {
+    /// Fails if a wrong key file or missing permissions are the likely reason why the archive cannot be continued.
+    /// `obstacle` is the error from reading the end of the archive.
+    async fn ensure_can_begin_window(
+        &self,
+        listing: &ArchiveListing,
+        obstacle: Option<&RepositoryError>,
+    ) -> Result<()> {
+        let inventory = self.repository.inventory().await?;
+        if let Some(denied) = obstacle.filter(|error| error.reason == AccessDenied && inventory.backups.is_empty())
+            && let Some(base) = listing.bases().pop()
+            && self.base(base).await.is_err_and(|error| error.reason != Corrupt)
+        {
+            return Err(denied.clone());
+        }
+        self.repository.check_key_of_newest_data(&inventory).await
+    }
+
     /// The end of the newest window. `None` if there is none, or if a gap follows it.
     async fn last_position(&self, listing: &ArchiveListing) -> Result<Option<(ArchiveName, LogMark)>> {
         let Some(plan) = listing.plans(RestoreTarget::Latest).ok().and_then(|mut plans| plans.next()) else {

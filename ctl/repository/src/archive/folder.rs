@@ -1,37 +1,21 @@
 //! Typed access to the archived objects of one history.
 
 use prost::Message;
-use quorate_archive::{
-    ArchiveListing, ArchiveName, ArchiveObjectKind, BaseManifest, LogSegment, decode_object, encode_object,
-};
+use quorate_archive::{ArchiveListing, ArchiveName, BaseManifest, LogSegment, decode_object, encode_object};
 
 use crate::envelope::overhead;
-use crate::error::FailureReason::{Corrupt, WrongKey};
+use crate::error::FailureReason::Corrupt;
 use crate::error::{RepositoryError, Result};
 use crate::manifest::HistoryId;
 use crate::store::Repository;
+
+/// A summarized listing has this many of the most recent names individually.
+pub(super) const DETAILED_NAMES: usize = 2_000;
 
 #[derive(Clone)]
 pub(super) struct ArchiveFolder {
     pub repository: Repository,
     pub history: HistoryId,
-}
-
-impl Repository {
-    /// Fails if the newest base of any history has another encryption key.
-    pub(crate) async fn check_archive_key(&self) -> Result<()> {
-        for history in self.histories().await? {
-            let folder = ArchiveFolder { repository: self.clone(), history };
-            if let Some(base) =
-                folder.list().await?.names.into_iter().rfind(|name| name.kind == ArchiveObjectKind::Base)
-                && let Err(error) = folder.base(base).await
-                && error.reason == WrongKey
-            {
-                return Err(error);
-            }
-        }
-        Ok(())
-    }
 }
 
 impl ArchiveFolder {
@@ -41,6 +25,21 @@ impl ArchiveFolder {
 
     pub async fn list(&self) -> Result<ArchiveListing> {
         self.repository.archive_listing(self.history).await
+    }
+
+    /// A listing whose size does not depend on the number of segments. See [`ArchiveListing::summarize`].
+    pub async fn summary(&self) -> Result<ArchiveListing> {
+        let (mut pages, mut listing) =
+            (self.repository.pages(&self.history.log_prefix(), None)?, ArchiveListing::default());
+        while let Some(page) = pages.next_page().await? {
+            listing.names.extend(page.iter().filter_map(|object| ArchiveName::parse(&object.path)));
+            listing.summarize(DETAILED_NAMES);
+        }
+        Ok(listing)
+    }
+
+    pub async fn contains(&self, name: ArchiveName) -> Result<bool> {
+        self.repository.contains(&self.path(name)).await
     }
 
     /// Returns the size of the stored object.

@@ -3,40 +3,52 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use futures::{StreamExt, TryStreamExt, stream};
-use quorate_archive::{ArchiveListing, ArchiveName, ArchiveObjectKind, BaseManifest, BasePart};
+use quorate_archive::{ArchiveListing, ArchiveName, BaseManifest, BasePart};
 use quorate_proto::quorate::v1::ReadRegistersResponse;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::archiver::RETRY_PAUSE;
 use super::locked;
-use super::scan::LogScanner;
+use super::scan::{LogScan, LogScanner};
 use super::shipping::TimelineWriter;
 use super::source::BaseDownload;
 use super::status::{ArchiverActivity, BackupScan};
-use crate::error::FailureReason::Corrupt;
-use crate::error::Result;
+use crate::error::FailureReason::{AccessDenied, Corrupt, DeletionRefused};
+use crate::error::{RepositoryError, Result};
 use crate::scan::{BackupScanner, BackupState};
-use crate::store::{CONCURRENCY, StoredObject};
+use crate::store::{LISTING_PAGE, RefusedDeletions, StoredObject};
 
 const PART_BYTES: usize = 8 << 20;
-/// Object stores return this many names for one request.
-const LISTING_PAGE: usize = 1_000;
-/// The longest time between two listings of a large archive.
-const LOG_SCAN_INTERVAL_MAX: Duration = Duration::from_secs(600);
+/// A large archive is listed completely once in this many scans for each page of its listing.
+const SCANS_PER_PAGE: usize = 4;
+/// Between complete listings, the ends of the window are checked once in this many scans.
+const SCANS_PER_END_CHECK: u32 = 10;
+/// The time after which the deletion of locked objects is tried again.
+const LOCKED_RETRY: Duration = Duration::from_hours(1);
+const READABILITY_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
 /// The last copy of the registers that was stored.
 type RegisterCopy = Mutex<Option<(ArchiveName, ReadRegistersResponse)>>;
+
+/// What the scans of one timeline remember.
+#[derive(Default)]
+struct ScanMemory {
+    log: LogScanner,
+    backups: BackupScanner,
+    /// The number of objects of the log archive in the last complete listing.
+    objects: usize,
+}
 
 fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// The log is listed in one of this many scans, so that it costs about one request for each scan.
+/// The whole log is listed in one of this many scans, so that the rate of requests does not grow with the archive.
 fn scans_per_log_listing(objects: usize, interval: Duration, longest: Duration) -> u32 {
     let limit = longest.as_millis() / interval.as_millis().max(1);
-    u32::try_from(limit.min(objects.div_ceil(LISTING_PAGE) as u128)).unwrap_or(u32::MAX).max(1)
+    let scans = if objects <= LISTING_PAGE { 1 } else { objects.div_ceil(LISTING_PAGE) * SCANS_PER_PAGE };
+    u32::try_from(limit.min(scans as u128)).unwrap_or(u32::MAX).max(1)
 }
 
 /// Whether a timeline's window has lost points that retention keeps. Another archiver may have applied retention.
@@ -67,18 +79,30 @@ impl TimelineWriter<'_> {
 
     async fn maintain_bases(&self, copied: &RegisterCopy) {
         let (archiver, mut backoff) = (self.archiver, RETRY_PAUSE);
-        let (mut log, mut backups) = (LogScanner::default(), BackupScanner::default());
-        let longest = LOG_SCAN_INTERVAL_MAX.max(archiver.options.scan_every).min(archiver.options.base_every / 4);
+        let (mut memory, longest) = (ScanMemory::default(), archiver.options.base_every / 4);
         let interval = archiver.options.scan_every.min(longest);
+        let (mut retention_due, mut readability_checked) = (Instant::now(), Instant::now());
         loop {
-            let ensured = self.ensure_window(&mut log, &mut backups, copied).await;
+            // Lifecycle rules move objects to cold storage without a change in the listing.
+            if readability_checked.elapsed() >= longest.max(READABILITY_INTERVAL_MIN) && self.check_readability().await
+            {
+                readability_checked = Instant::now();
+            }
+            let ensured = self.ensure_window(&mut memory, copied).await;
             let succeeded = archiver.report(ArchiverActivity::Base, ensured).is_some();
-            // Also after a failure, which may be for lack of space.
-            archiver.report(ArchiverActivity::Retention, self.prune().await);
-            let scans = scans_per_log_listing(archiver.state().listing.names.len(), interval, longest);
-            backoff = if succeeded { RETRY_PAUSE } else { (interval * scans).min(2 * backoff) };
+            // Retention also runs after a failure, which may be for lack of space.
+            if Instant::now() >= retention_due {
+                let pruned = self.prune().await;
+                if pruned.as_ref().is_err_and(|error| error.reason == DeletionRefused) {
+                    retention_due = Instant::now() + LOCKED_RETRY.min(longest);
+                }
+                archiver.report(ArchiverActivity::Retention, pruned);
+            }
+            let scans = scans_per_log_listing(memory.objects, interval, longest);
+            backoff =
+                if succeeded { RETRY_PAUSE } else { (interval * scans.min(SCANS_PER_END_CHECK)).min(2 * backoff) };
             let continues = if succeeded {
-                self.watch_backups(&mut backups, interval, scans).await
+                self.scan_partially(&mut memory, copied, interval, scans).await
             } else {
                 self.pause(backoff).await
             };
@@ -88,20 +112,64 @@ impl TimelineWriter<'_> {
         }
     }
 
-    /// Scans only the backups until the log is due. Returns false if the timeline has ended.
-    async fn watch_backups(&self, scanner: &mut BackupScanner, interval: Duration, scans: u32) -> bool {
-        for _ in 1..scans {
+    /// Scans the backups and the ends of the window until a complete listing is due. Returns false if the timeline has ended.
+    async fn scan_partially(
+        &self,
+        memory: &mut ScanMemory,
+        copied: &RegisterCopy,
+        interval: Duration,
+        scans: u32,
+    ) -> bool {
+        for scan in 1..scans {
             if !self.pause(interval).await {
                 return false;
             }
             let started = Instant::now();
             let listed = self.folder.repository.list(&self.folder.history.backups_prefix()).await;
-            // Whatever removed a backup may have removed objects of the log too.
-            if self.scan_backups(scanner, started, &listed).await {
+            // If a backup was removed, objects of the log may have been removed too.
+            if self.scan_backups(&mut memory.backups, started, &listed).await {
+                return true;
+            }
+            if scan % SCANS_PER_END_CHECK == 0 && self.needs_no_repair(&mut memory.log, copied).await != Ok(true) {
                 return true;
             }
         }
         self.pause(interval).await
+    }
+
+    /// Whether no base is due, the window still has its first base, and the latest state can still be restored.
+    /// This lists only the objects from the newest base on.
+    async fn needs_no_repair(&self, log: &mut LogScanner, copied: &RegisterCopy) -> Result<bool> {
+        let (restorable, shipped) = (self.archiver.state().restorable(), self.shipped.borrow().index);
+        let base_every_us = micros(self.archiver.options.base_every);
+        let Some(plan) = restorable.current_plan(self.timeline).filter(|plan| !plan.is_base_due(base_every_us)) else {
+            return Ok(false);
+        };
+        let from_us = restorable.windows().pop().map(|window| window.from_us);
+        let first_base = restorable.bases().into_iter().find(|base| Some(base.time_us) == from_us);
+        let copy = copied.try_lock().ok().and_then(|copy| copy.as_ref().map(|(name, _)| *name));
+        for name in first_base.into_iter().chain(copy) {
+            if !self.folder.contains(name).await? {
+                return Ok(false);
+            }
+        }
+        let uploads = std::mem::take(&mut *locked(&self.uploads));
+        let tail = log.scan(&self.folder, Some(plan.base), &uploads).await?.listing;
+        Ok(tail
+            .intact()
+            .current_plan(self.timeline)
+            .is_some_and(|found| found.base == plan.base && found.end.index >= shipped))
+    }
+
+    /// Updates which objects are unreadable. Returns false if the storage could not be checked.
+    async fn check_readability(&self) -> bool {
+        let listing = self.archiver.state().listing.clone();
+        let Ok(found) = self.folder.unreadable_ranges(&listing).await else { return false };
+        let previous = std::mem::replace(&mut self.archiver.state().unreadable, found.records.clone());
+        if let Some(warning) = found.warning(self.folder.history).filter(|_| previous.last() != found.records.last()) {
+            (self.archiver.log)(&warning);
+        }
+        true
     }
 
     /// Publishes the state of the backups. Returns whether one has been lost since the previous scan.
@@ -140,6 +208,8 @@ impl TimelineWriter<'_> {
             let name = ArchiveName::registers(self.timeline, copy.time_us);
             self.put(name, &copy).await?;
             self.archiver.state().listing.names.insert(name);
+            // A restore uses only the copies that were made before the end of the window.
+            self.request_upload(Some(Instant::now()));
             *previous = Some((name, copy));
         }
         Ok(())
@@ -152,46 +222,47 @@ impl TimelineWriter<'_> {
     }
 
     /// Lists the backups and the log together, and stores what a restore of the latest state would lack.
-    async fn ensure_window(
-        &self,
-        log: &mut LogScanner,
-        backups: &mut BackupScanner,
-        copied: &RegisterCopy,
-    ) -> Result<()> {
+    async fn ensure_window(&self, memory: &mut ScanMemory, copied: &RegisterCopy) -> Result<()> {
         let (started, known) = (Instant::now(), self.archiver.state().listing.names.clone());
-        let listed = self.folder.repository.list(&self.folder.history.to_string()).await;
-        self.scan_backups(backups, started, &listed).await;
         let uploads = std::mem::take(&mut *locked(&self.uploads));
-        let listing = log.scan(&self.folder, &listed?, &uploads).await?;
+        let mut scan = memory.log.scan(&self.folder, None, &uploads).await;
+        let backups = scan.as_mut().map(|scan| std::mem::take(&mut scan.backups)).map_err(|error| error.clone());
+        self.scan_backups(&mut memory.backups, started, &backups).await;
+        let LogScan { listing, objects, .. } = scan?;
+        memory.objects = objects;
         let is_base_due = self.adopt_listing(listing, &known);
-        let recorded = log.record_failures(&self.folder).await;
+        let recorded = memory.log.record_failures(&self.folder).await;
         // If the lock is held, a copy is being made.
         if copied.try_lock().is_ok_and(|copy| copy.as_ref().is_some_and(|(name, _)| !self.is_intact(name))) {
             self.copy_registers(copied).await?;
         }
         if is_base_due {
+            // Otherwise the new base could depend on a much older copy, which a lifecycle rule moves to cold storage first.
+            if copied.try_lock().is_ok() {
+                self.archiver.report(ArchiverActivity::Registers, self.copy_registers(copied).await);
+            }
             self.store_base().await?;
         }
-        recorded.and(log.ensure_decryptable())
+        recorded
     }
 
     /// Replaces the listing, of which `known` is the state before the request. Returns whether a base is due.
     fn adopt_listing(&self, mut listing: ArchiveListing, known: &BTreeSet<ArchiveName>) -> bool {
         let (options, mut state) = (self.archiver.options, self.archiver.state());
         listing.names.extend(state.listing.names.difference(known));
+        let before = std::mem::replace(&mut state.listing, listing);
         let current =
-            listing.intact().current_plan(self.timeline).filter(|plan| plan.end.index >= self.shipped.borrow().index);
+            state.restorable().current_plan(self.timeline).filter(|plan| plan.end.index >= self.shipped.borrow().index);
         if current.is_none() && !state.needs_base {
-            (self.archiver.log)("objects of the archive are missing or damaged: beginning a new window");
+            (self.archiver.log)("objects of the archive are missing, damaged or unreadable: beginning a new window");
             (state.gaps, state.archived_at) = (state.gaps + 1, None);
-        } else if !state.needs_base
-            && has_lost_points(&state.listing, &listing, self.timeline, micros(options.keep_for))
+        } else if !state.needs_base && has_lost_points(&before, &state.listing, self.timeline, micros(options.keep_for))
         {
             (self.archiver.log)("objects of the archive are missing or damaged: the window begins at a later base");
             state.gaps += 1;
         }
-        (state.listing, state.needs_base) = (listing, current.is_none());
-        current.is_none_or(|plan| plan.is_base_due(micros(options.base_every)))
+        state.needs_base = current.is_none();
+        state.wants_base || current.is_none_or(|plan| plan.is_base_due(micros(options.base_every)))
     }
 
     async fn store_base(&self) -> Result<()> {
@@ -207,12 +278,14 @@ impl TimelineWriter<'_> {
         let is_usable = stored == Ok(true) && (self.ship_past(taken).await || is_first);
         if !is_usable {
             // If this fails, retention removes the parts.
-            let _ = self.remove((0..manifest.parts).map(|number| name.part(number)).collect()).await;
+            let parts = (0..manifest.parts).map(|number| self.folder.path(name.part(number))).collect();
+            let _ = self.folder.repository.delete_each(parts, &mut RefusedDeletions::default()).await;
             return stored.map(drop);
         }
         self.put(name, &manifest).await?;
         self.archiver.state().listing.names.insert(name);
         self.archiver.state().needs_base = false;
+        self.archiver.state().wants_base = false;
         self.update_lag();
         (self.archiver.log)(&format!("stored a base at revision {}", name.revision));
         Ok(())
@@ -220,6 +293,7 @@ impl TimelineWriter<'_> {
 
     /// Waits until a read that began after `instant` is uploaded. Returns false if the timeline ends first.
     async fn ship_past(&self, instant: Option<Instant>) -> bool {
+        self.request_upload(instant);
         let mut shipped = self.shipped.subscribe();
         let waited = shipped.wait_for(|shipped| shipped.is_final || shipped.read_at > instant).await;
         waited.is_ok_and(|shipped| shipped.read_at > instant)
@@ -249,32 +323,33 @@ impl TimelineWriter<'_> {
 
     async fn prune(&self) -> Result<()> {
         let expired = self.archiver.state().listing.expired(micros(self.archiver.options.keep_for));
-        let (bases, others) = expired.into_iter().partition(|name| name.kind == ArchiveObjectKind::Base);
+        if expired.is_empty() {
+            return Ok(());
+        }
+        let expired = ArchiveListing { names: expired.into_iter().collect() };
         let removed = async {
-            self.remove(bases).await?;
-            self.remove(others).await
+            let locked = self.folder.delete_expired(&expired).await?;
+            let is_kept = |name: &ArchiveName| locked.iter().any(|(locked, _)| [*name, name.owner()].contains(locked));
+            self.archiver.state().listing.names.retain(|name| !expired.names.contains(name) || is_kept(name));
+            locked.first().map_or(Ok(()), |(_, error)| Err(error.clone()))
         };
-        removed.await.map_err(|error| error.about("expired objects cannot be removed"))
-    }
-
-    async fn remove(&self, names: Vec<ArchiveName>) -> Result<()> {
-        let remove = |name| async move {
-            self.folder.delete(name).await?;
-            self.archiver.state().listing.names.remove(&name);
-            Ok(())
-        };
-        stream::iter(names).map(Ok).try_for_each_concurrent(CONCURRENCY, remove).await
+        removed.await.map_err(|RepositoryError { reason, message }| {
+            let reason = if reason == AccessDenied { DeletionRefused } else { reason };
+            reason.error(format!("expired objects cannot be removed: {message}"))
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate_archive::ArchiveObjectKind;
+
     use super::*;
 
     #[test]
     fn a_larger_archive_is_listed_less_often() {
-        let scans = |objects| scans_per_log_listing(objects, Duration::from_secs(60), LOG_SCAN_INTERVAL_MAX);
-        assert_eq!([0, 1_000, 1_001, 5_000, 200_000].map(scans), [1, 1, 2, 5, 10]);
+        let scans = |objects| scans_per_log_listing(objects, Duration::from_secs(60), Duration::from_hours(6));
+        assert_eq!([0, 1_000, 1_001, 5_000, 200_000].map(scans), [1, 1, 8, 20, 360]);
     }
 
     #[test]

@@ -1,11 +1,14 @@
 //! Moves the log archive between a cluster and a repository. [`quorate_archive`] defines its format and decisions.
 
 mod archiver;
+mod changes;
 mod clock;
 mod cut;
 mod folder;
 mod maintenance;
+mod readable;
 mod replay;
+mod retention;
 mod scan;
 mod shipping;
 mod source;

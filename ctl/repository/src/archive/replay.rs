@@ -38,10 +38,11 @@ impl Repository {
     ) -> Result<ReplayedBackup> {
         let folder = ArchiveFolder { repository: self.clone(), history };
         let listing = folder.list().await?;
-        let mut warnings = Vec::new();
+        let (mut warnings, mut reason) = (Vec::new(), None);
         for plan in listing.plans(target)? {
             let replay = match folder.load_base(plan.base, target).await {
-                Err(error) if error.reason == Corrupt => {
+                Err(error) if error.is_unreadable_object() => {
+                    reason.get_or_insert(error.reason);
                     warnings.push(format!("a base of the archive is unusable: {error}"));
                     continue;
                 }
@@ -52,7 +53,7 @@ impl Repository {
             let (mut registers, path) = (folder.registers(listing, time_us, target).await?, path.to_owned());
             if let Some(backup) = last_backup.filter(|backup| has_later_registers(backup, &registers, time_us)) {
                 match self.registers_of(backup, &path).await {
-                    Err(error) if error.reason == Corrupt => {
+                    Err(error) if error.is_unreadable_object() => {
                         warnings.push(format!("the later registers of backup {} are unusable: {error}", backup.name));
                     }
                     read => registers = read?,
@@ -61,7 +62,7 @@ impl Repository {
             let write = move || write_backup(&backup_of(&view, history.cluster_id, registers, warnings), &path);
             return Ok(ReplayedBackup { contents: crate::blocking(write).await?, time_us });
         }
-        Err(Corrupt.error(warnings.join("; ")))
+        Err(reason.unwrap_or(Corrupt).error(warnings.join("; ")))
     }
 
     /// Replays the archive to its end. Damage is recorded, so that the archiver begins a new window.
@@ -128,7 +129,7 @@ impl ArchiveFolder {
             match segment {
                 Ok(segment) if !unreadable.is_empty() && segment.start.index > replay.position().index => break,
                 Ok(segment) => replay = crate::blocking(move || Ok(replay.push(&segment).map(|()| replay)?)).await?,
-                Err(error) if error.reason == Corrupt => unreadable.push((name, error)),
+                Err(error) if error.is_unreadable_object() => unreadable.push((name, error)),
                 Err(error) => return Err(error),
             }
         }
@@ -138,12 +139,12 @@ impl ArchiveFolder {
         {
             return Err(error
                 .clone()
-                .about(format_args!("the archive is intact only up to revision {}", reached.revision)));
+                .about(format_args!("the archive is readable only up to revision {}", reached.revision)));
         }
         let mut state = replay.finish(&plan.end)?;
-        state
-            .warnings
-            .extend(unreadable.first().map(|(_, error)| format!("a segment that was not needed is damaged: {error}")));
+        state.warnings.extend(
+            unreadable.first().map(|(_, error)| format!("a segment that was not needed is unreadable: {error}")),
+        );
         Ok(state)
     }
 
@@ -166,7 +167,9 @@ impl ArchiveFolder {
                     return Ok(copy);
                 }
                 Err(error) if error.reason == Corrupt && target == RestoreTarget::Latest => break,
-                Err(error) if error.reason == Corrupt => warnings.push(error.message),
+                Err(error) if error.is_unreadable_object() && target != RestoreTarget::Latest => {
+                    warnings.push(error.message)
+                }
                 Err(error) => return Err(error),
             }
             listing.names.remove(&name);

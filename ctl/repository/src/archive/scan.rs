@@ -2,127 +2,227 @@
 //!
 //! The names show a missing segment or base. They do not show a missing part of a base, or an object that was truncated
 //! or overwritten. Objects never change, so the scanner reads only those whose size or time suggests that they have.
+//!
+//! The listing is processed page by page and summarized, so the scanner's memory does not depend on the size of the archive.
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
 
 use jiff::{SignedDuration, Timestamp};
 use quorate_archive::{ArchiveListing, ArchiveName, ArchiveObjectKind, timestamp};
 
-use super::folder::ArchiveFolder;
+use super::folder::{ArchiveFolder, DETAILED_NAMES};
 use crate::error::FailureReason::{Corrupt, WrongKey};
-use crate::error::{RepositoryError, Result};
+use crate::error::Result;
 use crate::manifest::HistoryId;
 use crate::restore_points::HistoryWindow;
 use crate::store::{Repository, StoredObject};
 
-/// Of the objects that a scanner has neither written nor listed before, it reads those that were modified longest after
-/// they were due. The limit matters in a repository that was copied, where that applies to all of them.
+/// Of the objects whose earlier size a scanner does not know, it reads those that were modified longest after they were due.
+/// The limit matters in a repository that was copied, where all objects are late.
 const UNKNOWN_OBJECTS_READ_MAX: usize = 16;
+
+/// The size and the modification time of objects, ordered by the time in their names.
+type ListedObjects = BTreeMap<(u64, ArchiveName), (u64, Timestamp)>;
 
 #[derive(Debug, Default)]
 pub(super) struct LogScanner {
-    /// The size and the modification time of each object in the previous listing.
-    seen: ListedObjects,
+    /// The most recent objects of the previous listing.
+    recent: ListedObjects,
+    /// Earlier scans have considered every object that was modified before this time.
+    checked_until: Option<Timestamp>,
     /// The number of parts of each base.
     parts: BTreeMap<ArchiveName, u64>,
     damaged: BTreeSet<ArchiveName>,
-    /// Why a base of the last listing could not be decrypted.
-    wrong_key: Option<RepositoryError>,
+    /// The failure records that are stored in the repository.
+    recorded: BTreeSet<ArchiveName>,
 }
 
-type ListedObjects = BTreeMap<ArchiveName, (u64, Timestamp)>;
+#[derive(Debug, Default)]
+pub(super) struct LogScan {
+    /// A summarized listing. It has a failure record for each damaged base and segment, and omits damaged copies of the
+    /// registers.
+    pub listing: ArchiveListing,
+    /// The objects of the history that are not in the log archive.
+    pub backups: Vec<StoredObject>,
+    /// The number of listed objects of the log archive.
+    pub objects: usize,
+}
+
+/// The state of one pass over the pages of a listing.
+#[derive(Default)]
+struct ListingPass {
+    scan: LogScan,
+    recent: ListedObjects,
+    newest: Option<Timestamp>,
+    /// The modification time of each base.
+    bases: BTreeMap<ArchiveName, Timestamp>,
+    listed_parts: BTreeMap<ArchiveName, u64>,
+    recorded: BTreeSet<ArchiveName>,
+    still_damaged: BTreeSet<ArchiveName>,
+    /// Objects whose size or time differs from what the scanner knew.
+    changed: Vec<ArchiveName>,
+    /// Unknown objects, by how long after their due time they were modified.
+    late: BTreeSet<(SignedDuration, ArchiveName)>,
+}
 
 impl LogScanner {
-    /// The listing of `objects`, with a failure record for each damaged base and segment, and without damaged copies of
-    /// the registers. `uploads` has the sizes of the objects that this process has stored since the previous scan.
+    /// Lists the whole history, or only the log archive from the base `from` on. `uploads` has the sizes of the objects that
+    /// this process has stored since the previous scan.
     pub async fn scan(
         &mut self,
         folder: &ArchiveFolder,
-        objects: &[StoredObject],
+        from: Option<ArchiveName>,
         uploads: &BTreeMap<ArchiveName, u64>,
-    ) -> Result<ArchiveListing> {
-        let prefix = folder.history.log_prefix();
-        let named = |object: &StoredObject| {
-            Some((ArchiveName::parse(object.path.strip_prefix(&prefix)?)?, (object.size, object.modified)))
-        };
-        let listed: ListedObjects = objects.iter().filter_map(named).collect();
-        self.wrong_key = None;
-        self.damaged.retain(|name| listed.contains_key(name));
-        self.parts.retain(|base, _| listed.contains_key(base));
-        for name in self.suspects(&listed, uploads) {
-            if is_damaged(folder, name).await? {
-                self.damaged.insert(base_of(name));
-            }
+    ) -> Result<LogScan> {
+        let (started, known_failures) = (Instant::now(), self.failures());
+        let mut pass = self.list(folder, from, uploads).await?;
+        let is_unlisted =
+            |name: &ArchiveName| from.is_some_and(|from| (name.timeline, name.index) < (from.timeline, from.index));
+        self.damaged.retain(|name| is_unlisted(name) || pass.still_damaged.contains(name));
+        self.parts.retain(|base, _| is_unlisted(base) || pass.bases.contains_key(base));
+        self.recorded.retain(is_unlisted);
+        self.recorded.append(&mut pass.recorded);
+        let known_damage = self.damaged.len();
+        self.find_damage(folder, &pass).await?;
+        // After a find, the next scan reads more of the late objects.
+        if from.is_none() && self.damaged.len() == known_damage {
+            // An object can be modified after the listing has passed it, and modification times are rounded to seconds.
+            let margin = started.elapsed() + std::time::Duration::from_secs(1);
+            self.checked_until = pass.newest.and_then(|newest| newest.checked_sub(margin).ok());
         }
-        for base in listed.keys().filter(|name| name.kind == ArchiveObjectKind::Base) {
-            if !self.damaged.contains(base) && !self.has_all_parts(folder, *base, &listed).await? {
-                self.damaged.insert(*base);
-            }
+        self.recent = pass.recent;
+        let (mut scan, failures) = (pass.scan, self.failures());
+        if scan.objects > DETAILED_NAMES && !failures.is_subset(&known_failures) {
+            // The summary may have merged segments across a failure that was unknown during the first pass.
+            scan = self.list(folder, from, uploads).await?.scan;
         }
-        let mut listing = ArchiveListing { names: listed.keys().copied().collect() };
-        listing.names.retain(|name| name.kind != ArchiveObjectKind::Registers || !self.damaged.contains(name));
-        listing.names.extend(self.damaged.iter().filter_map(|name| failure_of(*name)));
-        self.seen = listed;
-        Ok(listing)
+        scan.listing.names.retain(|name| match name.kind {
+            ArchiveObjectKind::Registers => !self.damaged.contains(name),
+            ArchiveObjectKind::Failure { .. } => failures.contains(name) || !known_failures.contains(name),
+            _ => true,
+        });
+        scan.listing.names.extend(failures);
+        Ok(scan)
     }
 
     /// Stores the failure records that the last listing lacked, so that other commands and later archivers know them.
     pub async fn record_failures(&self, folder: &ArchiveFolder) -> Result<()> {
         for name in &self.damaged {
-            if let Some(failure) = failure_of(*name).filter(|failure| !self.seen.contains_key(failure)) {
+            if let Some(failure) = failure_of(*name).filter(|failure| !self.recorded.contains(failure)) {
                 folder.repository.put(&folder.path(failure), format!("{name} is damaged").into()).await?;
             }
         }
         Ok(())
     }
 
-    /// Fails if the key file no longer has the key of a base. That is not damage, because the key can be added again.
-    pub fn ensure_decryptable(&self) -> Result<()> {
-        self.wrong_key.clone().map_or(Ok(()), Err)
+    fn failures(&self) -> BTreeSet<ArchiveName> {
+        self.damaged.iter().filter_map(|name| failure_of(*name)).chain(self.recorded.iter().copied()).collect()
     }
 
-    fn suspects(&self, listed: &ListedObjects, uploads: &BTreeMap<ArchiveName, u64>) -> Vec<ArchiveName> {
-        let (mut changed, mut unknown) = (Vec::new(), Vec::new());
-        for (name, &(size, modified)) in listed.iter().filter(|(name, _)| is_read_by_restore(name, listed)) {
-            match (self.seen.get(name), uploads.get(name)) {
-                (Some(seen), _) => changed.extend((*seen != (size, modified)).then_some(*name)),
-                (None, Some(uploaded)) => changed.extend((*uploaded != size).then_some(*name)),
-                (None, None) => {
-                    // The manifest of a base is written after its parts.
-                    let is_part = matches!(name.kind, ArchiveObjectKind::Part(_));
-                    let due = if is_part { listed[&base_of(*name)].1 } else { timestamp(name.time_us) };
-                    unknown.push((modified.duration_since(due), *name));
+    async fn list(
+        &self,
+        folder: &ArchiveFolder,
+        from: Option<ArchiveName>,
+        uploads: &BTreeMap<ArchiveName, u64>,
+    ) -> Result<ListingPass> {
+        let (prefix, mut pass) = (folder.history.log_prefix(), ListingPass::default());
+        pass.scan.listing.names = self.failures();
+        let after = from.map(|base| format!("{prefix}/{}", base.sort_prefix()));
+        let mut pages = folder.repository.pages(&folder.history.to_string(), after.as_deref())?;
+        while let Some(page) = pages.next_page().await? {
+            pass.scan.listing.summarize(DETAILED_NAMES);
+            for object in page {
+                match object.path.strip_prefix(&prefix).map(ArchiveName::parse) {
+                    Some(Some(name)) => self.note(&mut pass, name, &object, uploads.get(&name).copied()),
+                    Some(None) => {}
+                    None => pass.scan.backups.push(object),
                 }
             }
         }
-        unknown.retain(|(delay, _)| *delay > SignedDuration::ZERO);
-        unknown.sort_unstable();
-        changed.extend(unknown.iter().rev().take(UNKNOWN_OBJECTS_READ_MAX).map(|(_, name)| *name));
-        changed
+        pass.scan.listing.summarize(DETAILED_NAMES);
+        Ok(pass)
     }
 
-    async fn has_all_parts(
-        &mut self,
-        folder: &ArchiveFolder,
-        base: ArchiveName,
-        listed: &ListedObjects,
-    ) -> Result<bool> {
+    fn note(&self, pass: &mut ListingPass, name: ArchiveName, object: &StoredObject, uploaded_size: Option<u64>) {
+        let StoredObject { size, modified, .. } = *object;
+        pass.scan.objects += 1;
+        pass.scan.listing.names.insert(name);
+        pass.newest = pass.newest.max(Some(modified));
+        pass.recent.insert((name.time_us, name), (size, modified));
+        if pass.recent.len() > DETAILED_NAMES {
+            pass.recent.pop_first();
+        }
+        let mut due = Some(timestamp(name.time_us));
+        match name.kind {
+            ArchiveObjectKind::Base => drop(pass.bases.insert(name, modified)),
+            ArchiveObjectKind::Part(_) => {
+                *pass.listed_parts.entry(name.owner()).or_default() += 1;
+                // The manifest of a base is written after its parts, and is listed before them.
+                due = pass.bases.get(&name.owner()).copied();
+            }
+            ArchiveObjectKind::Failure { .. } => {
+                pass.recorded.insert(name);
+                due = None;
+            }
+            ArchiveObjectKind::Segment { .. } | ArchiveObjectKind::Registers => {}
+        }
+        if self.damaged.contains(&name.owner()) {
+            pass.still_damaged.extend((name == name.owner()).then_some(name));
+            return;
+        }
+        // A restore reads no idle stamp, failure record or part without a base.
+        let Some(due) = due.filter(|_| !name.is_idle_stamp()) else { return };
+        match (self.recent.get(&(name.time_us, name)), uploaded_size) {
+            (Some(seen), _) => pass.changed.extend((*seen != (size, modified)).then_some(name)),
+            (None, Some(uploaded)) => pass.changed.extend((uploaded != size).then_some(name)),
+            (None, None) if modified > due && Some(modified) >= self.checked_until => {
+                pass.late.insert((modified.duration_since(due), name));
+                if pass.late.len() > UNKNOWN_OBJECTS_READ_MAX {
+                    pass.late.pop_first();
+                }
+            }
+            (None, None) => {}
+        }
+    }
+
+    async fn find_damage(&mut self, folder: &ArchiveFolder, pass: &ListingPass) -> Result<()> {
+        for name in pass.changed.iter().chain(pass.late.iter().map(|(_, name)| name)) {
+            if let Err(error) = folder.repository.get(&folder.path(*name)).await
+                && folder.repository.isolate(error).await?.reason == Corrupt
+            {
+                self.damaged.insert(name.owner());
+            }
+        }
+        for base in pass.bases.keys() {
+            let listed = pass.listed_parts.get(base).copied().unwrap_or_default();
+            if !self.damaged.contains(base) && !self.has_all_parts(folder, *base, listed).await? {
+                self.damaged.insert(*base);
+            }
+        }
+        Ok(())
+    }
+
+    async fn has_all_parts(&mut self, folder: &ArchiveFolder, base: ArchiveName, listed: u64) -> Result<bool> {
         let count = match self.parts.get(&base) {
             Some(count) => *count,
             None => match folder.base(base).await {
                 Ok(manifest) => manifest.parts,
                 Err(error) if error.reason == Corrupt => return Ok(false),
-                Err(error) if error.reason == WrongKey => {
-                    self.wrong_key = Some(error);
-                    return Ok(true);
-                }
-                Err(error) => return Err(error),
+                // The base is unreadable, which is not damage. Counting no parts avoids a read in every scan.
+                Err(error) => folder.repository.isolate(error).await.map(|_| 0)?,
             },
         };
         self.parts.insert(base, count);
-        for part in (0..count).map(|number| base.part(number)) {
-            // A listing is not atomic, and can lack a part of a base that was stored meanwhile.
-            if !listed.contains_key(&part) && is_damaged(folder, part).await? {
+        if listed >= count {
+            return Ok(true);
+        }
+        // A listing is not atomic, and can lack a part of a base that was stored meanwhile.
+        for number in 0..count {
+            if !folder.contains(base.part(number)).await? {
                 return Ok(false);
             }
         }
@@ -130,46 +230,25 @@ impl LogScanner {
     }
 }
 
-fn is_read_by_restore(name: &ArchiveName, listed: &ListedObjects) -> bool {
-    !name.is_idle_stamp()
-        && !matches!(name.kind, ArchiveObjectKind::Failure { .. })
-        && listed.contains_key(&base_of(*name))
-}
-
-/// The base that a part belongs to. Any other name stands for itself.
-fn base_of(name: ArchiveName) -> ArchiveName {
-    match name.kind {
-        ArchiveObjectKind::Part(_) => ArchiveName { kind: ArchiveObjectKind::Base, ..name },
-        _ => name,
-    }
-}
-
 /// The record that takes a damaged base or segment out of the reported windows.
 fn failure_of(name: ArchiveName) -> Option<ArchiveName> {
-    let base = match name.kind {
-        ArchiveObjectKind::Base => name.index,
-        ArchiveObjectKind::Segment { after } => after,
-        ArchiveObjectKind::Part(_) | ArchiveObjectKind::Registers | ArchiveObjectKind::Failure { .. } => return None,
-    };
-    Some(ArchiveName { kind: ArchiveObjectKind::Failure { base }, ..name })
-}
-
-/// An object with another key has passed its checksum. During a key rotation, the next archiver writes such objects.
-async fn is_damaged(folder: &ArchiveFolder, name: ArchiveName) -> Result<bool> {
-    match folder.repository.get(&folder.path(name)).await {
-        Err(error) if !matches!(error.reason, Corrupt | WrongKey) => Err(error),
-        read => Ok(read.is_err_and(|error| error.reason == Corrupt)),
+    match name.kind {
+        ArchiveObjectKind::Base => Some(ArchiveName::failure(name.index, name)),
+        ArchiveObjectKind::Segment { after } => Some(ArchiveName::failure(after, name)),
+        ArchiveObjectKind::Part(_) | ArchiveObjectKind::Registers | ArchiveObjectKind::Failure { .. } => None,
     }
 }
 
 impl Repository {
-    /// The newest range of the log archive in which a scan finds no gap and no damage. It writes nothing.
+    /// The newest range of the log archive that is readable, and in which a scan finds no gap and no damage. It writes nothing.
     pub async fn scan_log(&self, history: HistoryId) -> Result<Option<HistoryWindow>> {
         let folder = ArchiveFolder { repository: self.clone(), history };
-        let objects = self.list(&history.log_prefix()).await?;
-        let mut scanner = LogScanner::default();
-        let listing = scanner.scan(&folder, &objects, &BTreeMap::new()).await?;
-        scanner.ensure_decryptable()?;
-        Ok(listing.intact().windows().pop().map(|window| HistoryWindow::of_archive(history, window)))
+        let mut listing = LogScanner::default().scan(&folder, None, &BTreeMap::new()).await?.listing;
+        let unreadable = folder.unreadable_ranges(&listing).await?;
+        listing.names.extend(unreadable.records);
+        match (listing.intact().windows().pop(), unreadable.cause) {
+            (None, Some(error)) if error.reason == WrongKey => Err(error),
+            (window, _) => Ok(window.map(|window| HistoryWindow::of_archive(history, window))),
+        }
     }
 }

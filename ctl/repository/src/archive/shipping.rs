@@ -1,4 +1,7 @@
 //! Reads the log and uploads it in segments. The two run concurrently, so a stall of one does not delay the other.
+//!
+//! An idle cluster still logs the auditor's probe writes. They change no restorable data, so they do not count as lag, and
+//! they are uploaded only with the next write or after `--idle-every`.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -14,7 +17,7 @@ use super::archiver::{Archiver, RETRY_PAUSE};
 use super::folder::ArchiveFolder;
 use super::locked;
 use super::status::ArchiverActivity;
-use crate::error::FailureReason::{LogGap, StorageUnreachable};
+use crate::error::FailureReason::{AccessDenied, LogGap, StorageUnreachable};
 use crate::error::Result;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -33,6 +36,8 @@ pub(super) struct TimelineWriter<'a> {
     pub shipped: watch::Sender<ShippedLog>,
     /// The sizes of the objects that were stored since the last scan.
     pub uploads: Mutex<BTreeMap<ArchiveName, u64>>,
+    /// The log must be uploaded past this instant, even if it has no writes.
+    awaited: Mutex<Option<Instant>>,
     upload_now: Notify,
     buffer: Mutex<UnshippedLog>,
     stopped: OnceLock<Instant>,
@@ -41,7 +46,10 @@ pub(super) struct TimelineWriter<'a> {
 #[derive(Clone, Copy)]
 pub(super) struct ShippedLog {
     pub index: u64,
+    /// The uploaded segments have every entry that was acknowledged before this instant.
     pub read_at: Option<Instant>,
+    /// The uploaded segments have every write that was acknowledged before this instant. Probe writes may be missing.
+    writes_until: Option<Instant>,
     pub is_final: bool,
 }
 
@@ -68,13 +76,15 @@ impl TimelineWriter<'_> {
     pub fn new(archiver: &Archiver, folder: ArchiveFolder, timeline: u64, start: LogMark) -> TimelineWriter<'_> {
         let buffer =
             Mutex::new(UnshippedLog { segment: LogSegment::after(start), bytes: 0, read_at: None, is_final: false });
-        let shipped = watch::Sender::new(ShippedLog { index: start.index, read_at: None, is_final: false });
+        let shipped =
+            watch::Sender::new(ShippedLog { index: start.index, read_at: None, writes_until: None, is_final: false });
         TimelineWriter {
             archiver,
             folder,
             timeline,
             shipped,
             uploads: Mutex::default(),
+            awaited: Mutex::default(),
             upload_now: Notify::new(),
             buffer,
             stopped: OnceLock::new(),
@@ -91,6 +101,12 @@ impl TimelineWriter<'_> {
     pub fn stop(&self) -> Instant {
         self.upload_now.notify_one();
         *self.stopped.get_or_init(Instant::now)
+    }
+
+    /// Makes the uploaded log reach past `instant` within the usual lag, even if the cluster is idle.
+    pub fn request_upload(&self, instant: Option<Instant>) {
+        let mut awaited = locked(&self.awaited);
+        *awaited = instant.max(*awaited);
     }
 
     async fn read(&self) {
@@ -160,6 +176,11 @@ impl TimelineWriter<'_> {
             let pause = (self.archiver.options.max_lag / 3).saturating_sub(sealed.elapsed());
             tokio::select! { () = sleep(pause) => {}, () = self.upload_now.notified() => {} }
             sealed = Instant::now();
+            if let Some(read_at) = self.idle_until() {
+                self.shipped.send_modify(|shipped| shipped.writes_until = Some(read_at));
+                self.update_lag();
+                continue;
+            }
             let (segment, read_at, is_final) = {
                 let mut buffer = locked(&self.buffer);
                 buffer.bytes = 0;
@@ -176,15 +197,25 @@ impl TimelineWriter<'_> {
                     tokio::spawn(async move { folder.delete(stamp).await });
                 }
             }
-            self.shipped.send_replace(ShippedLog { index: name.index, read_at, is_final });
+            self.shipped.send_replace(ShippedLog { index: name.index, read_at, writes_until: read_at, is_final });
             self.update_lag();
         }
+    }
+
+    /// If the upload can wait, returns the instant up to which the cluster is known to have had no new writes.
+    fn idle_until(&self) -> Option<Instant> {
+        let uploaded = self.shipped.borrow().read_at?;
+        let is_due =
+            uploaded.elapsed() >= self.archiver.options.idle_interval() || Some(uploaded) <= *locked(&self.awaited);
+        let buffer = locked(&self.buffer);
+        let can_wait = !is_due && !buffer.is_final && buffer.bytes < SEGMENT_BYTES && !buffer.segment.has_writes();
+        buffer.read_at.filter(|_| can_wait)
     }
 
     pub fn update_lag(&self) {
         let mut state = self.archiver.state();
         if !state.needs_base {
-            state.archived_at = state.archived_at.max(self.shipped.borrow().read_at);
+            state.archived_at = state.archived_at.max(self.shipped.borrow().writes_until);
         }
     }
 
@@ -201,7 +232,11 @@ impl TimelineWriter<'_> {
             let limit = time_limit(failures) + allowance;
             let slow =
                 |_| Err(StorageUnreachable.error(format!("the storage did not accept a segment within {limit:?}")));
-            let result = timeout(limit, self.put(name, segment)).await.unwrap_or_else(slow);
+            let result = match timeout(limit, self.put(name, segment)).await.unwrap_or_else(slow) {
+                // A write-once bucket may have this segment from another archiver, with other times in its marks.
+                Err(error) if error.reason == AccessDenied && self.folder.segment(name).await.is_ok() => Ok(()),
+                result => result,
+            };
             if self.archiver.report(ArchiverActivity::Uploading, result).is_some() {
                 break;
             }

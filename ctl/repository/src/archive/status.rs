@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
-use quorate_archive::ArchiveListing;
+use quorate_archive::{ArchiveListing, ArchiveName};
 use serde::Serialize;
 
 use crate::error::FailureReason::{ClusterUnavailable, StorageUnreachable};
@@ -28,12 +28,17 @@ pub(super) enum ArchiverActivity {
 #[derive(Debug, Default)]
 pub(super) struct ArchiverState {
     pub history: Option<HistoryId>,
+    /// The summarized listing of the last scan, and the objects that were stored since.
     pub listing: ArchiveListing,
+    /// Failure records for the objects that are unreadable but not damaged. Retention ignores these records.
+    pub unreadable: Vec<ArchiveName>,
     /// Every write acknowledged before this instant can be restored.
     pub archived_at: Option<Instant>,
     pub waits_for_cluster: bool,
     /// Whether the current timeline lacks a base, so that its segments cannot be restored yet.
     pub needs_base: bool,
+    /// Whether a base is due early, because the newest base has an older encryption key.
+    pub wants_base: bool,
     pub failures: BTreeMap<ArchiverActivity, RepositoryError>,
     pub gaps: u64,
     /// The last scan of the backups, and when it began.
@@ -66,10 +71,15 @@ pub struct ArchiverStatus {
 }
 
 impl ArchiverState {
+    /// The listing without damaged and unreadable objects.
+    pub fn restorable(&self) -> ArchiveListing {
+        ArchiveListing { names: self.listing.names.iter().chain(&self.unreadable).copied().collect() }.intact()
+    }
+
     pub fn status(&self, uptime: Duration, max_lag: Duration) -> ArchiverStatus {
         let window = self
             .history
-            .zip(self.listing.intact().windows().pop())
+            .zip(self.restorable().windows().pop())
             .map(|(id, window)| HistoryWindow::of_archive(id, window));
         let age_of_window = || Timestamp::now().duration_since(window?.to_time).try_into().ok();
         let lag = self.archived_at.map(|at| at.elapsed()).or_else(age_of_window).unwrap_or(uptime);

@@ -20,6 +20,9 @@ pub struct BucketFaults {
     pub delete: Option<(&'static str, ErrorKind)>,
     /// The same for listings.
     pub list: Option<(&'static str, ErrorKind)>,
+    /// Reads of paths that contain the first text fail with the second as the response.
+    pub get: Option<(&'static str, &'static str)>,
+    pub is_write_once: bool,
 }
 
 #[derive(Default, Debug)]
@@ -65,6 +68,9 @@ impl ObjectStore for FaultyBucket {
             if self.faults().capacity.is_some_and(|capacity| needed > capacity) {
                 return Err(error(ErrorKind::StorageFull));
             }
+            if self.faults().is_write_once && self.objects.head(path).await.is_ok() {
+                return Err(error(ErrorKind::PermissionDenied));
+            }
             self.objects.put_opts(path, payload, options).await
         })
     }
@@ -96,7 +102,12 @@ impl ObjectStore for FaultyBucket {
     }
 
     fn get_opts<'a: 'f, 'b: 'f, 'f>(&'a self, path: &'b Path, options: GetOptions) -> BoxFuture<'f, Result<GetResult>> {
-        self.objects.get_opts(path, options)
+        match self.faults().get.filter(|(text, _)| path.as_ref().contains(text)) {
+            Some((_, response)) => {
+                Box::pin(async move { Err(object_store::Error::Generic { store: "test", source: response.into() }) })
+            }
+            None => self.objects.get_opts(path, options),
+        }
     }
 
     fn put_multipart_opts<'a: 'f, 'b: 'f, 'f>(

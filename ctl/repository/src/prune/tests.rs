@@ -8,17 +8,18 @@ use tempfile::NamedTempFile;
 
 use super::bucket::{BucketFaults, FaultyBucket};
 use super::*;
-use crate::FailureReason::{AccessDenied, AmbiguousHistory};
+use crate::FailureReason::AccessDenied;
 use crate::envelope::Keyring;
 use crate::manifest::FORMAT;
 
-const HISTORY: HistoryId = HistoryId { dataset_id: 7, incarnation: 1, cluster_id: 1 };
-const OTHER_HISTORY: HistoryId = HistoryId { incarnation: 2, ..HISTORY };
-const KEEP_ONE: RetentionPolicy = RetentionPolicy { keep: NonZeroUsize::new(1), keep_for: None };
+pub(super) const HISTORY: HistoryId = HistoryId { dataset_id: 7, incarnation: 1, cluster_id: 1 };
+pub(super) const OTHER_HISTORY: HistoryId = HistoryId { incarnation: 2, ..HISTORY };
+pub(super) const KEEP_ONE: RetentionPolicy =
+    RetentionPolicy { keep: NonZeroUsize::new(1), keep_for: None, keep_histories_for: None };
 const BACKUP_BYTES: u64 = 10_000;
 
 /// Digits name cuts of the clusters `own` and `partner`, and letters name separate backups. Later names are newer.
-fn manifest(name: char) -> BackupManifest {
+pub(super) fn manifest(name: char) -> BackupManifest {
     let order = i64::from(u32::from(name));
     BackupManifest {
         format: FORMAT,
@@ -40,7 +41,7 @@ fn file_of(bytes: u64) -> NamedTempFile {
 
 /// `health` is `v` for verified, `u` for unverified, `f` for failed, or `t` for verified and then truncated.
 /// Returns the folder.
-async fn store(repository: &Repository, manifest: BackupManifest, health: char) -> String {
+pub(super) async fn store(repository: &Repository, manifest: BackupManifest, health: char) -> String {
     let stored = repository.upload(file_of(BACKUP_BYTES).path(), manifest, |_, _| {}).await.unwrap();
     let (folder, now) = (stored.manifest.data.folder, Timestamp::now());
     if health != 'u' {
@@ -53,14 +54,14 @@ async fn store(repository: &Repository, manifest: BackupManifest, health: char) 
     folder
 }
 
-struct Rig {
-    bucket: Arc<FaultyBucket>,
-    own: Repository,
+pub(super) struct Rig {
+    pub(super) bucket: Arc<FaultyBucket>,
+    pub(super) own: Repository,
 }
 
 impl Rig {
     /// Each word is the name of a backup and its health.
-    async fn new(own: &str, partner: &str) -> Rig {
+    pub(super) async fn new(own: &str, partner: &str) -> Rig {
         let bucket = Arc::new(FaultyBucket::default());
         let root = Repository::new(bucket.clone(), None, String::new(), Keyring::default(), Duration::from_secs(600));
         for (cluster, backups) in [("own", own), ("partner", partner)] {
@@ -71,23 +72,23 @@ impl Rig {
         Rig { bucket, own: root.child("own") }
     }
 
-    fn inject(&self, faults: BucketFaults) {
+    pub(super) fn inject(&self, faults: BucketFaults) {
         *self.bucket.faults.lock().unwrap() = faults;
     }
 
-    async fn prune(&self) -> PruneOutcome {
+    pub(super) async fn prune(&self) -> PruneOutcome {
         self.own.prune(&self.own.inventory().await.unwrap(), HISTORY, KEEP_ONE, false).await
     }
 
     /// The name of each upload that has data, whether or not it has a manifest.
-    async fn stored(&self) -> String {
+    pub(super) async fn stored(&self) -> String {
         let objects = self.own.list("").await.unwrap();
         let parts = objects.iter().filter(|object| object.path.contains("/part-"));
         parts.filter_map(|object| object.path.split('/').nth(2)).collect()
     }
 }
 
-fn reasons(outcome: &PruneOutcome) -> Vec<crate::FailureReason> {
+pub(super) fn reasons(outcome: &PruneOutcome) -> Vec<crate::FailureReason> {
     outcome.failures.iter().map(|error| error.reason).collect()
 }
 
@@ -240,7 +241,8 @@ async fn deleting_the_last_verified_backup_needs_force() {
         ("x", true, Ok(false), "abbc"),
     ] {
         let rig = Rig::new("av bv bu cu", "").await;
-        assert_eq!(rig.own.delete_backup(name, None, force).await.map_err(|error| error.reason), expected, "{name}");
+        let deleted = rig.own.delete_backup(name, None, force).await;
+        assert_eq!(deleted.map(|folders| !folders.is_empty()).map_err(|error| error.reason), expected, "{name}");
         assert_eq!(rig.stored().await, stored, "{name}");
     }
 }
@@ -261,7 +263,7 @@ async fn a_deletion_stays_within_its_name_and_history() {
         if state == "intact" {
             assert_eq!(rig.own.delete_backup("a", None, true).await.unwrap_err().reason, AmbiguousHistory);
         }
-        assert_eq!(rig.own.delete_backup("a", Some(HISTORY), false).await, Ok(true), "{state}");
+        assert_eq!(rig.own.delete_backup("a", Some(HISTORY), false).await.unwrap().len(), 1, "{state}");
         assert_eq!(rig.stored().await, "ba", "{state}");
     }
 }

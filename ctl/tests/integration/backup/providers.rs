@@ -1,4 +1,4 @@
-//! The requests that each storage client sends, recorded by a server with one fixed response.
+//! The requests that each storage client sends, recorded by a server with fixed responses.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -13,6 +13,11 @@ const S3: [(&str, &str); 3] =
 
 /// Returns the URL and the head of each request.
 fn serve(status: &'static str, body: &'static str) -> (String, Receiver<String>) {
+    serve_with(move |_| (status, body))
+}
+
+/// `respond` chooses the status and the body from the head of the request.
+fn serve_with(respond: impl Fn(&str) -> (&'static str, &'static str) + Send + 'static) -> (String, Receiver<String>) {
     let (listener, (sender, requests)) = (TcpListener::bind("127.0.0.1:0").unwrap(), channel());
     let url = format!("http://{}", listener.local_addr().unwrap());
     std::thread::spawn(move || {
@@ -22,6 +27,7 @@ fn serve(status: &'static str, body: &'static str) -> (String, Receiver<String>)
                 reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
             let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
             let _ = reader.read_exact(&mut vec![0; length.unwrap_or(0)]);
+            let (status, body) = respond(&head.join("\n"));
             let _ = sender.send(head.join("\n"));
             let headers = format!("connection: close\r\netag: 1\r\ncontent-length: {}", body.len());
             let _ = write!(socket, "HTTP/1.1 {status}\r\n{headers}\r\n\r\n{body}");
@@ -38,6 +44,15 @@ fn a_web_page_is_not_an_empty_bucket_and_uploads_have_no_optional_checksums() {
     shell.fails("create", "VerificationFailed");
     let upload = requests.try_iter().find(|request| request.starts_with("PUT /bucket/")).unwrap();
     assert!(["checksum", "chunked", "trailer", "if-none-match"].iter().all(|word| !upload.contains(word)), "{upload}");
+
+    // Amazon S3 responds in this way if the bucket has Object Lock.
+    let (url, requests) = serve_with(|head| {
+        let is_refused = head.starts_with("PUT") && !head.contains("x-amz-checksum-sha256:");
+        if is_refused { ("400 Bad Request", "<Code>InvalidRequest</Code>") } else { ("200 OK", "<Result/>") }
+    });
+    shell.with([("QUORATE_STORAGE_ENDPOINT", url)]).ok("create --no-verify");
+    let uploads = requests.try_iter().filter(|request| request.starts_with("PUT"));
+    assert_eq!(Vec::from_iter(uploads.map(|upload| upload.contains("checksum"))), [false, true, true]);
 }
 
 #[test]
@@ -59,6 +74,11 @@ fn workload_identity_is_used_only_on_request() {
     let authority = quorate_testbed::TestAuthority::generate();
     shell.with([("SSL_CERT_FILE", authority.ca())]).fails("list --workload-identity", "AccessDenied");
     assert!(requests.try_recv().unwrap().contains("Credential=POD/"));
+
+    for status in ["404 Not Found", "400 Bad Request"] {
+        let failing = shell.with([("AWS_CONTAINER_CREDENTIALS_FULL_URI", serve(status, "").0)]);
+        assert!(failing.fails("list --workload-identity", "AccessDenied").contains("cannot obtain credentials"));
+    }
 }
 
 #[test]
@@ -78,4 +98,31 @@ fn google_and_azure_use_the_endpoint_and_report_denial() {
         let request = requests.try_recv().unwrap();
         assert!(request.starts_with("GET /bucket?") && request.contains("prefix=a%2F"), "{request}");
     }
+}
+
+#[test]
+fn a_repository_is_not_empty_if_a_later_page_of_its_versions_has_a_backup() {
+    let (url, _requests) = serve_with(|head| {
+        let body = if head.contains("marker=next") {
+            "<R><Contents><Key>a/manifest</Key></Contents><Blob><Name>a/manifest</Name></Blob></R>"
+        } else if head.contains("versions") {
+            "<R><IsTruncated>true</IsTruncated><NextMarker>next</NextMarker></R>"
+        } else {
+            "<R><Blobs/></R>"
+        };
+        ("200 OK", body)
+    });
+    let account = r#"{"private_key":"","private_key_id":"","client_email":"","disable_oauth":true}"#;
+    let shell = BackupShell::new().with([
+        ("QUORATE_STORAGE_ENDPOINT", url.as_str()),
+        ("GOOGLE_SERVICE_ACCOUNT_KEY", account),
+        ("AZURE_STORAGE_ACCOUNT_NAME", "account"),
+        ("AZURE_STORAGE_SAS_KEY", "sig=SECRET"),
+    ]);
+    for scheme in ["gs", "az"] {
+        shell.fails(&format!("fetch out.db --if-exists --repository {scheme}://bucket/a"), "BackupNotFound");
+    }
+    std::fs::write(shell.path("federation.json"), r#"{"type":"external_account"}"#).unwrap();
+    let federated = shell.with([("GOOGLE_APPLICATION_CREDENTIALS", "federation.json")]);
+    assert!(federated.fails("list --repository gs://bucket", "InvalidConfiguration").contains("external_account"));
 }

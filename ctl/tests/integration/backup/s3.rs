@@ -44,6 +44,16 @@ async fn an_encrypted_backup_returns_from_a_bucket_with_a_private_ca() {
     );
     let other = TestAuthority::generate();
     shell.with([("QUORATE_STORAGE_CACERT", other.ca())]).fails("list --storage-timeout 1s", "StorageUnreachable");
+    let pinned = shell.with([("QUORATE_STORAGE_CACERT", authority.ca().with_file_name("s3.crt"))]);
+    assert_eq!(pinned.names().len(), 1, "the server's own certificate can be trusted without its CA");
+
+    let versioning = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+    server.request("PUT", "backups?versioning=", versioning).unwrap();
+    let delete = format!("delete --all --history {}", shell.ok("list")["backups"][0]["history"].as_str().unwrap());
+    shell.fails(&delete, "LastVerifiedBackup");
+    assert!(shell.ok(&format!("{delete} --force"))["warnings"][0].as_str().unwrap().contains("keeps versions"));
+    assert!(shell.fails(fetch, "BackupNotFound").contains("delete markers"));
+    shell.with([("QUORATE_REPOSITORY", server.url("shop/order"))]).fails("fetch out.db", "NoBackup");
 }
 
 #[tokio::test]

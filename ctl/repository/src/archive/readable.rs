@@ -1,0 +1,141 @@
+//! Finds the parts of an archive that are intact but cannot be read, because of a lost key, cold storage or a permission.
+//!
+//! These conditions can end, so they are never recorded in the repository. They usually affect all objects of a period, so a
+//! sample from each base is enough to find them.
+
+use quorate_archive::{ArchiveListing, ArchiveName, ArchiveObjectKind, timestamp};
+
+use super::folder::ArchiveFolder;
+use crate::error::FailureReason::{Corrupt, WrongKey};
+use crate::error::{RepositoryError, Result};
+use crate::keys::KeyEvidence;
+use crate::manifest::HistoryId;
+use crate::restore_points::RestorePoints;
+use crate::store::Repository;
+
+/// Concurrent archivers store overlapping segments. Of those that have the same entry, this many are tried.
+const OVERLAPPING_SEGMENTS_MAX: usize = 3;
+
+#[derive(Default, Debug)]
+pub(super) struct UnreadableRanges {
+    /// Failure records that take the unreadable objects out of the windows.
+    pub records: Vec<ArchiveName>,
+    /// Why the object of the last record is unreadable.
+    pub cause: Option<RepositoryError>,
+}
+
+impl UnreadableRanges {
+    pub fn warning(&self, history: HistoryId) -> Option<String> {
+        let (revision, cause) = (self.records.last()?.revision, self.cause.as_ref()?);
+        Some(format!(
+            "the log archive of {history} is unreadable at revision {revision}, which limits its window: {cause}"
+        ))
+    }
+}
+
+fn has_entries(name: &ArchiveName) -> bool {
+    matches!(name.kind, ArchiveObjectKind::Segment { .. }) && !name.is_idle_stamp()
+}
+
+impl ArchiveFolder {
+    /// Reads each base's manifest, one byte of its data, and the segment that follows it. It also reads the last segment.
+    pub async fn unreadable_ranges(&self, listing: &ArchiveListing) -> Result<UnreadableRanges> {
+        let mut found = UnreadableRanges::default();
+        let mut exclude = |record: ArchiveName, error: RepositoryError| {
+            found.records.push(record);
+            found.cause = Some(error);
+        };
+        let last_segment = listing.names.iter().copied().filter(has_entries).max_by_key(|name| name.time_us);
+        for base in listing.bases() {
+            let followers = listing.followers(base);
+            let segments = followers.iter().copied().filter(has_entries);
+            let starts_at_base =
+                |name: &ArchiveName| matches!(name.kind, ArchiveObjectKind::Segment { after } if after <= base.index);
+            let first: Vec<_> = segments.filter(starts_at_base).take(OVERLAPPING_SEGMENTS_MAX).collect();
+            let last: Vec<_> = last_segment.into_iter().filter(|last| followers.contains(last)).collect();
+            let of_base = match self.obstacle(self.base(base).await.map(drop)).await? {
+                None => self.obstacle(self.repository.probe(&self.path(base.part(0))).await).await?,
+                obstacle => obstacle,
+            };
+            let of_segments = match self.obstacle_of_all(&first).await? {
+                None => self.obstacle_of_all(&last).await?,
+                obstacle => obstacle,
+            };
+            match (of_base, of_segments.zip(followers.last())) {
+                (_, Some((error, end))) => exclude(ArchiveName::failure(base.index, *end), error),
+                (Some(error), None) => exclude(ArchiveName::failure(base.index, base), error),
+                (None, None) => {}
+            }
+        }
+        Ok(found)
+    }
+
+    /// The reason why an object is unreadable. Damage is left to the scanner, and an outage is an error.
+    async fn obstacle(&self, read: Result<()>) -> Result<Option<RepositoryError>> {
+        match read {
+            Err(error) if error.reason != Corrupt => self.repository.isolate(error).await.map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns an obstacle only if all of the objects have one.
+    async fn obstacle_of_all(&self, names: &[ArchiveName]) -> Result<Option<RepositoryError>> {
+        let mut obstacle = None;
+        for name in names {
+            obstacle = self.obstacle(self.repository.get(&self.path(*name)).await.map(drop)).await?;
+            if obstacle.is_none() {
+                break;
+            }
+        }
+        Ok(obstacle)
+    }
+}
+
+impl Repository {
+    /// Removes what cannot be read from the reported windows of one history, or of all. Returns a warning for each history
+    /// whose window became shorter.
+    pub async fn exclude_unreadable(&self, points: &mut RestorePoints, only: Option<HistoryId>) -> Result<Vec<String>> {
+        let mut warnings = Vec::new();
+        for (history, listing) in &mut points.listings {
+            if only.is_none_or(|only| only == *history) {
+                let folder = ArchiveFolder { repository: self.clone(), history: *history };
+                let unreadable = folder.unreadable_ranges(listing).await?;
+                warnings.extend(unreadable.warning(*history));
+                listing.names.extend(unreadable.records);
+            }
+        }
+        Ok(warnings)
+    }
+
+    /// The positions in the key file, from 1, of the older keys that no backup or archive needs. Call this after
+    /// [`Repository::exclude_unreadable`] has read all histories. It returns no key if the key of any object is unknown.
+    pub async fn unused_keys(&self, points: &RestorePoints) -> Vec<usize> {
+        if self.keys().unused().is_empty() {
+            return Vec::new();
+        }
+        for (history, listing) in &points.listings {
+            let folder = ArchiveFolder { repository: self.clone(), history: *history };
+            let copies = || listing.names.iter().filter(|name| name.kind == ArchiveObjectKind::Registers);
+            let ends = [copies().min_by_key(|name| name.time_us), copies().max_by_key(|name| name.time_us)];
+            for copy in ends.into_iter().flatten() {
+                // The keyring records which key decrypts the object.
+                let _ = self.get(&folder.path(*copy)).await;
+            }
+        }
+        if self.has_failed_reads() { Vec::new() } else { self.keys().unused() }
+    }
+
+    /// Whether the key file can read the newest base and the newest segment of a history.
+    pub(crate) async fn archive_key_evidence(&self, history: HistoryId) -> Result<Vec<KeyEvidence>> {
+        let folder = ArchiveFolder { repository: self.clone(), history };
+        let (listing, mut evidence) = (folder.summary().await?, Vec::new());
+        let segment = listing.names.iter().copied().filter(has_entries).max_by_key(|name| name.time_us);
+        for name in listing.bases().into_iter().max_by_key(|base| base.time_us).into_iter().chain(segment) {
+            match self.get(&folder.path(name)).await {
+                Err(error) if error.reason != WrongKey => drop(self.isolate(error).await?),
+                read => evidence.push((timestamp(name.time_us), read.map(drop))),
+            }
+        }
+        Ok(evidence)
+    }
+}

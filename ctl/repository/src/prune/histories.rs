@@ -1,0 +1,145 @@
+//! Removes whole histories, with their backups and their log archives.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use quorate_archive::{ArchiveName, ArchiveObjectKind, timestamp};
+
+use super::PruneOutcome;
+use crate::error::FailureReason::{LastVerifiedBackup, StorageUnreachable};
+use crate::error::Result;
+use crate::inventory::{Inventory, StoredBackup};
+use crate::manifest::{HistoryId, MANIFEST};
+use crate::store::{RefusedDeletions, Repository, StoredObject};
+
+/// An empty object in an earlier history. Its modification time starts the period for which that history is kept.
+const SUPERSEDED: &str = "superseded";
+/// The incarnation of a restored history is the time of its restore, in microseconds since this Unix time, 2026-01-01.
+const INCARNATION_EPOCH_US: u64 = 1_767_225_600_000_000;
+/// The last upload of a replaced history can follow the restore by this much, which includes small clock errors.
+const LAST_UPLOAD_GRACE_US: u64 = 300_000_000;
+
+/// The modification times of the objects of a history.
+#[derive(Default)]
+struct HistoryTimes {
+    oldest: Option<Timestamp>,
+    newest: Option<Timestamp>,
+    superseded: Option<Timestamp>,
+}
+
+impl HistoryTimes {
+    /// Whether this history stopped changing before the history `later` began. Otherwise `later` may be a restored copy that
+    /// runs next to the original. Retention removes the oldest objects of `later`, so they alone do not show when it began.
+    fn ended_before(&self, later: HistoryId, later_times: &HistoryTimes) -> bool {
+        let restored = timestamp(later.incarnation.saturating_add(INCARNATION_EPOCH_US + LAST_UPLOAD_GRACE_US));
+        self.newest <= later_times.oldest.min(Some(restored))
+            && self.superseded.is_none_or(|superseded| self.newest <= Some(superseded))
+    }
+}
+
+/// Whether `current` follows `old` by restores of the same dataset, and has verified backups that can replace those of `old`.
+fn supersedes(inventory: &Inventory, current: HistoryId, old: HistoryId) -> bool {
+    let is_usable = |backup: &&StoredBackup| backup.health.is_verified() && inventory.is_complete(backup);
+    let verified: Vec<_> = inventory.of_history(current).filter(is_usable).map(|backup| &backup.manifest).collect();
+    let had_cut = inventory.of_history(old).any(|backup| !backup.manifest.cut.is_empty());
+    old.dataset_id != 0
+        && old.dataset_id == current.dataset_id
+        && current.incarnation > old.incarnation.max(1)
+        && verified.iter().any(|manifest| manifest.has_values())
+        && (!had_cut || verified.iter().any(|manifest| !manifest.cut.is_empty()))
+}
+
+/// For a backup's manifest or an archived base, the start of the paths of all objects that belong to it.
+fn committed_prefix(path: &str) -> Option<&str> {
+    let is_base = ArchiveName::parse(path).is_some_and(|name| name.kind == ArchiveObjectKind::Base);
+    path.strip_suffix(if is_base { "base" } else { MANIFEST })
+}
+
+impl Repository {
+    /// Removes the histories that `current` has superseded for at least `period`.
+    pub(super) async fn prune_histories(
+        &self,
+        inventory: &Inventory,
+        current: HistoryId,
+        period: Duration,
+        dry_run: bool,
+        outcome: &mut PruneOutcome,
+    ) -> Result<()> {
+        // Age is measured by both the local clock and the clock of the storage, in case either runs ahead.
+        let now = inventory.modified.min(Timestamp::now());
+        for old in self.histories().await?.into_iter().filter(|old| supersedes(inventory, current, *old)) {
+            let times = self.history_times(old).await?;
+            if !times.ended_before(current, &self.history_times(current).await?) {
+                continue;
+            }
+            let age = times.superseded.and_then(|since| Duration::try_from(now.duration_since(since)).ok());
+            if age.unwrap_or_default() < period {
+                if times.superseded.is_none() && !dry_run {
+                    self.put(&format!("{old}/{SUPERSEDED}"), bytes::Bytes::new()).await?;
+                }
+                continue;
+            }
+            let removed = if dry_run { Ok(()) } else { self.remove_history(old).await };
+            match removed.map_err(|error| error.about(format!("cannot remove history {old}"))) {
+                Ok(()) => {
+                    outcome.histories.push(old);
+                    outcome.folders.push(old.to_string());
+                }
+                Err(error) if error.reason == StorageUnreachable => return Err(error),
+                Err(error) => outcome.failures.push(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes a history, and returns whether it existed. Without `force`, a later history must supersede it.
+    pub async fn delete_history(&self, history: HistoryId, force: bool) -> Result<bool> {
+        let histories = self.histories().await?;
+        if !histories.contains(&history) {
+            return Ok(false);
+        }
+        if !force {
+            let inventory = self.inventory().await?;
+            let (times, mut is_replaced) = (self.history_times(history).await?, false);
+            for later in histories.into_iter().filter(|later| supersedes(&inventory, *later, history)) {
+                is_replaced |= times.ended_before(later, &self.history_times(later).await?);
+            }
+            if !is_replaced {
+                return Err(LastVerifiedBackup.error(format!(
+                    "history {history} may be in use or have the only copy of its data, because no history of its dataset \
+                     began after its last change and has a verified backup: check it, then use --force"
+                )));
+            }
+        }
+        self.remove_history(history).await.map(|()| true)
+    }
+
+    async fn history_times(&self, history: HistoryId) -> Result<HistoryTimes> {
+        let (mut pages, mut times) = (self.pages(&history.to_string(), None)?, HistoryTimes::default());
+        let marker = format!("{history}/{SUPERSEDED}");
+        while let Some(page) = pages.next_page().await? {
+            for StoredObject { path, modified, .. } in page {
+                if path == marker {
+                    times.superseded = Some(modified);
+                } else {
+                    times.oldest = Some(times.oldest.map_or(modified, |oldest| oldest.min(modified)));
+                    times.newest = times.newest.max(Some(modified));
+                }
+            }
+        }
+        Ok(times)
+    }
+
+    /// Manifests and bases are deleted first, so that an interruption leaves nothing listed without its data.
+    async fn remove_history(&self, history: HistoryId) -> Result<()> {
+        let (folder, mut locked) = (history.to_string(), RefusedDeletions::default());
+        self.delete_matching(&folder, None, |path| committed_prefix(path).is_some(), &mut locked).await?;
+        if locked.0.is_empty() {
+            return self.delete_folder(&folder).await;
+        }
+        let kept: Vec<_> = locked.0.iter().filter_map(|(path, _)| committed_prefix(path)).collect();
+        let is_unneeded = |path: &str| !kept.iter().any(|prefix| path.starts_with(prefix));
+        self.delete_matching(&folder, None, is_unneeded, &mut RefusedDeletions::default()).await?;
+        locked.ensure_none()
+    }
+}

@@ -1,0 +1,166 @@
+//! Unreadable backups, write-once buckets, and the removal of earlier histories.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use super::bucket::BucketFaults;
+use super::tests::{HISTORY, KEEP_ONE, OTHER_HISTORY, Rig, manifest, reasons, store};
+use super::*;
+use crate::FailureReason::{AccessDenied, ColdStorage, WrongKey};
+use crate::envelope::Keyring;
+use crate::{BackupState, FailureReason, RestorePoint, RestoreSelector};
+
+/// The incarnation gives a restore time in the 23rd century, after every object that a test stores.
+const SUCCESSOR: HistoryId = HistoryId { incarnation: 200 * 365 * 86_400_000_000, ..HISTORY };
+const COLD: &str = "status code: 403 Forbidden: <Code>InvalidObjectState</Code>";
+
+/// The name of the backup that a restore selects.
+async fn selected(repository: &Repository, name: Option<&str>) -> Result<String, FailureReason> {
+    let points = repository.restore_points().await.unwrap();
+    let selector = RestoreSelector { backup: name.map(str::to_owned), ..RestoreSelector::default() };
+    match repository.select(&points, &selector).await.map_err(|error| error.reason)? {
+        RestorePoint::Backup(backup) => Ok(backup.manifest.name.clone()),
+        RestorePoint::Archive(..) => panic!("the repository has no archive"),
+    }
+}
+
+/// Stores a verified backup that is newer than all objects in the bucket.
+async fn store_now(repository: &Repository, manifest: BackupManifest) {
+    // Modification times have a resolution of one millisecond.
+    tokio::time::sleep(Duration::from_millis(2)).await;
+    store(repository, BackupManifest { created_at: Timestamp::now(), ..manifest }, 'v').await;
+}
+
+#[tokio::test]
+async fn an_unreadable_backup_blocks_no_other() {
+    for (response, reason) in
+        [(COLD, ColdStorage), ("status code: 403 Forbidden", AccessDenied), ("status code: 500", StorageUnreachable)]
+    {
+        let rig = Rig::new("av bv", "").await;
+        store_now(&rig.own, manifest('c')).await;
+        rig.inject(BucketFaults { get: Some(("/backups/a/", response)), ..BucketFaults::default() });
+        assert_eq!(rig.own.inventory_for_upload().await.unwrap().warnings().len(), 1);
+        assert_eq!(selected(&rig.own, None).await.as_deref(), Ok("c"));
+        assert_eq!(selected(&rig.own, Some("a")).await, Err(reason));
+        let states = rig.own.scan_backups(HISTORY, &["a", "b"]).await;
+        assert_eq!(states, Ok(vec![BackupState::Unreadable, BackupState::Intact]));
+        assert_eq!(rig.prune().await.backups, ["b"]);
+        assert_eq!(rig.own.delete_backup("a", None, false).await.unwrap_err().reason, reason);
+        rig.own.delete_backup("a", None, true).await.unwrap();
+        assert_eq!(rig.stored().await, "c");
+    }
+}
+
+#[tokio::test]
+async fn a_restore_does_not_pass_over_an_unreadable_backup_that_may_have_the_latest_data() {
+    let replacement = HistoryId { dataset_id: 8, ..HISTORY };
+    let empty = BackupManifest { history: replacement, revision: 1, keys: 0, ..manifest('b') };
+    for (later, unreadable) in [(manifest('b'), "/backups/b/"), (empty, "/backups/a/")] {
+        let rig = Rig::new("av", "").await;
+        store_now(&rig.own, later).await;
+        rig.inject(BucketFaults { get: Some((unreadable, COLD)), ..BucketFaults::default() });
+        assert_eq!(selected(&rig.own, None).await, Err(ColdStorage), "{unreadable}");
+    }
+}
+
+#[tokio::test]
+async fn partners_do_not_choose_different_cuts_if_one_is_unreadable() {
+    let rig = Rig::new("1v 2v 3v", "1v 2v 3v").await;
+    let path = "partner/0000000000000007-0000000000000001-1/backups/3/";
+    rig.inject(BucketFaults { get: Some((path, COLD)), ..BucketFaults::default() });
+    assert_eq!(selected(&rig.own, None).await, Err(ColdStorage));
+}
+
+#[tokio::test]
+async fn only_a_key_file_that_reads_the_newest_backup_or_declares_a_loss_may_add_backups() {
+    let rig = Rig::new("", "").await;
+    let [old, new] = ["old", "new"].map(|name| name.repeat(11));
+    let with = |file: &str| {
+        let keys = Keyring::parse(file.as_bytes()).unwrap();
+        Repository::new(rig.bucket.clone(), None, String::new(), keys, Duration::from_secs(600))
+    };
+    let check = async |file: &str| with(file).inventory_for_upload().await.map(drop).map_err(|error| error.reason);
+    store_now(&with(&old), manifest('a')).await;
+    assert_eq!((check(&new).await, check(&format!("{new}\nlost-keys")).await), (Err(WrongKey), Ok(())));
+    store_now(&with(&new), manifest('b')).await;
+    assert_eq!((check(&new).await, check(&old).await), (Ok(()), Err(WrongKey)));
+    assert_eq!(selected(&with(&new), None).await.as_deref(), Ok("b"));
+    assert_eq!(selected(&with(&old), None).await, Err(WrongKey));
+}
+
+#[tokio::test]
+async fn a_write_once_bucket_accepts_a_repeated_upload_only_with_the_same_payload() {
+    let rig = Rig::new("", "").await;
+    rig.inject(BucketFaults { is_write_once: true, ..BucketFaults::default() });
+    for (payload, expected) in [("first", Ok(())), ("first", Ok(())), ("other", Err(AccessDenied))] {
+        assert_eq!(rig.own.put("object", payload.into()).await.map_err(|error| error.reason), expected);
+    }
+}
+
+#[tokio::test]
+async fn an_earlier_history_is_pruned_only_if_a_verified_successor_replaces_it() {
+    let successor = BackupManifest { history: SUCCESSOR, ..manifest('x') };
+    let unrelated = HistoryId { dataset_id: 8, ..SUCCESSOR };
+    for (case, old, new, health, hours, stored) in [
+        ("replaced", "av bv", successor.clone(), 'v', Some(0), "x"),
+        ("without the flag", "av bv", successor.clone(), 'v', None, "abx"),
+        ("too recent", "av bv", successor.clone(), 'v', Some(1), "abx"),
+        ("unverified", "av", successor.clone(), 'u', Some(0), "ax"),
+        ("incomplete", "av", successor.clone(), 't', Some(0), "ax"),
+        ("empty", "av", BackupManifest { keys: 0, ..successor.clone() }, 'v', Some(0), "ax"),
+        ("no new cut", "1v", successor.clone(), 'v', Some(0), "1x"),
+        ("another dataset", "av", BackupManifest { history: unrelated, ..successor.clone() }, 'v', Some(0), "ax"),
+    ] {
+        let (rig, current) = (Rig::new(old, "").await, new.history);
+        rig.own.put(&format!("{}/segment", HISTORY.log_prefix()), "log".into()).await.unwrap();
+        store(&rig.own, new, health).await;
+        let policy = RetentionPolicy { keep_histories_for: hours.map(Duration::from_hours), ..KEEP_ONE };
+        let inventory = rig.own.inventory().await.unwrap();
+        for dry_run in [true, false] {
+            let outcome = rig.own.prune(&inventory, current, policy, dry_run).await;
+            assert_eq!((outcome.histories == [HISTORY], reasons(&outcome)), (stored == "x", vec![]), "{case}");
+        }
+        assert_eq!(rig.stored().await, stored, "{case}");
+        assert_eq!(rig.own.histories().await.unwrap().contains(&HISTORY), stored != "x", "{case}");
+    }
+}
+
+#[tokio::test]
+async fn the_period_of_an_earlier_history_begins_when_pruning_first_finds_it_replaced() {
+    let rig = Rig::new("av", "").await;
+    let policy = RetentionPolicy { keep_histories_for: Some(Duration::from_millis(1)), ..KEEP_ONE };
+    for (name, stored) in [('x', "ax"), ('y', "y")] {
+        store_now(&rig.own, BackupManifest { history: SUCCESSOR, ..manifest(name) }).await;
+        rig.own.prune(&rig.own.inventory().await.unwrap(), SUCCESSOR, policy, false).await;
+        assert_eq!(rig.stored().await, stored);
+    }
+}
+
+#[tokio::test]
+async fn a_restored_copy_does_not_replace_a_history_that_is_still_written() {
+    // `OTHER_HISTORY` was restored long ago, so its only backup is later than the last backup of the original.
+    for (copy, names) in [(SUCCESSOR, "axb"), (OTHER_HISTORY, "abx")] {
+        let rig = Rig::new("", "").await;
+        for name in names.chars() {
+            store_now(&rig.own, BackupManifest { history: if name == 'x' { copy } else { HISTORY }, ..manifest(name) })
+                .await;
+        }
+        let policy = RetentionPolicy { keep_histories_for: Some(Duration::ZERO), ..KEEP_ONE };
+        rig.own.prune(&rig.own.inventory().await.unwrap(), copy, policy, false).await;
+        assert_eq!(rig.own.delete_history(HISTORY, false).await.unwrap_err().reason, LastVerifiedBackup);
+        assert_eq!(rig.stored().await, "abx", "{names}");
+    }
+}
+
+#[tokio::test]
+async fn deleting_a_history_needs_force_and_keeps_a_locked_backup_complete() {
+    let rig = Rig::new("av bv", "").await;
+    assert_eq!(rig.own.delete_history(HISTORY, false).await.unwrap_err().reason, LastVerifiedBackup);
+    rig.inject(BucketFaults { delete: Some(("/backups/a/", ErrorKind::PermissionDenied)), ..BucketFaults::default() });
+    assert_eq!(rig.own.delete_history(HISTORY, true).await.unwrap_err().reason, AccessDenied);
+    assert_eq!(rig.stored().await, "a");
+    rig.inject(BucketFaults::default());
+    for existed in [true, false] {
+        assert_eq!(rig.own.delete_history(HISTORY, true).await, Ok(existed));
+    }
+}
