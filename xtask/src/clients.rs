@@ -1,4 +1,4 @@
-//! Checks the Go and Python clients, and runs the inventory drill with all three clients installed from packages.
+//! Checks the Go and Python clients, and runs the example applications with all three clients installed from packages.
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -16,6 +16,17 @@ use crate::tools::run::step;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const GO_MODULE: &str = "quorate.dev/client";
 
+/// The Python tests mostly wait, so they run in concurrent groups. Together, the groups select every test.
+const PYTHON_GROUPS: [&str; 3] = [
+    "tests/test_keys.py tests/test_isolation.py",
+    "tests/test_scenarios.py tests/test_asyncio.py",
+    "tests --ignore=tests/test_keys.py --ignore=tests/test_isolation.py --ignore=tests/test_scenarios.py \
+     --ignore=tests/test_asyncio.py",
+];
+/// The tests that depend most on the behavior of grpcio and protobuf.
+const OLDEST_PYTHON_TESTS: &str = "tests/test_scenarios.py tests/test_processes.py::test_close_waits_for_all_threads \
+     tests/test_asyncio.py::test_cancellation_at_every_await_leaks_nothing[use_a_lock]";
+
 pub fn suite(programs: &Programs) -> Result<()> {
     let suite = ClientSuite::new(programs)?;
     step("clients", "generated code, formatting, lints and types", || suite.lint())?;
@@ -25,10 +36,14 @@ pub fn suite(programs: &Programs) -> Result<()> {
     std::thread::scope(|scope| {
         let rust = scope.spawn(|| suite.install_crates());
         let go = step("clients", "Go tests", || suite.run("go", "go test -vet=off -count=1 -timeout=15m ."));
-        let python = step("clients", "Python tests", || suite.pytest("tests"));
+        let python = step("clients", "Python tests", || suite.python_tests());
         step("clients", "crates", || rust.join().expect("the build thread does not panic")).and(go).and(python)
     })?;
-    step("clients", "inventory drill", || suite.pytest("tests/inventory_drill.py"))
+    std::thread::scope(|scope| {
+        let shop = scope.spawn(|| suite.pytest("tests/shop_drill.py"));
+        let inventory = step("clients", "inventory drill", || suite.pytest("tests/inventory_drill.py"));
+        step("clients", "FastAPI drill", || shop.join().expect("a test thread does not panic")).and(inventory)
+    })
 }
 
 fn source(path: &str) -> PathBuf {
@@ -74,7 +89,28 @@ impl ClientSuite {
     }
 
     fn pytest(&self, tests: &str) -> Result<()> {
-        self.run("python", &format!("timeout 900 pytest -q -o faulthandler_timeout=180 {tests}"))
+        cmd::run(&mut self.pytest_command(tests))
+    }
+
+    fn pytest_command(&self, tests: &str) -> Command {
+        let line = format!("timeout 900 pytest -q -p no:cacheprovider -o faulthandler_timeout=180 {tests}");
+        self.command(&source("python"), &line)
+    }
+
+    fn python_tests(&self) -> Result<()> {
+        std::thread::scope(|scope| {
+            let groups = PYTHON_GROUPS.map(|tests| scope.spawn(move || self.pytest(tests)));
+            let oldest = self.test_oldest_dependencies();
+            groups.into_iter().try_for_each(|group| group.join().expect("a test thread does not panic")).and(oldest)
+        })
+    }
+
+    fn test_oldest_dependencies(&self) -> Result<()> {
+        let install = "pip -q --disable-pip-version-check install --no-compile --no-deps --target oldest -r";
+        cmd::run(self.command(self.apps.path(), install).arg(source("python/requirements-oldest.txt")))?;
+        let path = std::env::join_paths([self.app("oldest"), self.app("site")])?;
+        cmd::run(self.pytest_command(OLDEST_PYTHON_TESTS).env("PYTHONPATH", path))
+            .context("the Python client failed with the releases in requirements-oldest.txt")
     }
 
     fn lint(&self) -> Result<()> {
@@ -92,7 +128,9 @@ impl ClientSuite {
         let install = "pip -q --disable-pip-version-check install --no-index --no-deps --target site";
         cmd::run(self.command(self.apps.path(), install).arg(packages::python(self.apps.path())?))?;
         ensure!(self.app("site/quorate/py.typed").exists(), "the wheel lacks py.typed");
-        fs::copy(source("python/examples/inventory.py"), self.app("inventory.py"))?;
+        for example in ["inventory.py", "shop.py"] {
+            fs::copy(source("python/examples").join(example), self.app(example))?;
+        }
         Ok(())
     }
 

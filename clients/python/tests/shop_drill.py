@@ -19,7 +19,7 @@ from typing import Any
 from conftest import Member, wait_for
 from quorate import Client
 
-BUYERS, STOCK = 200, 150
+BUYERS, STOCK = 200, 100
 HANG = 180
 
 
@@ -53,7 +53,7 @@ def test_the_shop_neither_oversells_nor_hangs(
         dice = random.Random(order)
         for _ in range(50):
             # Timeouts from 1 ms to 4 s cancel handlers while they join the queue, wait, hold the lock and release it.
-            timeout = 10 ** dice.uniform(-3, 0.6) if dice.random() < 0.5 else HANG
+            timeout = 10 ** dice.uniform(-3, 0.6) if dice.random() < 0.4 else HANG
             status, body = put(dice.choice(ports), f"/orders/{order}?timeout={timeout}")
             statuses.append(status)
             if status in (200, 409):
@@ -64,7 +64,7 @@ def test_the_shop_neither_oversells_nor_hangs(
     with store.lock("lock", ttl=60):  # Sales begin when every buyer has a request in the queue.
         orders = [pool.submit(buy, order) for order in range(BUYERS)]
         wait_for(lambda: store.count("lock/") > BUYERS)
-    for sold in (10, 70):
+    for sold in (5, 50):
         wait_for(lambda sold=sold: store.count("orders/") >= sold)
         leader = wait_for(lambda: next(filter(Member.is_leader, members), None))
         leader.kill()

@@ -95,7 +95,8 @@ def test_parent_and_children_work_after_a_fork_with_open_calls(quorate_member: M
 
 def test_a_child_of_an_open_asyncio_client_refuses_clients(quorate_member: Member) -> None:
     program = """
-        import asyncio, os, sys, quorate
+        import os; os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"  # gRPC's own fork handlers can crash the parent.
+        import asyncio, sys, quorate
         def fork():
             if (child := os.fork()) == 0:
                 try:
@@ -111,6 +112,19 @@ def test_a_child_of_an_open_asyncio_client_refuses_clients(quorate_member: Membe
         asyncio.run(main())
     """
     assert python(quorate_member, program) == "CONFIGURATION"
+
+
+def test_a_loop_that_ends_with_an_open_client_logs_no_error(quorate_member: Member) -> None:
+    program = """
+        import asyncio, logging, sys, quorate
+        logging.basicConfig(stream=sys.stdout, level=logging.ERROR)
+        client, kept = quorate.aio.Client(sys.argv[1]), []
+        async def main():
+            kept.extend([await client.lock("lock"), await client.cache("k"), asyncio.create_task(client.get("k"))])
+            await asyncio.sleep(0)
+        asyncio.run(main())
+    """
+    assert "RpcFailure" not in python(quorate_member, program)
 
 
 def test_gevent_runs_more_waiters_than_its_pool_has_threads(quorate_member: Member) -> None:

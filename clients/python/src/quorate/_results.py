@@ -59,6 +59,7 @@ class Status:
     """The state of the member that the client is connected to. `leader` is 0 if the member knows no leader."""
 
     version: str
+    """The release of etcd whose API the member serves."""
     cluster_id: int
     member_id: int
     leader: int

@@ -94,15 +94,21 @@ class _Channel:
         call: Any = self._raw.unary_unary(method, _serialize)(request, timeout=timeout, metadata=_metadata(headers))
         self._calls.add(call)
 
-        async def finish() -> Reply:
-            with _as_rpc_failure():
-                return Reply(await call, dict(tuple(await call.trailing_metadata() or ())))
+        async def finish() -> Reply | RpcFailure:
+            try:
+                with _as_rpc_failure():
+                    return Reply(await call, dict(tuple(await call.trailing_metadata() or ())))
+            except RpcFailure as failure:
+                return failure  # asyncio.run logs a task that raises an error when the loop cancels it.
 
         try:
-            return await self._runtime.shield(finish)
+            result = await self._runtime.shield(finish)
         except asyncio.CancelledError:
             call.cancel()
             raise
+        if isinstance(result, RpcFailure):
+            raise RpcFailure(result.code, result.message, result.trailers)
+        return result
 
     def stream(self, method: str, request: Message, headers: Headers, *, duplex: bool) -> _Stream:
         if self.is_closed:
