@@ -109,7 +109,7 @@ pub struct Options {
     /// The limit on learners added through the etcd API. It does not apply to the operator.
     pub learners_max: usize,
     pub authenticator: Arc<Authenticator>,
-    /// Whether the member was started as the operator starts it: as a seed that awaits activation, or with URLs to join.
+    /// Whether the member was started as the operator starts it: in a pod, and awaiting activation or with URLs to join.
     pub has_operator: bool,
 }
 
@@ -125,7 +125,8 @@ impl Options {
             notify_socket: args.notify_socket.clone(),
             learners_max: args.max_learners,
             authenticator: Arc::new(Authenticator::open(&args.auth)?),
-            has_operator: args.await_activation || !args.join_urls.is_empty(),
+            has_operator: std::env::var_os("KUBERNETES_SERVICE_HOST").is_some()
+                && (args.await_activation || !args.join_urls.is_empty()),
         })
     }
 }
