@@ -128,7 +128,7 @@ impl HoldArgs {
         let client = invocation.client().await?;
         let (endpoints, mut signals) = (invocation.connection.config()?.endpoints, ForwardedSignals::listen()?);
         let acquired = tokio::select! {
-            held = acquire(&client) => held.map_err(Some),
+            held = acquire(client) => held.map_err(Some),
             _ = signals.next() => Err(None),
         };
         let held = match acquired {

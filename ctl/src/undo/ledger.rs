@@ -181,7 +181,7 @@ pub(super) struct UndoLedger {
     /// The number of deleted keys that come back with a value from after the last good revision.
     pub newer_values: usize,
     /// The first revision that put a key of the mistake back. An earlier attempt at this undo may have begun there.
-    undo_began_at: Option<i64>,
+    pub undo_began_at: Option<i64>,
     is_sealed: bool,
 }
 

@@ -263,12 +263,18 @@ impl UndoArgs {
     fn resume_hint(&self, run: &UndoRun) -> String {
         let mut flags = match &run.ledger.mistake {
             Mistake::Revisions { revisions, .. } => format!("--revision {}", text::revisions(revisions)),
+            Mistake::NextWrite { .. }
+                if let Some(revisions) =
+                    run.ledger.mistaken_revisions.as_ref().filter(|_| self.overwrite.is_none()) =>
+            {
+                format!("--revision {}", text::revisions(revisions))
+            }
             open_ended => format!("--to-revision {}", open_ended.first_revision() - 1),
         };
         if self.overwrite.is_some() {
             flags += &format!(" --overwrite={}", run.choices.overwrite_until);
         }
-        format!("writing; if this is interrupted, repeat the command, which selects {flags}")
+        format!("writing; if this is interrupted, resume by running the command with {flags}")
     }
 
     /// Prints what was written, and gives an error the context that determines the exit status.

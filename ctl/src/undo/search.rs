@@ -36,7 +36,15 @@ impl MistakeSearch {
 
     /// Returns the sealed ledger of the chosen mistake.
     pub fn finish(self) -> UndoLedger {
-        let deletions = self.deletions.filter(|deletions| deletions.mistaken_keys() >= self.ledger.mistaken_keys());
+        let next_write = &self.ledger;
+        // A repeated command must not turn to deletions that were made after its first attempt. A single key that returns to its
+        // earlier value is not evidence of an attempt, because ordinary traffic does that too.
+        let attempted_at = next_write.undo_began_at.filter(|_| next_write.mistaken_keys() > 1);
+        let deletions = self.deletions.filter(|deletions| {
+            let first = deletions.mistaken_revisions.as_ref().map(|revisions| *revisions.start());
+            let follows_attempt = attempted_at.zip(first).is_some_and(|(attempt, first)| attempt < first);
+            !follows_attempt && deletions.mistaken_keys() >= next_write.mistaken_keys()
+        });
         let mut ledger = deletions.unwrap_or(self.ledger);
         ledger.seal();
         ledger

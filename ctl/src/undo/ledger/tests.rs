@@ -192,3 +192,12 @@ fn a_resumed_undo_keeps_every_write_that_followed_its_first_attempt() {
 fn interruptions(mistakes: &[Mistake]) -> impl Iterator<Item = (&Mistake, bool, usize)> {
     mistakes.iter().flat_map(|mistake| (1..=6).flat_map(move |done| [(mistake, false, done), (mistake, true, done)]))
 }
+
+#[test]
+fn a_repeated_undo_does_not_turn_to_later_deletions() {
+    let mut store = Store::of("a=1 b=1 x=1 y=1 z=1; a=2 b=2");
+    store.undo(&AFTER_FIRST_WRITE, false, 1);
+    store.run("-x -y -z");
+    store.undo(&AFTER_FIRST_WRITE, false, usize::MAX);
+    assert_eq!(store.contents(), "a=1 b=1");
+}
