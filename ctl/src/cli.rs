@@ -157,7 +157,7 @@ fn report(error: &anyhow::Error, format: OutputFormat) -> ExitCode {
     let is_usage = error.downcast_ref::<UsageError>().is_some();
     let (reason, outcome) = match (failed_call, error.downcast_ref()) {
         (Some(error), _) => (error.reason().as_str(), error.outcome()),
-        // A reader such as `head` has seen enough.
+        // A closed pipe is not an error: a reader such as `head` has read all that it needs.
         (_, Some(OutputFailed(cause))) if cause.kind() == ErrorKind::BrokenPipe => return ExitCode::SUCCESS,
         (_, Some(_)) => ("RESPONSE_LOST", Outcome::Applied),
         (None, None) => (if is_usage { "USAGE" } else { "OTHER" }, Outcome::NotApplied),
@@ -183,7 +183,7 @@ fn report(error: &anyhow::Error, format: OutputFormat) -> ExitCode {
     match outcome {
         _ if is_usage => EXIT_USAGE.into(),
         _ if is_partial => EXIT_PARTLY_UNDONE.into(),
-        // A script must not take the writes of the `else` branch for those that it asked for.
+        // Exit with a failure if a condition was false, so that a script does not mistake the `else` branch for success.
         _ if succeeded == Some(false) => ExitCode::FAILURE,
         Outcome::NotApplied => ExitCode::FAILURE,
         Outcome::Unknown => EXIT_UNKNOWN.into(),

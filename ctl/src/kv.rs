@@ -1,4 +1,4 @@
-//! `get`, `put`, `del` and `txn`.
+//! The `get`, `put`, `del` and `txn` commands.
 
 use std::ffi::OsString;
 use std::process::ExitCode;

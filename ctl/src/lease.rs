@@ -1,4 +1,4 @@
-//! `lease`.
+//! The `lease` commands.
 
 use std::time::Duration;
 

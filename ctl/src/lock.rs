@@ -1,4 +1,4 @@
-//! `lock` and `elect`.
+//! The `lock` and `elect` commands.
 
 use std::ffi::{OsStr, OsString};
 use std::io::IsTerminal;
@@ -248,7 +248,7 @@ impl ForwardedSignals {
 /// `None` if it cannot be determined. The lowest bit of the mask is SIGHUP.
 fn hangup_is_ignored() -> Option<bool> {
     let Ok(status) = std::fs::read_to_string("/proc/self/status") else {
-        // macOS has no procfs. A child inherits an ignored signal, and then survives it.
+        // macOS has no procfs, so probe with a child process. If SIGHUP is ignored, the child inherits that and survives the signal.
         let probe = std::process::Command::new("/bin/sh").args(["-c", "kill -HUP $$"]).output();
         return probe.ok().map(|probe| probe.status.success());
     };

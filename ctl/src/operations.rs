@@ -37,7 +37,7 @@ fn operands<'a>(verb: &str, words: &mut &'a [String]) -> Result<(&'a str, Operat
     }
     let word = argument(verb, words)?;
     let form = if verb == "unchanged" { "KEY=REVISION" } else { "KEY=VALUE" };
-    // A revision contains no equals sign, so the key may.
+    // For `unchanged`, split at the last `=`: the key may contain one, but a revision cannot.
     let position = if verb == "unchanged" { word.rfind('=') } else { word.find('=') };
     let refused = if verb == "put" { OTHER_ASSIGNMENTS } else { OTHER_COMPARISONS };
     let found = match position {
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn inequality_is_evaluated() {
+    fn the_not_equal_operator_is_evaluated() {
         let differs = Txn::new().compare("stock", CompareResult::NotEqual, TargetUnion::Value("0".into()));
         for text in ["if stock!=0", "if stock != 0"] {
             assert_eq!(txn(&words(text)).unwrap(), differs.clone().into(), "{text}");
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn other_operators_are_refused() {
+    fn unsupported_comparison_operators_are_refused() {
         let conditions =
             ["stock>=1", "stock<=1", "stock==5", "stock>1", "stock<>1", "stock=>1", "stock!==1", "stock = 5"];
         let others = [

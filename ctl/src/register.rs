@@ -1,4 +1,4 @@
-//! `register`.
+//! The `register` commands, which read and write quorum registers.
 
 use std::ffi::OsString;
 

@@ -1,4 +1,4 @@
-//! `settings`.
+//! The `settings` commands, which show and change cluster settings.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `watch`.
+//! The `watch` command, which prints changes as they happen.
 
 use anyhow::Result;
 use clap::Args;

@@ -33,7 +33,7 @@ pub struct ArchiveName {
 }
 
 impl ArchiveName {
-    /// A base serves only times at which all of its writes were committed.
+    /// The name of a base. Its time is no earlier than the commit of any write in the base.
     pub fn base(timeline: u64, mark: &LogMark) -> ArchiveName {
         let time_us = mark.committed_us.max(mark.complete_us);
         ArchiveName { timeline, index: mark.index, time_us, revision: mark.revision, kind: ArchiveObjectKind::Base }

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use crate::store::StoredObject;
 
-/// Bounded, because a busy folder or a dangling link adds a name to every listing.
+/// Maximum passes over a directory. A busy folder or a dangling link adds a name in every pass.
 const LISTINGS_MAX: usize = 3;
 
 /// The entries of `folder`, which is empty or ends with a slash. Paths are relative to `root`, which must exist.

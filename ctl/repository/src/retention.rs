@@ -8,7 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use crate::inventory::{BackupFolder, Inventory, StoredBackup};
 use crate::manifest::HistoryId;
 
-/// A running upload adds a part far more often.
+/// An upload that has added no part for this long is abandoned. A running upload adds parts far more often.
 const ABANDONED_AFTER: SignedDuration = SignedDuration::from_hours(1);
 /// A full bucket gets no new objects that would show its time, so the local clock must decide eventually.
 const CLOCK_ERROR_MAX: SignedDuration = SignedDuration::from_hours(23);

@@ -73,7 +73,7 @@ pub(crate) fn ensure_not_rolled_back(source: &str, chosen: HistoryWindow, ends: 
 }
 
 impl Inventory {
-    /// Oldest first.
+    /// The backups of one history, oldest first.
     pub fn of_history(&self, history: HistoryId) -> impl DoubleEndedIterator<Item = &StoredBackup> {
         self.backups.iter().filter(move |backup| backup.manifest.history == history)
     }

@@ -1,4 +1,4 @@
-//! `backup archive`.
+//! The `backup archive` command, which archives the log continuously.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -28,7 +28,8 @@ pub struct ArchiveLogArgs {
     job: BackupJobArgs,
 }
 
-/// As for members, 0.0.0.0 includes IPv6. The IPv6 socket usually takes both families, so the second may fail to bind.
+/// As with a member's listeners, 0.0.0.0 includes IPv6. The IPv6 socket usually accepts both address families, so the second bind may
+/// fail.
 async fn listen(address: SocketAddr) -> std::io::Result<Vec<TcpListener>> {
     let mut listeners = Vec::new();
     if address.ip() == Ipv4Addr::UNSPECIFIED {
@@ -43,7 +44,7 @@ async fn listen(address: SocketAddr) -> std::io::Result<Vec<TcpListener>> {
 
 impl ArchiveLogArgs {
     pub async fn run(&self, connection: &ConnectionArgs, format: OutputFormat) -> Result<()> {
-        // A signal cancels a job, but the archiver must upload its last segment first.
+        // Other backup commands are cancelled by a signal, but the archiver must upload its last segment first.
         let result = Box::pin(self.archive(connection)).await;
         self.job.run(format, async { result }).await
     }

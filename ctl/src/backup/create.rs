@@ -1,4 +1,4 @@
-//! `backup create`.
+//! The `backup create` command, which stores a backup in a repository.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::report::CommandReport;
 use super::save::{SnapshotRefused, save_with_progress};
 use crate::ConnectionArgs;
 
-/// Enough to outlast an election or the restart of one member.
+/// Enough attempts to outlast an election or the restart of one member.
 const SNAPSHOT_ATTEMPTS: usize = 3;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 

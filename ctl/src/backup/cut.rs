@@ -1,4 +1,4 @@
-//! `backup cut`.
+//! The `backup cut` command, which backs up several clusters at one consistent cut.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -17,7 +17,7 @@ use super::job::{BackupJobArgs, progress};
 use super::report::{CommandReport, ReportedBackup};
 use crate::ConnectionArgs;
 
-/// The pauses between them add up to 15 seconds, which outlasts an election in each cluster.
+/// The pauses between the attempts add up to 15 seconds, which outlasts an election in each cluster.
 const CUT_ATTEMPTS: u64 = 6;
 
 #[derive(clap::Args, Debug)]
@@ -103,7 +103,7 @@ impl CutSourceArg {
         };
         let mut config = connection.config()?;
         if connection.endpoints.is_empty() {
-            // The Secret names this cluster; QUORATE_ENDPOINTS may name another.
+            // Use the endpoints in this source's Secret, because QUORATE_ENDPOINTS may refer to another cluster.
             config.endpoints.clear();
         }
         Ok(CutCluster { name: self.name.clone(), config, file: scratch.join(&format!("{}.db", self.name)) })
@@ -207,7 +207,8 @@ impl CutBackupArgs {
             let repository = root.child(&cluster.name);
             // Abandoned uploads may occupy the space that this cut needs.
             repository.prune(inventory, manifest.history, RetentionPolicy::default(), false).await;
-            // An empty folder would otherwise look like that of a new cluster if the uploads are interrupted.
+            // Announce the cut first. Otherwise, if the uploads are interrupted, the empty folder would look like that of a new
+            // cluster.
             if inventory.backups.is_empty() {
                 repository.announce_cut(&cut).await?;
             }

@@ -1,4 +1,4 @@
-//! `backup fetch` and `backup restore`.
+//! The `backup fetch` and `backup restore` commands.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -82,7 +82,7 @@ impl RestoreBackupArgs {
         let of_history = report.history.map(|history| format!(" of history {history}")).unwrap_or_default();
         let mut label = backup.label(format!("{}{of_history}", report.text));
         label.time_us = report.time.map_or(label.time_us, |time| time.as_microsecond().unsigned_abs());
-        // A history contains the ID of its cluster, so choosing one names that cluster.
+        // A history ID contains the cluster ID, so `--history` implies `--from-cluster`.
         let from_cluster = self.options.from_cluster.or(self.selector.history.map(|history| history.cluster_id));
         let options = RestoreOptions { from_cluster, ..self.options };
         let sent = |sent, all| note(&format!("{sent} of {all} keys are sent"));

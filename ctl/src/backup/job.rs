@@ -1,4 +1,4 @@
-//! What the repository commands share: flags, signals, progress, the result file and exit codes.
+//! Code shared by the repository commands: flags, signals, progress, the result file and exit codes.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -36,7 +36,7 @@ impl BackupJobArgs {
 
     /// Runs a command until it ends or is interrupted, and reports the result. A failure exits the process.
     pub async fn run(&self, format: OutputFormat, command: impl Future<Output = Result<CommandReport>>) -> Result<()> {
-        // If this run is killed, the result of an earlier one must not remain.
+        // Clear the result file, so that an earlier result does not remain if this run is killed.
         self.write_result("")?;
         let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         let interrupted = |name| Err(FailureReason::Interrupted.error(format!("interrupted by {name}")).into());
@@ -55,7 +55,7 @@ impl BackupJobArgs {
             // A closed pipe must not change the exit code.
             let _ = std::io::Write::write_all(&mut std::io::stdout(), format!("{}\n", report.json()).as_bytes());
         }
-        // Returning would wait for threads that hang on a volume.
+        // Exit directly, because returning would wait for threads that may be blocked on a hung volume.
         std::process::exit(if failure.reason == FailureReason::NoBackup { EXIT_NO_BACKUP } else { 1 })
     }
 

@@ -126,7 +126,7 @@ impl VerifyBackupArgs {
             let Some(history) = points.history(self.history)? else {
                 return Err(repository.explain_absence().await.into());
             };
-            // Unlike a restore, this does not pass over a backup that has failed before.
+            // Unlike a restore, verification does not skip a backup that has failed before.
             let newest = points
                 .inventory
                 .of_history(history)

@@ -25,7 +25,7 @@ pub struct CommandReport {
     pub last_verified: Option<ReportedBackup>,
     pub window: Option<HistoryWindow>,
     pub windows: Option<Vec<HistoryWindow>>,
-    /// In the order of the arguments, which keeps more than a hundred of them within a termination message.
+    /// The states of the backups in argument order. Omitting the names lets more than a hundred fit in a termination message.
     pub states: Option<Vec<BackupState>>,
     pub found: Option<bool>,
     pub empty: Option<bool>,

@@ -1,4 +1,4 @@
-//! `backup scan`.
+//! The `backup scan` command, which checks that backups are complete without downloading them.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;

@@ -196,7 +196,7 @@ impl<'a> ChangeReader<'a> {
         Ok(reader)
     }
 
-    /// A query without revisions.
+    /// Returns a query for the selected keys and history, with no revision range.
     pub fn query(&self) -> ChangeQuery {
         let Keys { key, range_end } = self.live.keys.clone();
         ChangeQuery { history: self.history.to_string(), key, range_end, ..ChangeQuery::default() }
@@ -239,7 +239,7 @@ impl<'a> ChangeReader<'a> {
         last: i64,
         needs_times: bool,
     ) -> Result<()> {
-        // A compaction can overtake the scan, and then moves the boundary.
+        // A compaction can overtake the scan, which moves the boundary between the archive and the cluster.
         while scan.next <= last {
             let until = self.archived_until(needs_times).min(last);
             if scan.next <= until {

@@ -1,4 +1,4 @@
-//! `history`.
+//! The `history` command, which shows who changed keys and when.
 
 mod groups;
 

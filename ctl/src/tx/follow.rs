@@ -65,7 +65,7 @@ async fn open(client: &Client, request: &pb::WatchTransactionsRequest) -> Result
     Ok((states, client.connection().isolation().await?))
 }
 
-/// Like a key watch, it waits for the cluster for as long as necessary.
+/// Reopens the stream. Like a key watch, it retries for as long as the cluster is unavailable.
 async fn reopen(client: &Client, request: &pb::WatchTransactionsRequest) -> Result<StateStream, Error> {
     loop {
         tokio::time::sleep(RESUME_DELAY).await;

@@ -96,7 +96,7 @@ impl UndoRun {
     /// Makes the planned writes through `writer`. Keys that the cluster refuses individually do not stop the others, and their error
     /// is returned at the end.
     pub async fn execute(&mut self, writer: &Client) -> Result<()> {
-        // A guard cannot tell that a missing key was created and deleted again, so every batch follows a fresh look at the history.
+        // A comparison cannot detect that a missing key was created and deleted again, so read the latest history before every batch.
         self.catch_up().await?;
         let mut queue = batch::write_queue(&self.plan());
         let (total, mut written, mut progress_due) = (queue.len(), 0, Instant::now());
@@ -146,7 +146,7 @@ impl UndoRun {
         Ok(result)
     }
 
-    /// Adapts to the refusal of a transaction. Returns the keys to give up, or `None` if the undo cannot continue.
+    /// Handles a rejected transaction. Returns the keys to skip, or `None` if the undo cannot continue.
     async fn recover(
         &mut self,
         error: &quorate_client::Error,

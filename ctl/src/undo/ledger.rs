@@ -1,7 +1,7 @@
 //! Decides what an undo does with each key. This module does no I/O.
 //!
-//! The ledger follows the changes from the mistake up to the present. It contains nothing that the history lacks, so a command that
-//! is run again reaches the same decisions, except that it finds its own earlier writes and leaves those keys alone.
+//! The ledger follows the changes from the mistaken write up to the present. It is derived only from the history, so a repeated command
+//! reaches the same decisions, except that it finds its own earlier writes and skips those keys.
 
 #[cfg(test)]
 mod tests;
@@ -21,8 +21,9 @@ pub(super) enum Mistake {
     Revisions { revisions: RangeInclusive<i64>, only_deletions: bool },
     /// The first write after this revision. The keys that only later writes changed are conflicts.
     NextWrite { after: i64 },
-    /// The deletions of every write that deleted a permanent key of this revision. They end when a deleted key is put back, which is
-    /// how an undo begins. With `keeps_newer_values`, a key gets the value that was deleted instead of its value at that revision.
+    /// The deletions of every write that deleted a key that existed without a lease at revision `after`. They end at the first write
+    /// that restores a deleted key, because an undo begins that way. With `keeps_newer_values`, a key gets the value that was deleted
+    /// instead of its value at `after`.
     Deletions { after: i64, keeps_newer_values: bool },
 }
 
@@ -35,7 +36,7 @@ impl Mistake {
     }
 }
 
-/// What an undo can write back. The revisions and the version of a key are new after every write.
+/// The parts of a key that an undo can restore. The revisions and the version cannot be restored, because every write changes them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Contents {
     pub value: Bytes,
@@ -199,7 +200,7 @@ impl UndoLedger {
         }
     }
 
-    /// Ends the mistake, so that nothing that happens after the preview can add a write to the undo.
+    /// Closes the set of changes to undo, so that changes made after the preview cannot add writes to the undo.
     pub fn seal(&mut self) {
         self.is_sealed = true;
     }
@@ -265,7 +266,8 @@ impl UndoLedger {
             self.newer_values += usize::from(is_open_ended && record.before != previous);
             record.before = previous;
         }
-        // With an open end, a deletion proves nothing: an application may have consumed a key that the first write created.
+        // If the range to undo has no end, a deletion does not prove an earlier undo: an application may have consumed a key that the
+        // first write created.
         let is_put_back = record.is_put_back_by(&contents) && (contents.is_some() || !is_open_ended);
         if is_mistake {
             self.undo_began_at = None;

@@ -110,7 +110,7 @@ impl UndoArgs {
         if self.dry_run {
             return printed;
         }
-        // The type of an output error would make the exit status report success.
+        // Convert the error to text, because a broken-pipe error would make the command exit with success.
         printed.map_err(|error| anyhow!("{error}; nothing was written"))?;
         let mut result = Ok(());
         if print::with_decision(&previewed, Decision::Write).next().is_some() {
@@ -283,7 +283,8 @@ impl UndoArgs {
         let failed_call = result.as_ref().err().and_then(|error| error.downcast_ref::<quorate_client::Error>());
         let (outcome, reason) =
             (failed_call.map(quorate_client::Error::outcome), failed_call.map(quorate_client::Error::reason));
-        // A transaction that waits for a lock can time out with an unknown outcome, but the history has settled it since.
+        // A transaction that waits for a lock can time out with an unknown outcome, but the history has since shown whether it was
+        // applied.
         let is_unknown = outcome == Some(Outcome::Unknown) && reason != Some(Reason::KeyLocked);
         let mut printed = Ok(());
         if !is_unknown && !run.has_uncounted_writes {

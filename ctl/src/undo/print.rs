@@ -69,7 +69,7 @@ fn key_json(planned: &PlannedKey) -> Value {
     })
 }
 
-/// The keys that are kept or skipped, and the number of keys that were already back.
+/// The keys that are kept or skipped, and the number of keys that were already restored.
 fn kept_json(plan: &[PlannedKey]) -> Value {
     let mut json = json!({"already_undone": with_decision(plan, Decision::AlreadyUndone).count()});
     for (decision, name, _) in KEPT {
@@ -78,7 +78,7 @@ fn kept_json(plan: &[PlannedKey]) -> Value {
     json
 }
 
-/// A sentence with a leading space, or nothing if every key is back.
+/// A sentence about the kept keys, with a leading space. Empty if every key was restored.
 fn kept_summary(plan: &[PlannedKey]) -> String {
     match KEPT.iter().map(|(decision, ..)| with_decision(plan, *decision).count()).sum() {
         0 => String::new(),

@@ -1,4 +1,4 @@
-//! Chooses the mistake if the user knows only the last good revision or time. This module does no I/O.
+//! Chooses the changes to undo if the user knows only the last good revision or time. This module does no I/O.
 //!
 //! The next write after that point may be the mistake, or ordinary traffic that preceded a deletion. A ledger follows each of the two
 //! possibilities, and the one that explains more keys is chosen. A tie goes to the deletions, whose undo replaces no existing value.

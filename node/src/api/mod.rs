@@ -80,7 +80,7 @@ const KEEPALIVE_EVERY: Duration = Duration::from_secs(60);
 const OPENS_WITHIN: Duration = Duration::from_secs(3);
 const OPEN_POLL: Duration = Duration::from_millis(20);
 
-/// The cluster version rises shortly after the last member starts.
+/// How long a call waits for the cluster version to rise, which happens shortly after the last member starts.
 const VERSION_WAIT: Duration = Duration::from_secs(2);
 const VERSION_POLL: Duration = Duration::from_millis(100);
 
@@ -372,7 +372,7 @@ async fn open(api: Api, door: tokio::sync::watch::Sender<bool>) {
     if let Some(socket) = &api.options().notify_socket
         && let Err(error) = crate::system::notify::ready(socket)
     {
-        tracing::warn!("whoever waits at NOTIFY_SOCKET={socket} is not told that this member serves: {error}");
+        tracing::warn!("cannot send the readiness notification to NOTIFY_SOCKET={socket}: {error}");
     }
     serves.await;
     // Scripts and test frameworks written for etcd wait for this log message.

@@ -12,7 +12,7 @@ use super::Api;
 use super::middleware::budgeted::Budgeted;
 use super::middleware::schema::TYPES;
 
-/// A request names one file or symbol.
+/// The size limit of a reflection request, which names only one file or symbol.
 const REQUEST_BYTES_MAX: usize = 4 << 10;
 
 /// Adds both versions of the protocol. Their indexes are built on the first call, which most members never get.

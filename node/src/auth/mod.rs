@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restore_after_the_checkpoint_outdates_the_users() {
+    fn a_restore_after_the_checkpoint_marks_the_users_as_outdated() {
         let log = [
             Command::Auth(AuthCommand::Enable),
             install().on_behalf_of(Caller::System),

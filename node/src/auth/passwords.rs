@@ -169,7 +169,7 @@ mod tests {
     use crate::auth::queue::QUEUE_MAX;
 
     #[tokio::test]
-    async fn a_queue_that_one_name_has_filled_refuses_only_that_name() {
+    async fn a_login_queue_filled_by_one_user_rejects_only_that_user() {
         let (wake, _woken) = channel();
         let pool = PasswordPool { queue: Arc::default(), wake, names: RandomState::new(), cost: 4 };
         for _ in 0..QUEUE_MAX {
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_pool_has_a_lower_priority() {
+    async fn only_the_password_threads_have_a_lower_priority() {
         let priority = || rustix::process::getpriority_process(None).unwrap();
         let before = priority();
         let in_pool = PasswordPool::start(4).unwrap().run_login("a", move |_| Ok(priority())).await.unwrap();

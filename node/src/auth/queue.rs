@@ -1,15 +1,17 @@
 //! The order in which password jobs run.
 //!
-//! A failed login costs a whole bcrypt run, and clients with revoked credentials repeat it. User names therefore take turns, and
-//! new passwords go first, so that such clients can delay neither other users nor the replacement of credentials.
+//! A failed login costs a whole bcrypt run, and clients with revoked credentials keep retrying. Logins are therefore scheduled
+//! round-robin by user name, and hashing new passwords has priority, so that such clients delay neither other users nor a credential
+//! rotation.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// Once this many logins are waiting, only short lanes accept more, until the total has doubled.
+/// Once this many logins are waiting, only users with few queued logins may add more, up to twice this total.
 pub(super) const QUEUE_MAX: usize = 1_024;
 const SHORT_LANE: usize = 16;
-/// Turns are measured in time, because a remembered password or an abandoned login costs much less than a failure.
+/// The time slice of one user name. It is a time instead of a job count, because a cached password or an abandoned login costs much
+/// less than a failed login.
 const TURN: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]
@@ -82,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failing_logins_delay_others_by_one_turn() {
+    fn failing_logins_delay_other_users_by_at_most_one_time_slice() {
         let mut queue = PasswordQueue::default();
         for _ in 0..QUEUE_MAX {
             assert!(queue.push(JobLane::Login(1), "failing"));

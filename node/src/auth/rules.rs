@@ -1,4 +1,4 @@
-//! Who may call each RPC while authentication is enabled. An RPC without a rule is denied.
+//! The access rule of each RPC while authentication is enabled. An RPC without a rule is denied.
 
 pub(crate) use quorate_state::request::access::AccessRule;
 
@@ -32,7 +32,7 @@ const RULES: &[(&str, AccessRule, &[&str])] = &[
     // Any caller may repeat a decision that is already applied.
     ("quorate.v1.Participant", InHandler, &["Decide"]),
     ("quorate.v1.Restore", Root, &["Stage", "WriteRegister", "BumpRevision"]),
-    // An installation invalidates the credentials with which it is retried.
+    // The handler checks `Install`, because a successful restore invalidates the credentials with which the call is retried.
     ("quorate.v1.Restore", InHandler, &["Install"]),
     ("quorate.v1.Archive", Root, &["Snapshot", "ReadLog", "ReadRegisters"]),
     ("quorate.v1.History", User, &["Changes"]),

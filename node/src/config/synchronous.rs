@@ -16,7 +16,7 @@ pub(crate) const ON_UNAVAILABLE: &str = "on-unavailable";
 pub(crate) const OVERRIDES: &str = "replication-overrides";
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
-/// The range of valid timeouts. No disk responds within a shorter one, and a longer one keeps pending writes in memory
+/// The range of valid timeouts. No disk responds faster than the minimum, and more than the maximum would keep pending writes in memory
 /// for too long.
 const TIMEOUTS: (Duration, Duration) = (Duration::from_millis(1), Duration::from_secs(600));
 

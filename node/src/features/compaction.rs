@@ -136,7 +136,7 @@ mod tests {
         let mut compactor = Compactor::new(Retention::Time(kept));
         let step = compactor.look_every();
         for tick in 0..100_u32 {
-            // One revision with each tick.
+            // The revision rises by one with each tick.
             let upto = compactor.look(begin + step * tick, i64::from(tick) + 1);
             assert_eq!(upto, (tick >= LOOKS).then(|| i64::from(tick - LOOKS) + 1), "tick {tick}");
         }
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_pauses_only_shortly_after_a_write() {
+    fn compaction_pauses_only_shortly_after_a_client_write() {
         let (paced, unpaced) = ((STEPS_WHILE_BUSY, Some(PAUSE_WHILE_BUSY)), (STEPS_AT_ONCE, None));
         let begin = Instant::now();
         let after = |halves: u32| begin + BUSY_AFTER_WRITE / 2 * halves;
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn revisions_are_counted_back_from_the_newest() {
+    fn revision_retention_counts_back_from_the_newest_revision() {
         let mut compactor = Compactor::new(Retention::Revisions(100));
         assert_eq!(compactor.look(Instant::now(), 100), None);
         assert_eq!(compactor.look(Instant::now(), 150), Some(50));

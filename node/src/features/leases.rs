@@ -22,14 +22,14 @@ use crate::transport::{LeaderLink, Local};
 
 /// The most leases that expire per check, so that a mass expiry does not hold up other requests.
 const EXPIRIES_PER_CHECK: usize = 500;
-/// The most commands per check that record remainders.
+/// The maximum number of commands per check that record the remaining TTLs of leases.
 const REMAINDER_COMMANDS_PER_CHECK: usize = 4;
 /// A leader that cannot confirm its leadership within this time does not respond.
 const PROOF_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The pause between attempts to reach a leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// The leader's side.
+/// The part of the lease service that runs on the leader.
 #[derive(Debug)]
 pub(crate) struct LeaseKeeper {
     handle: Handle,
@@ -64,7 +64,8 @@ impl LeaseKeeper {
         }
     }
 
-    /// Writes to the log only if a recorded remainder has to be cleared. Returns `None` if this member is not the leader.
+    /// Renews a lease. It writes to the log only if a recorded remaining TTL has to be cleared. Returns `None` if this member is not
+    /// the leader.
     async fn renew(&self, id: i64) -> Option<LeaseAnswer> {
         let Some(Renewal { time, command }) = self.as_leader(|lessor| lessor.renew(id)).await? else {
             return Some(LeaseAnswer::NotFound);
@@ -76,7 +77,7 @@ impl LeaseKeeper {
         Some(if lives { LeaseAnswer::Lives(time) } else { LeaseAnswer::NotFound })
     }
 
-    /// Expires leases and records their remainders whenever this member is the leader. Never returns.
+    /// Expires leases and records their remaining TTLs whenever this member is the leader. Never returns.
     pub(crate) async fn end_expired(self: Arc<LeaseKeeper>) {
         let (mut changes, own) = (self.handle.shared.leader.subscribe(), self.handle.identity().member_id);
         loop {
@@ -119,7 +120,7 @@ impl LeaseKeeper {
     }
 }
 
-/// The interface for the API.
+/// The handle through which the API renews and queries leases.
 #[derive(Clone, Debug)]
 pub struct LeaseService(Arc<LeaseServiceInner>);
 
@@ -156,7 +157,8 @@ impl LeaseService {
             let leader = changes.borrow_and_update().leader;
             let answer = match leader.map(|(leader, _)| leader) {
                 Some(leader) if leader == own => self.0.keeper.answer(question).await,
-                // A partitioned leader never responds, and waiting out the timeout could cost a short lease.
+                // Stop waiting if the leader changes: a partitioned leader never responds, and a short lease could expire before the
+                // timeout.
                 Some(id) => tokio::select! {
                     answer = self.0.leader.ask(id, question) => answer.unwrap_or(LeaseAnswer::NotLeading),
                     _ = changes.wait_for(|known| known.leader.is_some_and(|(new, _)| new != id)) => continue,

@@ -181,7 +181,7 @@ pub enum ProgressAnswer {
 
 #[derive(Debug)]
 struct WatchState {
-    /// Every event up to here was offered to the live watchers.
+    /// All events up to this revision have been dispatched to the live watchers.
     dispatched: i64,
     /// Always true while there are watchers.
     is_subscribed: bool,
@@ -276,7 +276,7 @@ impl WatchState {
         self.dispatched = revision;
     }
 
-    /// Queues progress for a stream's watchers, if all of them are live and past their starts.
+    /// Queues a progress notification for a stream's watchers, if all of them are live and have reached their start revisions.
     fn progress(
         &mut self,
         watchers: impl Iterator<Item = WatcherKey>,

@@ -91,7 +91,7 @@ const PATIENT_BYTES_MAX: usize = 64 << 10;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Haste {
     AtOnce,
-    /// This many writes and nothing else. They may wait for their batch to fill.
+    /// The input consists only of this many writes. They may wait for their batch to fill.
     Writes(usize),
     /// A read, which may wait for the ReadIndex request in flight.
     Read,

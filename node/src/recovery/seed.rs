@@ -19,7 +19,7 @@ use quorate_register::{Asked, Epoch, Keeper, RegisterOwner, RegisterQuestion, Re
 use quorate_state::restore::{SourceLabel, unconfirm_participants, unconfirmed_warning};
 use quorate_state::{ClusterVersion, Command, Feature, ImageSource, Machine, RestoreImage, RestorePlan};
 
-/// Keeps a batch of the largest values within the register file's limit.
+/// The number of registers per flush. It keeps a batch of the largest values within the register file's limit.
 const REGISTERS_PER_FLUSH: usize = 32;
 
 /// The only member of the new cluster.
@@ -141,7 +141,7 @@ fn required_version(extension: &BackupExtension) -> Result<ClusterVersion> {
     Ok(ClusterVersion::new(major.try_into()?, minor.try_into()?).max(Feature::Authentication.since()))
 }
 
-/// Tags continue from the incarnation, which is above every tag of the old history.
+/// Writes the registers. Their tag counters start at the incarnation, which is higher than every counter of the old history.
 fn write_registers(dir: &Path, owner: RegisterOwner, registers: BTreeMap<Bytes, Bytes>, counter: u64) -> Result<()> {
     let mut keeper = Keeper::open(RealDisk::open_dir(&dir.join(REGISTERS))?, owner, u64::MAX, true)?;
     let (epoch, tag) = (Arc::new(Epoch::default()), Tag { counter, nonce: 0 });

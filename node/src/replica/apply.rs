@@ -1,6 +1,6 @@
 //! The apply thread. It applies committed entries to the state machine, answers waiting callers and publishes watch events.
 //!
-//! It rarely blocks reads: see [`StateTurn`].
+//! The apply thread rarely blocks reads; see [`StateTurn`].
 
 use std::collections::BinaryHeap;
 use std::iter::Peekable;
@@ -324,7 +324,7 @@ impl Applier {
         self.shared.revision_told.store(overview.revision(), Ordering::Relaxed);
         let installed = TimeMark { revision: overview.revision(), applied_us: journal::unix_us(), complete_us: 0 };
         self.shared.journal.lock().timeline.record_time(installed);
-        // Freeing a large state is slow.
+        // Free the replaced state on another thread, because freeing a large state is slow.
         beside(move || drop(replaced));
         self.term = meta.term;
         self.config = Arc::new(meta.config.clone());
@@ -332,7 +332,7 @@ impl Applier {
         self.checkpointed = meta.index;
         self.changes = Vec::new();
         self.applied_bytes = 0;
-        // A checkpoint in progress now keeps the replaced state in memory.
+        // Stop throttling: a checkpoint in progress now keeps the replaced state in memory.
         self.idle_pace = None;
         // Sending fails only if there are no subscribers.
         let _ = self.shared.transactions.send(TransactionNews::Jumped);

@@ -115,7 +115,7 @@ impl Handle {
         &self.shared.memory
     }
 
-    /// Whether growth is refused.
+    /// The out-of-space status, which says whether writes that add data are refused.
     pub fn fullness(&self) -> &Fullness {
         &self.shared.fullness
     }
@@ -147,7 +147,7 @@ impl Handle {
         let (kept, token) = (self.next_token(), self.next_token());
         let decided = self.shared.waiters.expect(token)?;
         let _give_up = GiveUp { waiters: &self.shared.waiters, inbox: &self.inbox, token };
-        // A new leader restarts the timeout.
+        // Allow twice the timeout, because a new leader restarts it.
         let limit = self.request_timeout() + 2 * timeout;
         self.inbox.send(MemberInput::AwaitDecision { token, kept, within_us: micros(limit) })?;
         let mut bytes = BytesMut::new();
@@ -201,7 +201,7 @@ impl Handle {
         self.view_at(ReadLevel::Latest(ReadMode::Index)).await
     }
 
-    /// The same without the keys.
+    /// Like [`Handle::linearizable_view`], but without the keys.
     pub async fn linearizable_overview(&self) -> Result<Arc<Overview>, CallError> {
         self.overview_at(ReadLevel::Latest(ReadMode::Index)).await
     }
@@ -240,7 +240,7 @@ impl Handle {
 
     /// Waits, for a bounded time, until a new cluster has its version, its client URLs and its first register epoch.
     ///
-    /// The first linearizable read after a start includes this wait, and so does [`Handle::current_overview`].
+    /// The first linearizable read after startup also performs this wait, as does [`Handle::current_overview`].
     pub(crate) async fn initialized(&self) {
         let mut initialized = self.shared.initialized.subscribe();
         let waited = tokio::time::timeout(self.leaderless_patience(), initialized.wait_for(|done| *done));
@@ -284,8 +284,8 @@ impl Handle {
         self.shared.status.load_full()
     }
 
-    /// A membership change, compared with `expect`. Any member takes it and asks the leader.
-    /// A change that removes a voter must go through `registers::change_members` instead.
+    /// Performs a membership change if the configuration still matches `expect`. Any member accepts it and forwards it to the leader. A
+    /// change that removes a voter must go through `registers::change_members` instead.
     pub(crate) async fn change_now(&self, expect: Option<ConfigId>, change: Change) -> Result<ConfigId, CallError> {
         let (sender, receiver) = oneshot::channel();
         self.inbox.send(DriverInput::Change { expect, change, sender })?;
@@ -299,7 +299,7 @@ impl Handle {
         self.answer(receiver).await
     }
 
-    /// Durably notes that the operator has recorded this cluster as bootstrapped; clients are served from then on.
+    /// Durably records that the operator has registered this cluster as bootstrapped. From then on, the member serves clients.
     pub async fn activate(&self) -> Result<(), CallError> {
         if !self.status().is_activated {
             let file = self.shared.activated.clone();
@@ -312,12 +312,13 @@ impl Handle {
         self.answer(receiver).await
     }
 
-    /// Every batch of events applied from now on, in order. A subscriber that lags too far is told and reads history.
+    /// Subscribes to all event batches that are applied from now on, in order. A subscriber that lags too far gets an error and must
+    /// read history.
     pub fn applied_events(&self) -> broadcast::Receiver<Arc<EventBatch>> {
         self.shared.events.subscribe()
     }
 
-    /// The number of each transaction whose record changes from now on.
+    /// Subscribes to notifications with the number of each transaction whose record changes.
     pub(crate) fn transaction_news(&self) -> broadcast::Receiver<TransactionNews> {
         self.shared.transactions.subscribe()
     }
@@ -337,7 +338,7 @@ impl Handle {
     async fn answer_within<T>(&self, limit: Duration, receiver: Answered<T>) -> Result<T, CallError> {
         match tokio::time::timeout(limit + DRIVER_LATE, receiver).await {
             Ok(Ok(answer)) => answer,
-            // The driver dropped the sender: it is ending.
+            // The driver dropped the sender, which means that it is stopping.
             Ok(Err(_)) => Err(CallError::Stopped),
             Err(_) => Err(CallError::Timeout),
         }

@@ -1,4 +1,4 @@
-//! When recent entries were applied and which state they produced, for the log archive.
+//! Records when recent entries were applied and which state they produced, for the log archive.
 //!
 //! Marks are always recorded, so an archiver that returns late still learns when each write happened. Entries are kept
 //! only while an archiver is active: under load, the Raft log is truncated faster than an archiver can change members.
@@ -14,7 +14,7 @@ use quorate_state::request::provenance::TimeMark;
 use super::timeline::RevisionTimeline;
 use crate::system::clock;
 
-/// 3 MiB.
+/// The maximum number of marks that are kept. They take 3 MiB.
 const MARKS_MAX: usize = 1 << 16;
 /// How long entries are kept after the last request of an archiver.
 const RETAIN_US: u64 = 15 * 60 * 1_000_000;
@@ -40,7 +40,7 @@ impl SharedJournal {
 #[derive(Debug, Default)]
 pub(crate) struct ApplyJournal {
     marks: VecDeque<LogMark>,
-    /// Ascending. Installing a snapshot leaves a gap.
+    /// The retained entries in ascending index order. Installing a snapshot leaves a gap.
     entries: VecDeque<Entry>,
     bytes: usize,
     bytes_max: usize,
@@ -90,7 +90,7 @@ impl ApplyJournal {
         self.marks.range(start..).take_while(|mark| mark.index <= last).copied().collect()
     }
 
-    /// Consecutive entries from `first`. Empty if that one is not kept.
+    /// Returns consecutive entries from `first`, or none if the entry at `first` is not retained.
     pub(crate) fn entries(&self, first: Index, last: Index) -> Vec<Entry> {
         let kept = self.entries.range(self.entries.partition_point(|entry| entry.index < first)..);
         kept.zip(first..=last).map_while(|(entry, index)| (entry.index == index).then(|| entry.clone())).collect()
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_kept_on_request_within_a_size_and_a_time() {
+    fn entries_are_retained_on_request_within_size_and_time_limits() {
         let mut journal = ApplyJournal::default();
         apply(&mut journal, 1, 1);
         assert_eq!(journal.entries(1, 9), []);

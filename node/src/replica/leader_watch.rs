@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use crate::system::clock;
 
-/// The leader and its term, or none, and since when that has been so.
+/// The current leader and its term, if there is a leader, and the time of the last change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct KnownLeader {
     pub leader: Option<(MemberId, Term)>,

@@ -136,7 +136,7 @@ impl<D: Disk> LogThread<'_, D> {
             }
         }
         if is_told {
-            tracing::info!("the write that waited for room is durable");
+            tracing::info!("the log write that waited for disk space is durable");
         }
         self.shared.flushes.record(clock::now().since(start));
         self.is_sealed = false;

@@ -60,7 +60,7 @@ pub(crate) async fn at_start(
     token_hash: u64,
     found: LogError,
 ) -> Result<RealDisk> {
-    tracing::error!("{found}; trying to repair it from what is left and from other members");
+    tracing::error!("{found}; trying to repair it from the intact data and from other members");
     let mut repair = Repair::new(*options, hints);
     for round in 0..ROUNDS_MAX {
         match repair.look(&mut disk, None).map_err(for_good).context("the log cannot be repaired")? {
@@ -78,7 +78,7 @@ pub(crate) async fn at_start(
                 if round > 0 {
                     tokio::time::sleep(ROUND_PAUSE).await;
                 }
-                let identity = repair.identity().expect("a log that was looked at has an identity");
+                let identity = repair.identity().expect("an inspected log has an identity");
                 let hello = hello(identity, token_hash);
                 for range in &wanted {
                     repair.offer(ask(urls, plane, &hello, *range).await);
@@ -143,7 +143,7 @@ impl Scrubber {
         }
     }
 
-    /// True when the process is ending.
+    /// Sleeps for `pause`. Returns true if the process is exiting.
     fn sleep(&self, pause: Duration) -> bool {
         let mut left = pause;
         while !left.is_zero() && !self.shared.is_ending() {
@@ -211,7 +211,7 @@ impl Scrubber {
                 }
             }
         }
-        bail!("nobody holds the entries any more: replace this member under a new id before it restarts");
+        bail!("no member has the entries any more: replace this member under a new id before it restarts");
     }
 
     fn urls(&self) -> Vec<String> {
@@ -227,7 +227,7 @@ impl Scrubber {
     }
 }
 
-/// Where the log of a data directory is.
+/// Returns the log directory within a data directory.
 pub(crate) fn log_dir(data_dir: &Path) -> PathBuf {
     data_dir.join(quorate_datadir::layout::LOG)
 }

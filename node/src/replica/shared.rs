@@ -51,7 +51,7 @@ pub(crate) struct Shared {
     pub fullness: Fullness,
     /// Notified after each apply batch while a compaction is unfinished.
     pub compacting: tokio::sync::Notify,
-    /// Held by the driver while it runs.
+    /// The driver holds a clone of this while it runs, so the reference count shows whether it has ended.
     pub ending: Arc<()>,
     /// See [`super::handle::Handle::initialized`].
     pub initialized: tokio::sync::watch::Sender<bool>,
@@ -87,7 +87,7 @@ impl Shared {
         Arc::strong_count(&self.ending) == 1
     }
 
-    /// Waits until clients are to be sent away.
+    /// Waits until this member must disconnect its clients.
     pub(crate) async fn left(&self) {
         // The sender lives as long as `self`.
         let _ = self.leaving.subscribe().wait_for(|leaving| *leaving).await;

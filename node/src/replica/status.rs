@@ -1,4 +1,4 @@
-//! What a member reports about itself.
+//! The status that a member reports about itself.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,7 +11,7 @@ use quorate_state::{Event, EventKind};
 #[derive(Clone, Debug)]
 pub struct NodeStatus {
     pub raft: quorate_raft::Status,
-    /// When this was taken.
+    /// The time at which this status was captured.
     pub at_us: u64,
     pub leader_changes: u64,
     pub monitored: Monitored,
@@ -41,13 +41,13 @@ impl NodeStatus {
         }
     }
 
-    /// False if a missing leader is not why this member refuses clients.
+    /// False if the member is not activated or was removed. It then refuses clients for that reason, not because a leader is missing.
     pub(crate) fn can_have_leader(&self) -> bool {
         self.is_activated && !self.raft.is_removed
     }
 }
 
-/// What never changes while a member runs.
+/// The identifiers of a member, which never change while it runs.
 #[derive(Clone, Debug)]
 pub struct Identity {
     pub cluster_id: u64,

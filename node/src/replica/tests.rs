@@ -18,7 +18,7 @@ use crate::mailbox::inbox;
 
 const OWN: MemberId = MemberId(1);
 const LEADER: MemberId = MemberId(2);
-/// Only ends a test that would otherwise hang.
+/// A timeout that is reached only if a test hangs.
 const HANGS_AFTER: Duration = Duration::from_secs(120);
 
 /// An applier, and entries with half the bytes that make a checkpoint due on a busy member.
@@ -66,7 +66,7 @@ fn a_burst_is_checkpointed_once_the_member_is_idle() {
 }
 
 #[test]
-fn an_idle_checkpoint_gives_way_to_a_few_writes_but_not_to_the_next_burst() {
+fn an_idle_checkpoint_is_throttled_by_a_few_writes_but_not_by_a_new_burst() {
     for is_burst in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let (applier, burst, checkpoints) = applier_and_burst(dir.path());

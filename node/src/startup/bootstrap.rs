@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn wrong_flags_are_named() {
+    async fn bootstrap_errors_name_the_wrong_flag() {
         let unknown = format!("{:#}", founded(&args("d", "http://h:1")).expect_err("invalid"));
         assert!(unknown.contains("no member named \"d\""), "{unknown}");
         let dir = tempfile::tempdir().expect("a directory");
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_and_its_address_are_one_member() {
+    async fn a_host_name_and_its_address_identify_the_same_member() {
         let dir = tempfile::tempdir().expect("a directory");
         first_start(dir.path(), "http://localhost:1", "http://127.0.0.1:1").await.expect("bootstraps");
         // A joining member matches either URL.

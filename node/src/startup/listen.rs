@@ -75,7 +75,7 @@ impl RefusedUrl {
             ErrorKind::AddrInUse => {
                 "another process, or another URL of this one, listens there: stop it, or choose another port"
             }
-            ErrorKind::PermissionDenied => "choose a port above 1023, or allow this process the lower ones",
+            ErrorKind::PermissionDenied => "choose a port above 1023, or allow this process to bind privileged ports",
             _ if is_absent(error) => {
                 "no network interface of this machine has this address; use 0.0.0.0 to listen on all interfaces"
             }
@@ -157,7 +157,7 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 
 fn everywhere(port: u16) -> io::Result<TcpListener> {
     match on((Ipv6Addr::UNSPECIFIED, port).into()) {
-        // A port that is in use is in use for IPv4 too. Any other error means that the machine has no IPv6.
+        // If the IPv6 port is in use, the IPv4 port is too. Any other error means that the machine has no IPv6.
         Err(error) if error.kind() != ErrorKind::AddrInUse => on((Ipv4Addr::UNSPECIFIED, port).into()),
         outcome => outcome,
     }
@@ -168,7 +168,7 @@ fn on(address: SocketAddr) -> io::Result<TcpListener> {
     if address.ip() == Ipv6Addr::UNSPECIFIED {
         socket2::SockRef::from(&socket).set_only_v6(false)?;
     }
-    // Otherwise the port stays taken for a minute after a restart.
+    // Without SO_REUSEADDR, the port stays unavailable for a minute after a restart.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unspecified_address_is_every_address_of_both_families() {
+    async fn a_wildcard_address_listens_on_both_ipv4_and_ipv6() {
         let has_v6 = std::net::TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok();
         for address in [(Ipv4Addr::UNSPECIFIED, 0).into(), (Ipv6Addr::UNSPECIFIED, 0).into()] {
             let listener = listen(address).expect("a port is free");

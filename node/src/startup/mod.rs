@@ -56,7 +56,7 @@ use crate::tls::Tls;
 use crate::transport::{ConnectionPurpose, Hello, Identities, Local, Peers};
 use crate::{api, random, transport};
 
-/// The time for the last responses to be sent.
+/// How long an exiting process waits for its last responses to be sent.
 const LAST_ANSWERS: Duration = Duration::from_millis(50);
 /// A shutdown that takes longer than an election timeout plus this is considered hung.
 const STOPS_WITHIN: Duration = Duration::from_secs(2);
@@ -145,7 +145,7 @@ fn take_directory(args: &Args) -> Result<Interrupts> {
 async fn load_checkpoint(args: &Args) -> Result<checkpoints::Opened> {
     let check =
         |agreed: Option<ClusterVersion>| agreed.and_then(versions::why_too_old).map_or(Ok(()), |why| bail!(why));
-    check(versions::kept(&args.data_dir).context("cannot read what the cluster agreed on")?)?;
+    check(versions::kept(&args.data_dir).context("cannot read the cluster version file")?)?;
     let checkpoints = args.data_dir.join(layout::CHECKPOINTS);
     let found = tokio::task::spawn_blocking(move || Snapshots::open(checkpoints)).await??;
     check(found.loaded.as_ref().map(|(_, machine)| machine.cluster_version()))?;
@@ -184,7 +184,7 @@ async fn recover(
     Ok(None)
 }
 
-/// The starting state on which the log and the checkpoint agree.
+/// Reconciles the log with the checkpoint, and returns the log position at which the member starts.
 fn adopt(
     args: &Args,
     opened: &mut bootstrap::OpenedDirectory,
@@ -257,11 +257,11 @@ fn settings_of_core(args: &Args, id: MemberId, start_refusal_us: u64) -> Setting
     cfg
 }
 
-/// What a member begins with.
+/// The inputs from which a member's components are built at startup.
 struct Origin<'a> {
     args: &'a Args,
     opened: &'a OpenedDirectory,
-    /// Of this run alone.
+    /// A random number that identifies this run of the process.
     boot_nonce: u64,
 }
 
@@ -270,7 +270,7 @@ impl Origin<'_> {
         MemberId(self.opened.identity.member_id)
     }
 
-    /// The core, which refuses its vote as long as an earlier run may have promised it.
+    /// Builds the Raft core. It refuses to vote for as long as a promise that an earlier run made to a leader may still apply.
     fn node(&self, memory: &Memory) -> Result<Node> {
         let args = self.args;
         let promise = VotePromise::begin(args.data_dir.join("promise"), args.election_timeout * 1_000)?;
@@ -278,7 +278,7 @@ impl Origin<'_> {
         tokio::spawn(async move {
             tokio::time::sleep(Duration::from_micros(refusal_us)).await;
             if let Err(error) = promise.lower() {
-                tracing::warn!(%error, "the next start refuses votes longer than it must");
+                tracing::warn!(%error, "cannot lower the stored election timeout, so the next start will refuse votes for longer than necessary");
             }
         });
         let mut settings = settings_of_core(args, self.id(), refusal_us);
@@ -286,7 +286,7 @@ impl Origin<'_> {
         Ok(Node::restart(settings, self.opened.recovered.clone(), clock::now(), random()?))
     }
 
-    /// What the parts of this process share.
+    /// Builds the state that the threads and services of this process share.
     fn shared(
         &self,
         node: &Node,
@@ -315,7 +315,8 @@ impl Origin<'_> {
             transactions: tokio::sync::broadcast::channel(EVENT_BATCHES_BUFFERED).0,
             waiters: Waiters::default(),
             replicas: Waiters::default(),
-            // A number is never used by two runs of this member: an entry of an earlier run may still be applied.
+            // Start at a random number, so that request numbers are not reused across runs: an entry of an earlier run may still be
+            // applied.
             numbers: AtomicU64::new(self.boot_nonce >> 2),
             patience: Patience::of(self.args.election_timeout * 1_000),
             election_timeout: Duration::from_millis(self.args.election_timeout),
@@ -351,7 +352,7 @@ impl Origin<'_> {
         }
     }
 
-    /// What other members are told of this one, and what it knows of them.
+    /// Builds the transport's state: this member's handshake data and its records about its peers.
     fn local(&self, node: &Node, inbox: &Inbox, shared: &Shared, tls: &Tls) -> Result<Local> {
         let hello = Hello {
             purpose: ConnectionPurpose::Control,
@@ -406,7 +407,7 @@ fn serve_peers(
     runtime: &Runtime,
 ) -> Result<()> {
     for socket in sockets {
-        // The socket belongs to the runtime it is polled by.
+        // Convert the socket, because it must be registered with the runtime that polls it.
         let (socket, local, seats) = (socket.into_std()?, local.clone(), connections.peers.clone());
         runtime.spawn(async move {
             match TcpListener::from_std(socket) {
@@ -442,7 +443,7 @@ fn start_services(
     Ok(())
 }
 
-/// Runs until the driver ends, by itself or because it was told to.
+/// Runs until the driver exits, either by itself or after a stop signal.
 async fn until_the_end(
     driver: std::thread::JoinHandle<Result<()>>,
     served: impl Future<Output = Result<()>>,
@@ -474,7 +475,7 @@ async fn end_in_any_case(mut interrupts: Interrupts, within: Duration) {
     tokio::time::sleep(within).await;
     let ms = within.as_millis();
     tracing::error!(
-        "still at work {ms} ms after the word to stop: ends at once; nothing that was acknowledged is lost"
+        "shutdown did not finish within {ms} ms of the stop signal: exiting now; no acknowledged write is lost"
     );
     tokio::time::sleep(LAST_ANSWERS).await;
     std::process::exit(1);
@@ -516,7 +517,7 @@ impl Interrupts {
         tokio::select! { _ = self.term.recv() => {}, _ = self.int.recv() => {} }
     }
 
-    /// None: told to stop before the work was done.
+    /// Runs `work`. Returns `None` if a stop signal arrives before it completes.
     async fn unless_told<T>(&mut self, work: impl Future<Output = Result<T>>) -> Result<Option<T>> {
         tokio::select! {
             done = work => done.map(Some),

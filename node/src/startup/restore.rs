@@ -74,7 +74,7 @@ pub(super) async fn force_new_cluster(args: &Args, plane: &Plane) -> Result<()> 
     }
     if marker.try_exists()? {
         tracing::warn!(
-            "--force-new-cluster has no effect, as an earlier start carried it out: remove the flag; to recover again, delete {}",
+            "--force-new-cluster has no effect, as an earlier start already applied it: remove the flag; to recover again, delete {}",
             marker.display()
         );
         return Ok(());

@@ -263,7 +263,7 @@ mod tests {
         ] {
             let (mut dialled, accepted) = pair().await;
             dialled.set_nodelay(true).expect("a socket");
-            // One byte at a time.
+            // Send the data one byte at a time.
             let writing = tokio::spawn(async move {
                 for byte in bytes {
                     dialled.write_all(&[*byte]).await.expect("writes");
@@ -279,7 +279,7 @@ mod tests {
         assert!(begins_with_tls(&accepted).await.is_err(), "the connection closed without sending data");
     }
     #[tokio::test]
-    async fn only_probes_pass_a_closed_gate() {
+    async fn only_health_probes_are_accepted_before_the_member_is_ready() {
         use futures::StreamExt;
         let (handle, door) = AcceptGate::closed();
         let socket = TcpListener::bind("127.0.0.1:0").await.expect("a port");

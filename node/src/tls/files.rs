@@ -99,7 +99,7 @@ pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, speech: &Speec
     let provider = &speech.provider;
     let (cert_file, key_file) = (paths.named("cert-file", &paths.cert), paths.named("key-file", &paths.key));
     let chain = certificates(&content.cert, &cert_file)?;
-    // The parser's error could quote the key.
+    // Discard the parser's error, because it could quote the key.
     let Ok(key) = PrivateKeyDer::from_pem_slice(&normalize_pem(&content.key)) else {
         bail!("{key_file} holds no private key: use an unencrypted PKCS#8, PKCS#1 or SEC1 key in PEM format");
     };

@@ -16,7 +16,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::participants::{CallRights, Participants};
 
-/// What the owner of a certificate may do.
+/// The role of a certificate, which determines what its owner may do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
     /// Acts as a member, on the peer port.

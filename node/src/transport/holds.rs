@@ -46,7 +46,7 @@ impl HoldLinks {
         HoldLinks(MemberLinks::new(local))
     }
 
-    /// Updates arrive in order or not at all.
+    /// Sends a hold update to a member. Updates may be lost, but are never reordered.
     pub(crate) fn send(&self, to: MemberId, update: HoldUpdate) {
         self.0.to(to).send(update);
     }

@@ -56,7 +56,7 @@ pub(crate) struct Identities {
     own_starts: BTreeMap<u64, u64>,
 }
 
-/// Only `boots` and `halted` are stored.
+/// The known state of the peers' data directories. Only `boots` and `halted` are stored on disk.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 struct PeersSeen {
     boots: BTreeMap<MemberId, Boot>,
@@ -210,7 +210,7 @@ pub(crate) fn reread_identities(text: &str) {
     let body = text.rsplit_once('\n').map_or("", |(body, _)| body);
     let lines = if body.is_empty() { String::new() } else { format!("{body}\n") };
     if let Ok(seen) = parse(&format!("{lines}{:08x}\n", crc32c::crc32c(lines.as_bytes()))) {
-        assert_eq!(parse(&print(&seen)).expect("what was written can be read"), seen);
+        assert_eq!(parse(&print(&seen)).expect("the printed form can be parsed"), seen);
     }
 }
 
@@ -304,12 +304,12 @@ mod tests {
             std::thread::yield_now();
         }
         assert!(!identities.is_revoked(MemberId(9), 1) && identities.started().is_empty());
-        assert!(is_done.try_recv().is_err(), "it is not welcome before it is noted");
+        assert!(is_done.try_recv().is_err(), "the peer must not be admitted before its start is recorded");
         // A pipe cannot be flushed, so the write fails.
         drop(std::fs::File::open(&pipe).expect("somebody writes"));
         is_done.recv().expect("it ends").expect_err("nothing was noted");
         std::fs::remove_file(&pipe).expect("removable");
-        identities.admit(&hello(1, 50)).expect("the next try is as good as the first");
+        identities.admit(&hello(1, 50)).expect("a retry after a failed write succeeds");
     }
 
     fn report(generation: u64, nonce: u64) -> [KnownStart; 1] {
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_does_not_vouch_for_a_copy() {
+    fn a_start_reported_by_a_peer_does_not_admit_a_copied_directory() {
         let dir = tempfile::tempdir().unwrap();
         let identities = Identities::open(dir.path().join("peers")).unwrap();
         identities.admit(&hello(3, 51)).unwrap();

@@ -27,7 +27,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const VANISHED: Duration = Duration::from_secs(4);
 /// The first and the longest pause between connection attempts. The pause doubles after each.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
-/// A refusal usually persists, and frequent retries would fill both members' logs.
+/// The pause after a peer refuses the connection. A refusal usually persists, and frequent retries would fill both members' logs.
 const REFUSED_PAUSE: Duration = Duration::from_secs(3);
 /// Queued frames are combined into writes of about this size.
 const WRITE_BYTES: usize = 1 << 20;
@@ -46,7 +46,7 @@ pub(crate) async fn write_frame(stream: &mut (impl AsyncWriteExt + Unpin), frame
     let mut out = BytesMut::new();
     frame.encode(&mut out);
     stream.write_all(&out).await?;
-    // TLS can buffer the end of a write.
+    // Flush, because TLS can buffer the end of a write.
     Ok(stream.flush().await?)
 }
 
@@ -85,10 +85,10 @@ pub(crate) async fn addresses(url: &str) -> Result<Vec<SocketAddr>> {
     Ok(found.collect())
 }
 
-/// Tries each address of a URL. A name for all members includes this one, which may accept the connection and not
-/// respond yet. That must not keep it from trying the others.
+/// Tries each address of a URL. A DNS name for all members also resolves to this member, which may accept the connection without
+/// responding yet. That must not prevent trying the other addresses.
 async fn connect_any(url: &str, addresses: Vec<SocketAddr>, plane: &Plane, caller: Dialer<'_>) -> Result<Stream> {
-    let mut last = anyhow::anyhow!("its name has no address");
+    let mut last = anyhow::anyhow!("the host name has no address");
     for address in addresses {
         match tokio::time::timeout(CONNECT_TIMEOUT, dial(url, address, plane, caller)).await {
             Ok(Ok(stream)) => return Ok(stream),
@@ -275,7 +275,7 @@ async fn carry(
             // The peer never sends on this connection, so this read returns only when it closes.
             read = reader.read(&mut nothing) => match read {
                 Ok(0) => return anyhow::anyhow!("closed by the peer"),
-                Ok(_) => return anyhow::anyhow!("the peer spoke out of turn"),
+                Ok(_) => return anyhow::anyhow!("the peer sent unexpected data"),
                 Err(error) => return error.into(),
             },
         }

@@ -1,4 +1,4 @@
-//! Connections other members dial.
+//! Accepts and serves incoming connections from other members.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError};
@@ -26,10 +26,10 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// A connection is not read further while this much of its input waits for the driver.
 const WAITING_KIB_MAX: u32 = 64 << 10;
-/// A question about the members is answered within this, or not at all.
+/// The time limit for responding to a membership request.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Accepts for as long as the process lives.
+/// Accepts peer connections until the process exits.
 pub(crate) async fn serve(listener: TcpListener, local: Arc<Local>, seats: Arc<Seats>) {
     loop {
         match listener.accept().await {
@@ -75,7 +75,7 @@ async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>) 
     }
     let checked = {
         let (local, hello) = (local.clone(), hello.clone());
-        // Recording an identity flushes a file.
+        // Use a blocking thread, because recording an identity flushes a file.
         tokio::task::spawn_blocking(move || check(&local, &hello)).await?
     };
     if let Err(refused) = checked {
@@ -115,7 +115,8 @@ async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>) 
     }
 }
 
-/// Asks the caller for its own start at the recorded generation. If it has no record of it, that is not held against it.
+/// Asks the caller for the nonce of its start at the recorded generation. A caller that has no record of that start is not refused for
+/// it.
 async fn ask_for_start(stream: &mut Stream, recorded: Boot) -> Result<Boot> {
     write_frame(stream, &Frame::Identity(IdentityMessage::NonceRequest { generation: recorded.generation })).await?;
     let response = tokio::time::timeout(HELLO_TIMEOUT, read_frame(stream)).await.context("no nonce in time")??;
@@ -130,7 +131,8 @@ async fn share_known_starts(stream: &mut Stream, local: &Local, to: MemberId) ->
     write_frame(stream, &Frame::Identity(IdentityMessage::KnownStarts(starts))).await
 }
 
-/// Identity: same cluster, same incarnation, not an old or second copy of a data directory.
+/// Checks a peer's identity: it must have the same cluster and incarnation, and must not run on an old or duplicate copy of a data
+/// directory.
 pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
     let own = &local.hello;
     if hello.purpose == ConnectionPurpose::Members {
@@ -157,11 +159,11 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
         return Err(format!("incarnation {} is not {}", hello.incarnation, own.incarnation).into());
     }
     if hello.purpose == ConnectionPurpose::Repair {
-        // It reads only, and has no generation yet: its own log cannot be opened.
+        // A repair connection only reads. Its caller has no generation to check, because it cannot open its own log.
         return Ok(());
     }
     if hello.member == own.member {
-        let why = format!("member id {} is this very member: two processes run with one identity", hello.member);
+        let why = format!("member id {} is this member's own: two processes run with one identity", hello.member);
         // This member may have dialed itself through another member's outdated address.
         let halts = hello.boot_nonce != own.boot_nonce;
         if halts {
@@ -170,13 +172,14 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
         return Err(Refused { why, halts });
     }
     if hello.to.0 != 0 && hello.to != own.member {
-        let why = format!("this is member {}, not {}: its address is another one now", own.member, hello.to);
+        let why = format!("this is member {}, not {}: that member's address has changed", own.member, hello.to);
         return Err(why.into());
     }
     local.identities.admit(hello)
 }
 
-/// Answers only what a majority confirms: an old configuration could give a joiner an id that is gone.
+/// Responds with the membership only after a majority confirms it, because an outdated configuration could give a joining member an ID
+/// that has been removed.
 async fn members(stream: &mut Stream, local: &Local) -> Result<()> {
     let (sender, view) = oneshot::channel();
     local.inbox.send(DriverInput::Read { level: ReadLevel::Latest(ReadMode::Index), sender })?;
@@ -223,7 +226,7 @@ fn begins_with_frame(bytes: &[u8]) -> bool {
 }
 
 impl Local {
-    /// A hello's address serves until a configuration names one.
+    /// Records the URLs from a hello. They are used until a configuration has URLs for that member.
     fn learn_urls_if_unknown(&self, id: MemberId, urls: &[String]) {
         if id.0 != 0 && self.urls_of(id).is_empty() {
             self.learn_urls(id, urls);

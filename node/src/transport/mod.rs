@@ -5,7 +5,7 @@
 //! that cannot be sent is dropped. The core is told about a dropped append at once, and again when the bulk connection ends,
 //! which loses the appends in flight. It retries all other messages by itself.
 //!
-//! Must not decide anything about consensus, and must not block the driver.
+//! This module must not make consensus decisions, and must not block the driver.
 
 mod audits;
 pub mod frame;
@@ -59,32 +59,33 @@ use crate::mailbox::inbox::Inbox;
 use crate::tls::Plane;
 use crate::transport::versions::ConnectedVersions;
 
-/// Bytes queued for one connection; beyond, messages are dropped as a network would.
+/// The maximum number of bytes queued for one connection. Further messages are dropped, as on a congested network.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
 /// The driver writes frames up to this size itself. The connection's task encodes and copies larger ones.
 const DIRECT_BYTES_MAX: usize = 16 << 10;
-/// Writes of clients are queued in portions of about this size.
+/// Forwarded client writes are queued in batches of about this size.
 const PORTION_BYTES: usize = 1 << 20;
 /// Connections to a member that is in no configuration stay open this long after the last message, so that it can learn of its
 /// removal.
 const STRANGER_KEPT_US: u64 = 60_000_000;
 
-/// What every connection needs to know.
+/// The state that all peer connections share.
 #[derive(Debug)]
 pub(crate) struct Local {
     pub hello: Hello,
     pub inbox: Inbox,
     pub snapshots: Arc<Snapshots>,
-    /// Peer URLs by member: from configurations, and from hellos of members no configuration here names yet.
+    /// The peer URLs of each member. They come from configurations or, for a member that is in no known configuration yet, from its
+    /// hello.
     pub addresses: Mutex<BTreeMap<MemberId, Vec<String>>>,
-    /// The newest committed configuration, for those who ask to join.
+    /// The newest committed configuration, which is sent to joining members.
     pub members: Mutex<(ConfigId, Arc<Membership>)>,
     pub identities: Identities,
     pub versions: Arc<ConnectedVersions>,
     pub traffic: Arc<Traffic>,
-    /// Which processes have introduced themselves.
+    /// Tracks which process of each peer has connected, to detect restarts.
     pub peer_restarts: PeerRestarts,
-    /// How to dial, and whom to let in.
+    /// The TLS configuration for outgoing and incoming peer connections.
     pub plane: Arc<Plane>,
     pub handlers: PeerHandlers,
 }
@@ -101,11 +102,11 @@ impl Local {
     }
 }
 
-/// What waits for a connection's task.
+/// Data that is queued for a connection's task to write.
 #[derive(Debug)]
 pub(crate) enum Queued {
     Frame(Frame),
-    /// The end of a frame whose beginning the driver could write itself.
+    /// The remainder of a frame that the driver could write only in part.
     Rest(Bytes),
 }
 
@@ -118,33 +119,33 @@ impl Queued {
     }
 }
 
-/// What the driver and a connection's task both look at.
+/// The state that the driver and a connection's task share.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionLine {
-    /// Zero: the task writes nothing and has nothing to write.
+    /// The number of queued bytes. If it is zero, the task is not writing and has nothing to write.
     pub queued_bytes: AtomicUsize,
     /// None while there is no connection.
     pub stream: ArcSwapOption<FrameWriter>,
     pub traffic: Arc<PeerTraffic>,
 }
 
-/// The driver's end of one connection. The task has the other, and ends when this is dropped.
+/// The driver's end of one connection's queue. The connection's task has the other end, and exits when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Queue {
     sender: mpsc::UnboundedSender<Queued>,
     line: Arc<ConnectionLine>,
 }
 
-/// Who writes small frames to a connection.
+/// Whether the driver or the connection's task writes small frames to the connection.
 #[derive(Debug)]
 pub(crate) enum FrameWriter {
     Driver(Arc<TcpStream>),
-    /// TLS keeps state between writes, which only the task may touch.
+    /// The task writes all frames, because TLS keeps state between writes that only the task may access.
     Task,
 }
 
 impl Queue {
-    /// False when all of them were dropped.
+    /// Sends or queues the frames. Returns false if they were all dropped.
     fn push(&self, frames: Vec<Frame>) -> bool {
         let is_taken = self.is_taken(frames);
         if !is_taken {
@@ -153,7 +154,8 @@ impl Queue {
         is_taken
     }
 
-    /// Only the driver pushes, so between its look at `queued_bytes` and its write nothing else gets in.
+    /// Returns whether the frames were written or queued. Only the driver pushes, so nothing can be queued between its check of
+    /// `queued_bytes` and its write.
     fn is_taken(&self, frames: Vec<Frame>) -> bool {
         let bytes: usize = frames.iter().map(Frame::size_bytes).sum();
         let queued = self.line.queued_bytes.load(Ordering::Acquire);
@@ -170,8 +172,8 @@ impl Queue {
         }
     }
 
-    /// Writes small frames from the driver's own thread: waking the task would cost more than the write, and a read
-    /// waits for one such message to each follower and back.
+    /// Writes small frames directly from the driver's thread. Waking the task would cost more than the write, and a linearizable read
+    /// waits for a round trip of such messages to each follower.
     fn write(&self, stream: &TcpStream, frames: &[Frame]) -> bool {
         let bytes = frames.iter().map(|frame| FRAME_HEADER_BYTES + frame.size_bytes());
         let mut out = BytesMut::with_capacity(bytes.sum());
@@ -181,7 +183,7 @@ impl Queue {
         match written {
             Ok(written) if written == out.len() => true,
             Ok(written) => self.enqueue(Queued::Rest(out.split_off(written).freeze())),
-            // The task finds out what is wrong with the stream, or waits until it has room.
+            // Leave the data to the task, which detects a broken stream or waits until the stream is writable.
             Err(_) => self.enqueue(Queued::Rest(out.freeze())),
         }
     }
@@ -192,21 +194,21 @@ impl Queue {
     }
 }
 
-/// One other member.
+/// The connections and outgoing messages for one other member.
 #[derive(Debug)]
 struct Peer {
     control: Queue,
     bulk: Queue,
     control_msgs: Vec<Msg>,
     appends: Vec<Msg>,
-    /// Writes of clients, for the leader.
+    /// Client writes to forward to the leader.
     forwards: Vec<PeerMessage>,
     used: Time,
-    /// The newest snapshot that was begun for it.
+    /// The most recently started snapshot transfer to this peer.
     snapshot: Option<AbortHandle>,
 }
 
-/// Every other member, as the driver sees them.
+/// The driver's connections to all other members.
 #[derive(Debug)]
 pub(crate) struct Peers {
     local: Arc<Local>,
@@ -248,7 +250,7 @@ impl Peers {
         })
     }
 
-    /// Queues a message; it leaves with the next [`Peers::flush`].
+    /// Queues a message, which is sent by the next [`Peers::flush`].
     pub(crate) fn send(&mut self, to: MemberId, msg: Msg) {
         let peer = self.peer(to);
         peer.control.line.traffic.note_sent(&msg);
@@ -291,12 +293,13 @@ impl Peers {
         self.local.versions.all()
     }
 
-    /// A write of a client leaves with the next [`Peers::flush`], together with others; all else leaves at once.
+    /// Sends a message to a peer. Forwarded client writes are batched until the next [`Peers::flush`]; all other messages are sent at
+    /// once.
     pub(crate) fn tell(&mut self, to: MemberId, message: PeerMessage) {
         let version = self.local.versions.of(to);
         let peer = self.peer(to);
         match message {
-            // As large as a command, like entries.
+            // A forwarded write can be as large as a log entry, so it uses the bulk connection.
             PeerMessage::Forward { .. } => peer.forwards.push(message),
             PeerMessage::ForwardRefused { number, term, refusal } => {
                 let refusal = refusal.for_version(version);
@@ -307,8 +310,8 @@ impl Peers {
         }
     }
 
-    /// Streams the newest checkpoint to a peer in a task of its own. One at a time: a receiver takes the newest connection
-    /// and gives up the one before, and two that dial again and again would keep each other from getting anywhere.
+    /// Streams the newest checkpoint to a peer in a separate task, and cancels any earlier transfer to it. A receiver accepts the
+    /// newest connection and drops the previous one, so two transfers that keep reconnecting would never finish.
     pub(crate) fn send_snapshot(&mut self, to: MemberId, term: Term) {
         let local = self.local.clone();
         let sending = self.runtime.spawn(async move {
@@ -322,7 +325,8 @@ impl Peers {
         before.iter().for_each(AbortHandle::abort);
     }
 
-    /// Only the leader sends snapshots. Those of a former leader would displace its successor's.
+    /// Cancels all snapshot transfers. Only the leader sends snapshots, because a former leader's transfers would displace those of its
+    /// successor.
     pub(crate) fn stop_snapshots(&mut self) {
         self.peers.values_mut().filter_map(|peer| peer.snapshot.take()).for_each(|sending| sending.abort());
     }
@@ -364,7 +368,8 @@ fn dial(local: &Arc<Local>, runtime: &tokio::runtime::Handle, to: MemberId, purp
     Queue { sender, line }
 }
 
-/// Of a member that was given no token, as one that joins by what `etcdctl member add` prints. No token has this hash.
+/// The token hash of a member that has no cluster token, such as one that joins with the flags from `etcdctl member add`. No token has
+/// this hash.
 pub(crate) const NO_TOKEN: u64 = 0;
 
 /// The index reported for a snapshot that could not be started.
@@ -380,7 +385,7 @@ mod tests {
     use super::*;
     use crate::transport::testing::{CheckpointedMember, small_member};
 
-    /// What became of a connection of some purpose, by its number.
+    /// The start or end of a connection, identified by its sequence number.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     enum ConnectionTurn {
         Began(usize),
@@ -407,12 +412,12 @@ mod tests {
 
     async fn next(seen: &mut mpsc::UnboundedReceiver<ConnectionTurn>) -> ConnectionTurn {
         let within = tokio::time::timeout(Duration::from_secs(30), seen.recv()).await;
-        within.expect("connections begin and end as they should").expect("the peer goes on")
+        within.expect("a connection starts or ends within the timeout").expect("the peer goes on")
     }
 
     const TO: MemberId = MemberId(2);
 
-    /// A member that knows of a slow peer, and what that one sees of connections of this purpose.
+    /// Creates a member with a slow peer. Also returns the starts and ends of the peer's connections of this purpose.
     async fn beside_slow_peer(
         member: &CheckpointedMember,
         purpose: ConnectionPurpose,
@@ -428,7 +433,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_snapshot_at_a_time_goes_to_a_member_and_none_when_this_one_stops_leading() {
+    async fn a_snapshot_transfer_is_cancelled_by_a_newer_one_or_by_losing_leadership() {
         let member = small_member(20);
         let (local, mut told) = beside_slow_peer(&member, ConnectionPurpose::Snapshot).await;
         let mut peers = Peers::new(local, tokio::runtime::Handle::current());
@@ -462,7 +467,9 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(30), sent).await.expect("it is sent once there is a connection");
+        tokio::time::timeout(Duration::from_secs(30), sent)
+            .await
+            .expect("the message is sent once there is a connection");
     }
 
     #[tokio::test]

@@ -154,12 +154,12 @@ async fn carry<I: Inquiry>(
 
 /// Reads and checks the hello with which the dialed member responds.
 async fn check_identity(local: &Arc<Local>, to: MemberId, stream: &mut Stream) -> Result<()> {
-    let Frame::Hello(hello) = read_frame(stream).await? else { bail!("it does not say who it is") };
+    let Frame::Hello(hello) = read_frame(stream).await? else { bail!("the peer did not identify itself") };
     if hello.member != to {
         bail!("it is member {}", hello.member);
     }
     let local = local.clone();
-    // Recording an identity flushes a file.
+    // Use a blocking thread, because recording an identity flushes a file.
     let checked = tokio::task::spawn_blocking(move || check(&local, &hello)).await?;
     checked.map_err(|refused| anyhow::anyhow!(refused.why))
 }

@@ -1,4 +1,4 @@
-//! Members ask each other for registers.
+//! Register requests between members.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ impl Inquiry for AboutRegisters {
     type Answer = Reply;
     const PURPOSE: ConnectionPurpose = ConnectionPurpose::Registers;
     const NEEDS_IDENTITY: bool = true;
-    /// Each may have a value of the largest size.
+    /// The maximum number of requests in flight. Each may carry a value of the maximum size.
     const AT_ONCE: usize = 64;
     const REDIAL_PAUSE: Duration = Duration::from_millis(100);
     const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -52,10 +52,11 @@ impl RegisterLinks {
     }
 }
 
-/// Answers until the other side has no more questions. A member that lost its registers closes the connection instead.
+/// Serves register requests until the peer closes the connection. A member that has lost its registers closes the connection instead of
+/// responding.
 pub(super) async fn answer(mut stream: Stream, local: &Local, from: MemberId) -> Result<()> {
     let handler = local.handlers.registers.get()?;
     questions::introduce(local, ConnectionPurpose::Registers, from, &mut stream).await?;
-    let reply = |asked| async move { handler(asked).await.context("this member does not answer for registers") };
+    let reply = |asked| async move { handler(asked).await.context("this member does not serve registers") };
     questions::answer::<AboutRegisters, _>(stream, reply).await
 }

@@ -291,7 +291,7 @@ mod tests {
     async fn an_interrupted_transfer_resumes_and_resends_at_most_one_chunk() {
         let from = small_member(20);
         let (whole, staged) = connection(&from, &small_member(0), u64::MAX).await;
-        let staged = staged.expect("a stream that is not cut arrives");
+        let staged = staged.expect("a stream that is not interrupted delivers the snapshot");
         let chain = from.snapshots.newest().expect("a checkpoint");
         let largest = from.largest_chunk() as u64;
         let begin = {

@@ -109,7 +109,7 @@ mod tests {
         assert_eq!(answered(1, 1), 0, "no heartbeat was sent");
         sent(1, 5);
         sent(1, 6);
-        assert_eq!(answered(1, 4), 0, "a late answer to an earlier one");
+        assert_eq!(answered(1, 4), 0, "a late reply to an earlier heartbeat");
         assert_eq!(answered(1, 5), 1);
         assert_eq!(answered(1, 6), 1, "only one heartbeat is timed at a time");
         sent(1, 7);

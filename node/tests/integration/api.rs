@@ -146,7 +146,7 @@ fn watch(key: &str, end: &str, start_revision: i64) -> pb::WatchCreateRequest {
 }
 
 #[tokio::test]
-async fn reads_and_writes() {
+async fn keys_can_be_read_and_written() {
     let member = Member::ready();
     let mut kv = KvClient::new(member.channel().await);
 
@@ -474,7 +474,7 @@ async fn a_member_reports_its_status() {
 }
 
 #[tokio::test]
-async fn learners_are_added_once_per_key_under_compare_and_set() {
+async fn adding_a_learner_is_idempotent_and_checks_the_expected_configuration() {
     let member = Member::ready();
     let mut operator = member.admin().await;
     // The member publishes its own name through a membership change, which blocks other changes meanwhile.

@@ -67,7 +67,7 @@ async fn a_late_joiner_catches_up_by_snapshot_votes_and_leaves() {
     })
     .await;
 
-    // A restart from its own checkpoint and log.
+    // The member restarts from its own checkpoint and log.
     cluster.members[joiner].kill();
     cluster.run(joiner, "existing");
     cluster.await_count(joiner, 201).await;
@@ -242,7 +242,7 @@ async fn a_learner_serves_local_requests() {
 }
 
 #[tokio::test]
-async fn a_member_joins_while_another_is_down_and_that_one_rejoins_under_a_new_id() {
+async fn a_member_joins_while_another_is_down_and_the_latter_rejoins_with_a_new_id() {
     let mut cluster = Cluster::start(3, &["--snapshot-count", "20", "--snapshot-catchup-entries", "5"]);
     for n in 0..100 {
         cluster.members[0].put_surely(&format!("k{n}"), "v").await;

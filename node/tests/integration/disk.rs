@@ -90,7 +90,7 @@ async fn irreparable_damage_is_reported_and_left_unchanged() {
 }
 
 #[tokio::test]
-async fn a_copy_of_a_data_directory_halts_with_its_original() {
+async fn a_duplicated_data_directory_halts_both_the_copy_and_the_original() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.members[0].put_surely("k", "v").await;
     cluster.await_count(2, 1).await;
@@ -115,7 +115,7 @@ async fn a_copy_of_a_data_directory_halts_with_its_original() {
     cluster.members[0].put_surely("k2", "the others go on").await;
 }
 
-/// Opens and closes a stopped member's log, as a start does that fails before it reaches any peer.
+/// Opens and closes a stopped member's log, to simulate a start that fails before it reaches any peer.
 fn start_unobserved(data_dir: &Path, nonces: std::ops::Range<u64>) {
     for boot_nonce in nonces {
         let disk = RealDisk::open_dir(&data_dir.join(layout::LOG)).expect("the member is stopped");
@@ -126,7 +126,7 @@ fn start_unobserved(data_dir: &Path, nonces: std::ops::Range<u64>) {
 }
 
 #[tokio::test]
-async fn many_unobserved_starts_neither_exclude_the_original_nor_hide_a_copy() {
+async fn starts_that_no_peer_observed_neither_exclude_the_original_directory_nor_hide_a_copy() {
     let mut cluster = Cluster::start(3, &[&format!("--log-segment-bytes={SEGMENT_BYTES}")]);
     cluster.members[0].put_surely("k", "v").await;
     cluster.await_count(2, 1).await;

@@ -200,7 +200,7 @@ async fn a_session_token_gives_read_your_writes_on_every_member() {
 
 /// Tests each consistency level on a member whose two peers are paused.
 #[tokio::test]
-async fn a_member_that_is_cut_off_answers_what_its_level_allows() {
+async fn a_partitioned_member_serves_only_the_reads_that_their_consistency_level_allows() {
     let cluster = Cluster::start(3, &[]);
     let leader = cluster.leader().await;
     let alone = &cluster.members[(leader + 1) % 3];

@@ -251,7 +251,7 @@ async fn every_write_path_keeps_or_refuses_every_guarantee() {
 }
 
 #[tokio::test]
-async fn only_stale_reads_pass_a_prepared_write_of_unknown_outcome() {
+async fn only_stale_reads_are_not_blocked_by_a_prepared_write_of_unknown_outcome() {
     let (cluster, key) = (DegradedCluster::start().await, new_key());
     let written = cluster.call("v3/kv/put", &json!({"key": key, "value": "old0"}), &[]).await.done();
     let commit = cluster.prepare(&key).await;

@@ -84,7 +84,7 @@ async fn list(member: &Member) -> Option<usize> {
 }
 
 #[tokio::test]
-async fn no_lease_ends_early_and_all_end_while_leaders_are_killed() {
+async fn leases_expire_but_never_early_while_leaders_are_killed() {
     const LEASES: i64 = 1_000;
     const KILLS: usize = 4;
     /// A leader kill proves nothing if this machine was too slow to renew the leases in time, so the test then kills again.

@@ -135,7 +135,7 @@ async fn commit(house: &House, participants: &[&str]) {
 }
 
 #[tokio::test]
-async fn members_of_another_cluster_take_part_in_transactions_and_do_nothing_else() {
+async fn members_of_another_cluster_may_only_take_part_in_transactions() {
     let [a, b, stranger] = ["a-1", "b-1", "c-1"].map(House::new);
     let settings = known(&[&a, &b]);
     a.configure(&settings).await;

@@ -48,7 +48,7 @@ async fn register(member: &Member) -> bytes::Bytes {
     until("the register is read", read).await.into_inner().value
 }
 
-/// What a cluster held, and what it had issued to clients.
+/// The data of a cluster before a restore, and the tokens that it had issued to clients.
 struct OldHistory {
     keys: Vec<KeyValue>,
     token: String,
@@ -157,7 +157,7 @@ async fn an_overwrite_cancels_watches_and_reaches_a_member_that_was_down() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restarted_survivor_gives_everything_back_and_old_members_are_refused() {
+async fn recovery_from_a_restarted_survivor_keeps_all_data_and_refuses_old_members() {
     let dir = tempfile::tempdir().unwrap();
     let (file, mut cluster) = (dir.path().join("backup"), Cluster::start(3, &[SMALL]));
     let last = (cluster.leader().await + 1) % 3;

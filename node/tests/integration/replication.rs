@@ -159,7 +159,7 @@ async fn shows(member: &Member, key: &str) -> bool {
 /// The leader is killed while a write waits for a frozen member. The next leader executes or drops the write. The response, the
 /// concurrent reads and the final state must agree.
 #[tokio::test]
-async fn a_leader_that_dies_between_the_two_entries_leaves_no_write_half_done() {
+async fn a_leader_crash_during_a_rollback_policy_write_never_leaves_it_half_applied() {
     let kills = std::env::var(KILLS.0).ok().and_then(|kills| kills.parse().ok()).unwrap_or(KILLS.1);
     let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader().await;

@@ -108,7 +108,7 @@ async fn after_any_flipped_byte_recovery_returns_everything_or_names_the_loss() 
 }
 
 #[tokio::test]
-async fn a_forced_recovery_past_damage_needs_consent_and_keeps_the_earlier_writes() {
+async fn forced_recovery_of_a_damaged_log_needs_accept_data_loss_and_keeps_earlier_writes() {
     let mut cluster = stopped_member().await;
     let (data_dir, damaged) = (cluster.data_dir(0), FIRST_UNCOVERED + 5);
     let value = format!("value-{damaged}-");

@@ -1,6 +1,7 @@
-//! Transfers between clusters of real processes, while leaders are killed and whole clusters stand still.
+//! Transfers between clusters of real processes, while leaders are killed and whole clusters are paused.
 //!
-//! `QUORATE_TRANSACTION_ROUNDS=20 cargo test -p quorate-node --test integration transactions` goes on for longer (2 rounds).
+//! For a longer run, use `QUORATE_TRANSACTION_ROUNDS=20 cargo test -p quorate-node --test integration transactions`. The default is 2
+//! rounds.
 
 mod lost_clusters;
 mod reads;
@@ -63,14 +64,14 @@ fn share(participant: &str, compare: Vec<etcd::Compare>, operations: Vec<etcd::R
     Share { participant: participant.to_owned(), compare, operations }
 }
 
-/// Two clusters that know each other as a and b.
+/// Starts two clusters that are configured as each other's participants, named a and b.
 async fn start() -> [Cluster; 2] {
     let clusters = [Cluster::start(3, &[]), Cluster::start(3, &[])];
     introduce(&clusters, &NAMES, "http").await;
     clusters
 }
 
-/// Tells each cluster how to reach all of them.
+/// Configures each cluster with the endpoints of all clusters as participants.
 async fn introduce(clusters: &[Cluster], names: &[&str], scheme: &str) {
     let urls = |cluster: &Cluster| {
         let urls: Vec<String> =
@@ -126,7 +127,7 @@ async fn a_transaction_reads_compares_and_writes_in_two_clusters_or_in_none() {
     assert_eq!(shown.into_inner().abort_cause, cause);
     assert_eq!(here.get("x").await.unwrap().unwrap(), "3");
 
-    // The client asks again with the id that it made, at another member.
+    // The client retries with the same client ID on another member.
     let client_id = "00000000-0001-7000-8000-000000000001".to_owned();
     let request = pb::ExecuteRequest { client_id: client_id.clone(), shares: both("3", "4"), ..Default::default() };
     let first = transactions(here).execute(request.clone()).await.expect("committed").into_inner();
@@ -158,7 +159,7 @@ async fn a_transaction_reads_compares_and_writes_in_two_clusters_or_in_none() {
         assert!(refused.message().contains(part), "{refused:?}");
     }
 
-    // It hears that also from a cluster that takes nothing new, and does not know the participant any more.
+    // The retry also returns the outcome if the cluster refuses new transactions and no longer has the participant in its settings.
     let closed = [("transactions", "refused"), ("participant/b", "")];
     let closed = closed.map(|(name, value)| (name.to_owned(), value.to_owned()));
     until("the settings are taken", || async {
@@ -217,7 +218,7 @@ async fn only_the_leader_reports_the_age_of_a_transaction_in_doubt() {
     let own = participant.identify(pb::IdentifyRequest {}).await.expect("it answers").into_inner();
     let share = Some(share("a", vec![], vec![put("x", "1")]));
     let request = pb::PrepareRequest { id: "1.1.1".to_owned(), to: Some(own), share, ..Default::default() };
-    // The version that all members understand is agreed on soon after the start.
+    // Retry, because the cluster version is agreed shortly after startup.
     until("it votes", || async {
         let voted = participant.clone().prepare(request.clone()).await.ok()?;
         voted.get_ref().yes.then_some(())
@@ -310,7 +311,7 @@ async fn after_a_restore_only_a_safe_manual_decision_is_accepted() {
     assert!(refused.message().contains("put right by hand"), "{refused:?}");
     is_untouched(member, &["x"]).await;
 
-    // A transaction of a coordinator that has another history by now.
+    // Prepare a transaction whose coordinator has since been restored into another history.
     assert!(participant.prepare(prepare(id(restored), own)).await.expect("it answers").into_inner().yes);
     let resolve =
         |decision: Decision| pb::ResolveRequest { id: id(restored), decision: decision.into(), ..Default::default() };
@@ -320,7 +321,7 @@ async fn after_a_restore_only_a_safe_manual_decision_is_accepted() {
     transactions(member).resolve(resolve(Decision::Abort)).await.expect("a person may");
     is_untouched(member, &["x"]).await;
 
-    // A transaction that its coordinator does not know was aborted, whatever an administrator requests.
+    // A transaction that is unknown to its coordinator counts as aborted, whatever an administrator requests.
     assert!(participant.prepare(prepare(id(own), own)).await.expect("it answers").into_inner().yes);
     let commit = pb::ResolveRequest { id: id(own), decision: Decision::Commit.into(), ..Default::default() };
     let refused = transactions(member).resolve(commit).await.expect_err("it would not be safe");
@@ -330,7 +331,7 @@ async fn after_a_restore_only_a_safe_manual_decision_is_accepted() {
 }
 
 #[tokio::test]
-async fn many_in_doubt_whose_coordinator_is_gone_hold_up_no_other() {
+async fn in_doubt_transactions_of_a_lost_coordinator_do_not_delay_other_transactions() {
     const LOST: u64 = 400;
     let clusters = [Cluster::start(1, &[])];
     introduce(&clusters, &["a"], "http").await;
@@ -353,7 +354,7 @@ async fn many_in_doubt_whose_coordinator_is_gone_hold_up_no_other() {
     assert!(!listed.in_doubt.is_empty());
 }
 
-/// All that a watch tells until it ends.
+/// Collects all states that a transaction watch reports until it ends.
 async fn watched(member: &Member, id: &str) -> Vec<Transaction> {
     let request = pb::WatchTransactionsRequest { id: id.to_owned() };
     let mut states = transactions(member).watch(request).await.expect("it is known").into_inner();
@@ -408,7 +409,7 @@ async fn a_watch_reports_every_state_until_the_transaction_ends() {
     assert!(ended.message().contains("watch again"), "{ended:?}");
 }
 
-/// What clients know when all is over.
+/// The transactions that were reported to clients as committed or aborted.
 #[derive(Default)]
 struct Told {
     committed: BTreeSet<String>,
@@ -457,7 +458,7 @@ async fn transfer(number: u64, members: [Vec<Channel>; 2], told: Arc<Mutex<Told>
     }
 }
 
-/// Writes one key again and again, and counts.
+/// Writes one key repeatedly, and counts the successful writes.
 async fn write(members: Vec<Channel>, written: Arc<AtomicU64>, is_over: Arc<AtomicBool>) {
     for at in 0_usize.. {
         if is_over.load(Ordering::Relaxed) {
@@ -478,7 +479,7 @@ async fn listed(cluster: &Cluster) -> Option<pb::ListTransactionsResponse> {
     None
 }
 
-/// What a cluster is in doubt about and does not coordinate itself.
+/// The in-doubt transactions of a cluster that other clusters coordinate.
 async fn prepared_for_others(cluster: &Cluster) -> Vec<pb::InDoubt> {
     let Some(listed) = listed(cluster).await else { return Vec::new() };
     let own: BTreeSet<String> = listed.coordinated.into_iter().map(|one| one.id).collect();
@@ -496,7 +497,8 @@ async fn all(cluster: &Cluster, prefix: &str) -> BTreeMap<String, String> {
     found.await.kvs.iter().map(|kv| (text(&kv.key), text(&kv.value))).collect()
 }
 
-/// Whether a client without a transaction is refused. If it is not, it changes nothing that others see.
+/// Whether an ordinary write to the key is refused because of a lock. The write keeps the current value, so it does not disturb the
+/// test.
 async fn is_locked(member: &Member, key: &str) -> bool {
     let range = etcd::RangeRequest { key: key.to_owned().into(), serializable: true, ..Default::default() };
     let found = member.kv().range(range).await.expect("it is read").into_inner().kvs;
@@ -511,8 +513,8 @@ async fn is_locked(member: &Member, key: &str) -> bool {
     }
 }
 
-/// Stops a whole cluster while the other one has prepared something for it, and shows that its keys stay locked and others are free.
-/// What was decided just before may still arrive: then it is tried again.
+/// Pauses a whole cluster while the other cluster has prepared one of its transactions, and checks that those keys stay locked and
+/// other keys stay writable. A decision made just before the pause may still arrive, in which case this tries again.
 async fn stand_still(still: &Cluster, other: &Cluster, written: &AtomicU64) {
     until("a participant waits for a coordinator that stands still", || async {
         still.members.iter().for_each(|member| member.freeze());
@@ -532,7 +534,7 @@ async fn stand_still(still: &Cluster, other: &Cluster, written: &AtomicU64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_money_is_made_or_lost_while_leaders_are_killed_and_clusters_stand_still() {
+async fn the_total_balance_is_preserved_while_leaders_are_killed_and_clusters_are_paused() {
     let rounds = std::env::var("QUORATE_TRANSACTION_ROUNDS").map_or(2, |rounds| rounds.parse().expect("a number"));
     let mut clusters = start().await;
     for cluster in &clusters {
@@ -582,10 +584,10 @@ async fn no_money_is_made_or_lost_while_leaders_are_killed_and_clusters_stand_st
     assert!(!told.aborted.iter().any(|mark| done[0].contains_key(mark)), "what was told as aborted is not there");
 }
 
-/// Six begin at once in each round, and each needs a key in both clusters. So now and then an older one finds that a younger one was
-/// faster in one of them, while that one waits for it in the other.
+/// Each round starts six transactions at once, and each needs a key in both clusters. Sometimes a younger transaction locks the key
+/// first in one cluster while it waits for an older transaction in the other, which is a deadlock.
 #[tokio::test]
-async fn transactions_that_wait_for_each_other_all_come_to_an_end() {
+async fn deadlocked_transactions_all_finish() {
     const ROUNDS: usize = 5;
     const REASON: &str = "it holds a lock that the older transaction";
     let clusters = start().await;
@@ -653,7 +655,7 @@ async fn clusters_reach_each_other_over_tls() {
     assert_eq!(done.await.get_ref().state(), TransactionState::Committed);
     let listed = client.list(pb::ListTransactionsRequest::default()).await.expect("it answers").into_inner();
     assert!(listed.coordinated.is_empty() && listed.in_doubt.is_empty());
-    // The same from a shell.
+    // Run a transaction over TLS with the command-line tool too.
     let told = std::process::Command::new(quorate_testbed::program("quorate-tx"))
         .args(["--endpoint", &format!("https://{}", clusters[0].members[0].client_address())])
         .args(["--cacert", &trusted_file, "--cert", &cert_file, "--key", &key_file, "a:", "get", "x"])
@@ -663,7 +665,7 @@ async fn clusters_reach_each_other_over_tls() {
 }
 
 #[tokio::test]
-async fn with_three_phases_participants_go_on_without_the_coordinator() {
+async fn three_phase_participants_finish_without_the_coordinator() {
     let names = ["a", "b", "c", "coordinator"];
     let mut clusters: Vec<Cluster> = names.iter().map(|_| Cluster::start(1, &[])).collect();
     // Only the coordinator knows all clusters. The participants vote no, because they could not take over.
@@ -722,7 +724,7 @@ async fn with_three_phases_participants_go_on_without_the_coordinator() {
     let done = futures::future::join_all(done).await;
     assert!(done.iter().all(|one| *one == done[0]), "{done:?}");
     assert!(done[0].len() as u64 >= committed.load(Ordering::Relaxed), "what was told as committed is there");
-    // It learns what was decided without it.
+    // The restarted coordinator learns the decisions that were made while it was down.
     clusters[3].run(0, "new");
     until("nothing is open", || async { listed(&clusters[3]).await.filter(|listed| listed.coordinated.is_empty()) })
         .await;

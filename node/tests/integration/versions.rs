@@ -24,7 +24,7 @@ async fn alarm(cluster: &Cluster, at: usize, action: AlarmAction, member: u64) -
 }
 
 #[tokio::test]
-async fn an_alarm_stops_growth_on_every_member() {
+async fn an_alarm_stops_writes_that_add_data_on_every_member() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.members[1].put_surely("k0", "v").await;
     await_version(&cluster, ClusterVersion::SPOKEN).await;
@@ -113,7 +113,7 @@ async fn a_new_cluster_serves_every_feature_from_its_first_request() {
 }
 
 #[tokio::test]
-async fn one_member_holds_the_version_back_under_every_leader_but_never_lowers_it() {
+async fn max_cluster_version_on_one_member_limits_every_leader_but_never_lowers_the_version() {
     let mut cluster = unstarted(3);
     let run_held = |cluster: &mut Cluster| {
         cluster.flags = vec!["--max-cluster-version=0.1".to_owned()];

@@ -86,7 +86,7 @@ async fn a_watch_delivers_large_events_takes_more_requests_and_reports_shutdown(
 }
 
 #[tokio::test]
-async fn other_streams_and_unary_calls_work_too() {
+async fn websockets_also_serve_other_streams_and_unary_calls() {
     let cluster = ready(&[]).await;
     let open = async |route| JsonSocket::open(&cluster.members[0], route, &[]).await.unwrap();
     let mut grant = open("lease/grant").await;
@@ -120,7 +120,7 @@ async fn a_bad_message_is_explained_and_closes_the_socket() {
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_read_is_charged_and_misses_nothing() {
+async fn a_slow_websocket_client_counts_against_its_budget_and_misses_no_events() {
     const PUTS: i64 = 32;
     let cluster = ready(&[]).await;
     let member = &cluster.members[0];
@@ -145,7 +145,7 @@ async fn a_client_that_does_not_read_is_charged_and_misses_nothing() {
 }
 
 #[tokio::test]
-async fn only_listed_web_pages_may_call() {
+async fn only_origins_listed_in_cors_may_call_the_gateway() {
     let cluster = ready(&["--cors=https://app.example/"]).await;
     for (origin, agent, socket_refusal, post_status) in [
         ("https://app.example", "Mozilla/5.0", None, 200),

@@ -21,7 +21,7 @@ use crate::manifest::HistoryId;
 use crate::store::Repository;
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// For the last read and upload when the archiver stops.
+/// The time limit for the last read and upload when the archiver stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default of `--idle-every` is this multiple of `--max-lag`,
 const IDLE_LAG_MULTIPLE: u32 = 9;
@@ -113,7 +113,7 @@ impl Archiver {
                 }
                 () = &mut stop => {
                     let stopped = writer.stop();
-                    // The state says how far it got.
+                    // A timeout is not an error here: `archived_at` shows whether the upload completed.
                     let _ = timeout(SHUTDOWN_TIMEOUT, writing).await;
                     return self.state().archived_at >= Some(stopped);
                 }

@@ -10,7 +10,7 @@ use quorate_proto::quorate::v1::LogMark;
 use crate::error::FailureReason::InvalidConfiguration;
 use crate::error::Result;
 
-/// Well above the time that a response can take.
+/// The tolerated clock skew. It is well above the time that a response can take.
 const SKEW_MAX_US: u64 = 30_000_000;
 
 #[derive(Debug, Default)]

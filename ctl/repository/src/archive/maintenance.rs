@@ -215,7 +215,7 @@ impl TimelineWriter<'_> {
         Ok(())
     }
 
-    /// A failed replay may have failed because of this copy of the registers.
+    /// Whether this copy of the registers is listed, and cannot be the cause of a failed replay.
     fn is_intact(&self, copy: &ArchiveName) -> bool {
         let state = self.archiver.state();
         state.listing.names.contains(copy) && !state.listing.has_failed_since(copy.time_us)

@@ -226,7 +226,7 @@ impl TimelineWriter<'_> {
     }
 
     async fn store(&self, name: ArchiveName, segment: &LogSegment) {
-        // One more second for each MiB.
+        // The time limit grows by one second for each MiB.
         let allowance = Duration::from_secs((prost::Message::encoded_len(segment) >> 20) as u64);
         for failures in 0.. {
             let limit = time_limit(failures) + allowance;

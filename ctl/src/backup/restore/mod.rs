@@ -50,7 +50,7 @@ pub struct Restored {
     pub is_dry_run: bool,
     /// What the restore changes in the cluster.
     pub changes: Vec<String>,
-    /// Warnings about what the restore ends, leaves out or exposes.
+    /// Warnings about what the restore terminates, omits or exposes.
     pub warnings: Vec<String>,
 }
 
@@ -127,7 +127,7 @@ pub async fn restore(
     let lease = grant_upload(&channel).await?;
     let upload = Upload { channel: channel.clone(), lease, file, label, options };
     let installed = upload.run(&living, &mut count_sent).await;
-    // If this fails, the lease expires.
+    // If the revocation fails, the lease expires by itself.
     let mut leases = LeaseClient::new(channel.clone());
     let _ = tokio::time::timeout(PROGRESS_EVERY, leases.lease_revoke(LeaseRevokeRequest { id: lease })).await;
     let mut warnings = file.warnings();
@@ -165,7 +165,7 @@ async fn grant_upload(channel: &Connection) -> Result<i64> {
     Ok(upload)
 }
 
-/// Returns the warning for a target that cannot take the users of a backup.
+/// Returns the warning for a target that cannot restore the users of a backup.
 ///
 /// # Errors
 /// The backup has authentication enabled, so its keys would lose their protection.

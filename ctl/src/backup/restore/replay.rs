@@ -25,7 +25,7 @@ pub const WARNING: &str = "the target is etcd or below cluster version 0.2, so t
 
 /// The default limit of operations in one transaction.
 const OPERATIONS_MAX: usize = 128;
-/// The distance that etcd's documentation recommends.
+/// The revision bump that etcd's documentation recommends.
 const BUMP_REVISION: u64 = 1_000_000_000;
 /// etcd's error for a lease that already exists, which means that an earlier attempt granted it.
 const LEASE_EXISTS: &str = "lease already exists";

@@ -1,4 +1,4 @@
-//! Decides what a running cluster takes from a backup besides its keys, and describes the effects. It does no I/O.
+//! Decides which users, roles and settings of a backup are restored into a running cluster, and describes the effects. It does no I/O.
 
 use std::collections::BTreeMap;
 
@@ -179,7 +179,7 @@ impl RestoreReview {
         self.changes.splice(..0, [line].into_iter().chain(registers));
     }
 
-    /// Adds what the new incarnation ends for the target's clients.
+    /// Adds the effects of the new incarnation on the target's clients, such as ended leases and watches.
     pub fn add_endings(&mut self, target: &RestoreTarget) {
         if target.revision > FIRST_REVISION {
             self.changes.push(format!(
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn the_data_of_another_cluster_must_be_named() {
+    fn restoring_the_backup_of_another_cluster_requires_from_cluster() {
         let emptied = RestoreTarget { keys: 0, ..running() };
         for (case, origin, is_own) in [
             ("its own backup", OWN, true),

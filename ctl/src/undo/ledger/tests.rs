@@ -112,7 +112,7 @@ fn a_range_is_undone_as_a_whole_or_only_in_its_deletions() {
 }
 
 #[test]
-fn without_an_end_the_deletions_are_undone_and_the_traffic_around_them_is_kept() {
+fn an_open_ended_undo_reverts_deletions_and_keeps_other_writes() {
     let script = "a=1 b=1 beat=1 c=1 released=1@7; beat=2; beat=1; b=2; job=2 new=2; -job; -released; -a -b -new; -c; c=2 later=2";
     assert_eq!(undone(script, &AFTER_FIRST_WRITE, false), "a=1 b=2 beat=1 c=2 later=2 new=2");
     assert_eq!(Store::of(script).ledger(&AFTER_FIRST_WRITE).newer_values, 2);
@@ -120,7 +120,7 @@ fn without_an_end_the_deletions_are_undone_and_the_traffic_around_them_is_kept()
 }
 
 #[test]
-fn without_an_end_the_next_write_is_undone_if_it_changed_more_keys_than_were_deleted() {
+fn an_open_ended_undo_reverts_the_next_write_if_it_changed_more_keys_than_were_deleted() {
     let script = "a=1 b=1 c=1 d=1; a=x b=x c=x wrong=x; b=2 new=2; -c; -d";
     assert_eq!(undone(script, &AFTER_FIRST_WRITE, false), "a=1 b=2 new=2");
     assert_eq!(undone(script, &AFTER_FIRST_WRITE, true), "a=1 b=1 c=1 d=1");
@@ -152,7 +152,7 @@ fn locks_and_the_keys_of_other_leases_are_never_written() {
 }
 
 #[test]
-fn across_a_gap_the_current_keys_reveal_conflicts() {
+fn conflicts_in_a_history_gap_are_detected_from_the_current_keys() {
     let mut ledger = Store::of("a=1 b=1 c=1 d=1; -a -b c=x d=x").ledger(&revisions(3..=3));
     let now = Store::of("a=1 b=1 c=1 d=1; -a -b c=x d=x; b=2; -c; b=3");
     ledger.observe(&now.keys, 4);

@@ -52,7 +52,7 @@ fn fetched_total(rig: &ArchiveRig, selector: &str) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn transfers_restore_with_their_total_and_nothing_in_doubt() {
+async fn a_restored_cut_preserves_the_total_balance_and_has_no_in_doubt_transactions() {
     let (clusters, rig) = (NAMES.map(|_| Testbed::start(1, &[])), ArchiveRig::new());
     let (clients, cut) = (introduce(&clusters).await, cut_of(clusters.each_ref()));
     let (transfers, mut workers) = (Arc::new(AtomicUsize::new(0)), tokio::task::JoinSet::new());
@@ -81,7 +81,7 @@ async fn transfers_restore_with_their_total_and_nothing_in_doubt() {
     workers.shutdown().await;
     (0..3).for_each(|number| assert_eq!(fetched_total(&rig, &format!("--backup cut{number}")), TOTAL));
 
-    // As if the command had been killed between its two uploads.
+    // Simulate a command that was killed between its two uploads.
     rig.objects("/cut2/")
         .iter()
         .filter(|path| path.to_str().unwrap().contains("/repository/b/"))

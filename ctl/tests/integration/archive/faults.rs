@@ -103,7 +103,7 @@ async fn a_damaged_or_missing_segment_is_refused_and_retention_moves_the_window(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deleted_base_is_replaced_and_a_damaged_one_is_passed_over() {
+async fn a_deleted_base_is_replaced_and_a_damaged_base_is_skipped() {
     let (cluster, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
     let archiver = rig.archive(&cluster.endpoints(), "--max-lag 1s --base-every 2s");
     archiver.catch_up();

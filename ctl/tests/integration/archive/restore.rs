@@ -30,10 +30,10 @@ async fn put_expiring(client: &Client, key: &'static str) -> (i64, i64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deleted_prefix_returns_despite_leases_retries_policies_and_compaction() {
+async fn a_deleted_prefix_is_restored_despite_leases_retries_policies_and_compaction() {
     let (mut cluster, rig) = (Testbed::start(3, &[]), ArchiveRig::new());
     let client = connect(&cluster).await;
-    // Only the base remembers this request, so a replay from a backup file would execute its repeat.
+    // Only the base stores this request ID, so a replay from a backup file would execute the retry a second time.
     let once = client.with_request_id(format!("{:x}.1", grant(&client, 600).await));
     put(&once, "orders/once").await;
     client.write_register("register", "old").await.unwrap();
@@ -75,7 +75,7 @@ async fn a_deleted_prefix_returns_despite_leases_retries_policies_and_compaction
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn times_are_exact_while_idle_and_after_a_late_catch_up() {
+async fn restore_to_a_time_is_exact_when_idle_and_after_the_archiver_lags() {
     let (cluster, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
     let (client, too_early) = (connect(&cluster).await, Timestamp::now());
     rig.archive(&cluster.endpoints(), "--max-lag 1s").catch_up();
@@ -124,7 +124,7 @@ async fn the_archiver_follows_a_restore_into_a_new_history() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn archiving_begins_when_a_held_version_allows_it_and_spans_an_upgrade() {
+async fn archiving_starts_once_the_cluster_version_allows_it_and_continues_across_an_upgrade() {
     let (mut cluster, rig) = (Testbed::start(1, &["--max-cluster-version=0.1"]), ArchiveRig::new());
     let (client, archiver) = (connect(&cluster).await, rig.archive(&cluster.endpoints(), "--max-lag 1s"));
     archiver.wait_for_error("Unsupported");

@@ -20,7 +20,7 @@ async fn partners_agree_after_interrupted_cuts_and_later_archived_writes() {
     let client = connect(&a).await;
     put(&client, "before").await;
 
-    // Deleting the second backup leaves what a kill between the uploads does.
+    // Deleting the second backup simulates a kill between the two uploads.
     cut("first");
     rig.succeed("delete --prefix b --backup first");
     expect("--if-exists", "/reason", "BackupNotFound");
@@ -103,13 +103,13 @@ async fn a_backup_after_a_gap_does_not_hide_later_writes() {
         assert!(report["keys"] == 2 && report["warnings"].to_string().contains("up to revision 4"), "{report}");
     };
     warns("--backup latest");
-    // As if the archiver had not finished its first base.
+    // Simulate an archiver that has not finished its first base.
     rig.objects(".base").iter().for_each(|base| fs::remove_file(base).unwrap());
     warns("");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damage_that_verification_finds_ends_the_window_and_brings_a_new_base() {
+async fn damage_found_by_verification_makes_the_archiver_store_a_new_base() {
     let (cluster, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
     let (client, archiver) = (connect(&cluster).await, rig.archive(&cluster.endpoints(), "--max-lag 1s"));
     for key in ["a", "b", "c"] {

@@ -31,7 +31,8 @@ async fn a_backup_that_has_lost_a_part_does_not_displace_a_complete_one() {
     fs::remove_file(objects.iter().find(|path| path.ends_with("part-000000")).unwrap()).unwrap();
     assert_eq!(shell.ok("prune --keep 1")["lastVerified"]["name"], "good");
     shell.fails("delete --backup good", "LastVerifiedBackup");
-    // An unattended restore must not settle for older data, because the part may only be late in a copy.
+    // An unattended restore must not fall back to older data, because the missing part may still be on its way in a repository that is
+    // being copied.
     shell.fails("fetch out.db --if-exists", "Corrupt");
     shell.ok("fetch out.db --backup good");
 }
@@ -74,7 +75,7 @@ async fn verification_compares_what_the_scratch_member_restored() {
     put(&cluster, "k", "new").await;
     shell.ok("create --no-verify");
 
-    // A copy of the command finds this script in place of the member.
+    // A copy of the program runs this script in place of `quorate-node`.
     let verify_with = |script: &str| {
         fs::write(shell.path("script"), format!("#!/bin/sh\n{script}\n")).unwrap();
         let run = "install script quorate-node && cp \"$0\" . && ./quorate-backup verify --result-file result";
@@ -160,7 +161,7 @@ async fn encryption_hides_the_data_and_a_wrong_key_changes_nothing() {
 }
 
 #[test]
-fn only_an_empty_repository_has_no_backup() {
+fn only_an_empty_repository_is_reported_as_having_no_backup() {
     let shell = BackupShell::new();
     fs::create_dir(shell.path("repository/lost+found")).unwrap();
     shell.fails("fetch out.db", "NoBackup");

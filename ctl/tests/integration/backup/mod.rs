@@ -34,7 +34,7 @@ impl BackupShell {
         let shell = BackupShell { dir: Arc::new(tempfile::tempdir().unwrap()), env: Vec::new() };
         ["repository", "scratch"].iter().for_each(|name| std::fs::create_dir(shell.path(name)).unwrap());
         std::fs::write(shell.path("key"), KEY).unwrap();
-        // As in an image without a CA bundle.
+        // Simulate a container image without a CA bundle.
         let shell = shell.with([("SSL_CERT_FILE", "/dev/null"), ("SSL_CERT_DIR", "repository")]);
         shell.with([("QUORATE_REPOSITORY", "repository"), ("TMPDIR", "scratch")])
     }

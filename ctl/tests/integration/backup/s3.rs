@@ -18,7 +18,7 @@ async fn fill(cluster: &Testbed) -> String {
 }
 
 #[tokio::test]
-async fn an_encrypted_backup_returns_from_a_bucket_with_a_private_ca() {
+async fn an_encrypted_backup_is_restored_from_a_bucket_with_a_private_ca() {
     let authority = TestAuthority::generate();
     let (server, source, target) = (S3Server::start_tls(&authority), Testbed::start(1, &[]), Testbed::start(1, &[]));
     let shell = BackupShell::new().bucket(&server).cluster(&source).with([("QUORATE_ENCRYPTION_KEY_FILE", "key")]);
@@ -96,7 +96,7 @@ async fn failing_storage_and_killed_commands_lose_no_backup_and_block_no_write()
 }
 
 #[tokio::test]
-async fn a_full_bucket_gives_up_only_expired_backups() {
+async fn only_expired_backups_are_removed_from_a_full_bucket() {
     let (server, cluster) = (S3Server::start(), Testbed::start(1, &[]));
     let shell = BackupShell::new().bucket(&server).cluster(&cluster);
     put(&cluster, "k", "v").await;

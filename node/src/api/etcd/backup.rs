@@ -32,7 +32,7 @@ const PACE_BYTES: u64 = 256 << 10;
 const BURST_BYTES: usize = 64 << 10;
 const BURST_INTERVAL: Duration = Duration::from_millis(1);
 const BUSY_AFTER_WRITE: Duration = Duration::from_millis(100);
-/// How much cheaper it is to hash a byte than to send it.
+/// The factor by which hashing a byte is cheaper than sending it.
 const HASH_SPEEDUP: usize = 8;
 
 pub type Pieces = ReceiverStream<Result<SnapshotResponse, Status>>;
@@ -70,7 +70,7 @@ impl Api {
             let hash = wants_hash.then(|| KeyHash::of(&view, |bytes| pacer.advance(bytes / HASH_SPEEDUP)));
             let extension = BackupExtension::new(&view, cluster_id, registers.unwrap_or_default(), warnings);
             let backup = Backup::of(&view, extension.taken_at(time_us));
-            // While the view exists, writes copy the parts of the index that they change.
+            // Drop the view early: while it exists, writes must copy the parts of the index that they change.
             drop(view);
             if ready.send(hash).is_ok() {
                 runtime.block_on(send(&backup, &sender, pacer));
@@ -110,7 +110,8 @@ impl Api {
         Ok(Some(self.handle().view()))
     }
 
-    /// The applied state alone is not enough: after a restart without a quorum it is only the last checkpoint.
+    /// Recovers the state from this member's log. The applied state alone is not enough: after a restart without a quorum it is only
+    /// the last checkpoint.
     async fn salvage(&self) -> Result<Salvaged, Status> {
         let (data_dir, applied) = (self.options().data_dir.clone(), self.handle().view());
         blocking(move || survivor::salvage_running(&data_dir, &applied)).await?.map_err(|why| {

@@ -108,7 +108,7 @@ impl Api {
 
 /// The error for a response whose type does not match the command.
 pub(crate) fn mismatch() -> Status {
-    Status::internal("etcdserver: the store answered with another kind of response than was asked for")
+    Status::internal("etcdserver: the response type does not match the request")
 }
 
 #[tonic::async_trait]

@@ -187,7 +187,8 @@ impl Api {
         })
     }
 
-    /// Answers a contender that will not wait without writing its key, which could make a free lock look busy to others.
+    /// Fails a non-waiting call on a busy lock without writing its key, because that key could make a free lock look busy to other
+    /// clients.
     async fn refuse_if_busy(&self, name: &[u8], lease: i64, limit: HolderLimit) -> Result<(), Status> {
         let view = self.handle().linearizable_view().await.map_err(status::of_call)?;
         self.authorize(&view, |rights| rights.range(KeyAccess::ReadWrite, &line_of(name))).await?;
@@ -321,7 +322,7 @@ impl Api {
             drop(view);
             let deletion = self.await_event(revision, &watched, Filters { no_puts: true, no_deletes: false });
             match deadline {
-                // After the deadline, one more linearizable read tells a busy lock from an outage.
+                // After the deadline, one more linearizable read distinguishes a busy lock from an outage.
                 Some(deadline) => timeout_at(deadline, deletion).await.unwrap_or(Ok(()))?,
                 None => deletion.await?,
             }

@@ -256,7 +256,7 @@ impl Session {
             && self.api.handle().shared.leader.is_lost_for(long_grace(self.api.options().election_timeout))
     }
 
-    // Requests.
+    // Handling of client requests.
 
     fn take(&mut self, request: Option<pb::WatchRequest>) {
         let Some(request) = request else {
@@ -355,7 +355,7 @@ impl Session {
         }
     }
 
-    // Progress.
+    // Progress notifications.
 
     fn progress(&mut self) {
         let Some(wanted) = self.progress_wanted else { return };
@@ -385,7 +385,7 @@ impl Session {
         }
     }
 
-    // Events.
+    // Delivery of events.
 
     fn response(&self, watch_id: i64, revision: i64) -> pb::WatchResponse {
         pb::WatchResponse { header: Some(self.api.header(revision)), watch_id, ..Default::default() }

@@ -64,7 +64,7 @@ fn judge<B>(request: &Request<B>) -> GateVerdict {
         ),
         (false, true) => GateVerdict::Refused(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
-            "This is a gRPC method, and the content type is not application/grpc: nothing was done.\n",
+            "This is a gRPC method, but the content type is not application/grpc. The request was not executed.\n",
         ),
         (true, _) if request.method() != Method::POST => {
             GateVerdict::Refused(StatusCode::METHOD_NOT_ALLOWED, "gRPC methods are called by POST: nothing was done.\n")
@@ -109,8 +109,7 @@ impl Service<Request<Body>> for Gated {
         }
         let caller = request.extensions().get::<CallRights>();
         if caller.is_some_and(|caller| !caller.may_call(request.uri().path())) {
-            let refusal =
-                Status::permission_denied("members of other clusters may take part in transactions, and nothing else");
+            let refusal = Status::permission_denied("members of other clusters may only take part in transactions");
             let is_json = gateway::method(request.uri()).is_some();
             let refusal = if is_json { gateway::refusal(&refusal) } else { refusal.into_http() };
             return Box::pin(std::future::ready(Ok(refusal)));

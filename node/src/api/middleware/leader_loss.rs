@@ -28,7 +28,8 @@ const READS: [&str; 6] = [
 ];
 /// Calls that wait in a lock or election queue, and that leave the queue when they are cancelled.
 const QUEUED: [&str; 2] = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"];
-/// Streams that can be idle indefinitely. A key watch ends itself, because its frames can split a message.
+/// Streams that can be idle indefinitely. A key watch is not listed: it handles leader loss itself, because one of its messages can
+/// span several frames.
 const IDLE_STREAMS: [&str; 4] = [
     "/etcdserverpb.Lease/LeaseKeepAlive",
     "/v3electionpb.Election/Observe",
@@ -117,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_calls_that_opt_in_end_early_and_only_those_without_effect_report_no_leader() {
+    fn leader_loss_ends_only_opted_in_calls_and_reports_no_leader_only_if_they_had_no_effect() {
         let (put, range, lock) = ("/etcdserverpb.KV/Put", READS[0], QUEUED[0]);
         for (path, header, value, expected) in [
             (put, "user-agent", "true", None),

@@ -28,7 +28,7 @@ const ALWAYS_SENT_BYTES: usize = 48 << 10;
 
 impl From<BudgetExhausted> for Status {
     fn from(exhausted: BudgetExhausted) -> Status {
-        // A budget can also run out while the response to a write is converted.
+        // The outcome is unknown, because the budget can also run out while the response to an executed write is converted.
         Status::resource_exhausted(exhausted.to_string()).outcome_unknown("OVERLOADED")
     }
 }

@@ -128,8 +128,9 @@ impl PageFamily {
             let (name, kind) = (family.name(), format!("{:?}", family.get_field_type()).to_lowercase());
             return format!("# HELP {name} {}\n# TYPE {name} {kind}\n", family.help());
         };
-        let text =
-            TextEncoder::new().encode_to_string(std::slice::from_ref(&family)).expect("it has a name and series");
+        let text = TextEncoder::new()
+            .encode_to_string(std::slice::from_ref(&family))
+            .expect("the metric family has a name and at least one series");
         first.get_histogram().get_bucket().iter().map(Bucket::upper_bound).fold(text, |text, bound| {
             text.replace(&format!("le=\"{bound}\""), &format!("le=\"{bound:.bound_decimals$}\""))
         })
@@ -142,7 +143,7 @@ mod tests {
     use crate::system::durations::Durations;
 
     #[test]
-    fn bounds_keep_their_spelling_and_empty_families_are_listed() {
+    fn bucket_bounds_keep_their_format_and_empty_metric_families_are_listed() {
         let flushes = Durations::default();
         [125, 200, 300, 99_000_000].into_iter().for_each(|took_us| flushes.record(took_us));
         let mut page = Page::default();

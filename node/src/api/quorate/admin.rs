@@ -142,7 +142,7 @@ impl Admin for Api {
         let commit = raft.commit.max(overview.applied_index());
         let reason = self.readiness().reason();
         let fault = if raft.has_failed {
-            "a write to the log failed: this member promises nothing any more"
+            "a write to the log failed: this member no longer votes or acknowledges entries"
         } else if raft.is_removed {
             "this member was removed from the cluster"
         } else {
@@ -235,7 +235,7 @@ impl Admin for Api {
         }
         if committed.config.removed.contains(&id) {
             return Err(Status::failed_precondition(format!(
-                "idempotency_key {:?} names member {id}, which was removed: ids are never used again, give a new key",
+                "idempotency_key {:?} names member {id}, which was removed: member IDs are never reused, so use a new key",
                 request.idempotency_key
             )));
         }
@@ -308,7 +308,8 @@ impl Admin for Api {
             let set = overview.catalog().settings(REGISTER_QUORUM).map(|(name, _)| name);
             crate::config::settings::check_quorum_count(set, &settings).map_err(Status::invalid_argument)?;
         }
-        // An older member would show a secret in its status and would not enforce the restriction.
+        // These settings need upgraded members: an older member would show a secret in its status and would not enforce the restriction
+        // on overrides.
         let is_new = |name: &str| name.starts_with(PARTICIPANT_SECRET) || name == OVERRIDES;
         if let Some((name, _)) = settings.iter().find(|(name, value)| is_new(name) && !value.is_empty()) {
             let feature = Feature::Authentication;
@@ -338,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_learner_keeps_its_id_per_cluster_and_key() {
+    fn the_learner_id_is_determined_by_the_cluster_and_the_idempotency_key() {
         assert_eq!(learner_id(1, "uid"), learner_id(1, "uid"));
         assert_ne!(learner_id(1, "uid"), learner_id(2, "uid"));
         assert_ne!(learner_id(1, "uid"), learner_id(1, "uid2"));

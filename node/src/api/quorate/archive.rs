@@ -28,7 +28,7 @@ use crate::mailbox::channels::DriverInput;
 use crate::replica::journal::unix_us;
 use crate::system::clock;
 
-/// A message ends with the entry that reaches this size.
+/// A response message ends after the entry that brings it to this size.
 const MESSAGE_BYTES: usize = 256 << 10;
 const MESSAGE_ENTRIES: u64 = 512;
 const CHUNK_BYTES: usize = 64 << 10;
@@ -72,7 +72,11 @@ impl Archive for Api {
         let (history, end, _) = self.archive_position(request.metadata()).await?;
         let request = request.into_inner();
         if let Some(after) = request.after {
-            let missing = || Status::invalid_argument("history: required with after: send the one received with it");
+            let missing = || {
+                Status::invalid_argument(
+                    "history is required if after is set: send the one that was returned with that position",
+                )
+            };
             if request.history.ok_or_else(missing)? != history {
                 return Err(Status::aborted("the cluster was restored or replaced: take a new snapshot"));
             }

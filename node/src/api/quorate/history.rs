@@ -13,7 +13,7 @@ use crate::api::Api;
 use crate::api::request::{convert, status};
 use crate::api::response::kv::KvResponder;
 
-/// A page ends with the event that reaches this size.
+/// A page ends after the event that brings it to this size.
 const PAGE_BYTES: usize = 1 << 20;
 /// An upper bound on the encoding of an event without its keys and values.
 const EVENT_OVERHEAD_BYTES: usize = 96;

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_reach_the_same_result_with_and_without_details() {
+    fn clients_classify_errors_the_same_with_and_without_details() {
         let put = WriteEffect { revision: 7, succeeded: None, has_written: Some(true) };
         for (status, reason, outcome) in [
             (status::of_call(CallError::NoLeader), Reason::NoLeader, Outcome::NotApplied),

@@ -64,12 +64,12 @@ pub(crate) fn own_terms(metadata: &MetadataMap) -> Result<OwnTerms, Status> {
 fn meaningless(term: MeaninglessTerm) -> Status {
     let (header, why) = match term {
         MeaninglessTerm::Timeout => {
-            (ACK_TIMEOUT, "what every commit has, and that is waited for as long as the call lasts")
+            (ACK_TIMEOUT, "which every commit meets, so the write waits as long as the call lasts")
         }
-        MeaninglessTerm::Rollback => (ON_TIMEOUT, "what every commit has, so there is nothing to roll back"),
+        MeaninglessTerm::Rollback => (ON_TIMEOUT, "which every commit meets, so there is nothing to roll back"),
     };
     Status::invalid_argument(format!(
-        "{header}: this write asks for a MAJORITY only, {why}; nothing was done. Leave the header out, or ask for more by {ACK}"
+        "{header}: this write asks for a MAJORITY only, {why}; nothing was done. Omit the header, or set a stricter {ACK}"
     ))
 }
 

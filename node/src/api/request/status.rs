@@ -176,7 +176,7 @@ pub(crate) fn not_replicated(effect: WriteEffect, report: &ReplicationReport, hi
 
 pub(crate) fn replication_unknown(effect: WriteEffect) -> Status {
     Status::unknown(format!(
-        "replication: unknown, as no leader said in time who has the write; the write is committed by a majority{}",
+        "replication: unknown, as no leader reported the write's replicas in time; the write is committed by a majority{}",
         branch_note(effect)
     ))
     .executed("NOT_REPLICATED", effect)
@@ -272,7 +272,7 @@ pub(crate) fn of_refusal(refusal: &Refusal) -> Status {
         Refusal::TooLarge { .. } => too_large(),
         Refusal::DiskStalled => Status::unavailable("etcdserver: the leader's disk is stalled; try again"),
         Refusal::ConfigMismatch { expected, current } => Status::failed_precondition(format!(
-            "etcdserver: the configuration is {current:?}, not {expected:?}; read it again and decide anew"
+            "etcdserver: the configuration is {current:?}, not {expected:?}; read it again before retrying"
         )),
         Refusal::ChangeInFlight => {
             Status::unavailable("etcdserver: another change of the configuration is under way; try again")

@@ -117,7 +117,7 @@ impl KvResponder {
         self.respond(header, result)
     }
 
-    /// The write has been applied, so no budget may refuse its response.
+    /// Builds the response to a write. The write has been applied, so the memory budget must not reject the response.
     pub(crate) fn write<T: KvMessage>(
         self,
         header: pb::ResponseHeader,

@@ -342,7 +342,7 @@ impl Args {
     }
 }
 
-/// With smaller segments, most batches would need a segment of their own.
+/// The minimum segment size. With smaller segments, most batches would need a segment of their own.
 const LOG_SEGMENT_BYTES_MIN: u64 = 1 << 20;
 /// Segments are preallocated in full, so larger ones only waste space.
 const LOG_SEGMENT_BYTES_MAX: u64 = 1 << 30;

@@ -13,7 +13,7 @@ use crate::transport::frame::AuditAnswer;
 
 type StateHashes = BTreeMap<MemberId, u64>;
 
-/// The members that are quarantined after this round. Without new evidence, a member stays as it was.
+/// The members that are quarantined after this round. Without new evidence, a member's quarantine status does not change.
 fn decide(config: &Membership, hashes: &StateHashes, before: &BTreeSet<MemberId>) -> BTreeSet<MemberId> {
     let votes = |hash| config.voters.iter().filter(|voter| hashes.get(voter) == Some(hash)).count();
     let agreed = hashes.values().find(|hash| 2 * votes(hash) > config.voters.len());
@@ -24,7 +24,7 @@ fn decide(config: &Membership, hashes: &StateHashes, before: &BTreeSet<MemberId>
     config.members.keys().copied().filter(differs).collect()
 }
 
-/// Failures are left to the next round.
+/// Updates the alarms from the results of an audit round. A failed update is retried in the next round.
 pub(super) async fn update(handle: &Handle, answers: &[RoundAnswer]) {
     let (state, config) = (handle.overview(), handle.status().raft.committed_config.config.clone());
     if state.require(Feature::CorruptAlarm).is_err() {
@@ -53,7 +53,8 @@ pub(super) async fn update(handle: &Handle, answers: &[RoundAnswer]) {
             tracing::warn!(%member, "the auditor {} a CORRUPT alarm", if is_raised { "raised" } else { "cleared" });
         }
     }
-    // A leader would pass its state on in snapshots, and expire leases according to it.
+    // A quarantined member must not stay leader: it would send its corrupt state in snapshots and expire leases according to that
+    // state.
     let is_sound = |voter: &&MemberId| hashes.contains_key(voter) && !after.contains(voter);
     if after.contains(&handle.identity().member_id)
         && let Some(successor) = config.voters.iter().find(is_sound)

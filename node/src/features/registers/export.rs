@@ -13,14 +13,14 @@ use super::{RegisterCallError, Registers};
 const READS_AT_ONCE: usize = 8;
 
 impl Registers {
-    /// Includes every write that was acknowledged before the call.
+    /// Reads all registers by quorum. The result includes every write that was acknowledged before the call.
     pub(crate) async fn export(&self) -> Result<BTreeMap<Bytes, Bytes>> {
         self.desk().learn(&Arc::new(super::epochs::epoch_of(&self.0.handle.overview())));
         let mut registers = BTreeMap::new();
         let mut page = (self.desk().epoch().number > 0).then(Bytes::new);
         while let Some(after) = &page {
             let (surveyed, _) = match self.call(Task::Survey { after: after.clone(), lost: Arc::default() }).await {
-                // The call has learned the new epoch.
+                // The failed call has learned the new epoch, so retry in that epoch.
                 Err(RegisterCallError::Unreached(Unreached::Moved(_))) => continue,
                 other => other?,
             };
@@ -40,7 +40,7 @@ impl Registers {
         Ok(registers)
     }
 
-    /// This member's copy, for when there is no quorum.
+    /// Reads this member's local copy of the registers. Used if there is no quorum.
     pub(crate) async fn export_local(&self) -> Result<BTreeMap<Bytes, Bytes>> {
         let mut registers = BTreeMap::<Bytes, Bytes>::new();
         loop {

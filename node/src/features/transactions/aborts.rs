@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn votes_of_other_releases_are_unspecified_and_long_keys_are_dropped() {
+    fn abort_causes_of_other_releases_are_unspecified_and_long_keys_are_dropped() {
         let unspecified = AbortReason::new(AbortKind::Unspecified, "why");
         assert_eq!(of_vote("why", None), unspecified);
         let later = pb::AbortCause { kind: 99, key: vec![0; KEY_BYTES_MAX + 1].into(), ..Default::default() };

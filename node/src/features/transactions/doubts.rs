@@ -50,7 +50,7 @@ impl Transactions {
         let is_old = |since_ms: u64| Duration::from_millis(unix_ms().saturating_sub(since_ms)) > 2 * PREPARE_TIMEOUT;
         let waiting = overview.catalog().waiting_for_locks(TransactionId::default());
         for (id, _) in waiting.filter(|(_, waiting)| is_old(waiting.since_ms)) {
-            // The abort is addressed to no history, so it has no effect if the transaction has voted in the meantime.
+            // The abort is addressed to the default cluster history, so it has no effect if the transaction has voted in the meantime.
             let message = Addressed { id, to: ClusterHistory::default(), own: self.own() };
             if self.transact(TransactionCommand::Abort(message)).await.is_none() {
                 return;
@@ -68,7 +68,7 @@ impl Transactions {
         };
         match &fate {
             Ok(Fate::Unknowable) => {
-                tracing::error!(%id, "in doubt, and a cluster was restored: compare the clusters, and end it by Resolve");
+                tracing::error!(%id, "transaction in doubt after a cluster was restored: compare the data in the clusters, then call Resolve");
             }
             Ok(Fate::Commit | Fate::Abort | Fate::Undecided) => {}
             Err(status) => tracing::warn!(%id, "in doubt: {}", status.message()),

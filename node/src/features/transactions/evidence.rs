@@ -17,7 +17,7 @@ use super::wire::evidence_of;
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Transactions {
-    /// The first answer from any member. Every answer is linearizable.
+    /// Returns the first response from any member of the named cluster. Every response is linearizable.
     async fn inspect(&self, name: &str, id: TransactionId) -> Option<TransactionEvidence> {
         let calls = self.links.members(name).into_iter().map(|mut client| async move {
             timeout(INSPECT_TIMEOUT, client.inspect(pb::InspectRequest { id: id.to_string() })).await
@@ -38,7 +38,7 @@ impl Transactions {
         self.links.call(&name, ask).await.ok().map(evidence_of)
     }
 
-    /// From this cluster and every reachable one in its settings.
+    /// Collects the evidence about a transaction from this cluster and from every reachable cluster in its settings.
     pub(crate) async fn evidence(&self, id: TransactionId) -> Vec<TransactionEvidence> {
         let names = self.links.names();
         let others = join_all(names.iter().map(|name| self.inspect(name, id))).await;
@@ -50,7 +50,8 @@ impl Transactions {
         recorded_decision(&self.evidence(id).await)
     }
 
-    /// From each participant of a record, in order. `None` only if none of its members responds at all.
+    /// Collects the evidence from each participant of a record, in order. An entry is `None` only if no member of that participant
+    /// responds.
     pub(crate) async fn evidence_of_participants(
         &self,
         id: TransactionId,

@@ -20,7 +20,7 @@ pub struct VoteHoldService {
     handle: Handle,
     table: watch::Sender<VoteHolds>,
     peers: HoldLinks,
-    /// Starts at random, so that members and their restarts use different numbers.
+    /// The next read number. It starts at a random value, so that different members and restarts use different numbers.
     next_read: AtomicU64,
 }
 
@@ -39,7 +39,7 @@ impl VoteHoldService {
     pub(crate) fn new(handle: Handle, local: Arc<Local>) -> Result<VoteHoldService> {
         let table = watch::Sender::new(VoteHolds::default());
         local.handlers.holds.set(table.clone(), |table, update| {
-            // Applied before the future is polled, so that updates keep their order.
+            // The update is applied before the future is polled, so that updates keep their order.
             table.send_modify(|holds| holds.update(update, now_ms()));
             std::future::ready(())
         });

@@ -35,7 +35,7 @@ const PING_EVERY: Duration = Duration::from_secs(2);
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for asking a cluster for its identity.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The longer identity timeout for when no response means that the cluster is considered gone.
+/// The longer timeout of an identity request, used if a cluster that does not respond will be considered gone.
 const LAST_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum interval between identity checks of a link while searching for an unknown cluster ID.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(10);

@@ -103,7 +103,7 @@ impl Transactions {
         self.waits.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Monotonic.
+    /// Monotonic time in milliseconds.
     pub(crate) fn now_ms(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
@@ -160,7 +160,7 @@ impl Transactions {
         }
     }
 
-    /// `None` once the transaction or the tenure is over.
+    /// Returns the transaction's record, or `None` once the transaction has finished or this member's tenure as coordinator has ended.
     fn driven_record(&self, id: TransactionId, tenure: CoordinatorTenure) -> Option<TransactionRecord> {
         let overview = self.handle.overview();
         let is_current =
@@ -224,7 +224,7 @@ impl Transactions {
         match self.handle.propose(&Command::Transaction(step)).await {
             Ok(_) => {}
             Err(CallError::TooLarge { .. }) => {
-                let why = "what its participants have read is too much for one entry of the log";
+                let why = "the read results of its participants do not fit in one log entry";
                 drive.refuse(AbortReason::new(AbortKind::InvalidShare, why));
             }
             Err(error) => {
@@ -243,7 +243,7 @@ impl Transactions {
         let random = crate::random().unwrap_or_default();
         let victim = drive.hear(ask, word, &mut self.waits(), self.now_ms(), random);
         while victims.try_join_next().is_some() {}
-        // One victim at a time. Further victims are found again with the next response.
+        // Abort one deadlock victim at a time. Further victims are found again with the next response.
         if let Some(victim) = victim.filter(|_| victims.is_empty()) {
             let this = self.clone();
             victims.spawn(async move { this.abort_victim(victim).await });

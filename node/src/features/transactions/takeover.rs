@@ -79,7 +79,7 @@ impl Transactions {
         }
     }
 
-    /// Sends a Paxos request: for a promise if `value` is `None`, and otherwise to accept it.
+    /// Sends a Paxos request: phase 1 (promise) if `value` is `None`, and otherwise phase 2 (accept) for that value.
     pub(super) async fn ask_acceptor(
         &self,
         name: &str,

@@ -12,7 +12,8 @@ use quorate_proto::quorate::v1::inspect_response::ShareState;
 /// Carries the setting `participant-secret/NAME`. Older members would refuse a name that begins with `quorate-`.
 pub(crate) const SECRET_HEADER: &str = "participant-secret";
 
-/// Follows the encoded share in the coordinator's record, under a field number that `Share` reserves. Without roles it is empty.
+/// The caller's roles, stored after the encoded share in the coordinator's record under a field number that `Share` reserves. Without
+/// roles, the encoding is empty.
 #[derive(Clone, Message)]
 pub(crate) struct ShareCaller {
     #[prost(bytes = "bytes", repeated, tag = "15")]

@@ -1,4 +1,4 @@
-//! Finds the watchers that a key may concern without visiting the others.
+//! An index that finds the watchers whose range may contain a key, without scanning all watchers.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

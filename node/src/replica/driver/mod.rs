@@ -28,13 +28,13 @@ use crate::transport::{ANSWER_BYTES_MAX, Peers};
 
 use status::Counts;
 
-/// Inputs handled before effects are submitted together: bounds latency under load.
+/// Maximum number of inputs that are handled before their effects are submitted. This bounds latency under load.
 const BATCH_INPUTS_MAX: usize = 4096;
 /// Maximum number of deferred requests that are handled before a peer's response. Small enough not to delay it.
 const UNSEEN_MAX: usize = 256;
 /// Interval for closing connections to removed members and collecting the versions of connected ones.
 const SWEEP_EVERY_US: u64 = 500_000;
-/// The same interval while a new cluster waits for its first version.
+/// The sweep interval while a new cluster waits for its first cluster version.
 const FIRST_SWEEPS_US: u64 = 10_000;
 
 /// The destinations of the member's effects.
@@ -64,7 +64,7 @@ pub(crate) struct Driver {
     clock: DriverClock,
     out: Outlets,
     to_write: Vec<(WriteSeq, Record)>,
-    /// The log is durable up to here.
+    /// The log is durable up to this write sequence number.
     written: WriteSeq,
     /// Messages that are held until their log write is durable.
     sends: VecDeque<(WriteSeq, MemberId, Msg)>,
@@ -216,7 +216,7 @@ impl Driver {
                 Ok(())
             }
             DriverInput::Entries { range, sender } => {
-                // The caller may have gone away.
+                // Ignore a send error: the caller may have stopped waiting.
                 let _ = sender.send(self.entries(range));
                 Ok(())
             }
@@ -233,8 +233,10 @@ impl Driver {
                 self.staged = None;
                 stepped
             }
-            DriverInput::WriteFailed { error } => self
-                .stop_speaking(now, &format!("the log failed, so this member may promise nothing any more: {error}")),
+            DriverInput::WriteFailed { error } => self.stop_speaking(
+                now,
+                &format!("the log failed, so this member can no longer vote or acknowledge entries: {error}"),
+            ),
             DriverInput::Halt { why } => self.stop_speaking(now, &format!("this member has halted permanently: {why}")),
             DriverInput::TooOld { why } => self.stop_speaking(now, &why),
         }
@@ -368,7 +370,7 @@ impl Driver {
         match quorate_datadir::durable_file::write_durably(file, format!("{why}\n").as_bytes()) {
             Ok(()) => anyhow::anyhow!("this member has halted permanently: {why}"),
             Err(error) => anyhow::anyhow!(
-                "this member has halted permanently: {why}; and that cannot be noted in {}: {error}",
+                "this member has halted permanently: {why}; the halt cannot be recorded in {}: {error}",
                 file.display()
             ),
         }

@@ -11,7 +11,7 @@ use crate::replica::status::NodeStatus;
 
 /// How often the status is published while the member is busy.
 const STATUS_EVERY_US: u64 = 20_000;
-/// How often it is published while the member is idle, when this is one of its few wake-ups.
+/// How often the status is published while the member is idle. This is one of the few wake-ups of an idle member.
 const STATUS_AT_REST_US: u64 = 250_000;
 
 /// Counts since this process started.

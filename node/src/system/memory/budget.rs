@@ -207,7 +207,7 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     #[test]
-    fn heavy_connections_leave_room_for_light_ones() {
+    fn connections_that_use_much_of_a_budget_cannot_exhaust_it_for_others() {
         let budgets = Arc::new(ClientBudgets::default());
         budgets.resize(512 << 20);
         let reserve = |kind, bytes| ClientAccount::new(budgets.clone()).reserve(kind, bytes);

@@ -4,7 +4,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::PeerFrameError;
 
-/// Longest text in a frame: names, URLs, reasons.
+/// Maximum length of a name, URL or reason in a frame.
 const TEXT_BYTES_MAX: usize = 4096;
 
 const TEXTS_MAX: usize = 64;

@@ -9,32 +9,32 @@ use super::PeerFrameError;
 use super::fields::{put_text, put_texts, text, texts, u8_of, u16_of, u64_of};
 use crate::transport::Refused;
 
-/// Of the protocol between members; another version is refused.
+/// The version of the protocol between members. A peer with another version is refused.
 pub(super) const PROTOCOL: u16 = 3;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"QPER");
 
-/// What a connection is for.
+/// The purpose of a peer connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConnectionPurpose {
     Control,
     Bulk,
     Snapshot,
-    /// Asks who the members are; identities are not checked, because the one who asks has none yet.
+    /// Requests the cluster's membership. The identity is not checked, because a joining member has none yet.
     Members,
-    /// Asks for entries that the asking member's disk has lost.
+    /// Requests log entries that are damaged or lost on the caller's disk.
     Repair,
-    /// Asks the leader about leases.
+    /// Forwards lease requests to the leader.
     Leases,
     /// Reads and writes registers.
     Registers,
-    /// Asks what a member's clients would see.
+    /// Carries the auditor's probe reads and writes, which a member performs as it would for a client.
     Audit,
     /// Places and releases the vote holds of reads.
     VoteHolds,
 }
 
-/// The first frame of each connection, by the one who dials.
+/// The first frame of each connection, sent by the member that connects.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hello {
     pub purpose: ConnectionPurpose,
@@ -43,19 +43,19 @@ pub struct Hello {
     pub member: MemberId,
     pub generation: u64,
     pub boot_nonce: u64,
-    /// The starts of its data directory before this one.
+    /// The earlier starts of the sender's data directory.
     pub before: Lineage,
-    /// Whom the sender means to reach; 0 when it does not know.
+    /// The member that the sender intends to reach, or 0 if it is unknown.
     pub to: MemberId,
     /// A hash of `--initial-cluster-token`.
     pub token_hash: u64,
-    /// What the sender's program understands.
+    /// The highest cluster version that the sender supports.
     pub version: ClusterVersion,
     pub peer_urls: Vec<String>,
 }
 
 impl Hello {
-    /// Of a process that is not running as a member: it knows no cluster, and whom it reaches does not matter.
+    /// The hello of a process that is not running as a member. It has no cluster ID or member ID, and accepts any peer.
     pub(crate) fn of_nobody(purpose: ConnectionPurpose, token_hash: u64) -> Hello {
         Hello {
             purpose,

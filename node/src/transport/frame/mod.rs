@@ -1,4 +1,5 @@
-//! Frames: length, checksum, kind, body. Little-endian. A peer's bytes are checked before anything is allocated.
+//! The peer frame format: length, checksum, kind and body, in little-endian order. Input from a peer is validated before any memory is
+//! allocated for it.
 //!
 //! This module maps frame kinds to bodies. Each protocol's codec is in a submodule.
 
@@ -33,17 +34,19 @@ pub use identity::IdentityMessage;
 pub use lease::{LeaseAnswer, LeaseQuestion};
 pub(crate) use samples::samples;
 
-/// Largest frame. Above the largest append, which one entry of the largest size may exceed its byte budget by.
+/// The maximum frame size. It is above the size of the largest append, which can exceed its byte budget by one entry of the maximum
+/// size.
 pub const FRAME_BYTES_MAX: usize = 48 << 20;
-/// Length and checksum.
+/// The size of the frame header, which has the length and the checksum.
 pub const FRAME_HEADER_BYTES: usize = envelope::HEADER_BYTES;
-/// Messages share a frame up to this size. Nothing of a frame counts before its last byte has arrived.
+/// Messages are combined into one frame up to this size. The limit exists because a frame cannot be processed until its last byte has
+/// arrived.
 const MSGS_BYTES: usize = 1 << 20;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Frame {
     Hello(Box<Hello>),
-    /// `None`: welcome. Otherwise why not.
+    /// The response to a hello. `refusal` is `None` if the connection is accepted, and otherwise has the reason.
     Welcome {
         refusal: Option<Refused>,
     },
@@ -54,7 +57,7 @@ pub enum Frame {
         first: Index,
         last: Index,
     },
-    /// What the member holds from the first one asked for, without gaps; none when it does not hold that one.
+    /// The consecutive entries that the member has, from the first requested index. Empty if it lacks that entry.
     Entries(Vec<Entry>),
     LeaseAsked {
         number: u64,
@@ -86,7 +89,7 @@ pub enum Frame {
         meta: SnapshotMeta,
         runs: Vec<RunFile>,
     },
-    /// By the receiver: it has this many whole, verified chunks, counted over all runs. Send from there on.
+    /// Sent by the receiver: it has this many complete, verified chunks, counted across all runs. The sender resumes from that chunk.
     SnapshotFrom {
         chunk: u64,
     },
@@ -97,7 +100,7 @@ pub enum Frame {
     SnapshotEnd,
     /// The receiver has verified and staged the snapshot.
     SnapshotTaken,
-    /// `started`: members that have run with a data directory before.
+    /// The cluster's membership, for a joining member. `started` lists the members that have run with a data directory before.
     Members {
         cluster_id: u64,
         incarnation: u64,
@@ -107,7 +110,7 @@ pub enum Frame {
     },
 }
 
-/// Why bytes of a peer were not a frame. The connection is closed.
+/// Why input from a peer is not a valid frame. The connection is then closed.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerFrameError {
     #[error("a frame is too short")]
@@ -116,11 +119,11 @@ pub enum PeerFrameError {
     Kind(u8),
     #[error("not a Quorate peer")]
     Stranger,
-    #[error("a peer of protocol version {found}, this program speaks {PROTOCOL}: run one release on all members")]
+    #[error("a peer of protocol version {found}, this program supports {PROTOCOL}: run one release on all members")]
     Protocol { found: u16 },
     #[error("a snapshot of {count} runs is above the limit of {RUNS_MAX}")]
     Runs { count: usize },
-    #[error("a text is too long or not UTF-8")]
+    #[error("a string is too long or not UTF-8")]
     Text,
     #[error("{0}")]
     Wire(#[from] codec::WireError),
@@ -129,7 +132,7 @@ pub enum PeerFrameError {
 }
 
 impl Frame {
-    /// These messages in order, in as few frames as may be; one that is larger than a frame should be has its own.
+    /// Packs the messages, in order, into as few frames as possible. A message above the size limit gets a frame of its own.
     pub(crate) fn of_msgs(msgs: Vec<Msg>) -> Vec<Frame> {
         let mut frames: Vec<Vec<Msg>> = Vec::new();
         let mut bytes = 0;
@@ -147,7 +150,7 @@ impl Frame {
         frames.into_iter().map(Frame::Msgs).collect()
     }
 
-    /// For budgets: roughly what it takes in memory and on the wire.
+    /// The approximate size of the frame in memory and on the wire, for budgets.
     pub fn size_bytes(&self) -> usize {
         const SMALL: usize = 64;
         match self {
@@ -263,7 +266,7 @@ impl Frame {
         }
     }
 
-    /// Decodes the body of a frame whose checksum was right.
+    /// Decodes the body of a frame whose checksum has been verified.
     pub fn decode(mut body: Bytes) -> Result<Frame, PeerFrameError> {
         let frame = match u8_of(&mut body)? {
             1 => Frame::Hello(Box::new(handshake::hello(&mut body)?)),
@@ -337,7 +340,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_frame_survives_its_bytes() {
+    fn every_frame_round_trips_through_its_encoding() {
         for frame in samples() {
             let mut out = BytesMut::new();
             frame.encode(&mut out);
@@ -347,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_of_appends_is_sent_in_pieces_that_keep_their_order() {
+    fn appends_are_split_into_frames_in_order() {
         let append = |index: Index, bytes: usize| {
             let entry = Entry { term: 1, index, payload: Payload::Data(vec![0; bytes].into()) };
             Msg::Append { term: 1, prev: LogPosition { term: 1, index: index - 1 }, entries: vec![entry], commit: 0 }
@@ -371,18 +374,18 @@ mod tests {
     }
 
     #[test]
-    fn another_protocol_version_is_refused_by_its_number() {
+    fn another_protocol_version_is_refused_with_its_number() {
         let mut out = BytesMut::new();
         samples()[0].encode(&mut out);
         let mut body = out.split_off(FRAME_HEADER_BYTES);
-        // Behind kind and magic.
+        // The protocol version follows the frame kind and the magic number.
         body[5..7].copy_from_slice(&1u16.to_le_bytes());
         let why = Frame::decode(body.freeze()).expect_err("another release").to_string();
         assert!(why.contains("version 1") && why.contains("speaks 3"), "{why}");
     }
 
     #[test]
-    fn cut_and_garbled_frames_are_errors_not_panics() {
+    fn truncated_and_corrupt_frames_return_errors_instead_of_panicking() {
         for frame in samples() {
             let mut out = BytesMut::new();
             frame.encode(&mut out);

@@ -15,7 +15,7 @@ use quorate_state::{AuditMark, ClusterVersion, KeyRange, RunEnd};
 use super::{AuditAnswer, AuditQuestion, ConnectionPurpose, Frame, Hello, LeaseAnswer, LeaseQuestion};
 use crate::transport::Refused;
 
-/// A frame of every kind, for tests and as what a fuzzer begins with.
+/// Returns one frame of every kind, for tests and as the fuzzer's seed corpus.
 #[allow(clippy::too_many_lines, reason = "a list of samples")]
 pub(crate) fn samples() -> Vec<Frame> {
     let info = MemberInfo { name: "a".into(), peer_urls: vec!["http://a:1".into()], client_urls: vec![] };

@@ -110,7 +110,7 @@ async fn a_snapshot_of_etcd_keeps_its_users_and_passwords() {
 }
 
 #[tokio::test]
-async fn a_survivor_without_a_quorum_gives_its_log_only_to_the_administrator() {
+async fn only_an_administrator_can_back_up_a_member_that_has_no_quorum() {
     let Secured { mut bed, admin, app, .. } = secured(3, &[]).await;
     admin.ok("KV/Put", key("ro/k")).await;
     app.at(&bed.members[0].client_url).ok("KV/Range", key("ro/k")).await;
@@ -124,7 +124,7 @@ async fn a_survivor_without_a_quorum_gives_its_log_only_to_the_administrator() {
     let (url, user) = (&bed.members[survivor].client_url, format!("--user=root:{PASSWORD}"));
     backup_tool(url, &[&user, "--command-timeout=60s", "save", "--consistency=eventual", &file]);
     bed.members[survivor].kill();
-    // It has no checkpoint, so its applied state predates authentication.
+    // The survivor has no checkpoint, so its applied state predates authentication.
     bed.members[0].start();
     quorate_testbed::wait_for("the survivor", || bed.members[0].get("/metrics"));
     let anonymous = RpcCaller::to(&bed.members[0].client_url).with("quorate-consistency", "eventual");

@@ -75,7 +75,7 @@ async fn a_token_works_on_lagging_and_restarted_members() {
 }
 
 #[tokio::test]
-async fn expiry_refuses_new_calls_and_spares_open_streams() {
+async fn token_expiry_refuses_new_calls_but_keeps_open_streams() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
     let check = async |flag: &str| {
@@ -103,7 +103,7 @@ async fn post(caller: &RpcCaller, path: &str, body: Value) -> String {
 }
 
 #[tokio::test]
-async fn a_common_name_is_a_user_over_grpc_only() {
+async fn a_certificate_common_name_identifies_a_user_only_over_grpc() {
     let authority = TestAuthority::generate();
     let bed = Testbed::start_tls(1, &authority, &["--bcrypt-cost=4"]);
     let admin = RpcCaller::to(&bed.members[0].admin_url);

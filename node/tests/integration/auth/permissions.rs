@@ -8,7 +8,7 @@ use super::{ANONYMOUS, DENIED, INVALID, Secured, secured};
 use crate::common::until;
 
 #[tokio::test]
-async fn every_rpc_refuses_callers_without_the_right() {
+async fn every_rpc_refuses_callers_without_permission() {
     let Secured { bed: _bed, admin, anonymous, app } = secured(1, &[]).await;
     let open = "Health/Check Health/Watch Auth/Authenticate Auth/AuthStatus Participant/Identify Participant/Fate Participant/Inspect";
     let for_users = "KV/Range KV/RangeStream KV/Put KV/DeleteRange KV/Txn Lease Lock Election Register Cluster/MemberList \
@@ -113,7 +113,7 @@ async fn a_revocation_cancels_only_the_watchers_it_affects() {
 }
 
 #[tokio::test]
-async fn a_revoked_waiter_leaves_the_queue_and_background_work_goes_on() {
+async fn a_revoked_waiter_leaves_the_lock_queue_and_background_work_continues() {
     let flags = ["--auto-compaction-mode=periodic", "--auto-compaction-retention=1s"];
     let Secured { bed: _bed, admin, anonymous, app } = secured(1, &flags).await;
     let count_is = async |count: Value| {

@@ -30,7 +30,7 @@ async fn settled(cluster: &Secured) {
 }
 
 #[tokio::test]
-async fn both_clusters_must_permit_a_share() {
+async fn a_cross_cluster_write_needs_permission_in_both_clusters() {
     let (a, b) = linked().await;
     let mut request = json!({"shares": [share("a", "app/k"), share("b", "app/k")]});
     let aborted = a.app.ok("Transactions/Execute", request.clone()).await;
@@ -65,11 +65,11 @@ async fn both_clusters_must_permit_a_share() {
 }
 
 #[tokio::test]
-async fn a_prepared_share_commits_after_everything_is_revoked() {
+async fn a_prepared_transaction_commits_after_its_permissions_are_revoked() {
     let (a, b) = linked().await;
     b.admin.set("participant-secret/a", SHARED).await;
     b.admin.add_role("*@a", &[("READWRITE", "app/")]).await;
-    // A lock in the coordinator delays its own vote until the participant has revoked.
+    // A lock in the coordinator delays its own vote until the participant has revoked the permissions.
     let to = a.admin.ok("Participant/Identify", json!({})).await;
     let blocker =
         a.admin.ok("Participant/Prepare", json!({"id": "1.1.1", "to": to, "share": share("a", "app/k")})).await;

@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-/// A timeout that only a hang reaches.
+/// A timeout that is reached only if a test hangs.
 const LIMIT: Duration = Duration::from_secs(90);
 const PAUSE: Duration = Duration::from_millis(20);
 

@@ -13,7 +13,7 @@ use quorate_testbed::free_port;
 const HOST: &str = "127.0.0.1:";
 /// Stops at the first failure and leaves no member running.
 const PRELUDE: &str = "set -eu\ntrap 'kill -9 $(jobs -p) 2> /dev/null || true' EXIT\nhash quoratectl\n";
-/// Only a hang reaches this limit.
+/// A timeout that is reached only if the tutorial hangs.
 const LIMIT: &str = "300s";
 
 fn with_free_ports(page: &str) -> String {

@@ -126,7 +126,7 @@ async fn a_commit_is_completed_after_a_restore_whether_or_not_the_backup_holds_t
         let mut client = transactions(stalled.member(COORDINATOR));
         let again = client.execute(request()).await.unwrap().into_inner();
         assert_eq!((again.state(), &again.id), (TransactionState::Committed, &stalled.id));
-        // This one may have run between the backup and the restore.
+        // A transaction with this client ID may have run between the backup and the restore, so it is refused.
         let unknown = pb::ExecuteRequest { client_id: CLIENT_ID.replace("-0001-", "-0002-"), ..request() };
         assert!(client.execute(unknown).await.unwrap_err().message().contains("too old"));
         stalled.expect(COORDINATOR, "a: if x=new put x=next b: if x=new put x=next", 0, "COMMITTED");

@@ -57,7 +57,7 @@ fn is_blocked<T>(result: Result<T, Status>) -> Option<bool> {
 }
 
 #[tokio::test]
-async fn a_read_passes_three_phase_commit_only_while_a_vote_is_missing() {
+async fn a_read_skips_a_prepared_three_phase_write_only_while_a_vote_is_missing() {
     let clusters = [(); 3].map(|()| Cluster::start(1, &[]));
     introduce(&clusters, &["a", "b", "c"], "http").await;
     let [a, b, c] = clusters.each_ref().map(|cluster| &cluster.members[0]);

@@ -64,14 +64,15 @@ impl Api {
         view.range_counted(range, Some(count)).map_err(status::of_state)
     }
 
-    /// Refuses a writing transaction whose result would be too large. This is the last point at which a refusal is true.
+    /// Refuses a writing transaction whose result would be too large. The check must precede the proposal, because afterwards the write
+    /// may be applied.
     pub(super) async fn admit_write(&self, txn: Txn, responder: KvResponder) -> Result<(Txn, KvResponder), Status> {
         if !txn.scans() {
             return Ok((txn, responder));
         }
         txn.validate(self.options().limits).map_err(status::of_state)?;
         let view = self.handle().view();
-        // A refusal for size would reveal something about the keys.
+        // Authorize first, because a size error would reveal information about the keys.
         self.authorize(&view, |rights| rights.txn(&txn)).await?;
         let is_brief = is_brief(&view, &txn);
         let admit = move |_: &Api| {

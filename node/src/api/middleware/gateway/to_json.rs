@@ -157,7 +157,7 @@ pub(super) fn answers(
     })
 }
 
-/// One large value can reach many watchers at once, so they take turns instead of failing.
+/// Waits for conversion memory. One large value can reach many watchers at once, so they wait in turn instead of failing.
 async fn reserve_conversion(memory: &Reservation, length: usize) -> Result<(), Status> {
     let (bytes, started) = (length.saturating_sub(BRIEF_BYTES) * CONVERSION_FACTOR, Instant::now());
     while memory.bytes() < bytes && !memory.has_room_for(bytes) && started.elapsed() < CONVERSION_WAIT {
@@ -178,7 +178,7 @@ fn take_message(read: &mut BytesMut) -> Option<Bytes> {
     read.advance(PREFIX_BYTES);
     let message = read.split_to(length).freeze();
     if length > BRIEF_BYTES {
-        // The remainder would keep the large buffer alive.
+        // Copy the remaining bytes, which would otherwise keep the large buffer alive.
         *read = BytesMut::from(&read[..]);
     }
     Some(message)

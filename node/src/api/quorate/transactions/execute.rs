@@ -37,12 +37,12 @@ fn append(share: &mut pb::Share, other: pb::Share) {
     share.operations.extend(other.operations);
 }
 
-/// What the caller gets for a commit that a participant has yet to apply.
+/// How `Execute` reports a commit that a participant has not applied yet.
 #[derive(Clone, Copy, Debug)]
 struct PartialCommit {
-    /// The transaction instead of an error.
+    /// Whether the caller accepts the transaction as the response instead of an error.
     is_allowed: bool,
-    /// Shortly before the caller's deadline, at which it would not even learn of the commit.
+    /// When to report the commit: shortly before the caller's deadline, after which the caller would not learn of it.
     report_by: Option<Instant>,
 }
 
@@ -66,8 +66,9 @@ fn naming(id: TransactionId, mut status: Status) -> Status {
     status
 }
 
-/// Each participant assigns its revision when it applies the commit, so a write that followed this response could come first.
-/// The code is `Unknown` because clients retry `Unavailable`, which would run a transaction without a client ID again.
+/// The error for a commit that a participant has not applied yet. It is not a success, because each participant assigns its revision
+/// when it applies the commit, so a later write could be ordered first. The code is `Unknown` because clients retry `Unavailable`,
+/// which would run a transaction without a client ID again.
 fn still_committing(id: TransactionId) -> Status {
     let message = format!(
         "etcdserver: transaction {id} is committed, but a participant has not applied it yet: do not repeat it; \
@@ -132,8 +133,8 @@ impl Api {
         self.report_outcome(&overview, number, partial).await
     }
 
-    /// Gives a share without a participant name to this cluster, whose name clients need not know. If another share names this
-    /// cluster, the unnamed share is appended to it.
+    /// Assigns a share without a participant name to this cluster, so that clients need not know its name. If another share names this
+    /// cluster, the unnamed share is appended to that share.
     async fn name_own_share(&self, mut shares: Vec<pb::Share>) -> Result<Vec<pb::Share>, Status> {
         let unnamed = shares.extract_if(.., |one| one.participant.is_empty()).reduce(|mut own, next| {
             append(&mut own, next);
@@ -176,7 +177,7 @@ impl Api {
             let history = self.transactions().links.history(&name).await.map_err(details::rejected)?;
             if !clusters.insert(history.cluster) {
                 return Err(Status::invalid_argument(format!(
-                    "shares: {name:?} is a cluster that another share names too: put all that one cluster does into one share"
+                    "shares: {name:?} is a cluster that another share names too: put all operations for one cluster into one share"
                 )));
             }
             enlisted.push(Enlisted { name, history, operations, ..Enlisted::default() });
@@ -184,7 +185,7 @@ impl Api {
         Ok(enlisted)
     }
 
-    /// `overview` is of the incarnation that `number` was read in.
+    /// `overview` must belong to the incarnation in which `number` was read.
     async fn report_outcome(
         &self,
         overview: &Overview,

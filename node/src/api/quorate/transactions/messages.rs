@@ -25,10 +25,12 @@ pub(super) fn client_id(text: &str, now_ms: u64) -> Result<Option<u128>, Status>
     let digits: String = text.chars().filter(|letter| *letter != '-').collect();
     let id = u128::from_str_radix(&digits, 16).ok().filter(|_| digits.len() == 32);
     let id = id.filter(|id| id >> 76 & 0xf == 7).ok_or_else(|| {
-        refused("is no UUID of version 7: make one with the library of your language, as it must tell its age")
+        refused(
+            "is no UUID of version 7: generate one with a UUID library, because the coordinator needs its timestamp",
+        )
     })?;
     if made_ms(id) > now_ms + CLOCKS_DIFFER_MS {
-        return Err(refused("was made in the future: set the clock of the client right"));
+        return Err(refused("was made in the future: correct the client's clock"));
     }
     Ok(Some(id))
 }
@@ -93,7 +95,7 @@ pub(super) fn summary(catalog: &Catalog, id: TransactionId, record: &Transaction
     let message = if commits && !record.state.is_over() {
         "decided, applying"
     } else if catalog.is_orphaned(id.number, record) {
-        "restored without its outcome: compare the clusters, then resolve it with commit or abort"
+        "restored without its outcome: compare the data in the clusters, then resolve it with commit or abort"
     } else {
         &record.why
     };

@@ -21,7 +21,7 @@ use crate::config::settings::{REFUSED, TRANSACTIONS};
 /// The reason why new transactions are rejected, if they are.
 fn why_refused(overview: &Overview) -> Option<&'static str> {
     (overview.catalog().setting(TRANSACTIONS) == Some(REFUSED))
-        .then_some("this cluster is being stopped, and takes part in no new transactions: try again once it runs again")
+        .then_some("this cluster is being stopped and accepts no new transactions: try again when it runs again")
 }
 
 impl Api {

@@ -23,7 +23,7 @@ use crate::features::transactions::wire::{
 };
 use crate::features::transactions::{aborts, unix_ms};
 
-/// Leaves time to tell the coordinator which replicas are missing before it stops waiting for the vote.
+/// The longest wait for replicas. It leaves time to report the missing replicas before the coordinator stops waiting for the vote.
 const REPLICAS_TIMEOUT_MAX: Duration = Duration::from_millis(PREPARE_TIMEOUT_MS * 8 / 10);
 
 impl Api {
@@ -51,8 +51,8 @@ impl Api {
         }
     }
 
-    /// A read with this token finds either the commit or the prepared share, which it then waits for. Members of release 0.1
-    /// do not wait, so there is no token until all are upgraded.
+    /// Returns a session token. A read with this token finds either the commit or the prepared transaction, which it then waits for.
+    /// Members of release 0.1 do not wait, so no token is returned until all members are upgraded.
     fn token_after_prepare(&self, own: ClusterHistory) -> String {
         let overview = self.handle().overview();
         let token =
@@ -65,7 +65,7 @@ impl Api {
         if let Some(why) = why_refused(overview) {
             return Some(AbortReason::new(AbortKind::Unavailable, why));
         }
-        // Without the coordinator the participants decide together. One that cannot reach the others would keep its locks
+        // If the coordinator fails, the participants decide together. A participant that cannot reach the others would keep its locks
         // indefinitely.
         let own = self.transactions().own().cluster;
         for ClusterHistory { cluster, .. } in acceptors {
@@ -130,7 +130,7 @@ impl Participant for Api {
                 vote
             }
         };
-        // The share stays prepared after this vote against it, until the coordinator aborts the transaction.
+        // After this no vote, the operations stay prepared until the coordinator aborts the transaction.
         if writes
             && vote.is_ok()
             && let Some(reason) = self.unmet_policy().await?

@@ -26,7 +26,7 @@ impl Api {
         Ok(ShareCaller { roles: delegation::exported_roles(self.caller(), &overview) })
     }
 
-    /// On whose behalf a share is prepared.
+    /// Returns the caller on whose behalf this participant's operations are prepared.
     pub(super) async fn share_caller(&self, request: &Request<pb::PrepareRequest>) -> Result<Caller, Status> {
         if *self.caller() == Caller::System {
             return Ok(Caller::System);
@@ -40,7 +40,8 @@ impl Api {
         if id.coordinator.cluster != own || !overview.catalog().auth().is_in_use() {
             return Ok(delegation::delegated_caller(&cluster, &request.caller_roles));
         }
-        // Any participant could name this cluster as the coordinator, so the roles come from the record of the same share.
+        // Any participant could claim that this cluster is the coordinator, so take the roles from this cluster's own record of the
+        // transaction.
         let record = self.latest_overview().await?.catalog().transaction_by_id(own, id);
         let recorded = record
             .into_iter()

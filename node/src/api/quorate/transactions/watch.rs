@@ -75,7 +75,7 @@ impl TransactionWatch {
                     return Some(self.tell(number, as_of(record, state)));
                 }
                 Ok(TransactionNews::Jumped) => {
-                    ("UNAVAILABLE", "this member has caught up by a snapshot, and changes are missing".to_owned())
+                    ("UNAVAILABLE", "this member caught up from a snapshot, so changes are missing".to_owned())
                 }
                 Err(RecvError::Lagged(count)) => {
                     ("UNAVAILABLE", format!("{count} changes were not read in time and are missing"))
