@@ -16,6 +16,18 @@ pub fn names(package: &str, sources: &str) -> PublicNames {
             _ => {}
         }
     }
+    // A struct has the methods of the types that it embeds, even if those types are not exported.
+    let is_private = |name: &str| name.starts_with(char::is_lowercase);
+    let (mut promoted, embeddings) = (Vec::new(), outline(sources, "//"));
+    for path in &embeddings {
+        if let [owner, embedded] = path[..]
+            && let Some(owner) = owner.strip_prefix("type ").filter(|_| is_private(embedded))
+        {
+            let members = found.iter().filter(|parts| parts.len() == 2 && parts[0] == embedded);
+            promoted.extend(members.map(|parts| vec![leading_identifier(owner), parts[1]]));
+        }
+    }
+    found.append(&mut promoted);
     found.retain(|parts| parts.iter().all(|part| part.starts_with(char::is_uppercase)));
     found.iter().map(|parts| format!("go {package}.{}", parts.join("."))).collect()
 }
@@ -70,13 +82,15 @@ type Client struct {
 \tclientv3.Lease
 \tCA, Key string
 \thidden int
+\tchannel
 }
 func (c *Client) Get(a, B int) {
 \tLocal := 1
 }
 func (c channel) Invoke() {}
 func New() {}";
-        let expected = "Client Client.CA Client.Get Client.Key Client.Lease Fast New Pair Pair.Left Pair.Right";
+        let expected =
+            "Client Client.CA Client.Get Client.Invoke Client.Key Client.Lease Fast New Pair Pair.Left Pair.Right";
         assert_eq!(super::names("p", sources), expected.split(' ').map(|name| format!("go p.{name}")).collect());
     }
 }

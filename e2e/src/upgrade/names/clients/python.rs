@@ -11,7 +11,9 @@ pub fn names(module: &str, exports: &str, sources: &str) -> PublicNames {
     let list = exports.split_once("__all__ = [").and_then(|(_, rest)| rest.split(']').next());
     let exported: BTreeSet<&str> = identifiers(list.unwrap_or_default()).collect();
     let mut found: Vec<String> = exported.iter().map(ToString::to_string).collect();
-    for path in outline(&logical_lines(sources), "#") {
+    let code = logical_lines(sources);
+    let paths = outline(&code, "#");
+    for path in &paths {
         let Some(("class" | "def", declaration)) = path[0].split_once(' ') else { continue };
         let (owner, is_class) = (leading_identifier(declaration), path[0].starts_with("class"));
         if !exported.contains(owner) {
@@ -22,7 +24,8 @@ pub fn names(module: &str, exports: &str, sources: &str) -> PublicNames {
             [] => found.extend(function(declaration)),
             [line] if is_class => {
                 let members = line.strip_prefix("def ").map_or_else(|| attributes(line, ""), function);
-                found.extend(members.iter().map(|member| format!("{owner}.{member}")));
+                let members = members.into_iter().chain(wrapped_method(line, &paths).unwrap_or_default());
+                found.extend(members.map(|member| format!("{owner}.{member}")));
             }
             [.., line] => found.extend(attributes(line, "self.").iter().map(|name| format!("{owner}.{name}"))),
         }
@@ -30,12 +33,25 @@ pub fn names(module: &str, exports: &str, sources: &str) -> PublicNames {
     found.iter().map(|name| format!("python {module}.{name}")).collect()
 }
 
+/// For a line such as `get = _blocking(Core.read)`: the method `get` with the parameters of `Core.read`, which it keeps.
+fn wrapped_method(line: &str, paths: &[Vec<&str>]) -> Option<Vec<String>> {
+    let (name, value) = line.split_once(" = ")?;
+    let mut target = value.split_once('(')?.1.split([',', ')']).next()?.rsplit('.');
+    let (method, class) = (target.next()?, target.next()?);
+    paths.iter().find_map(|path| {
+        let [owner, member] = path[..] else { return None };
+        let signature = member.strip_prefix("async ").unwrap_or(member).strip_prefix("def ")?.strip_prefix(method)?;
+        let is_target = leading_identifier(owner.strip_prefix("class ")?) == class && signature.starts_with('(');
+        is_target.then(|| function(&format!("{name}{signature}")))
+    })
+}
+
 /// Removes docstrings, and joins the lines of each signature.
 fn logical_lines(sources: &str) -> String {
     let code: String = sources.split("\"\"\"").step_by(2).collect();
     let (mut joined, mut is_in_signature) = (String::new(), false);
     for line in code.lines() {
-        is_in_signature = (is_in_signature || line.trim_start().starts_with("def "))
+        is_in_signature = (is_in_signature || line.trim_start().trim_start_matches("async ").starts_with("def "))
             && !line.split(" #").next().is_some_and(|code| code.trim_end().ends_with([':', '.']));
         joined.extend([line, if is_in_signature { " " } else { "\n" }]);
     }
@@ -96,13 +112,18 @@ class Lock(Keys):
         self.fence, self._key = 1, key
     def _renew(self, now) -> None:
         pass
+    release = _blocking(_core.Hidden.unlock)
 class Hidden:
     size = 1
+    async def unlock(
+        self, timeout: float
+    ) -> None:
+        pass
 def get(key: Data) -> None:
     local = 1
 "#;
-        let expected =
-            "Lock|Lock: Keys|Lock.ttl|Lock.fence|Lock.__init__|Lock.__init__(key)|Lock.__init__(wait)|get|get(key)";
+        let expected = "Lock|Lock: Keys|Lock.ttl|Lock.fence|Lock.__init__|Lock.__init__(key)|Lock.__init__(wait)|get|get(key)|\
+             Lock.release|Lock.release(timeout)";
         let expected = expected.split('|').map(|name| format!("python m.{name}")).collect();
         assert_eq!(super::names("m", sources, sources), expected);
     }
