@@ -323,7 +323,7 @@ impl LocalCluster {
                 ready && counts == (Some(replicas), Some(replicas)),
                 "Ready={ready}, voters and ready members: {counts:?}"
             );
-            // Use the same copy of the status, because a later one may have no leader.
+            // Read the leader from the same copy of the status, because a later copy may have no leader.
             let leader = status["leader"]["name"].as_str().context("the status names no leader")?;
             Ok(format!("leader {leader}"))
         })

@@ -1,4 +1,4 @@
-//! End-to-end suites: real processes, real clients, a real Kubernetes.
+//! End-to-end test suites that use real processes, real clients and a real Kubernetes cluster.
 //!
 //! The suites do not build or provision anything: the local suite takes program paths, and the Kubernetes suite a KUBECONFIG. A
 //! writer runs during every scenario and verifies each acknowledged write.
@@ -29,17 +29,17 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Runs a cluster in local mode through its life: writes, leader killed, scaled, stopped, started again
+    /// Tests the lifecycle of a cluster in local mode: writes, leader failure, scaling, stop and restart
     Local(local::LocalSuiteArgs),
     /// Scrapes a cluster in local mode with a real Prometheus: every query of the dashboards and every alert must find its series
     Monitoring(monitoring::MonitoringArgs),
-    /// Runs the same on the Kubernetes cluster that KUBECONFIG names; the chart must be installed
+    /// Runs the operator scenarios on the Kubernetes cluster that KUBECONFIG names; the chart must be installed
     Kubernetes(kubernetes::KubernetesArgs),
     /// Writes until told to stop, recording each acknowledgement with fsync; then reads everything back
     Writer(writer::WriterArgs),
     /// Uses the client library with a mounted Secret, and reports every error
     Application(application::ApplicationArgs),
-    /// Reads back what a running writer was acknowledged so far
+    /// Verifies the writes that have been acknowledged to a running writer so far
     Check(writer::CheckArgs),
     /// Tells a running writer to stop
     StopWriter { stop_file: std::path::PathBuf },
@@ -47,7 +47,7 @@ enum Command {
     Transfers(transfers::TransfersArgs),
     /// Runs a hundred clusters under one operator, on the Kubernetes cluster that KUBECONFIG names; their members share one pod
     Hosted(hosted::HostedArgs),
-    /// Runs members as processes, as told line by line (used by `hosted`)
+    /// Runs members as processes, controlled by JSON lines on standard input (used by `hosted`)
     Host(hosted::host::HostArgs),
     /// Upgrades and rolls back members between the previous release and the current build, under load
     Upgrade(upgrade::rolling::RollingArgs),
@@ -61,15 +61,15 @@ enum Command {
     Bench(Box<bench::BenchmarkArgs>),
     /// Puts load on an etcd-compatible cluster and prints rate and latency as JSON (used by `cargo xtask bench`)
     Load(bench::load::LoadArgs),
-    /// Lets a member lead and changes settings, before something is measured (used by `cargo xtask bench`)
+    /// Chooses the leader and applies cluster settings before a measurement (used by `cargo xtask bench`)
     Prepare(bench::prepare::PrepareArgs),
     /// Measures the put rate of the Rust client or a plain stub (used by `cargo xtask bench clients`)
     PutLoad(bench::put_load::PutLoadArgs),
-    /// Puts distance between members on one machine (used by `cargo xtask bench`)
+    /// Adds network latency between members on one machine (used by `cargo xtask bench`)
     Relay(bench::relay::RelayArgs),
-    /// Causes faults on real processes and judges what clients saw (used by `cargo xtask chaos`)
+    /// Injects faults into real processes and verifies the client history (used by `cargo xtask chaos`)
     Chaos(chaos::ChaosArgs),
-    /// Measures how long nothing can be written when a leader goes away (used by `cargo xtask bench failover`)
+    /// Measures how long writes are unavailable when the leader fails (used by `cargo xtask bench failover`)
     Probe(probe::ProbeArgs),
 }
 

@@ -186,7 +186,7 @@ async fn alerts(args: &MonitoringArgs, prometheus: &Prometheus) -> Result<String
     ensure!(loaded == written, "{written} rules are defined, but {loaded} were loaded");
     for name in names.iter().filter(|name| !NOT_LOCAL.iter().any(|prefix| name.starts_with(prefix))) {
         // Some series exist only while their condition holds, and the newest may not have been scraped yet.
-        poll::until(&format!("{name}, which an alert rule names"), LIMIT, POLL, async || {
+        poll::until(&format!("the metric {name}, used by an alert rule"), LIMIT, POLL, async || {
             let seen = prometheus.query(&format!("last_over_time({name}[30m])")).await?;
             ensure!(!seen.is_empty(), "no target exports it");
             Ok(())

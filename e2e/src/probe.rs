@@ -110,7 +110,7 @@ struct Sample {
     written: u64,
 }
 
-/// One side of the comparison.
+/// One of the two systems under comparison: Quorate or etcd.
 struct Side {
     name: &'static str,
     members: Members,

@@ -15,7 +15,7 @@ struct ScenarioResult {
     name: String,
     outcome: ScenarioOutcome,
     seconds: f64,
-    /// The longest time without an acknowledged write, where a writer ran.
+    /// The longest gap between acknowledged writes, if a writer was running.
     gap_ms: Option<u64>,
     /// The longest delay before the status reflected a change.
     told_ms: Option<u64>,

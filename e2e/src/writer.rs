@@ -49,7 +49,7 @@ pub struct WriterArgs {
     /// Each worker reconnects after this many writes; 0: only after a failure
     #[arg(long, default_value_t = 0)]
     pub reconnect_every: u64,
-    /// Keys start with this
+    /// Prefix of the keys
     #[arg(long, default_value = "writer/")]
     pub prefix: String,
     #[command(flatten)]
@@ -310,7 +310,7 @@ pub struct CheckArgs {
     /// Directory with the records of acknowledgements
     #[arg(long)]
     pub dir: PathBuf,
-    /// Keys start with this
+    /// Prefix of the keys
     #[arg(long, default_value = "writer/")]
     pub prefix: String,
     #[command(flatten)]
@@ -362,7 +362,7 @@ pub async fn read_all(endpoint: &str, prefix: &str, own_word: Option<i64>) -> Re
 }
 
 async fn pages(kv: KvClient<Channel>, prefix: &str, own_word: Option<i64>) -> Result<(i64, Vec<Kv>)> {
-    // The disk-full tests write values of 256 KiB.
+    // Raise the message size limit, because the disk-full tests write values of 256 KiB.
     let mut kv = kv.max_decoding_message_size(1 << 30);
     let mut end = prefix.as_bytes().to_vec();
     *end.last_mut().context("the prefix is empty")? += 1;

@@ -85,7 +85,7 @@ pub fn run(options: &ArchiveBenchOptions, programs: &BenchPrograms) -> Result<()
     Ok(())
 }
 
-/// The absolute values of [`FIGURES`] on a new cluster.
+/// Measures the absolute values of [`FIGURES`] on a new cluster.
 fn measure(options: &ArchiveBenchOptions, programs: &BenchPrograms, archives: bool) -> Result<[f64; 6]> {
     let dir = tempfile::tempdir()?;
     let cluster =
@@ -112,7 +112,7 @@ fn measure(options: &ArchiveBenchOptions, programs: &BenchPrograms, archives: bo
     ensure!(result["failed"] == 0, "writes failed: {result}");
     if archives {
         let _writers = OwnedProcess::spawn(&mut load)?;
-        // At least one of them is the leader.
+        // Freeze every member in turn, so that the leader is frozen at least once.
         for member in &cluster.members {
             member.signal(Signal::STOP)?;
             failover_lag = largest_lag(archiver.as_ref(), FREEZE)?.max(failover_lag);
@@ -129,7 +129,7 @@ fn measure(options: &ArchiveBenchOptions, programs: &BenchPrograms, archives: bo
     Ok([number(&result, "ratePerSecond")?, number(&result, "p99Us")?, rss, lag, failover_lag, replay_rate])
 }
 
-/// Waits for `period`. Without an archiver, the lag is 0.
+/// Returns the archiver's largest lag during `period`, or 0 without an archiver.
 fn largest_lag(archiver: Option<&BenchArchiver>, period: Duration) -> Result<f64> {
     let (started, mut lag) = (Instant::now(), 0.0);
     while started.elapsed() < period {

@@ -128,7 +128,7 @@ fn under_load(
             peak = peak.max(cluster.member_rss_mib(0)?);
             std::thread::sleep(SAMPLE_INTERVAL);
         }
-        work.join().expect("the work does not panic")
+        work.join().expect("the worker thread does not panic")
     })?;
     let elapsed = started.elapsed();
     // This closes the standard input of the load generator, which ends it.

@@ -13,7 +13,7 @@ const FLAGS: [&str; 3] = ["--initial-cluster-state=new", "--heartbeat-interval=1
 #[derive(Debug)]
 pub struct BenchCluster {
     pub members: Vec<TestbedMember>,
-    /// Client URLs.
+    /// The members' client URLs.
     pub endpoints: Vec<String>,
     _relay: Option<OwnedProcess>,
 }

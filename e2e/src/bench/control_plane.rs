@@ -29,7 +29,8 @@ const ROWS: [&str; 11] = [
     "delete-all",
     MEMORY,
 ];
-/// The time of `idle-watchers` in percent of that of `puts`, as the median of alternating pairs on one cluster.
+/// The duration of the `idle-watchers` workload as a percentage of that of `puts`. It is the median of alternating pairs on one
+/// cluster.
 const WATCHER_COST: &str = "idle-watcher-cost";
 const WATCHER_COST_PAIRS: usize = 7;
 const MEMORY: &str = "memory";

@@ -36,8 +36,10 @@ fn setting(text: &str) -> Result<(String, String), String> {
 }
 
 pub async fn run(args: PrepareArgs) -> Result<()> {
-    poll::until("the first member to lead", LIMIT, Duration::from_millis(50), async || lead(&args.endpoints).await)
-        .await?;
+    poll::until("the first member to become leader", LIMIT, Duration::from_millis(50), async || {
+        lead(&args.endpoints).await
+    })
+    .await?;
     if !args.settings.is_empty() {
         let settings: HashMap<String, String> = args.settings.into_iter().collect();
         let mut admin = AdminClient::new(channel(&args.admin, CALL_LIMIT).await?);

@@ -46,7 +46,7 @@ pub struct TransactionBenchOptions {
     duration: Duration,
 }
 
-/// `None` is a call that failed or was aborted.
+/// The latency of each call, or `None` for a call that failed or was aborted.
 #[derive(Default)]
 struct CallLatencies(Vec<Option<Duration>>);
 

@@ -189,9 +189,10 @@ async fn same_everywhere(campaign: &Campaign, victim: usize, revision: i64) -> R
     let other = campaign.members.list[(victim + 1) % 3].client_url();
     for prefix in [ONCE_PREFIX, "r/"] {
         let own = read_all(&url, prefix, Some(revision)).await?.1;
-        let right = poll::until("the others to have that revision", END_LIMIT, Duration::from_millis(20), async || {
-            Ok(read_all(&other, prefix, Some(revision)).await?.1)
-        });
+        let right =
+            poll::until("the other members to reach that revision", END_LIMIT, Duration::from_millis(20), async || {
+                Ok(read_all(&other, prefix, Some(revision)).await?.1)
+            });
         let right = right.await?;
         if let Some((got, want)) = own.iter().zip(&right).find(|(got, want)| got != want) {
             bail!("WRONG BYTES at revision {revision}: {got:?} instead of {want:?}");

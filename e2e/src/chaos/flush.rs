@@ -93,7 +93,7 @@ fn no_second_try(lines: &[String]) -> Result<()> {
         ensure!(
             again.is_none(),
             "the thread flushed again after a failed flush: {}",
-            again.expect("the condition failed, so there is a line")
+            again.expect("a failed assertion implies a matching trace line")
         );
     }
     Ok(())

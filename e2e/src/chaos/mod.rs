@@ -256,7 +256,7 @@ impl Campaign {
             row.rounds += 1;
             self.recorder().forget_gap();
             let result = match round(self, n).await {
-                Ok(0) => Err(anyhow::anyhow!("the fault did not happen: nothing was tested")),
+                Ok(0) => Err(anyhow::anyhow!("the fault did not take effect, so nothing was tested")),
                 Ok(faults) => {
                     row.faults += faults;
                     self.healed().await

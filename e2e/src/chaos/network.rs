@@ -16,7 +16,7 @@ use crate::chaos::{Campaign, ClassResult, Setting};
 const ROUNDS: u32 = 4;
 /// The average duration of a fault, long enough for many elections.
 const FAULT_MS: u64 = 2_500;
-/// Loss that TCP survives, but that costs it many retransmissions.
+/// A packet loss rate that TCP connections survive, with many retransmissions.
 const LOSS: &str = "0.15";
 const BRIDGE: &str = "chaos0";
 /// Timeout for a connection attempt across a cut link.
@@ -91,7 +91,7 @@ async fn classes(campaign: &mut Campaign, setting: &Setting) -> Result<()> {
             cut_for_a_while(&cuts, &[], &mut rng).await
         })
         .await?;
-    // All six directed links, one after the other.
+    // Cut each of the six directed links in turn.
     campaign
         .class("one directed link", rounds.max(6), async |_, n| {
             let from = n as usize % 3;

@@ -69,7 +69,8 @@ async fn lying_disks_lose(setting: &Setting) -> Result<()> {
     for image in &mut images {
         image.unmount().await?;
     }
-    let lost = lost.with_context(|| format!("{LYING_CUTS_MAX} cuts lost nothing although nothing was flushed"))?;
+    let lost =
+        lost.with_context(|| format!("{LYING_CUTS_MAX} power cuts lost no data although flushes were disabled"))?;
     eprintln!("    self-test: with flushes disabled, a power cut is detected: {lost:#}");
     Ok(())
 }

@@ -153,7 +153,7 @@ async fn figures(clusters: &[Members], clients: usize) -> Result<String> {
     Ok(lines.join("; "))
 }
 
-/// Writes a key of its own until `is_over` is set. Returns the latency of each call.
+/// Repeatedly writes a key that no other client uses, until `is_over` is set. Returns the latency of each call.
 async fn measured_client(
     url: String,
     number: usize,
@@ -434,7 +434,7 @@ impl Trial {
             network::mend(&cuts, &[]).await?;
             return decided;
         }
-        bail!("{CUTS_MAX} cuts hit no transaction between its phases")
+        bail!("no transaction was interrupted between its phases in {CUTS_MAX} partitions")
     }
 
     async fn finish(mut self, body: Result<()>) -> Result<Vec<ClassResult>> {

@@ -35,7 +35,7 @@ const SELECTOR: &str = "quorate.dev/cluster";
 struct KnownPod {
     name: String,
     address: String,
-    /// The name of the member's record.
+    /// The name of the member's StatefulSet.
     member: String,
     cluster: String,
     arguments: Vec<String>,

@@ -7,12 +7,12 @@ use futures::AsyncBufRead;
 use kube::{Client, Config};
 use serde_json::Value;
 
-/// A healthy API server answers well within this.
+/// The timeout of a read request. A healthy API server responds much sooner.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 /// How long reads are retried, because a busy API server can be briefly unresponsive.
 const PATIENCE: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(200);
-/// Writes get longer, because the API server retries an eviction internally while its disruption budget changes.
+/// Writes have a longer timeout, because the API server retries an eviction internally while its disruption budget changes.
 const WRITE_LIMIT: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]

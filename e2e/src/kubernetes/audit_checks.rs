@@ -8,7 +8,7 @@ use super::{Evidence, audit, double_outage, handover, rbac, timeline};
 use crate::scenario::ScenarioReport;
 
 const SERVICE_ACCOUNT: &str = "quorate-operator";
-const NOTHING_TO_PROVE: &str = "nothing to judge: only a part of the scenarios was run";
+const NOTHING_TO_PROVE: &str = "not checked: only some of the scenarios were run";
 
 pub async fn prove(cluster: &Cluster, evidence: &Evidence, report: &mut ScenarioReport) -> Result<()> {
     const PROOFS: [&str; 3] = [
@@ -66,7 +66,7 @@ fn hand_overs(cluster: &Cluster, evidence: &Evidence) -> Result<String> {
         return Ok(NOTHING_TO_PROVE.to_owned());
     }
     ensure!(asked > 0, "{} disruptions, but none of a former leader, so the check is vacuous", verdict.checked);
-    Ok(format!("{} disruptions, {asked} of a former leader, each after another one served", verdict.checked))
+    Ok(format!("{} disruptions, {asked} of former leaders, each after a successor was serving", verdict.checked))
 }
 
 fn one_by_one(cluster: &Cluster, evidence: &Evidence) -> Result<String> {
@@ -81,7 +81,7 @@ fn one_by_one(cluster: &Cluster, evidence: &Evidence) -> Result<String> {
     }
     ensure!(verdict.taken_down > 0, "no running voter was disrupted, so the check is vacuous");
     Ok(format!(
-        "{} voters taken down one by one, the longest for {} ms; {} disruptions of others",
+        "{} voters disrupted one at a time, the longest for {} ms; {} exempt disruptions",
         verdict.taken_down, verdict.longest_ms, verdict.others
     ))
 }

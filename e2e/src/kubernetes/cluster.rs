@@ -21,7 +21,7 @@ pub const NAME: &str = "orders";
 /// Pause of each of the four writer workers after a write. About 100 writes per second reveal any outage, and are few enough to verify
 /// after each scenario.
 const WRITER_PAUSE_MS: u32 = 30;
-/// The pause without `--all`. Unoptimized members need a whole processor for a hundred writes per second.
+/// The writers' pause without `--all`. It is longer because members in a debug build need a whole CPU core for 100 writes per second.
 const SLOW_WRITER_PAUSE_MS: u32 = 200;
 
 pub struct Cluster {
@@ -117,7 +117,7 @@ impl Cluster {
 
     /// The desired number of voters, from `spec.replicas`.
     pub async fn wanted(&self) -> Result<u64> {
-        self.custom_resource().await?["spec"]["replicas"].as_u64().context("the spec names no replicas")
+        self.custom_resource().await?["spec"]["replicas"].as_u64().context("spec.replicas is not set")
     }
 
     /// Objects of the cluster under test, by plural: `statefulsets`, `pods`, `persistentvolumeclaims`, `services`.

@@ -15,7 +15,7 @@ use super::timeline::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heard {
     pub at: Timestamp,
-    /// `namespace/record`.
+    /// The member, as `namespace/StatefulSet name`.
     pub member: String,
     /// The pod's UID, which distinguishes it from its successor of the same name.
     pub uid: String,
@@ -289,7 +289,7 @@ mod tests {
         let lines = logs(&[(A, START), (B, SECOND), (C, THIRD), (A, &began), (A, heard)]);
         let slow = [told("12", A, "a2", false), told("19.5", A, "a2", false), told("21", A, "a2", true)];
         assert_eq!(faults(&judge_by(&lines, &slow, &two, &[])), (0, 0));
-        assert_eq!(by_log("11.5"), (1, 1), "that line came from the old process");
+        assert_eq!(by_log("11.5"), (1, 1), "the log line came from the old process");
         assert_eq!(by_log("21"), (1, 1));
     }
 

@@ -1,12 +1,12 @@
-//! The invariant of every scenario: if a client's writes fail for 15 s, or a reported backup cannot be restored, the
-//! status says so. Pure; [`super::write_watch`] and the repository scenarios record the samples.
+//! Checks that the status reports it whenever a client's writes fail for 15 s or a listed backup cannot be restored. This applies to
+//! every scenario. No I/O: [`super::write_watch`] and the repository scenarios record the samples.
 
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 
 const WRITES_FAILING_MS: u64 = 15_000;
-/// A longer pause between two samples means that the API server was away, when no status can be written either.
+/// A longer gap between two samples means that the API server was unavailable, so the status could not be updated either.
 const SAMPLE_GAP_MS: u64 = 7_000;
 
 /// The counters of one writer, and what its cluster reported at that time.
@@ -16,9 +16,9 @@ pub struct WriteSample {
     pub writer: String,
     pub acknowledged: u64,
     pub failed: u64,
-    /// The condition Writable is true, or the condition Ready is.
+    /// Whether the Writable or the Ready condition is true.
     pub is_reported_writable: bool,
-    /// Without an operator the status is out of date, which only the plugin can tell.
+    /// Whether an operator is running. Without one the status is stale, which only the kubectl plugin can detect.
     pub has_operator: bool,
 }
 
@@ -26,14 +26,14 @@ pub struct WriteSample {
 #[derive(Debug, Clone)]
 pub struct RestoreSample {
     pub at_ms: u64,
-    /// The resource, and its backup or window.
+    /// Identifies the resource and the backup or recovery window that it reports as restorable.
     pub claim: String,
     /// How long the operator may take to notice a loss.
     pub limit_ms: u64,
     pub failure: Option<String>,
 }
 
-/// Fails if the status was untrue for too long. The samples are in the order of time.
+/// Fails if the status was incorrect for too long. The samples must be in chronological order.
 pub fn check(writes: &[WriteSample], restores: &[RestoreSample]) -> Result<()> {
     let violations: Vec<_> = unreported_outages(writes).chain(unreported_losses(restores)).collect();
     ensure!(violations.is_empty(), "the status was falsely healthy: {}", violations.join("; "));
@@ -63,7 +63,7 @@ fn unreported_outages(samples: &[WriteSample]) -> impl Iterator<Item = String> {
 
 fn unreported_losses(samples: &[RestoreSample]) -> impl Iterator<Item = String> {
     grouped(samples, |sample| &sample.claim).filter_map(|samples| {
-        // A claim has no samples while it is withdrawn.
+        // No samples are taken while the status does not report the backup as restorable.
         let mut failures =
             samples.chunk_by(|a, b| a.failure.is_some() && b.failure.is_some() && b.at_ms - a.at_ms <= a.limit_ms / 2);
         failures.find_map(|run| {
@@ -78,8 +78,8 @@ fn unreported_losses(samples: &[RestoreSample]) -> impl Iterator<Item = String> 
 mod tests {
     use super::*;
 
-    /// One sample a second. `.` is an acknowledged write and `_` a stopped writer. The others are failed writes: `x`
-    /// under a healthy status, `r` reported, `o` without an operator, and `?` without a sample.
+    /// Builds one sample per second from `timeline`. `.` is an acknowledged write and `_` a stopped writer. The other characters are
+    /// failed writes: `x` with a healthy status, `r` reported in the status, `o` with no operator running, and `?` with no sample.
     fn writes(writer: &str, timeline: &str) -> Vec<WriteSample> {
         let (mut acknowledged, mut failed) = (0, 0);
         let sample = |(second, mark): (u64, char)| {
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_may_fail_for_15_seconds_only_if_the_status_says_so() {
+    fn write_outage_of_15_seconds_must_be_reported_in_the_status() {
         for (timeline, holds) in [
             ("..xxxxxxxxxxxxxx..", true),
             ("..xxxxxxxxxxxxxxx..", false),
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unrestorable_backup_must_be_withdrawn_within_its_limit() {
+    fn status_must_stop_listing_an_unrestorable_backup_in_time() {
         // `.` is a restore that works, `x` one that fails, and a space a time when the backup is not reported.
         for (timeline, holds) in [("..xxxxx   ", true), ("..xxxxxx", false), ("xxxx.xxxx", true), ("xxx   xxx", true)] {
             let sample = |(second, mark): (u64, char)| RestoreSample {

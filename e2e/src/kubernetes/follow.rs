@@ -28,7 +28,7 @@ pub struct Leading {
     pub term: u64,
     pub since: Timestamp,
     member: String,
-    /// False once it has stepped down. The status need not report a leadership that has already ended.
+    /// False once the member has stepped down. The status need not report a leadership that has already ended.
     pub still_leads: bool,
 }
 
@@ -53,7 +53,7 @@ fn cluster_of(pod: &FollowedPod) -> (String, &str) {
     (format!("{}/{cluster}", pod.namespace), member)
 }
 
-/// Runs until dropped. One file a pod: `<namespace>_<pod>_<uid>.log`.
+/// Follows pod logs until it is dropped. Writes one file per pod: `<namespace>_<pod>_<uid>.log`.
 #[derive(Debug)]
 pub struct Follower {
     dir: PathBuf,

@@ -20,7 +20,7 @@ pub struct HandOver {
     pub successor: String,
     /// Time from the start of the transfer until the successor was ready, or `None` if leadership moved without a transfer.
     pub took_ms: Option<i64>,
-    /// From the successor's readiness to the disruption.
+    /// Time from the successor becoming ready until the disruption.
     pub before_ms: i64,
 }
 
@@ -63,7 +63,7 @@ pub fn check(lines: &[MemberLogLine], disruptions: &[MemberDisruption], asked: &
 struct Leaderships<'a> {
     /// The member, term and start time of each leadership, in order.
     leaderships: Vec<(&'a str, u64, Timestamp)>,
-    /// When each member's newest leadership ended by its own log.
+    /// When each member's latest leadership ended, according to its own log.
     ended: BTreeMap<&'a str, Timestamp>,
     /// Members whose process has exited.
     gone: BTreeSet<&'a str>,

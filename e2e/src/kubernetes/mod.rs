@@ -31,7 +31,7 @@ use self::status_lag::{Delays, StatusLag};
 use self::write_watch::WriteWatch;
 use crate::scenario::ScenarioReport;
 
-/// The longest delay of the writer's log.
+/// The maximum delay before a line appears in the writer pod's log.
 const LOG_DELAY: Duration = Duration::from_millis(1_000);
 
 /// The text above the table that `--table` writes.
@@ -49,7 +49,7 @@ restored, and the status does not say so.
 
 ";
 
-/// The text below it.
+/// The text below the table that `--table` writes.
 const PROMISES: &str = include_str!("promises.md");
 
 #[derive(Args, Debug, Clone)]
@@ -68,10 +68,10 @@ pub struct KubernetesArgs {
     /// Namespace that the suite creates and deletes
     #[arg(long, default_value = "quorate-e2e")]
     pub namespace: String,
-    /// Every scenario instead of those a change must pass; a failure does not end the run
+    /// Run all scenarios, not only the required ones, and continue after a failure
     #[arg(long)]
     all: bool,
-    /// Only scenarios whose name contains one of these words, comma separated, besides those that begin and end a run
+    /// Run only scenarios whose name contains one of these comma-separated words, plus setup and teardown
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// The API server's audit log, on this machine. Without it, the checks that need it are reported as left out
@@ -100,10 +100,10 @@ pub struct KubernetesArgs {
     table: Option<PathBuf>,
 }
 
-/// The recordings of a run.
+/// The logs and measurements that are collected during a run.
 pub struct Evidence {
     members: Follower,
-    /// The longest time without an acknowledged write since it was last asked for, in milliseconds.
+    /// The longest gap between acknowledged writes since this value was last read, in milliseconds.
     gap_ms: Arc<AtomicU64>,
     truth: StatusLag,
     writes: WriteWatch,
@@ -230,7 +230,7 @@ async fn one(
     outcome
 }
 
-/// A status is correct within ten seconds.
+/// Checks that the status reflected each change within ten seconds.
 fn check_delays(delays: &Delays) -> Result<String> {
     const LIMIT_MS: u64 = 10_000;
     ensure!(delays.worst() <= LIMIT_MS, "worst delays: {}", delays.shown());
@@ -241,7 +241,7 @@ fn check_delays(delays: &Delays) -> Result<String> {
 mod tests {
     use super::*;
 
-    /// Rows that every run has besides the table's.
+    /// The report rows that every run has in addition to the scenarios in the table.
     const FRAME: [&str; 9] = [
         "apply_brings_three_ready_members",
         "etcdctl_from_a_pod_reaches_the_services",
@@ -255,7 +255,7 @@ mod tests {
     ];
 
     #[test]
-    fn promises_name_scenarios_and_files_that_exist() {
+    fn documented_guarantees_cite_existing_scenarios_and_files() {
         let names = || PROMISES.split('`').skip(1).step_by(2);
         let is_known = |name: &str| {
             let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../");

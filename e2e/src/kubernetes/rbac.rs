@@ -12,7 +12,7 @@ pub type Right = (String, String, String);
 /// Permissions that the suite cannot exercise, each with the reason.
 pub const EXCUSED: [((&str, &str, &str), &str); 1] = [(
     ("discovery.k8s.io", "endpointslices/restricted", "create"),
-    "only OpenShift asks for it, for a slice that has the address of a pod",
+    "only OpenShift requires it, for an EndpointSlice that contains a pod address",
 )];
 
 /// The permissions that the given Roles and ClusterRoles grant.

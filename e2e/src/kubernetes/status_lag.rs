@@ -102,7 +102,7 @@ fn generation(found: &Value) -> Untrue {
     behind.then(|| ("edit", generation.to_string(), Instant::now())).into_iter().collect()
 }
 
-/// Members that are shown as ready, but whose pod is gone.
+/// Finds members that the status shows as ready although their pod is gone.
 fn down(status: &Value, pods: &[Value]) -> Untrue {
     let there = |name: &str| pods.iter().any(|p| text(p, "/metadata/name") == format!("{name}-0"));
     let members = status["members"].as_array().into_iter().flatten();

@@ -47,7 +47,7 @@ pub enum MemberEvent {
     Ended,
 }
 
-/// One line of a member's log. Members are named `namespace/record`.
+/// One line of a member's log. Members are named `namespace/StatefulSet name`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberLogLine {
     pub at: Timestamp,
@@ -62,7 +62,8 @@ pub enum DisruptionKind {
     Evict,
     /// The member's StatefulSet is scaled to zero.
     Stop,
-    /// The same for a retiring member with required anti-affinity, which may free its node while it still votes.
+    /// The StatefulSet of a retiring member with required anti-affinity is scaled to zero. This may free its node while it is still a
+    /// voter.
     Vacate,
     DeleteRecord,
     /// A membership removal, which is requested from the leader instead of the API server.
@@ -270,7 +271,8 @@ pub fn cluster_of(member: &str) -> &str {
     member.rsplit_once('-').map_or(member, |(cluster, _)| cluster)
 }
 
-/// The newest configuration of a cluster that is known to be committed at a time; `lines` are in order.
+/// Returns the newest configuration of a cluster that is known to be committed at the given time. `lines` must be in chronological
+/// order.
 pub fn voters_at<'a>(
     lines: &[&'a MemberLogLine],
     cluster: &str,

@@ -22,7 +22,7 @@ const LEASE_AGE_MAX_SECONDS: i64 = 8;
 #[derive(Debug)]
 pub struct WriteWatch {
     samples: Arc<Mutex<Vec<WriteSample>>>,
-    /// Dropping it stops the sampling.
+    /// The sampling task, which is aborted when this handle is dropped.
     _task: JoinSet<()>,
 }
 
@@ -40,7 +40,7 @@ impl WriteWatch {
         WriteWatch { samples, _task: JoinSet::from_iter([task]) }
     }
 
-    /// The samples since the last call.
+    /// Returns the samples recorded since the previous call.
     pub fn take(&self) -> Vec<WriteSample> {
         std::mem::take(&mut *self.samples.lock().expect("the lock is not poisoned"))
     }
@@ -74,7 +74,7 @@ async fn sample(api: &KubeApi, pod: &Value, origin: Instant, has_operator: bool)
     };
     tokio::time::timeout(LOG_TIMEOUT, read).await??;
     let progress: Value = serde_json::from_str(&line)?;
-    let count = |field: &str| progress[field].as_u64().context("not a line of progress");
+    let count = |field: &str| progress[field].as_u64().context("the line is not a progress report");
     let path = format!("/apis/quorate.dev/v1alpha1/namespaces/{namespace}/consistentclusters/{cluster}");
     let status = api.get_once(&path).await?["status"].take();
     Ok(WriteSample {
@@ -87,7 +87,7 @@ async fn sample(api: &KubeApi, pod: &Value, origin: Instant, has_operator: bool)
     })
 }
 
-/// The cluster behind the Service in the command line of a writer.
+/// Returns the name of the cluster whose Service appears in a writer's command line.
 fn written_cluster(command: &Value) -> Option<&str> {
     let words = command.as_array().filter(|words| words.get(1).is_some_and(|verb| verb == "writer"))?;
     let url = words.iter().find_map(|word| word.as_str()?.strip_prefix("--endpoints="))?;

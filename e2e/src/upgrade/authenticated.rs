@@ -1,4 +1,4 @@
-//! An upgrade from 0.3 with authentication enabled, and with restores and alarms while the members are mixed.
+//! Tests an upgrade from 0.3 with authentication enabled, including restores and alarms while members run different releases.
 //!
 //! These operations interrupt other clients, so they have a cluster of their own.
 
@@ -88,7 +88,8 @@ impl<'a> AuthenticatedUpgrade<'a> {
         Ok(String::new())
     }
 
-    /// A token of the current build survives a rollback, and one of the previous release survives the whole upgrade.
+    /// Checks that an auth token issued by the current build survives a rollback, and that a token of the previous release survives the
+    /// whole upgrade.
     pub async fn roll_back_and_upgrade(mut self) -> Result<String> {
         let token = self.login(NEW).await?;
         self.cluster.roll(&[NEW], self.old).await?;

@@ -24,7 +24,7 @@ pub async fn restore_in_place(cluster: &MixedCluster, programs: &Path) -> Result
     cluster.backup(programs, &["restore", "--overwrite", "--bump-revision=0"], &file).await.map(drop)
 }
 
-/// Release 0.1 reads the keys and leases of any later backup.
+/// Checks that release 0.1 can restore the keys and leases from a backup made by a later release.
 pub async fn restore_on_0_1(args: &RollingArgs, source: &MixedCluster) -> Result<String> {
     let file = args.work.join("backup.db");
     source.backup(&args.programs, &["save"], &file).await?;
@@ -47,11 +47,15 @@ pub async fn restore_under_hold(args: &RollingArgs, source: &MixedCluster, held:
     ensure!(contents::of_cluster(&cluster).await? == expected, "the keys differ after the rollback");
     cluster.members.end().await;
     let restored = contents::after_start_from(&args.previous, &second, args.work.join("restored")).await?;
-    ensure!(restored == expected, "the previous release restored other keys from the backup of a held member");
+    ensure!(
+        restored == expected,
+        "the previous release restored different keys from a backup made at the held cluster version"
+    );
     Ok(format!("{} keys", restored.len()))
 }
 
-/// A backup of the current cluster version may hold what the previous version cannot represent.
+/// Checks that a backup made at the current cluster version is rejected, because it may contain data that the previous version cannot
+/// represent.
 pub async fn refuse_new_backup(args: &RollingArgs, source: &MixedCluster, held: &Program) -> Result<String> {
     let file = args.work.join("current.db");
     source.backup(&args.programs, &["save"], &file).await?;
@@ -79,7 +83,7 @@ pub async fn replay_archive(
     archiver.stop().await?;
     let windows = repository.windows().await?;
     for window in &windows {
-        let end = window["toRevision"].as_i64().context("a window has no end")?;
+        let end = window["toRevision"].as_i64().context("a recovery window has no toRevision")?;
         if end < revision {
             repository.fetch(&[&format!("--to-revision={end}")]).await?;
         }

@@ -87,7 +87,7 @@ impl MixedCluster {
         Ok(())
     }
 
-    /// Uses the admin ports, which need no login.
+    /// Makes member `at` the leader. Uses the admin ports, which need no login.
     pub async fn elect(&self, at: usize) -> Result<()> {
         eventually(&format!("m{at} to lead"), async || {
             let target = self.status(at).await?;
@@ -120,7 +120,7 @@ impl MixedCluster {
         self.members.list.iter().map(|member| member.admin_url()).collect()
     }
 
-    /// The admin port if authentication is enabled, and otherwise the client port.
+    /// Returns a URL with root access: the admin port if authentication is enabled, and otherwise the client port.
     async fn root_url(&self, at: usize) -> Result<String> {
         Ok(if self.status(at).await?.auth_enabled { self.admin_urls().swap_remove(at) } else { self.url(at) })
     }

@@ -11,11 +11,11 @@ use tonic::transport::Channel;
 use super::cluster::{MixedCluster, node};
 use super::users;
 
-/// The slot of clusters that exist only to list a backup.
+/// The port slot for temporary clusters that are started only to list a backup's contents.
 const SCRATCH_SLOT: u16 = 3;
 
 pub async fn all_keys(channel: &Channel, revision: i64) -> Result<Vec<KeyValue>, tonic::Status> {
-    // A linearizable range would wait for the keys in doubt. Catch up by reading one other key, then read locally.
+    // A linearizable range would block on keys locked by in-doubt transactions. Catch up by reading another key, then read locally.
     let mut kv = KvClient::new(channel.clone());
     let one = pb::RangeRequest { key: "\0".into(), ..Default::default() };
     kv.range(one.clone()).await?;
@@ -27,7 +27,7 @@ pub fn describe(kv: &KeyValue) -> String {
     format!("{}={} lease={:x}", kv.key.escape_ascii(), kv.value.escape_ascii(), kv.lease)
 }
 
-/// What every restore preserves: keys, values and leases, and users and roles if authentication is enabled.
+/// Lists the data that every restore preserves: keys, values and leases, and users and roles if authentication is enabled.
 pub async fn of_cluster(cluster: &MixedCluster) -> Result<Vec<String>> {
     let root = cluster.connect_as_root(0).await?;
     let mut lines: Vec<String> = all_keys(&root, 0).await?.iter().map(describe).collect();

@@ -15,7 +15,7 @@ use crate::poll::until;
 use crate::scenario::ScenarioReport;
 
 const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-/// Served from Kubernetes 1.36.
+/// The API path of MutatingAdmissionPolicies, which Kubernetes serves from version 1.36 on.
 const MUTATING_POLICIES: &str = "/apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicies";
 const POLICY: &str = "quorate-crd-downgrade";
 const OPERATOR_NAMESPACE: &str = "--namespace=quorate-system";
@@ -41,7 +41,7 @@ pub struct InstallArgs {
     /// The version of the previous release
     #[arg(long, default_value = "0.3")]
     previous_version: EarlierRelease,
-    /// Also test a fresh chart, a denied rollback, the hold and a refused image
+    /// Also test a fresh chart install, a denied rollback, maxClusterVersion and an incompatible image
     #[arg(long)]
     extended: bool,
 }
@@ -125,7 +125,8 @@ impl InstallSuite {
     }
 
     async fn roll_back_chart(&self) -> Result<String> {
-        // The CRD of 0.1 lacks maxClusterVersion. Pausing keeps each operator from restarting the members over it.
+        // The CRD of 0.1 lacks maxClusterVersion. Pause the cluster, so that neither operator restarts the members because of that
+        // field.
         let hold = self.args.previous_version.as_str();
         self.cluster.edit(json!({"paused": true, "maxClusterVersion": hold})).await?;
         let crds = self.crds().await?;

@@ -21,7 +21,7 @@ use clap::ValueEnum;
 use tokio::process::Command;
 
 pub const CURRENT_VERSION: &str = concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"));
-/// What a member logs when it is too old for the cluster version.
+/// Part of the message that a member logs when it is too old for the cluster version.
 const TOO_OLD: &str = "has agreed on version";
 
 const WAIT_LIMIT: Duration = Duration::from_secs(90);

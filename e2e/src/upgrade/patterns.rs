@@ -1,4 +1,4 @@
-//! One round of requests that uses each pattern of a release and checks the responses.
+//! One round of requests that exercises each API feature of a release and checks the responses.
 
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ pub struct PatternRound {
 }
 
 impl PatternRound {
-    /// The patterns of release 0.1. Calls `acknowledged` once the key and the register of this round must survive.
+    /// Exercises the features of release 0.1. Calls `acknowledged` once this round's key and register writes are acknowledged.
     pub async fn run(&self, acknowledged: impl FnOnce()) -> Result<()> {
         let lease = self.grant_lease().await?;
         let written = self.fenced_write(lease).await?;
@@ -70,7 +70,7 @@ impl PatternRound {
         self.synchronous_writes(lease).await
     }
 
-    /// What cluster versions 0.2 and 0.3 added. `participant` is the cluster's name for itself.
+    /// Exercises the features added in cluster versions 0.2 and 0.3. `participant` is the cluster's own participant name.
     pub async fn run_additions(&self, participant: &str) -> Result<()> {
         self.fenced_transaction(participant, self.grant_lease().await?).await?;
         self.replace_keys().await?;

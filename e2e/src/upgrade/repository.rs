@@ -45,7 +45,7 @@ impl DirectoryRepository {
         Ok(serde_json::from_str(&output(&mut self.command(args)).await?)?)
     }
 
-    /// Starts an archiver and waits for its first base. It uses the admin ports, which need no login.
+    /// Starts an archiver and waits for its first base snapshot. The archiver uses the admin ports, which need no login.
     pub async fn archive(&self, cluster: &MixedCluster) -> Result<RunningArchiver> {
         let log = self.dir.with_extension("log");
         let mut command = self.command(&["archive", "--max-lag=3s", "--endpoints", &cluster.admin_urls().join(",")]);

@@ -18,7 +18,7 @@ use crate::scenario::ScenarioReport;
 
 const ALL: [usize; 3] = [0, 1, 2];
 const AUDIT_INTERVAL: &str = "--audit-interval=200ms";
-/// The auditor logs a member that it could not check at debug level.
+/// Enables debug logging for the auditor, because it reports a member that it could not check only at that level.
 const LOG_LEVEL: &str = "--log-level=info,quorate_node::auditor=debug,quorate_node::features::auditor=debug";
 
 #[derive(Args, Debug)]
@@ -239,7 +239,7 @@ pub(super) async fn audit(cluster: &MixedCluster, leader: usize) -> Result<()> {
     Ok(())
 }
 
-/// Unlike counters, the log also covers a member's earlier processes.
+/// Checks a member's log. Unlike its counters, the log also covers the time before the member's last restart.
 fn check_log(member: &ChaosMember) -> Result<()> {
     let log = member.log_since(0);
     let failure = log.lines().find(|line| line.contains("found a violation") || line.contains("panicked"));

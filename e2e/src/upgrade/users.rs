@@ -1,4 +1,4 @@
-//! Users, roles and logins, as release 0.3 has them.
+//! Helpers for the users, roles and logins that release 0.3 supports.
 
 use anyhow::{Context, Result, ensure};
 use quorate_proto::authpb::{Permission, UserAddOptions, permission};
@@ -17,7 +17,7 @@ fn password(user: &str) -> String {
 
 /// Adds a user and a role with the same name. The role may read and write the prefix `NAME/`.
 ///
-/// A user without a password saves the time for bcrypt.
+/// Creating a user without a password avoids the cost of bcrypt.
 pub async fn add(root: &Channel, name: &str, has_password: bool) -> Result<()> {
     let mut auth = AuthClient::new(root.clone());
     let password = if has_password { password(name) } else { String::new() };

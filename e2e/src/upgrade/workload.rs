@@ -24,7 +24,7 @@ const ACCOUNTS: usize = 10;
 
 #[derive(Default)]
 struct PatternProgress {
-    /// When the last completed round began, by the member that took the writes.
+    /// For each member, the start time of the last completed round that wrote through it.
     began: [Option<Instant>; 3],
     acknowledged: Vec<String>,
     last_error: String,
@@ -56,7 +56,7 @@ impl UpgradeWorkload {
         Ok(UpgradeWorkload { keys, transfers: bank.start(clusters.len()), bank, patterns, progress })
     }
 
-    /// Waits until transactions commit and every pattern succeeds through every member.
+    /// Waits until transactions commit and a round of requests succeeds through every member.
     pub async fn advance(&mut self) -> Result<()> {
         let (called, transfers) = (Some(Instant::now()), self.bank.committed());
         let advanced = eventually("every client to make progress", async || {

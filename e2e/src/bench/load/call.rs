@@ -31,7 +31,7 @@ enum BenchOperation {
     Range,
     RegisterWrite,
     RegisterRead,
-    /// Renews one of as many leases as there are keys
+    /// Renews a lease. The number of leases equals the number of keys
     KeepAlive,
 }
 
@@ -43,10 +43,10 @@ pub struct CallArgs {
     /// NAME=VALUE, sent with each call as gRPC metadata
     #[arg(long = "header", value_parser = header)]
     pub headers: Vec<(MetadataKey<Ascii>, MetadataValue<Ascii>)>,
-    /// Ranges ask for etcd's `serializable`
+    /// Set etcd's `serializable` flag on range requests
     #[arg(long)]
     serializable: bool,
-    /// Send back the session token of the last answer
+    /// Send the session token of the previous response with each request
     #[arg(long)]
     session: bool,
     /// Before each range, write its key through this member; only the range is measured
@@ -149,7 +149,7 @@ impl LoadClient {
 
     /// Renews a lease over this client's single keep-alive stream, as etcd's client library does.
     async fn renew(&mut self, id: i64) -> Result<(), Status> {
-        let ended = || Status::unavailable("the stream of renewals has ended");
+        let ended = || Status::unavailable("the keep-alive stream has ended");
         let ask = LeaseKeepAliveRequest { id };
         let answers = match &mut self.renewals {
             Some((asks, answers)) => {

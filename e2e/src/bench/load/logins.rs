@@ -1,4 +1,4 @@
-//! The login of a load's clients, and further logins as background load.
+//! Logs in the load generator's clients, and runs additional logins as background load.
 
 use anyhow::{Result, anyhow};
 use clap::Args;

@@ -1,4 +1,4 @@
-//! Closed-loop load on any cluster that answers the etcd v3 API. Prints one JSON line; compares nothing itself.
+//! Generates closed-loop load on any cluster that serves the etcd v3 API, and prints the results as one JSON line.
 
 mod call;
 mod logins;

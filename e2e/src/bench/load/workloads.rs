@@ -28,9 +28,9 @@ const PUTS_PER_TXN: usize = 100;
 enum ControlPlaneWorkload {
     /// Write the keys that the other workloads read
     Fill,
-    /// Median latency of a lone put while 4 clients ask for the newest key
+    /// Median latency of sequential puts while 4 clients query the newest key
     SortedScan,
-    /// Highest latency of a lone put during 3 concurrent unpaged lists
+    /// Highest latency of sequential puts during 3 concurrent unpaged lists
     UnpagedList,
     /// List in pages of 500 at an older revision
     PagedList,
@@ -44,7 +44,7 @@ enum ControlPlaneWorkload {
     IdleWatchers,
     /// 10,000 compare-and-swaps by 64 clients
     CompareAndSwap,
-    /// Median latency of a lone put while all keys are deleted and compacted
+    /// Median latency of sequential puts while all keys are deleted and compacted
     DeleteAll,
 }
 
@@ -104,7 +104,7 @@ fn revision(header: Option<pb::ResponseHeader>) -> Result<i64> {
     Ok(header.context("the response has no header")?.revision)
 }
 
-/// Reads each stream until `count` adds up to its share of `total`.
+/// Reads each stream until the values that `count` returns add up to that stream's share of `total`.
 async fn receive(
     streams: &mut [Streaming<pb::WatchResponse>],
     total: usize,

@@ -47,7 +47,7 @@ pub(super) async fn claims(cluster: &Cluster, name: &str) -> Result<Vec<Value>> 
 /// The operator, as kubectl names it.
 pub(super) const OPERATOR: &str = "deployment/quorate-operator";
 
-/// Waits until the cluster has as many claims as members, and all of them are as wanted.
+/// Waits until the cluster has `count` PVCs and each has the value `wanted` at the JSON pointer.
 pub(super) async fn all_claims(cluster: &Cluster, name: &str, count: usize, pointer: &str, wanted: &str) -> Result<()> {
     poll::until(&format!("{count} volumes with {wanted}"), LIMIT, POLL, async || {
         let found: Vec<String> = claims(cluster, name).await?.iter().map(|c| text(c, pointer)).collect();
@@ -116,7 +116,7 @@ pub(super) async fn back_to_three(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// Waits for this number of claims. A removed member's claim is deleted shortly after the member.
+/// Waits until there are `count` PVCs. A removed member's PVC is deleted shortly after the member.
 pub(super) async fn volumes(cluster: &Cluster, count: usize) -> Result<()> {
     poll::until(&format!("{count} volumes"), LIMIT, POLL, async || {
         let found = cluster.owned("persistentvolumeclaims").await?.len();
@@ -167,7 +167,7 @@ pub(super) async fn operator_replicas(cluster: &Cluster, count: u64) -> Result<(
     cluster.kubectl(&["-n", namespace, "rollout", "status", OPERATOR, "--timeout=120s"], None).await.map(drop)
 }
 
-/// Deletes the Lease too, so that the next operator starts at once.
+/// Kills the operator and deletes its Lease, so that the next operator starts immediately.
 pub(super) async fn kill_operator(cluster: &Cluster) -> Result<()> {
     let operator = cluster.args.operator_namespace.as_str();
     cluster.kubectl(&["-n", operator, "delete", "pod", "--all", "--grace-period=0", "--force"], None).await?;

@@ -98,7 +98,7 @@ pub async fn down_member_leaves_first(cluster: &Cluster) -> Result<String> {
     cluster.nothing_lost().await?;
     cluster.kubectl(&["uncordon", &node], None).await?;
     back_to_three(cluster).await?;
-    Ok(format!("{down} was down and left first, {wanted_gone} when another voted"))
+    Ok(format!("{down} was down and was removed first; {wanted_gone} was removed once another voter existed"))
 }
 
 /// A combined edit is applied in order: scale-out before the rolling update, and scale-in after it.
@@ -112,7 +112,7 @@ pub async fn roll_and_scale(cluster: &Cluster) -> Result<String> {
         Ok(cluster.custom_resource().await?["status"]["replicas"].clone())
     })
     .await?;
-    ensure!(at_first == 5, "members were rolled at {at_first} voters, before the new ones were there");
+    ensure!(at_first == 5, "the rolling update began at {at_first} voters, before the scale-out finished");
     cluster.ready(5).await?;
     let old = pods(cluster).await?;
     cluster.edit(json!({"replicas": 3, "resources": {"requests": {"cpu": "23m"}}})).await?;
@@ -186,5 +186,5 @@ pub async fn kept_volumes(cluster: &Cluster) -> Result<String> {
     let mut kept = vec!["delete", "pvc", "--ignore-not-found", "--timeout=60s"];
     kept.extend(first.iter().map(String::as_str));
     cluster.mine(&kept).await?;
-    Ok(format!("2 of {} kept and not used again", first.len()))
+    Ok(format!("2 of {} volumes retained and not reused", first.len()))
 }

@@ -17,7 +17,7 @@ async fn spec_of(cluster: &Cluster, object: &str) -> Result<Value> {
     Ok(serde_json::from_str(&cluster.mine(&["get", object, "-o", "jsonpath={.spec}"]).await?)?)
 }
 
-/// Every node runs a member, and anti-affinity is required.
+/// Tests a cluster with required anti-affinity when every node already runs a member.
 pub async fn no_spare_node(cluster: &Cluster) -> Result<String> {
     let name = "apart";
     let mut manifest = beside(name, 3, json!({}));
@@ -32,7 +32,7 @@ pub async fn no_spare_node(cluster: &Cluster) -> Result<String> {
     delete(cluster, name).await
 }
 
-/// A mistyped class is corrected, and then the volume grows on a class that cannot expand.
+/// Corrects a mistyped storage class, then requests a larger volume from a class that does not support expansion.
 pub async fn storage_corrected(cluster: &Cluster) -> Result<String> {
     let name = "mistyped";
     cluster.apply(&beside(name, 1, json!({"size": "256Mi", "storageClassName": "standrad"}))).await?;
@@ -79,7 +79,7 @@ pub async fn stale_eviction(cluster: &Cluster) -> Result<String> {
     let mut eviction = requests.into_iter().find(|request| request.succeeded()).context("nothing was evicted")?.body;
     ensure!(eviction.is_object(), "the audit policy hides the bodies of evictions");
     let path = format!("/api/v1/namespaces/{}/pods/{member}-0/eviction?dryRun=All", cluster.args.namespace);
-    // The disruption budget refuses first, until it has counted the new pod.
+    // The disruption budget rejects the eviction until it has counted the new pod, so retry until the UID conflict appears.
     poll::until("a conflict", LIMIT, POLL, async || {
         let answer = cluster.api.post(&path, &eviction).await;
         ensure!(answer.as_ref().is_err_and(|error| api::is_code(error, 409)), "{answer:?}");
@@ -128,7 +128,7 @@ pub async fn leader_service(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// Selectors, tolerations, resources and durations in the forms that other Kubernetes resources accept.
+/// The spec accepts selectors, tolerations, resources and durations in the same forms as other Kubernetes resources.
 pub async fn standard_forms(cluster: &Cluster) -> Result<String> {
     let name = "forms";
     let peer =

@@ -111,7 +111,7 @@ pub async fn sleep_and_wake(cluster: &Cluster) -> Result<String> {
     for field in ["clusterID", "incarnation"] {
         ensure!(before[field] == after[field], "{field} was {}, now {}", before[field], after[field]);
     }
-    ensure!(member_ids(cluster).await? == ids, "members have other ids than before");
+    ensure!(member_ids(cluster).await? == ids, "the member IDs have changed");
     Ok(format!("awake in {awake:.1} s"))
 }
 
@@ -229,7 +229,7 @@ pub async fn quiet(cluster: &Cluster) -> Result<String> {
     ensure!(shown.is_empty(), "nothing changed, and yet: {}", shown.join(", "));
     ensure!(
         status.len() <= STATUS_WRITES_MAX,
-        "nothing changed, and yet the status was written {} times",
+        "the status was written {} times although nothing changed",
         status.len()
     );
     Ok(format!("{} status writes and {} reads in 40 s", status.len(), requests.len() - status.len()))
@@ -294,7 +294,7 @@ pub async fn hostile(cluster: &Cluster) -> Result<String> {
     // Null is equivalent to an absent field, so the default applies.
     let odd: Vec<_> = taken.iter().filter(|(_, _, value)| !matches!(value.as_str(), "null" | "{}")).collect();
     Ok(format!(
-        "{refused} refused, {} taken as defaults or values, {} others {odd:?}, {strays} records",
+        "{refused} rejected, {} accepted as defaults or values, {} others {odd:?}, {strays} StatefulSets",
         taken.len() - odd.len(),
         odd.len()
     ))

@@ -34,7 +34,7 @@ pub async fn client_service(cluster: &Cluster) -> Result<String> {
     ensure!(kind().await? == "NodePort", "the type went back to {}", kind().await?);
     let wanted = json!({"type": "ClusterIP", "annotations": {"example.com/dns": "db"}});
     cluster.edit(json!({"replicas": 3, "network": {"clientService": wanted}})).await?;
-    poll::until("the Service to be as the spec says", LIMIT, POLL, async || {
+    poll::until("the Service to match the spec", LIMIT, POLL, async || {
         let service: Value = serde_json::from_str(&cluster.mine(&["get", "service", NAME, "-o", "json"]).await?)?;
         let annotation = &service["metadata"]["annotations"]["example.com/dns"];
         ensure!(service["spec"]["type"] == "ClusterIP" && annotation == "db", "{service}");
@@ -43,7 +43,7 @@ pub async fn client_service(cluster: &Cluster) -> Result<String> {
     .await?;
     cluster.edit(json!({"network": {"clientService": null}})).await?;
     cluster.ready(3).await?;
-    Ok("NodePort stayed while the spec said nothing".to_owned())
+    Ok("the type stayed NodePort while the spec did not set one".to_owned())
 }
 
 /// Pod template settings that platform policies require reach every member through a rolling update.

@@ -71,7 +71,7 @@ pub async fn policies_by_edit(cluster: &Cluster) -> Result<String> {
     cut(cluster, &lost, "-D").await?;
     outcome?;
     edit(cluster, LEDGER, json!({"replication": {"synchronous": "ALL", "onUnavailable": "Block"}})).await?;
-    poll::until("every zone to have each write again", LIMIT, POLL, async || {
+    poll::until("every zone to acknowledge writes again", LIMIT, POLL, async || {
         put_is_answered(cluster, &lost.zone, &PutOutcome::Success).await?;
         let status = object(cluster, LEDGER).await?["status"].clone();
         ensure!(condition(&status, "ReplicationSatisfied") == "True", "{}", conditions(&status));

@@ -74,7 +74,7 @@ pub async fn claim_deleted(cluster: &Cluster) -> Result<String> {
         Ok(())
     })
     .await?;
-    ensure!(uid().await? == ran, "{victim} was stopped before its replacement was there");
+    ensure!(uid().await? == ran, "{victim} was stopped before its replacement had joined");
     replaced(cluster, &before, &victim, since).await
 }
 

@@ -1,4 +1,4 @@
-//! The table of scenarios. Each ends with the cluster as it found it: healthy, and nothing lost.
+//! The table of scenarios. Each must leave the cluster healthy and with no data lost.
 
 mod backups;
 mod basic;
@@ -39,15 +39,15 @@ type ScenarioRun<'a> = Pin<Box<dyn Future<Output = Result<String>> + 'a>>;
 pub struct Scenario {
     pub name: &'static str,
     pub run: for<'a> fn(&'a Cluster) -> ScenarioRun<'a>,
-    /// Part of what a change must pass; the others are run with `--all`.
+    /// Whether the scenario runs by default. The others run only with `--all`.
     pub is_required: bool,
-    /// It stops or cuts off nodes.
+    /// Whether the scenario stops or partitions nodes.
     pub needs_docker: bool,
-    /// It calls `kubectl quorate`.
+    /// Whether the scenario calls `kubectl quorate`.
     pub needs_plugin: bool,
-    /// It installs the chart.
+    /// Whether the scenario installs the Helm chart.
     pub needs_helm: bool,
-    /// The status is out of date for a while, because there is no operator or no API server.
+    /// Whether the status is expected to be stale for a while, because the operator or the API server is down.
     pub is_blind: bool,
 }
 
@@ -83,7 +83,7 @@ const fn blind(row: Scenario) -> Scenario {
     Scenario { is_blind: true, ..row }
 }
 
-/// In the order they run.
+/// All scenarios, in the order in which they run.
 pub const TABLE: &[Scenario] = &[
     required("bad_input_is_refused_with_field_and_remedy", |c| Box::pin(basic::bad_input(c))),
     blind(required("scale_to_five_with_the_operator_killed_midway", |c| Box::pin(basic::scale_out(c)))),

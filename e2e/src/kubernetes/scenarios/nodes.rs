@@ -159,18 +159,21 @@ pub async fn zone_lost(cluster: &Cluster) -> Result<String> {
     let quiet = cluster.quiet_node().await?;
     let label = format!("quorate.dev/cluster={name}");
     let hosts = cluster.mine(&["get", "pods", "-l", &label, "-o", "jsonpath={.items[*].spec.nodeName}"]).await?;
-    let node = hosts.split_whitespace().find(|host| *host != quiet).context("both of the pair are on one node")?;
+    let node = hosts
+        .split_whitespace()
+        .find(|host| *host != quiet)
+        .context("both members of the two-member cluster are on one node")?;
     operator_elsewhere(cluster, node).await?;
     cluster.node(&["pause", node]).await?;
     let outcome = async {
-        poll::until("the pair to be unavailable", Duration::from_secs(20), POLL, async || {
+        poll::until("the two-member cluster to be unavailable", Duration::from_secs(20), POLL, async || {
             let status = object(cluster, name).await?["status"].clone();
             ensure!(condition(&status, "Available") != "True", "{}", conditions(&status));
             Ok(())
         })
         .await?;
         if three == true {
-            poll::until("a write of the three", Duration::from_secs(10), POLL, async || {
+            poll::until("a write to the three-member cluster", Duration::from_secs(10), POLL, async || {
                 // The Service still lists the lost member for a while, so use short timeouts and retry.
                 let soon = ["--dial-timeout=1s", "--command-timeout=1s"];
                 cluster.etcdctl(&[&soon[..], &["put", "from", "two zones"]].concat()).await.map(drop)
@@ -219,7 +222,7 @@ pub async fn forced_off_the_books(cluster: &Cluster) -> Result<String> {
         cluster.mine(&["delete", "pod", &format!("{name}-0"), "--grace-period=0", "--force"]).await?;
         poll::until("another pod of the same name", LIMIT, POLL, async || {
             let now = cluster.pod(&format!("{name}-0")).await?.context("there is none")?;
-            ensure!(text(&now, "/metadata/uid") != uid, "it is the old one");
+            ensure!(text(&now, "/metadata/uid") != uid, "the pod has not been recreated yet");
             Ok(())
         })
         .await?;

@@ -1,4 +1,5 @@
-//! The cluster or the operator cannot proceed. The status says so, and nothing healthy is stopped or kept down.
+//! Scenarios in which the cluster or the operator cannot make progress. The status must report this, and no healthy member may be
+//! stopped or kept down.
 
 use std::time::{Duration, Instant};
 
@@ -74,7 +75,8 @@ pub async fn space_alarm(cluster: &Cluster) -> Result<String> {
     Ok(format!("reported after {seconds} s; {writes}"))
 }
 
-/// Every node has a member. While one is being replaced, the pod of another restarts, and the learner takes its node.
+/// Every node runs a member. While one member is being replaced, another voter's pod restarts, and the learner is scheduled on that
+/// voter's node.
 pub async fn learner_on_a_voters_node(cluster: &Cluster) -> Result<String> {
     let name = "crowded";
     let mut manifest = beside(name, 3, json!({}));
@@ -87,7 +89,7 @@ pub async fn learner_on_a_voters_node(cluster: &Cluster) -> Result<String> {
         Ok(())
     })
     .await?;
-    // Otherwise the operator frees the node of the replaced member first.
+    // Pause the operator, which would otherwise free the replaced member's node first.
     edit(cluster, name, json!({"paused": true})).await?;
     let pod = format!("{displaced}-0");
     poll::until("the learner to take the voter's node", LIMIT, POLL, async || {
@@ -115,7 +117,7 @@ pub async fn learner_on_a_voters_node(cluster: &Cluster) -> Result<String> {
     Ok(format!("the voter returned after {seconds} s"))
 }
 
-/// No further claim fits the quota. The cluster is scaled out, and then its pods are changed.
+/// The ResourceQuota allows no more PVCs. The scenario scales the cluster out and then changes its pod template.
 pub async fn scale_out_without_quota(cluster: &Cluster) -> Result<String> {
     let name = "cramped";
     start(cluster, &beside(name, 3, json!({}))).await?;
@@ -149,7 +151,8 @@ pub async fn scale_out_without_quota(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// The only volume is lost while no operator runs, so the status still says Ready. The plugin does not repeat it.
+/// The only volume is lost while no operator is running, so the status still says Ready. The plugin must not report that stale status
+/// as current.
 pub async fn stale_status(cluster: &Cluster) -> Result<String> {
     let name = "unattended";
     start(cluster, &beside(name, 1, json!({}))).await?;

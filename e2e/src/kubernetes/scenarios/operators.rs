@@ -100,7 +100,7 @@ async fn told(cluster: &Cluster, path: &str, limit: Duration) -> Result<()> {
         let all = cluster.api.items(&format!("{path}?labelSelector=crowd=yes")).await?;
         let is_late = |c: &&Value| c["metadata"]["generation"] != c["status"]["observedGeneration"];
         let late = all.iter().filter(|c| c["spec"]["replicas"] == 0).filter(is_late).count();
-        ensure!(late == 0, "{late} of {} have a status of an older spec", all.len());
+        ensure!(late == 0, "{late} of {} clusters still have a status for an older generation", all.len());
         Ok(())
     })
     .await
@@ -283,7 +283,7 @@ pub async fn second_installation(cluster: &Cluster) -> Result<String> {
         };
         let before = policy().await?;
         scoped.install("info").await?;
-        poll::until("the second operator to step back", LIMIT, POLL, async || {
+        poll::until("the second operator to report the conflict", LIMIT, POLL, async || {
             let events = scoped.here(&["get", "events", "-o", "jsonpath={.items[*].reason}"]).await?;
             ensure!(events.contains("KeptByAnother"), "{events}");
             Ok(())

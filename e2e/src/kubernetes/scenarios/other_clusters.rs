@@ -95,7 +95,7 @@ pub async fn majority_lost(cluster: &Cluster) -> Result<String> {
     let at_once = records().await?;
     tokio::time::sleep(TEMPTATION).await;
     let after = object(cluster, name).await?["status"].clone();
-    ensure!(before["clusterID"] == after["clusterID"], "a new cluster was made");
+    ensure!(before["clusterID"] == after["clusterID"], "the cluster was recreated with a new ID");
     ensure!(condition(&after, "Available") == "False", "{}", conditions(&after));
     let now = records().await?;
     ensure!(at_once == now, "records were {at_once}, now {now}");

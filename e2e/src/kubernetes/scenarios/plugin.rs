@@ -38,10 +38,10 @@ async fn shows(cluster: &Cluster) -> Result<()> {
     let set = cluster.owned("pods").await?;
     let node = set.first().map(|pod| text(pod, "/spec/nodeName")).context("there is no pod")?;
     for word in [node.as_str(), "NODE", "MEMORY", "DISK FREE", "of the quota", "CertificatesValid"] {
-        ensure!(screen.contains(word), "no {word:?} on the screen, which asks pods and members:\n{screen}");
+        ensure!(screen.contains(word), "{word:?} is missing from the live status output:\n{screen}");
     }
     let all = cluster.plugin(&["status", "-A"]).await?;
-    ensure!(all.contains(&leader), "{leader} is in no line of all namespaces:\n{all}");
+    ensure!(all.contains(&leader), "{leader} is missing from the all-namespaces listing:\n{all}");
     let json: Value = serde_json::from_str(&cluster.plugin(&["status", NAME, "-o", "json"]).await?)?;
     ensure!(json["leader"]["name"] == leader.as_str(), "status -o json names {}", json["leader"]["name"]);
     // The plan uses the members' reports, and does not apply the edit.
@@ -75,7 +75,7 @@ async fn reaches(cluster: &Cluster) -> Result<()> {
     let healthy = etcdctl(&["endpoint", "health"]).await?;
     ensure!(healthy.matches("is healthy").count() == 3, "not every member is reached: {healthy}");
     let refused = etcdctl(&["no-such-command"]).await;
-    ensure!(refused.is_err(), "the exit code of etcdctl is lost");
+    ensure!(refused.is_err(), "the exit code of etcdctl was not propagated");
     let operator = ["-n", cluster.args.operator_namespace.as_str(), "exec", "deploy/quorate-operator", "--"];
     let inside = cluster.kubectl(&[&operator[..], &["kubectl-quorate", "status", "-A"]].concat(), None).await?;
     ensure!(inside.contains(NAME), "the operator's own pod shows no cluster:\n{inside}");
@@ -101,7 +101,10 @@ async fn fences(cluster: &Cluster) -> Result<String> {
     let refused = second.err().map(|error| error.to_string()).context("a second member was fenced")?;
     ensure!(refused.contains("unfence it first"), "refused for another reason: {refused}");
     let screen = cluster.plugin(&["status", NAME]).await?;
-    ensure!(screen.contains("MemberFenced") && screen.contains(&victim), "the screen does not tell:\n{screen}");
+    ensure!(
+        screen.contains("MemberFenced") && screen.contains(&victim),
+        "the status output does not report the fenced member:\n{screen}"
+    );
     cluster.nothing_lost().await?;
     cluster.plugin(&["unfence", NAME, &victim]).await?;
     cluster.ready(3).await?;
@@ -114,13 +117,13 @@ async fn restarts(cluster: &Cluster) -> Result<()> {
     cluster.plugin(&["restart", NAME]).await?;
     let after = pods(cluster).await?;
     let old = after.iter().filter(|pod| before.iter().any(|b| b.uid == pod.uid)).count();
-    ensure!(old == 0, "{old} pods are the old ones");
+    ensure!(old == 0, "{old} pods have not been recreated");
     let last = after.iter().max_by_key(|pod| pod.created.clone()).map(|pod| pod.name.clone());
     ensure!(last.as_deref() == Some(&format!("{leader}-0")), "{leader} led but {last:?} was restarted last");
     cluster.ready(3).await?;
     // The request is fulfilled, so no member restarts again.
     tokio::time::sleep(POLL * 10).await;
-    ensure!(pods(cluster).await? == after, "pods were made anew once more");
+    ensure!(pods(cluster).await? == after, "the pods were recreated a second time");
     Ok(())
 }
 

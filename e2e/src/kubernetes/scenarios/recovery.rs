@@ -22,7 +22,7 @@ impl<'a> Drill<'a> {
     async fn start(cluster: &'a Cluster, name: &'static str) -> Result<Drill<'a>> {
         let mut manifest = beside(name, 3, json!({}));
         manifest["spec"]["storage"]["onClusterDelete"] = json!("Retain");
-        // Any one volume then holds every acknowledged write.
+        // With the policy ALL, every volume holds every acknowledged write.
         manifest["spec"]["replication"] = json!({"synchronous": "ALL"});
         cluster.apply(&manifest).await?;
         up(cluster, name).await?;
@@ -76,7 +76,7 @@ impl<'a> Drill<'a> {
         let mut names: Vec<_> =
             claims(self.cluster, self.name).await?.iter().map(|c| text(c, "/metadata/name")).collect();
         names.sort_by_key(|name| !name.starts_with(&leader));
-        // Otherwise the operator replaces a member before its pod has stopped.
+        // Pause the operator, which would otherwise replace a member before its pod has stopped.
         edit(self.cluster, self.name, json!({"paused": true})).await?;
         for name in &names[..count] {
             self.cluster.mine(&["delete", "pvc", name, "--wait=false"]).await?;
@@ -124,7 +124,7 @@ impl<'a> Drill<'a> {
     }
 }
 
-/// Two volumes are lost, and the survivor has restarted.
+/// Recovers a cluster that has lost two volumes and whose surviving member has restarted.
 pub async fn quorum_lost(cluster: &Cluster, name: &'static str, megabytes: u32) -> Result<String> {
     let drill = Drill::start(cluster, name).await?;
     let refusal = cluster.plugin(&["recover", name, "--yes"]).await.err().context("a healthy cluster was recovered")?;

@@ -126,7 +126,7 @@ pub async fn edited(cluster: &Cluster) -> Result<String> {
     let before = rules().await?;
     let opened = r#"{"spec":{"ingress":[{}]}}"#;
     cluster.mine(&["patch", &policy, "--type=merge", "-p", opened]).await?;
-    poll::until("the rules to be as they were", LIMIT, POLL, async || {
+    poll::until("the edited rules to be reverted", LIMIT, POLL, async || {
         let now = rules().await?;
         ensure!(now == before, "{now}");
         Ok(())
@@ -138,7 +138,7 @@ pub async fn edited(cluster: &Cluster) -> Result<String> {
         async || Ok::<_, anyhow::Error>(text(&json_of(cluster, &set).await?, "/spec/template/spec/containers/0/image"));
     let wanted = image().await?;
     cluster.mine(&["set", "image", &set, "member=quorate:by-hand"]).await?;
-    poll::until("the image to be as it was", LIMIT, POLL, async || {
+    poll::until("the edited image to be reverted", LIMIT, POLL, async || {
         let now = image().await?;
         ensure!(now == wanted, "{now}");
         Ok(())

@@ -106,7 +106,7 @@ pub async fn large_volume_lost(cluster: &Cluster) -> Result<String> {
         let seed = format!("--key-size={}", 16 + part);
         let put = ["--sequential-keys", "--key-space-size=2685", "--total=2685", "--val-size=100000", &seed];
         // The load can briefly stall the disk and fail some puts. A retry rewrites the same keys.
-        poll::until("a part to be written", LIMIT, POLL, async || {
+        poll::until("a batch of values to be written", LIMIT, POLL, async || {
             let told = benchmark(cluster, &format!("http://{name}:2379"), &put).await?;
             ensure!(told.errors.is_empty(), "{:?}", told.errors);
             Ok(())

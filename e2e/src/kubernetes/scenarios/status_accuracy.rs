@@ -58,10 +58,13 @@ fn consistent(status: &Value) -> Result<()> {
     ensure!(leads.iter().all(|id| *id == named), "member {leads:?} has the role of {named}");
     ensure!(status["leader"].is_null() || status["leader"]["term"] == status["raft"]["term"], "two terms");
     let serves = condition(status, "LeaderServing") == "True";
-    ensure!(serves != status["leader"].is_null(), "LeaderServing and the leader disagree");
+    ensure!(serves != status["leader"].is_null(), "the LeaderServing condition disagrees with status.leader");
     ensure!(serves || condition(status, "Available") != "True", "available without a leader");
     let ready = members().filter(|m| m["ready"] == true).count() as u64;
-    ensure!(status["readyReplicas"].as_u64().unwrap_or_default() <= ready, "more are ready than are shown");
+    ensure!(
+        status["readyReplicas"].as_u64().unwrap_or_default() <= ready,
+        "readyReplicas exceeds the number of ready members listed"
+    );
     Ok(())
 }
 

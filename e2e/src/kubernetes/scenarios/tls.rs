@@ -140,7 +140,7 @@ pub async fn damaged(cluster: &Cluster) -> Result<String> {
     poll::until("the Secret to be repaired", LIMIT, POLL, async || {
         let now = secret(cluster, &name).await?;
         ensure!(now["data"]["tls.key"].is_string(), "it has no key");
-        ensure!(now["data"]["tls.crt"] != before["data"]["tls.crt"], "the certificate is the old one");
+        ensure!(now["data"]["tls.crt"] != before["data"]["tls.crt"], "the certificate has not been reissued");
         Ok(())
     })
     .await?;
@@ -348,7 +348,7 @@ pub async fn expired(cluster: &Cluster) -> Result<String> {
     let told = cluster.stop_writer(writer).await?.check()?;
     remove(cluster, name, &[writer]).await?;
     cluster.kubectl(&["delete", "crd", "certificates.cert-manager.io", "--timeout=60s"], None).await?;
-    Ok(format!("{victim} back {back} s after it got new ones; {told}"))
+    Ok(format!("{victim} recovered {back} s after it got new certificates; {told}"))
 }
 
 /// A marker line that may appear only in a key file.

@@ -64,7 +64,7 @@ impl UserFixture<'_> {
         data.into_iter().map(|(key, value)| Ok((key, String::from_utf8(value.0)?))).collect()
     }
 
-    /// etcdctl's flag for a user with a password.
+    /// Returns etcdctl's login flag for a user with a password.
     async fn login(&self, user: &str) -> Result<String> {
         let secret = self.secret(&format!("{user}-credentials")).await?;
         let (name, password) = secret.get("username").zip(secret.get("password")).context("there is no password")?;
@@ -109,7 +109,7 @@ impl UserFixture<'_> {
         .await
     }
 
-    /// Returns the number of requests, none of which failed.
+    /// Rotates a user's credentials under load and checks that no request fails. Returns the number of requests.
     async fn rotate_under_load(&self, user: &str) -> Result<u64> {
         let (before, old) = (self.report(user, |_| true).await?, self.login(user).await.ok());
         self.patch("consistentusers", user, json!({"metadata": {"annotations": {"quorate.dev/rotate": "1"}}})).await?;
@@ -219,7 +219,7 @@ pub async fn lifecycle(cluster: &Cluster) -> Result<String> {
     Ok(format!("{} requests across enabling and rotation, none failed", requests.0 + requests.1))
 }
 
-/// Secrets are edited, lost, orphaned or taken, on a cluster whose clients use no TLS.
+/// Tests user Secrets that are edited, deleted, orphaned or owned by something else, on a cluster whose clients do not use TLS.
 pub async fn secret_mishaps(cluster: &Cluster) -> Result<String> {
     let fixture = UserFixture { cluster, name: "mishaps" };
     fixture.create(json!({"authentication": {"enabled": true}, "tls": {"client": {"mode": "Disabled"}}})).await?;
@@ -260,7 +260,8 @@ pub async fn secret_mishaps(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// Drift is reverted, a deletion without an operator revokes, and a recreated cluster gets the same credentials.
+/// Checks that manual changes are reverted, that a user deleted while no operator runs is revoked, and that a recreated cluster gets
+/// the same credentials.
 pub async fn convergence(cluster: &Cluster) -> Result<String> {
     let fixture = UserFixture { cluster, name: "drifted" };
     let spec = json!({"authentication": {"enabled": true}, "tls": {"client": {"mode": "Disabled"}}});

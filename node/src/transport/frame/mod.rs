@@ -381,7 +381,7 @@ mod tests {
         // The protocol version follows the frame kind and the magic number.
         body[5..7].copy_from_slice(&1u16.to_le_bytes());
         let why = Frame::decode(body.freeze()).expect_err("another release").to_string();
-        assert!(why.contains("version 1") && why.contains("speaks 3"), "{why}");
+        assert!(why.contains("version 1") && why.contains("supports 3"), "{why}");
     }
 
     #[test]

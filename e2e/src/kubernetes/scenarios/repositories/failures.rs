@@ -1,4 +1,4 @@
-//! Each failure of a backup has its own reason, blocks no write, and leaves the earlier backup restorable.
+//! Each kind of backup failure must be reported with its own reason, block no writes, and leave the earlier backup restorable.
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};

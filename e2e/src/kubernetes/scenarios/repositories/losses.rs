@@ -1,4 +1,4 @@
-//! Stored backups disappear, as after a lifecycle rule or a mistake.
+//! Scenarios in which stored backups disappear, for example through a bucket lifecycle rule or a mistaken deletion.
 
 use std::time::Instant;
 
@@ -31,7 +31,7 @@ async fn make_scan_due(site: &BackupSite, resource: &str) -> Result<()> {
     site.cluster.api.merge(&path, &json!({"status": {"lastCheck": check}})).await.map(drop)
 }
 
-/// The archiver notices an empty bucket. It does not take one that hangs for empty.
+/// The archiver detects an emptied bucket, but does not mistake an unresponsive bucket for an empty one.
 pub async fn bucket_emptied(suite: &Cluster) -> Result<String> {
     let site = BackupSite::start(suite, "emptied").await?;
     let [_, schedule] = site.example("backups/gitops.yaml")?;
@@ -56,12 +56,13 @@ pub async fn bucket_emptied(suite: &Cluster) -> Result<String> {
     let last = site.reason(SCHEDULE, "Ready", "Verified").await?;
     ensure!(text(&last, LAST_BACKUP) == text(&after, LAST_BACKUP), "an outage started a backup: {last}");
     let restores = site.check_restores()?;
-    ensure!(restores > 0, "nothing that the status reported was restored");
+    ensure!(restores > 0, "no backup that the status reported was restored");
     site.delete_namespace().await?;
-    Ok(format!("replaced {seconds} s after the deletion; {restores} restores of what was reported"))
+    Ok(format!("backup replaced {seconds} s after the deletion; {restores} restores of reported backups"))
 }
 
-/// Pods notice the losses that no archiver sees: of a schedule on a volume, and of a single backup whose cluster is gone.
+/// Scan pods detect lost backups that no archiver monitors: those of a schedule on a volume, and a one-off backup whose cluster was
+/// deleted.
 pub async fn losses_without_archiver(suite: &Cluster) -> Result<String> {
     const ON_VOLUME: &str = "consistentscheduledbackups/orders-volume";
     let site = BackupSite::start(suite, "scanned").await?;

@@ -23,7 +23,8 @@ pub use undo::prefix_undone_online;
 const ORDERS: &str = "consistentclusters/orders";
 const SCHEDULE: &str = "consistentscheduledbackups/orders";
 
-/// The same manifest first starts an empty cluster, and later restores a write that only the archive has.
+/// Applies the same manifest twice. The first time it starts an empty cluster; the second time it restores a write that exists only in
+/// the log archive.
 pub async fn namespace_deleted(suite: &Cluster) -> Result<String> {
     let site = BackupSite::start(suite, "gitops").await?;
     let [mut cluster, schedule] = site.example("backups/gitops.yaml")?;
@@ -51,7 +52,7 @@ pub async fn namespace_deleted(suite: &Cluster) -> Result<String> {
     Ok(format!("serving {seconds} s after the apply"))
 }
 
-/// A running cluster with authentication returns to the revision before a deletion.
+/// Restores a running cluster that has authentication enabled to the revision before a deletion.
 pub async fn deletion_undone(suite: &Cluster) -> Result<String> {
     let site = BackupSite::start(suite, "undo").await?;
     let [mut cluster, schedule] = site.example("backups/gitops.yaml")?;
@@ -92,7 +93,7 @@ pub async fn deletion_undone(suite: &Cluster) -> Result<String> {
     Ok(format!("serving {seconds} s after the approval"))
 }
 
-/// An undo needs a new volume, which does not fit the quota. It is blocked before anything is stopped.
+/// An in-place restore needs a new volume, which exceeds the ResourceQuota. The restore must block before any member is stopped.
 pub async fn undo_without_quota(suite: &Cluster) -> Result<String> {
     const UNDO: &str = "consistentrecoveries/undo";
     let site = BackupSite::start(suite, "quota").await?;

@@ -46,7 +46,7 @@ pub async fn volumes_lost(suite: &Cluster) -> Result<String> {
 
 async fn lose_volumes(cluster: &Cluster) -> Result<()> {
     const OWN: &str = "quorate.dev/cluster=orders";
-    // Otherwise the operator begins to replace the member before its pod has stopped.
+    // Pause the operator, which would otherwise begin to replace the member before its pod has stopped.
     edit(cluster, "orders", json!({"paused": true})).await?;
     cluster.mine(&["delete", "pvc", "-l", OWN, "--wait=false"]).await?;
     cluster.mine(&["delete", "pod", "-l", OWN]).await?;

@@ -1,4 +1,4 @@
-//! Keeps restoring, on this machine, every backup and window in the bucket that a status reports as restorable.
+//! Repeatedly restores, on this machine, every backup and recovery window in the bucket that a status reports as restorable.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -15,14 +15,14 @@ use crate::kubernetes::cluster::{condition, text};
 use crate::kubernetes::false_status::RestoreSample;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(10);
-/// The intervals of the scans, each with a minute for the scan and the reconciliation. Backups without a schedule are
-/// scanned less often, but not while they are as young as those of a scenario.
+/// Time limits for detecting a lost backup: the scan interval plus a minute for the scan and the reconciliation. Backups without a
+/// schedule are scanned less often only once they are older than any in a scenario.
 const ARCHIVER_LIMIT_MS: u64 = 120_000;
 const POD_LIMIT_MS: u64 = 360_000;
 
 pub struct RestoreWatch {
     samples: Arc<Mutex<Vec<RestoreSample>>>,
-    /// Dropping it stops the sampling.
+    /// The sampling task, which is aborted when this handle is dropped.
     _task: JoinSet<()>,
 }
 
@@ -52,13 +52,14 @@ impl RestoreWatch {
         Ok(RestoreWatch { samples, _task: JoinSet::from_iter([task]) })
     }
 
-    /// The samples since the last call.
+    /// Returns the samples recorded since the previous call.
     pub fn take(&self) -> Vec<RestoreSample> {
         std::mem::take(&mut *self.samples.lock().expect("the lock is not poisoned"))
     }
 }
 
-/// What a ConsistentBackup or a schedule reports as restorable, each with the flag of `fetch` that selects it.
+/// Returns the backups and recovery windows that a ConsistentBackup or a schedule reports as restorable, each with the `fetch` flag
+/// that selects it.
 fn claims(status: &Value) -> Vec<(String, String)> {
     let mut claims = Vec::new();
     if condition(status, "Ready") == "True" {

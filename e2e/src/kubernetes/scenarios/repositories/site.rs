@@ -1,4 +1,5 @@
-//! A namespace under the restricted Pod Security Standard, and an S3 server on this machine that outlives it.
+//! The environment of a backup scenario: a namespace under the restricted Pod Security Standard, and a local S3 server that outlives
+//! the namespace.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -22,7 +23,7 @@ pub struct BackupSite {
     pub cluster: Cluster,
     pub s3: S3Server,
     authority: TestAuthority,
-    /// Where pods reach the server.
+    /// The address at which pods reach the S3 server.
     address: SocketAddr,
     restores: RestoreWatch,
     _relay: JoinSet<()>,
@@ -52,7 +53,7 @@ impl BackupSite {
         Ok(site)
     }
 
-    /// The objects of an example, with this site's endpoint.
+    /// Reads the objects of an example manifest and substitutes the endpoint of this S3 server.
     pub fn example<const N: usize>(&self, name: &str) -> Result<[Value; N]> {
         let yaml = std::fs::read_to_string(self.cluster.args.manifest.with_file_name(name))?;
         let mut objects =
@@ -69,7 +70,7 @@ impl BackupSite {
         objects.try_into().ok().with_context(|| format!("{name} does not have {N} objects"))
     }
 
-    /// One `kubectl apply` of the namespace, the Secrets, the server's Service and `objects`.
+    /// Applies the namespace, the Secrets, the S3 server's Service and `objects` in one `kubectl apply`.
     pub async fn apply(&self, objects: &[&Value]) -> Result<()> {
         let namespace = json!({"name": self.cluster.args.namespace, "labels": {POD_SECURITY: "restricted"}});
         let base = [
@@ -110,17 +111,18 @@ impl BackupSite {
         Ok(())
     }
 
-    /// Fails if a status has reported something unrestorable for too long. Returns the number of successful restores.
+    /// Fails if a status has listed an unrestorable backup for too long. Returns the number of successful restores.
     pub fn check_restores(&self) -> Result<usize> {
         let samples = self.restores.take();
         false_status::check(&[], &samples)?;
         Ok(samples.iter().filter(|sample| sample.failure.is_none()).count())
     }
 
-    /// Every scenario ends with this, so it also checks what the backup resources have reported.
+    /// Deletes the namespace. Every scenario ends with this call, so it also checks that the backups reported as restorable could be
+    /// restored.
     pub async fn delete_namespace(&self) -> Result<()> {
         self.check_restores()?;
-        // The suite's clients ignore SIGTERM.
+        // Delete the pods immediately, because the suite's clients ignore SIGTERM.
         self.cluster.mine(&["delete", "pods", "-l", "app", "--now"]).await?;
         self.cluster
             .kubectl(&["delete", "namespace", &self.cluster.args.namespace, "--ignore-not-found"], None)
@@ -162,7 +164,7 @@ impl BackupSite {
             .collect())
     }
 
-    /// Writes to `orders`, and waits until the schedule's window has the write. Returns its revision.
+    /// Writes to the cluster `orders`, and waits until the schedule's recovery window includes the write. Returns its revision.
     pub async fn archived(&self, schedule: &str, write: &[&str]) -> Result<i64> {
         let response: Value = serde_json::from_str(&self.etcdctl("orders", &[write, &["-w", "json"]].concat()).await?)?;
         let revision = response["header"]["revision"].as_i64().context("the response has no revision")?;

@@ -15,8 +15,8 @@ const KEYS_PER_TXN: usize = 2_500;
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 const WRITER: &str = "orders-writer";
 
-/// A deleted prefix is found and undone in two commands, next to a writer and a lock holder under the same parent prefix.
-/// A second deletion is undone from the archive, after a compaction.
+/// Finds and undoes a prefix deletion with two commands, while a writer and a lock holder use the same parent prefix. Then undoes a
+/// second deletion from the log archive, after a compaction.
 pub async fn prefix_undone_online(suite: &Cluster) -> Result<String> {
     let site = BackupSite::start(suite, "online").await?;
     let [mut cluster, schedule] = site.example("backups/gitops.yaml")?;

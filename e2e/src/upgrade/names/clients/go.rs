@@ -47,7 +47,7 @@ fn top_level(line: &str) -> Vec<Vec<&str>> {
     }
 }
 
-/// The type, and its members if they are on the same line.
+/// Returns the type's name, and its members if they are declared on the same line.
 fn type_declaration(text: &str) -> Vec<Vec<&str>> {
     let body = text.split_once("{ ").and_then(|(_, body)| body.strip_suffix(" }"));
     let members = body.into_iter().flat_map(|body| members(text, body));

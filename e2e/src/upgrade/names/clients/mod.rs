@@ -45,7 +45,7 @@ fn sources(dir: &Path, suffix: &str) -> Result<String> {
     Ok(text)
 }
 
-/// Each line that is not blank or a comment, trimmed, after the lines that enclose it, outermost first.
+/// Returns each line that is not blank or a comment, trimmed and preceded by the lines that enclose it, outermost first.
 fn outline<'a>(text: &'a str, comment: &str) -> Vec<Vec<&'a str>> {
     let (mut stack, mut paths) = (Vec::<(usize, &str)>::new(), Vec::new());
     for line in text.lines().filter(|line| !line.trim().is_empty() && !line.trim().starts_with(comment)) {

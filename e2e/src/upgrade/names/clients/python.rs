@@ -62,7 +62,7 @@ fn is_public(name: &str) -> bool {
     !name.is_empty() && (!name.starts_with('_') || name.ends_with("__"))
 }
 
-/// The function, and each parameter that a caller can name.
+/// Lists the function's name and each parameter that a caller can pass by keyword.
 fn function(declaration: &str) -> Vec<String> {
     let name = leading_identifier(declaration);
     let parameters =

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{PublicNames, identifiers, leading_identifier, outline};
 
-/// Stands for each enum that `wire_enum!` declares.
+/// The macro variable that stands for each enum that `wire_enum!` declares.
 const MACRO_TYPE: &str = "$name";
 
 pub fn names(lib: &str, sources: &str) -> PublicNames {
@@ -52,7 +52,7 @@ fn declared_type(line: &str) -> Option<&str> {
     line.strip_prefix("pub struct ").or_else(|| line.strip_prefix("pub enum ")).map(type_name)
 }
 
-/// What follows `impl` and its generic parameters.
+/// Returns the rest of the line after `impl` and its generic parameters.
 fn after_impl(line: &str) -> Option<&str> {
     line.strip_prefix("impl ").or_else(|| Some(line.strip_prefix("impl<")?.split_once("> ")?.1))
 }
