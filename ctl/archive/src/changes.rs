@@ -19,7 +19,7 @@ use crate::replay::{check_mark, check_version, command_of};
 use crate::segment::LogSegment;
 use crate::target::RestoreTarget;
 
-/// A page of the changes that a base contains ends with the revision that reaches this number of events.
+/// When reading the changes stored in a base, a page ends after the revision that brings it to this number of events.
 const STORED_EVENTS_PER_PAGE: usize = 4_096;
 
 /// The changes to read. Queries and pages are encoded as protobuf, so that another process can read the archive.
@@ -99,7 +99,7 @@ pub struct ChangeReplay {
     /// The first revision that has not been reported.
     next: i64,
     last: i64,
-    /// No entry after the applied ones was acknowledged before this time.
+    /// All entries that have not been applied yet were acknowledged at or after this time.
     complete_us: u64,
 }
 
@@ -123,7 +123,7 @@ impl ChangeReplay {
     /// The next page of the changes that the base itself contains. Their times and users are unknown.
     pub fn next_stored(&mut self) -> Option<ChangePage> {
         let view = self.machine.view();
-        // The values that the compact revision replaced are gone, so its changes cannot be undone.
+        // The values that were overwritten at the compaction revision are gone, so that revision's changes cannot be undone.
         self.next = self.next.max(view.compact_revision() + 1);
         if self.next > self.last.min(view.revision()) {
             return None;

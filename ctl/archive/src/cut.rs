@@ -119,7 +119,7 @@ impl CutSource {
     }
 }
 
-/// How far a cluster has taken a transaction, as its coordinator and as a participant.
+/// The commit phase that a transaction has reached in a cluster, as its coordinator and as a participant.
 fn phases(catalog: &quorate_state::Catalog, cluster_id: u64, id: TransactionId) -> [Option<CommitPhase>; 2] {
     let coordinator = catalog.transaction_by_id(cluster_id, id).map(|record| match record.decision() {
         Some(true) if record.state == TransactionState::Committed => CommitPhase::Finished,

@@ -1,4 +1,4 @@
-//! Decisions from the object names of one history: windows, what a restore reads, and what retention removes.
+//! Uses the object names of one history to compute its restore windows, the objects that a restore reads, and the expired objects.
 
 mod summary;
 
@@ -20,7 +20,7 @@ pub struct ArchiveListing {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplayPlan {
     pub base: ArchiveName,
-    /// In the order of replay, which may reach its target before the last one.
+    /// The segments in replay order. The replay may reach its target before the last segment.
     pub segments: Vec<ArchiveName>,
     /// The end of the window. Idle stamps are not read, because the archiver keeps replacing them.
     pub end: ArchiveName,
@@ -89,8 +89,8 @@ impl ArchiveListing {
         ArchiveListing { names: names.into_iter().filter_map(ArchiveName::parse).collect() }
     }
 
-    /// The listing without what a failed replay has read. It decides which windows are reported, and when a base is
-    /// needed. Restores use the whole listing and retention keeps it, because points before the damage remain restorable.
+    /// Returns the listing without the objects that a failed replay has read. The result determines which windows are reported and when
+    /// a base is needed. Restores and retention use the whole listing, because points before the damage remain restorable.
     #[must_use]
     pub fn intact(&self) -> ArchiveListing {
         let failures: Vec<_> = self.names.iter().copied().filter(is_failure).collect();
@@ -119,7 +119,7 @@ impl ArchiveListing {
         let links =
             self.names.iter().filter_map(|name| Some((name.timeline, first_index(name)?, !is_base(name), *name)));
         let mut chains = Vec::<LogChain>::new();
-        // The segments of the current timeline that no chain has taken. One may span a later base.
+        // The segments of the current timeline that belong to no chain yet. Such a segment may span a later base.
         let mut loose = Vec::<ArchiveName>::new();
         for (timeline, first, _, name) in BTreeSet::from_iter(links) {
             match chains.last_mut().filter(|chain| chain.end.timeline == timeline && first <= chain.end.index) {
@@ -144,7 +144,8 @@ impl ArchiveListing {
         self.chains().iter().map(LogChain::window).collect()
     }
 
-    /// The ways to reach `target`, starting from the nearest base. The others help if that one is damaged.
+    /// The replay plans that reach `target`, beginning with the plan from the nearest base. The others are fallbacks if that base is
+    /// damaged.
     ///
     /// # Errors
     /// No window contains the target. [`RestoreTarget::Latest`] is refused if there are entries beyond a gap.
@@ -164,7 +165,7 @@ impl ArchiveListing {
         Ok(bases.into_iter().rev().map(move |base| chain.plan_from(base)))
     }
 
-    /// The newest base of a timeline and what follows it without a gap.
+    /// The replay plan for the newest base of a timeline and the segments that follow it without a gap.
     pub fn current_plan(&self, timeline: u64) -> Option<ReplayPlan> {
         let chain =
             self.chains().into_iter().filter(|chain| chain.end.timeline == timeline).max_by_key(|chain| chain.end)?;
@@ -205,7 +206,7 @@ impl ArchiveListing {
         copies.filter(|name| name.time_us <= time_us).max_by_key(|name| name.time_us).copied()
     }
 
-    /// What no restore to the last `keep_us` of the archive needs, in an order that is safe to interrupt.
+    /// The objects that are not needed to restore any point in the last `keep_us`, in a deletion order that is safe to interrupt.
     pub fn expired(&self, keep_us: u64) -> Vec<ArchiveName> {
         let chains = self.chains();
         let Some(now_us) = chains.last().map(|chain| chain.end.time_us) else { return Vec::new() };

@@ -16,7 +16,7 @@ use crate::target::{RestoreTarget, timestamp};
 
 /// If the next write may precede the target time by more than this, the restore warns.
 const UNCERTAINTY_WARNING_US: u64 = 2_000_000;
-/// Beyond this, it fails.
+/// If the next write may precede the target time by more than this, the restore fails.
 const UNCERTAINTY_MAX_US: u64 = 10_000_000;
 
 pub(crate) fn check_version(machine: &Machine) -> Result<(), ArchiveError> {
@@ -105,7 +105,7 @@ impl LogReplay {
     /// Applies a checked segment. Segments must be ordered by their first index.
     ///
     /// # Errors
-    /// It leaves a gap, contradicts an earlier segment, or does not produce the recorded state.
+    /// The segment leaves a gap, contradicts an earlier segment, or does not produce the recorded state.
     pub fn push(&mut self, segment: &LogSegment) -> Result<(), ArchiveError> {
         let applied = self.machine.applied_index();
         let (overlap, mut entries) = segment.entries.split_at(segment.entries.partition_point(|e| e.index <= applied));
@@ -165,7 +165,7 @@ impl LogReplay {
         }
     }
 
-    /// `end` is that of the [`crate::ReplayPlan`].
+    /// Finishes the replay. `end` is the `end` field of the [`crate::ReplayPlan`].
     ///
     /// # Errors
     /// The target revision never existed, or the archive cannot tell which writes precede the target time.
@@ -196,7 +196,7 @@ impl LogReplay {
             }
             RestoreTarget::Latest | RestoreTarget::Revision(_) => {}
         }
-        // At the end of the archive, a prepared share may be the only copy of a committed write, so it must stay.
+        // At the end of the archive, a prepared transaction may hold the only copy of a committed write, so it must be kept.
         if target != RestoreTarget::Latest && state.view.revision() < end.revision {
             state.discard_unapplied_transactions(target);
         }
@@ -205,7 +205,7 @@ impl LogReplay {
 }
 
 impl ReplayedState {
-    /// A prepared share would be committed after the restore, which would take the keys past the target.
+    /// Discards prepared transactions. Otherwise they would commit after the restore and advance the keys past the target.
     fn discard_unapplied_transactions(&mut self, target: RestoreTarget) {
         let (view, discarded) = self.view.without_unapplied_transactions(matches!(target, RestoreTarget::Time(_)));
         self.view = view;

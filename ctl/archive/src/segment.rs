@@ -46,7 +46,7 @@ impl LogSegment {
     /// Appends entries and marks. Those already present are accepted if they agree.
     ///
     /// # Errors
-    /// They leave a gap or contradict the segment.
+    /// The entries or marks leave a gap or contradict the segment.
     pub fn extend(&mut self, entries: Vec<CommittedEntry>, marks: &[LogMark]) -> Result<(), ArchiveError> {
         let differs = |index| damaged(format!("two copies of log entry {index} differ"));
         for entry in entries.into_iter().filter(|entry| entry.index > self.start.index) {
@@ -86,7 +86,7 @@ impl LogSegment {
     /// Checks a segment that was stored under `name`.
     ///
     /// # Errors
-    /// It is not what the name says, or not in order.
+    /// The segment does not match its name, or its contents are out of order.
     pub fn check(&self, name: &ArchiveName) -> Result<(), ArchiveError> {
         let indexes = (self.start.index..self.end().index).map(|index| index + 1);
         let is_valid = self.name(name.timeline) == *name

@@ -17,7 +17,7 @@ pub struct LateHolder {
     pub newer: i64,
 }
 
-/// What is known about the moment of a holder's first write.
+/// The state of the lock at a holder's first write, as far as the history shows it.
 struct Overlap {
     /// The tokens of the older holders that still held the lock.
     older: BTreeSet<i64>,
@@ -47,7 +47,7 @@ pub fn check(changes: &[KeyChange], key: &str) -> Result<usize, LateHolder> {
     Ok(judged)
 }
 
-/// Checks that there is something for [`check`] to judge, so that a misspelled key cannot pass as valid.
+/// Verifies that `key` has fencing tokens for [`check`] to examine, so that a misspelled key does not pass as valid.
 ///
 /// # Errors
 /// The history has no write to `key`, or none with a token.

@@ -226,7 +226,7 @@ pub enum Line {
         id: u64,
         batch: Batch,
     },
-    /// One change of the full history, from a watch of everything that began before the first call.
+    /// One change of the full history, recorded by a watch on all keys that began before the first call.
     Change(KeyChange),
     /// The revision that was read after the last call. The recorded changes must extend to it.
     Final {

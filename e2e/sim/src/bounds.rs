@@ -7,7 +7,7 @@ use crate::world::{World, WorldEvent};
 
 /// Interval between checks of the bounds.
 const LOOK_US: u64 = 250_000;
-/// Longest gap between acknowledged writes while no fault is active: ten election timeouts plus one client timeout.
+/// The longest allowed gap between acknowledged writes while no fault is active: ten election timeouts plus one client timeout.
 const OUTAGE_US: u64 = 10 * 300_000 + 1_500_000;
 const OUTAGE_MIXED_US: u64 = 10 * 600_000 + 1_500_000;
 /// Window over which term growth is measured. With pre-vote, a term starts only if a majority would vote for the candidate.

@@ -1,4 +1,4 @@
-//! Simulated clients. Each has one call at a time, remembers a leader, and knows only what responses tell it.
+//! Simulated clients. Each has one call in flight at a time, caches the leader's ID, and learns about the cluster only from responses.
 //!
 //! Every call is recorded in a history that is checked at the end of the run. The consistency level of a read is checked at
 //! once (`levels`). A client with a session retries a write whose outcome is unknown, and the write must still be executed only
@@ -71,7 +71,7 @@ struct OpenCall {
     /// Whether the call has a request ID, so that it may be resent.
     is_repeatable: bool,
     sent_again: u64,
-    /// An attempt got no response, so the refusal of another attempt does not settle the call.
+    /// Whether an attempt got no response. If so, the rejection of a later attempt does not prove that the call was not executed.
     is_in_doubt: bool,
 }
 
@@ -141,7 +141,7 @@ fn session_of(client: u64) -> i64 {
 }
 
 impl World {
-    /// Lets the command of a client that is not a user pass the permission checks.
+    /// Wraps the command of a client without a login, so that it passes the permission checks.
     pub(crate) fn as_system(&self, command: Command) -> Command {
         if self.calls.has_users { command.on_behalf_of(Caller::System) } else { command }
     }
@@ -362,7 +362,7 @@ impl World {
         }
         let revision = applied.revision();
         match applied.into_answer() {
-            // A locker's session is its lease.
+            // A lock client uses its lease as its session.
             Err(StateError::SessionNotFound) if client >= LOCKERS => {
                 self.not_executed(ticket);
                 Ok(())
@@ -395,7 +395,7 @@ impl World {
         }
     }
 
-    /// I10: no attempt of a put had been executed when it was rolled back at `revision`. Values are unique.
+    /// Invariant I10: if a put was rolled back at `revision`, none of its attempts had been executed. Each put has a unique value.
     fn check_rolled_back(&mut self, id: MemberId, call: &Call, revision: Option<i64>) -> Result<(), BrokenPromise> {
         let (Call::Put { key, value }, Some(process)) = (call, self.process(id)) else { return Ok(()) };
         let versions = process.machine.view().versions();

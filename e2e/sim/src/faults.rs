@@ -154,7 +154,7 @@ enum Fault {
     BadChange,
 }
 
-/// The classes a run over many seeds must have triggered.
+/// The fault classes that a run over many seeds must trigger at least once.
 pub const CLASSES: [&str; 81] = [
     "lost messages",
     "duplicated messages",

@@ -75,7 +75,7 @@ pub(crate) enum LeaderWord {
     Latest {
         call: u64,
     },
-    /// Which leases have expired?
+    /// Asks which leases have expired.
     Expired {
         term: Term,
     },
@@ -213,7 +213,7 @@ impl World {
         }
     }
 
-    // Leader queries.
+    // Queries that only the leader answers.
 
     fn keep_alive(&mut self, number: usize, target: MemberId) -> Result<(), BrokenPromise> {
         let lease = self.lockers.get(number).map_or(0, |locker| locker.lease);

@@ -45,7 +45,7 @@ impl AppliedCommand {
     }
 
     /// # Errors
-    /// The store refused the command.
+    /// Fails if the store rejected the command.
     pub fn into_answer(self) -> Result<Answer, StateError> {
         let deleted = i64::try_from(self.events.len()).unwrap_or(i64::MAX);
         match self.outcome? {
@@ -138,7 +138,7 @@ impl SimMachine {
     /// Returns the events of a range from the revision `from`, and the revision at which to continue.
     ///
     /// # Errors
-    /// The compacted revision, if the requested events were compacted.
+    /// Fails with the compacted revision if the requested events were compacted.
     pub fn events(&self, key: &str, range_end: &str, from: i64, limit: usize) -> Result<(Vec<KeyChange>, i64), i64> {
         let view = self.view();
         let range = KeyRange {
@@ -173,7 +173,7 @@ impl SimMachine {
     }
 
     /// # Errors
-    /// The chunks are damaged.
+    /// Fails if the chunks are corrupt.
     pub fn restore(chunks: Vec<Bytes>) -> Result<SimMachine, String> {
         Machine::restore(chunks).map(|restored| SimMachine::of(restored.machine)).map_err(|error| error.to_string())
     }

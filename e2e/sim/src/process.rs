@@ -31,7 +31,7 @@ const SNAPSHOT_STEP_US_MAX: u64 = 100_000;
 /// Delay before a connection retransmits a lost message.
 const RESEND_US: (u64, u64) = (20_000, 300_000);
 
-/// Matches the time for which a member lets a read wait for an entry.
+/// Equals the timeout with which a real member waits for the log entry that a read needs.
 const ENTRY_WITHIN_US: u64 = 5_000_000;
 
 /// A flush older than this is reported as a stall.
@@ -480,7 +480,7 @@ impl World {
         self.ask_replicas(id, written)
     }
 
-    /// Checked at the first member that reports an entry committed.
+    /// Checks that a committed entry is durable on a quorum. Runs at the first member that reports the entry as committed.
     fn check_quorum(&mut self, id: MemberId, entry: &Entry) -> Result<(), BrokenPromise> {
         let Some(process) = self.members.get(&id).and_then(|m| m.process.as_ref()) else { return Ok(()) };
         hold!(
@@ -495,7 +495,7 @@ impl World {
         Oracle::on_a_quorum(entry, config, &holders)
     }
 
-    // The disk.
+    // Disk writes and flushes.
 
     pub(crate) fn start_flush(&mut self, id: MemberId) {
         let (low, high) = self.shape.flush_us;
@@ -797,7 +797,7 @@ impl World {
         self.input(id, MemberInput::Installed { overview })
     }
 
-    // Outcomes.
+    // Request outcomes.
 
     fn read_at(&mut self, id: MemberId, token: Token, index: Index) -> Result<(), BrokenPromise> {
         let Some(process) = self.process(id) else { return Ok(()) };

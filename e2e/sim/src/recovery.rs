@@ -1,6 +1,6 @@
 //! Recovery from a single disk, with the shipped log reader, salvage and restore.
 //!
-//! The drill works on copies of the disks after a power loss, so the run itself continues undisturbed.
+//! The check works on copies of the disks after a simulated power loss, so it does not affect the run itself.
 
 use quorate_log::faulty::Survival;
 use quorate_log::{SalvagedLog, salvage_log};

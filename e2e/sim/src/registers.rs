@@ -36,7 +36,7 @@ const FLUSH_US: (u64, u64) = (100, 4_000);
 const CALL_US: u64 = 3_000_000;
 /// Retry delay for events addressed to a paused member.
 const STOPPED_US: u64 = 10_000;
-/// Members' clocks differ by multiples of this.
+/// Clock offsets between members are multiples of this value.
 const SKEW_US: u64 = 700_000;
 /// Once all faults are healed, every register must be readable within this time.
 const READABLE_US: u64 = 20_000_000;
@@ -222,7 +222,7 @@ impl SimRegisters {
 }
 
 impl World {
-    // Members.
+    // Starting members and their register replicas.
 
     pub(crate) fn start_register_clients(&mut self) {
         if self.registers.is_some() {
@@ -438,7 +438,7 @@ impl World {
         self.begin_epoch(id, epoch.number, &epoch.arrived())
     }
 
-    // Calls.
+    // Client calls.
 
     fn register_client(&mut self, client: usize) -> Result<(), BrokenPromise> {
         let (now, up) = (self.now, self.up());

@@ -17,7 +17,7 @@ use crate::oracle::{BrokenPromise, hold};
 use crate::process::TokenPurpose;
 use crate::world::{SimMember, World};
 
-/// One write in this many is pending until its replicas have it.
+/// One write in this many stays pending until the required replicas acknowledge it.
 const PENDING_EVERY: u64 = 5;
 /// For one entry in this many, the member asks afterwards which replicas have it.
 const ASKED_EVERY: u64 = 4;
@@ -50,8 +50,8 @@ enum AttemptResult {
 #[derive(Debug, Default)]
 pub(crate) struct UnreportedWrites(BTreeMap<(MemberId, Index), (ExecutedWrite, AttemptResult)>);
 
-/// I10: a client is told that its write is applied but not replicated only if it wrote, and of success only if its policy is met
-/// or it wrote nothing.
+/// Invariant I10: a client gets "applied but not replicated" only if its request wrote data. It gets success only if the replication
+/// policy is met or the request wrote nothing.
 fn check_outcome(outcome: &WriteOutcome, result: AttemptResult, is_met: bool) -> Result<(), BrokenPromise> {
     let is_true = match outcome {
         WriteOutcome::Done { .. } | WriteOutcome::ResponseLost { .. } => {
@@ -77,7 +77,8 @@ impl SimMember {
 }
 
 impl World {
-    /// Proposes a client's write, as a pending write for some tokens once the cluster version allows it.
+    /// Proposes a client's write. Once the cluster version allows it, some writes are proposed as pending writes, which can be rolled
+    /// back.
     pub(crate) fn write(&mut self, target: MemberId, token: Token, command: Command) -> Result<(), BrokenPromise> {
         let can_keep = self.process(target).is_some_and(|process| process.machine.version() >= ClusterVersion::SPOKEN);
         // Lease commands are never pending.
@@ -117,7 +118,7 @@ impl World {
         }
     }
 
-    /// Runs the member's decision about a write that was just applied, if that write is under a replication policy.
+    /// If a newly applied write has a replication policy, lets the member decide which outcome to report to the client.
     pub(crate) fn report_outcome(
         &mut self,
         id: MemberId,

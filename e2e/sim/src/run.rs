@@ -53,7 +53,7 @@ pub struct Options {
     pub trace: bool,
     /// The sequence numbers of the faults to skip.
     pub skip: BTreeSet<u64>,
-    /// Faults end at this instant at the latest.
+    /// The simulated time after which no more faults are injected.
     pub faults_until_us: Option<u64>,
     /// The maximum number of clients.
     pub clients_max: Option<u64>,
@@ -194,8 +194,8 @@ pub(crate) fn heal(world: &mut World, rng: &mut Rng) -> Result<(), BrokenPromise
     // Pauses and restarts that are already scheduled end within this time.
     let settle = world.now + 3_000_000;
     world.run(settle, &mut |_| Ok(()))?;
-    // A member is crashed only now, because a change in flight could make it necessary for a quorum. If one of three is removed
-    // while another dies, no leader can be elected.
+    // Crash a member only after the membership has settled, because a change in flight could make that member necessary for a quorum.
+    // If one of three voters is removed while another dies, no leader can be elected.
     let config = world.config().clone();
     let dead = config.voters.iter().filter(|id| world.is_dead(**id)).count();
     let may_spare = config.voters.len() >= 3 && !config.is_joint() && dead == 0 && world.is_config_settled();

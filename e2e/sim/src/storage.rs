@@ -91,7 +91,7 @@ impl Storage {
     /// Inspects a corrupt log. Supply any missing entries with [`Repair::offer`].
     ///
     /// # Errors
-    /// The log cannot be rebuilt, even with entries from peers.
+    /// Fails if the log cannot be rebuilt, even with entries from peers.
     pub fn look(&mut self, repair: &mut Repair) -> Result<RepairStatus, LogError> {
         repair.look(&mut self.disk, Some(&self.identity))
     }
@@ -99,7 +99,7 @@ impl Storage {
     /// Writes the repaired log.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Fails on a disk error.
     pub fn write_repaired(&mut self, repair: &mut Repair) -> Result<(), LogError> {
         repair.write(&mut self.disk)
     }

@@ -1,10 +1,10 @@
-//! Several clusters with transactions between them. Money moves, clients read and permissions change, while members crash and the
-//! links between clusters are slow or cut.
+//! Simulates transactions across several clusters. Clients transfer money, read balances and change permissions while members crash and
+//! the links between clusters are slow or cut.
 //!
-//! Each cluster is a [`World`] with its own faults. Its leaders drive transactions and settle doubts by the shipped rules of
-//! `quorate_patterns`, in the same order as the member's `transactions` module. Messages between clusters may be delayed, lost or
-//! duplicated. At the end the total balance is unchanged, no transaction is open, each one is in all of its clusters or in none,
-//! and the history is strictly serializable.
+//! Each cluster is a [`World`] with its own faults. Its leaders coordinate transactions and resolve in-doubt transactions with the
+//! production code of `quorate_patterns`, in the same order as the member's `transactions` module. Messages between clusters may be
+//! delayed, lost or duplicated. At the end, the total balance must be unchanged, no transaction may be open, each must have committed
+//! in all of its clusters or in none, and the history must be strictly serializable.
 
 mod calls;
 mod combined;
@@ -84,18 +84,18 @@ impl World {
         self.request(target, MemberInput::Read { token, level })
     }
 
-    /// Of the member that has applied most.
+    /// Returns the state of the member with the highest applied index.
     fn newest_view(&self) -> Option<Arc<View>> {
         let running = self.members.values().filter_map(|member| member.process.as_ref());
         running.max_by_key(|process| process.machine.applied()).map(|process| process.machine.view())
     }
 }
 
-/// One leadership of one process.
+/// Identifies a leader by its member ID, its process start and its term.
 type Leadership = (MemberId, u64, Term);
-/// The sender of a request that no leader waits for.
+/// A placeholder sender, for requests whose response no leader is waiting for.
 const NO_LEADERSHIP: Leadership = (MemberId(0), 0, 0);
-/// A cluster, a member, and one start of that member.
+/// Identifies a process by its cluster, its member ID and the member's start count.
 type ProcessId = (usize, MemberId, u64);
 
 /// A leader's volatile state, which is lost with the leadership.
@@ -111,11 +111,11 @@ struct LeaderMemory {
 #[derive(Debug)]
 struct Driven {
     drive: Drive,
-    /// A step is on its way into the log.
+    /// Whether a coordinator step has been proposed and is not applied yet.
     is_stepping: bool,
 }
 
-/// A takeover in progress.
+/// The state of a participant that is deciding a transaction in place of its coordinator.
 #[derive(Debug)]
 struct Deciding {
     takeover: Takeover,
@@ -135,12 +135,12 @@ struct Federated {
 #[derive(Clone, Debug)]
 enum FederationRequest {
     Write(Box<Command>),
-    /// The outcome of a transaction that this history of a participant has prepared.
+    /// Asks for the outcome of a transaction that the given incarnation of a participant has prepared.
     Fate(TransactionId, ClusterHistory),
     Inspect(TransactionId),
 }
 
-/// What an answer is for.
+/// The purpose of a call between clusters, which determines how its response is handled.
 #[derive(Clone, Copy, Debug)]
 enum Errand {
     Question {
@@ -156,7 +156,7 @@ enum Errand {
         id: TransactionId,
         at: usize,
     },
-    /// A participant is told what was decided.
+    /// Sends the commit or abort decision to a participant.
     Decision,
     /// The validation of the client call with this number.
     Read {
@@ -200,7 +200,7 @@ pub(crate) struct Federation {
     calls: BTreeMap<u64, FederationCall>,
     /// Until when messages from the first cluster to the second are dropped.
     cuts: BTreeMap<(usize, usize), u64>,
-    /// Each with the time in the history at which its transaction was invoked.
+    /// The operations of each participant, with the history timestamp at which their transaction was invoked.
     shares: Vec<(Txn, u64)>,
     skew_ms: u64,
     next_cut: u64,
@@ -230,7 +230,7 @@ fn balance(view: &View, number: u64) -> Option<i64> {
     std::str::from_utf8(&kv.value).ok()?.parse().ok()
 }
 
-/// What one run did.
+/// The statistics of one multi-cluster run.
 #[derive(Default, Debug)]
 pub(crate) struct FederationReport {
     pub begun: u64,
@@ -286,7 +286,7 @@ impl Federation {
     /// Runs the workload and the faults for this long, and then lets the clusters settle.
     ///
     /// # Errors
-    /// The first promise that is broken.
+    /// Fails with the first invariant violation.
     pub(crate) fn run(&mut self, faulty_us: u64, report: &mut FederationReport) -> Result<(), BrokenPromise> {
         let began = self.now;
         let lived = self.live(faulty_us);
@@ -350,7 +350,7 @@ impl Federation {
         self.history.check()
     }
 
-    /// By cluster. None: all of its members are down.
+    /// Returns each cluster's newest state, or `None` if all of its members are down.
     fn views(&self) -> Vec<Option<Arc<View>>> {
         self.clusters.iter().map(|cluster| cluster.world.newest_view()).collect()
     }
@@ -367,7 +367,7 @@ impl Federation {
         let opening = Txn { compares, success: (0..ACCOUNTS).map(put).collect(), failure: Vec::new() };
         for cluster in &mut self.clusters {
             let world = &mut cluster.world;
-            // With faults, the clients also meet a cluster whose version has not risen yet.
+            // Runs with faults do not wait, so that clients also use clusters whose cluster version has not been raised yet.
             let is_too_old = |view: &View| self.workload.is_contended && view.require(Feature::VoteHolds).is_err();
             while world.newest_view().is_none_or(|view| balance(&view, 0).is_none() || is_too_old(&view)) {
                 hold!(world.now < self.now + 60_000_000, "I18 no account was opened; {}", world.describe());
@@ -415,7 +415,7 @@ impl Federation {
         if self.now.is_multiple_of(100 * LOOK_US) { self.check_agreement() } else { Ok(()) }
     }
 
-    /// `None` if the process has ended.
+    /// Returns a reader of the process's local state, or `None` if the process has exited.
     fn local_state(&mut self, (cluster, member, life): ProcessId) -> Option<StateReader> {
         self.clusters[cluster].world.alive(member, life).map(|process| process.machine.reader())
     }
@@ -447,7 +447,7 @@ impl Federation {
         self.now / 1_000 + ahead
     }
 
-    // Messages.
+    // Messages between clusters.
 
     fn send(
         &mut self,
@@ -535,7 +535,7 @@ impl Federation {
             }
             (FederationAnswer::Applied(outcome), _) => FederationReply::Transaction(match *outcome {
                 Ok(Response::Transaction { answer, .. }) => Some(answer),
-                // The coordinator counts a denial as a vote against.
+                // The coordinator treats a permission error as a vote to abort.
                 Err(StateError::Auth(denied)) => {
                     let why = AbortReason::new(AbortKind::PermissionDenied, denied.message());
                     Some(TransactionAnswer::Voted(Err(NoVote::Refused(why))))
@@ -616,7 +616,7 @@ impl Federation {
         self.send(from, to, errand, FederationRequest::Write(Box::new(Command::Transaction(command))));
     }
 
-    // What leaders do.
+    // The periodic work of leaders.
 
     fn look(&mut self, at: usize) {
         let world = &mut self.clusters[at].world;
@@ -629,7 +629,7 @@ impl Federation {
         for by in served {
             let view = self.clusters[at].world.process(by.0).map(|process| process.machine.view());
             let Some(view) = view else { continue };
-            // Taken out, so that it can call while it looks.
+            // Remove the leader's state from the map temporarily, so that `self` can be borrowed to send calls.
             let mut leader = self.clusters[at].leaders.remove(&by).unwrap_or_default();
             self.drive(at, by, &mut leader, &view);
             self.look_at_doubts(at, by, &mut leader, &view);
@@ -737,7 +737,7 @@ impl Federation {
         leader.seen_in_doubt = in_doubt;
     }
 
-    /// One round of a takeover. Returns whether the takeover has ended.
+    /// Runs one round of deciding a transaction without its coordinator. Returns whether this takeover has ended.
     fn ask_acceptors(&mut self, from: (usize, Leadership), id: TransactionId, deciding: &Deciding) -> bool {
         let Deciding { takeover, acceptors, .. } = deciding;
         let ballot = takeover.ballot;
@@ -811,7 +811,7 @@ impl Federation {
         }
     }
 
-    // Checks.
+    // Invariant checks.
 
     fn is_settled(&self) -> bool {
         let is_idle = |view: &Arc<View>| {
@@ -849,7 +849,7 @@ impl Federation {
                         views[place(one.history)].as_ref()?.catalog().participation(id).map(|one| one.state)
                     };
                     let states: Vec<_> = record.participants.iter().map(state).collect();
-                    // What each of them says about whether it was committed.
+                    // Collect each cluster's record of whether the transaction committed.
                     let ends = states.iter().flatten().filter_map(|state| match state {
                         ParticipantState::Committed => Some(true),
                         ParticipantState::Aborted => Some(false),

@@ -23,7 +23,7 @@ pub struct Watch {
     honours_hints: bool,
     /// When the last message from a current leader arrived.
     contact: Option<Time>,
-    /// Highest index an append or snapshot matched, and in which term.
+    /// The highest index that an append or snapshot has matched, with the term in which it matched.
     matched: (Term, Index),
     /// While leading: when each member last responded in this term.
     heard: (Term, BTreeMap<MemberId, Time>),

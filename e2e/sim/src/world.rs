@@ -825,7 +825,7 @@ impl World {
         &self.oracle.config
     }
 
-    // The end of a run.
+    // Checks at the end of a run.
 
     /// Number of acknowledged writes so far.
     pub fn acknowledged(&self) -> u64 {

@@ -10,10 +10,10 @@ use tempfile::TempDir;
 
 use crate::{LOOPBACK, MemberPorts, TestAuthority, TestbedMember, free_port, initial_cluster, program, wait_for};
 
-/// Waiting for a CPU on a busy machine must not start an election.
+/// Long Raft timeouts, so that CPU contention on a busy machine does not trigger an election.
 const TIMEOUTS: [&str; 2] = ["--election-timeout=1000", "--heartbeat-interval=100"];
 
-/// Dropping it kills the members and deletes their data.
+/// A test cluster on loopback. Dropping it kills the members and deletes their data.
 #[derive(Debug)]
 pub struct Testbed {
     pub members: Vec<TestbedMember>,
@@ -115,7 +115,8 @@ impl TestbedMember {
         (head.split(' ').nth(1) == Some("200")).then(|| body.to_owned())
     }
 
-    /// A cluster with a late member begins at version 0.1, and stays there if a member stops before the version rises.
+    /// Waits for the cluster version to rise. If a member starts late, the cluster begins at version 0.1, and it stays there if a
+    /// member stops too soon.
     fn wait_for_version(&self) {
         if !self.flags.iter().any(|flag| flag.starts_with("--max-cluster-version")) {
             let has_risen = |page: &String| {

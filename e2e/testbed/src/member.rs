@@ -16,7 +16,7 @@ pub struct TestbedMember {
     pub ports: MemberPorts,
     pub client_url: String,
     pub admin_url: String,
-    /// The URL that other members dial. It can be that of a relay.
+    /// The URL that other members dial. It may point to a relay instead of the member itself.
     pub peer_url: String,
     /// Must be false for etcd, which has no `--listen-admin-urls`.
     pub serves_admin: bool,

@@ -49,7 +49,7 @@ impl PortAllocator {
                 self.unused = first + 1..first + BLOCK_SIZE;
             } else {
                 assert!(!self.reservations.is_empty(), "all ports in {PORT_RANGE:?} are in use");
-                // A long run reuses its oldest block.
+                // Release the oldest block of ports, so that a long run can reuse it.
                 self.reservations.remove(0);
             }
         }

@@ -33,7 +33,7 @@ impl OwnedProcess {
 
 impl Drop for OwnedProcess {
     fn drop(&mut self) {
-        // Both fail only if the process is already gone.
+        // `kill` and `wait` fail only if the process has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

@@ -145,7 +145,7 @@ impl S3Server {
 
 impl Drop for S3Server {
     fn drop(&mut self) {
-        // Both fail only if the process is already gone.
+        // `kill` and `wait` fail only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

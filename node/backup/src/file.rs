@@ -39,7 +39,7 @@ pub enum BackupError {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SavedVersion {
     pub key: Bytes,
-    /// Empty for a deletion.
+    /// The value, which is empty for a deletion.
     pub value: Bytes,
     /// The revision and sub-revision at which this version was written.
     pub made_at: (i64, i64),
@@ -127,7 +127,7 @@ impl Living<'_> {
     pub fn keys(&self) -> impl Iterator<Item = Result<KeyValue, BackupError>> {
         self.versions().map(|saved| {
             let SavedVersion { key, value, made_at, create_revision, version, lease, .. } = saved?;
-            // A slice would keep its whole page in memory.
+            // Copy the key and value, because a slice would keep its whole page in memory.
             let (key, value) = (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value));
             let lease = if self.file.leases.contains_key(&lease) { lease } else { 0 };
             Ok(KeyValue { key, value, create_revision, mod_revision: made_at.0, sub_revision: 0, version, lease })

@@ -1,4 +1,4 @@
-//! A hash of the current keys that a restore preserves. The state hash does not qualify: it includes older versions.
+//! A hash of the current keys, which a restore preserves. The state hash is unsuitable because it includes older versions.
 
 use std::fmt;
 

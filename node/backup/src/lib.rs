@@ -27,7 +27,7 @@ pub use users::{permission_from_wire, permission_to_wire};
 /// The fuzzing entry point. Any file that is accepted and restored must yield a state that can be checkpointed and reloaded.
 ///
 /// # Panics
-/// If the restored state cannot be reloaded.
+/// Panics if the restored state cannot be reloaded.
 #[doc(hidden)]
 pub fn fuzz(bytes: &[u8]) {
     use quorate_state::{Machine, RestorePlan};

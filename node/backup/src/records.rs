@@ -180,8 +180,8 @@ pub fn stored(version: &KeyValue) -> mvccpb::KeyValue {
     }
 }
 
-/// The integer fields of [`stored`] by field number. The file is written without that message, because the first clone of a key
-/// or value allocates a reference count that stays for as long as the version does.
+/// The integer fields of [`stored`], by field number. The writer encodes them without building that message, because the first clone of
+/// a key or value allocates a reference count that lives as long as the version.
 fn integer_fields(version: &KeyValue) -> [(u32, i64); 4] {
     let mod_revision = if version.is_tombstone() { 0 } else { version.mod_revision };
     [(2, version.create_revision), (3, mod_revision), (4, version.version), (6, version.lease)]

@@ -14,7 +14,7 @@ pub const HAS_REGISTERS: &str = "has-registers";
 /// Exists from a forced recovery until the first start without `--force-new-cluster`.
 pub const FORCED: &str = "forced";
 
-/// What belongs to one incarnation. A recovery sets these aside.
+/// The files that belong to one incarnation. A recovery moves them aside.
 pub(crate) const HISTORY_FILES: [&str; 8] =
     [LOG, CHECKPOINTS, PEERS, STARTS, HALTED, CLUSTER_VERSION, REGISTERS, HAS_REGISTERS];
 

@@ -42,7 +42,7 @@ pub struct Loss {
     pub first_index: Index,
     /// `None` if the damage hides where the log ended.
     pub last_index: Option<Index>,
-    /// The keys and ranges that the readable ones among the lost entries write or delete, with other bytes than ASCII escaped.
+    /// The keys and ranges that the readable lost entries write or delete. Non-ASCII bytes are escaped.
     pub keys: BTreeSet<String>,
     readable_entries: u64,
     places: String,

@@ -19,7 +19,7 @@ pub fn load_and_extend(data_dir: &Path, lineage: &Lineage) -> io::Result<BTreeMa
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
         bytes => bytes?,
     };
-    // A damaged line is skipped. An unknown start is never held against the member, but a wrong nonce would halt it.
+    // A damaged line is skipped. A missing start is harmless, but a wrong nonce would halt the member.
     let mut starts: BTreeMap<u64, u64> =
         String::from_utf8_lossy(&bytes).split_inclusive('\n').filter_map(parse).collect();
     let next_to_drop = lineage.boots().nth(LINEAGE_MAX - 1);

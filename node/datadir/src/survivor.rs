@@ -42,7 +42,7 @@ impl Survivor {
         Survivor::read_with(data_dir, DataLoss::Refuse)
     }
 
-    /// Passes over damage that causes no loss.
+    /// Reads the data directory, and ignores damage that causes no data loss.
     ///
     /// # Errors
     /// The member is running, its data is missing or from a newer release, or damage causes a loss that `policy` refuses.

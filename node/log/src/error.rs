@@ -7,7 +7,7 @@ use rustix::io::Errno;
 /// How a caller must handle an error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ErrorVerdict {
-    /// The operation had no effect, and a retry would fail too.
+    /// The operation had no effect. Do not retry it, because it would fail again.
     Reject,
     /// Nothing was done; trying again later may help.
     Retry,
@@ -74,7 +74,7 @@ pub enum LogError {
         "meta slot {slot} is unreadable and the log's tail was cut: the last vote may be lost; replace this member under a new id"
     )]
     LostVote { slot: usize },
-    /// The checkpoint lacks entries that the log has dropped.
+    /// Entries are missing between the end of the checkpoint and the start of the log.
     #[error(
         "the checkpoint ends at entry {checkpoint}, but the log begins after {mark}: the entries in between are lost here; replace this member under a new id"
     )]

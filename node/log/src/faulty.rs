@@ -60,9 +60,9 @@ pub enum Op {
 /// How much of the unsynced state a power loss keeps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Survival {
-    /// Nothing that was not synced.
+    /// Only synced data survives.
     Nothing,
-    /// Everything that was handed to the kernel.
+    /// All writes that reached the kernel survive, whether or not they were synced.
     Everything,
     /// A random subset of sectors and directory entries. Some sectors are torn.
     Subset,
@@ -145,7 +145,7 @@ impl Inode {
                 },
             }
         }
-        // The length is metadata: it may have been written while the bytes were not.
+        // The file length is metadata, so it can reach the device even if the data did not.
         if self.medium.len() < length && survival != Survival::Nothing {
             self.medium.resize(length, 0);
         }

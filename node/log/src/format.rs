@@ -87,11 +87,11 @@ fn is_number(number: u64) -> bool {
 pub struct SegmentHeader {
     pub identity: DirectoryOwner,
     pub segment_id: u64,
-    /// Seeds the CRCs of this segment's batch headers. Secret from clients, so that no value can pose as a batch.
+    /// Seeds the CRCs of this segment's batch headers. Clients do not know it, so a stored value cannot be mistaken for a batch.
     pub salt: u64,
-    /// Sequence of the first batch.
+    /// The sequence number of the segment's first batch.
     pub first_seq: u64,
-    /// CRC of the header of the batch before the first one.
+    /// The CRC of the last batch header before this segment.
     pub chain: u32,
 }
 
@@ -111,7 +111,7 @@ impl SegmentHeader {
         block
     }
 
-    /// `None`: not a segment header of this version, or damaged.
+    /// Returns `None` if the block is damaged or is not a segment header of this format version.
     pub fn decode(block: &[u8]) -> Option<SegmentHeader> {
         if block.len() < BLOCK_BYTES || !is_sealed(&block[..BLOCK_BYTES], 0) {
             return None;
@@ -199,7 +199,7 @@ pub struct BatchHeader {
     pub cluster_id: u64,
     /// Sequence number of this batch. Batches are numbered consecutively across segments.
     pub seq: u64,
-    /// Every batch up to this one was durable when this one was written.
+    /// All batches up to this sequence number were durable when this batch was written.
     pub durable_seq: u64,
     /// Current term after this batch.
     pub term: Term,
@@ -208,7 +208,7 @@ pub struct BatchHeader {
     /// CRC of the previous batch's header.
     pub chain: u32,
     pub held: BatchEntries,
-    /// The entries of the previous batch.
+    /// A summary of the previous batch's entries, which repair uses if that batch is damaged.
     pub held_before: BatchEntries,
 }
 
@@ -306,13 +306,14 @@ pub fn batch_len_bytes(body_bytes: usize) -> usize {
     (HEADER_BYTES + body_bytes).next_multiple_of(BLOCK_BYTES)
 }
 
-/// A decoded record. Unlike `Record`, it stores whether a mark kept the later entries.
+/// A decoded record. Unlike `Record`, it also stores whether a snapshot mark kept the entries after it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StoredRecord {
     HardState(HardState),
     Append(Vec<Entry>),
     TruncateTo(Index),
-    /// `keeps`: the log held (index, term) when the mark was written, so entries above it stay.
+    /// A snapshot mark. `keeps` is true if the log contained the mark's (index, term) when it was written, so that later entries are
+    /// kept.
     Mark {
         meta: SnapshotMeta,
         keeps: bool,
@@ -445,12 +446,12 @@ pub struct MetaSlot {
     pub generation: u64,
     /// Random number that identifies the process run that wrote this slot.
     pub boot_nonce: u64,
-    /// Number of this write among all slot writes; the higher one is the newer.
+    /// A counter of slot writes. The slot with the higher value is the newer one.
     pub write_no: u64,
     pub hard: HardState,
-    /// Every batch up to this one was durable when the slot was written.
+    /// All batches up to this sequence number were durable when the slot was written.
     pub durable_seq: u64,
-    /// The starts of this directory that preceded the one that wrote this slot.
+    /// The earlier process starts on this data directory, excluding the start that wrote this slot.
     pub before: Lineage,
 }
 
@@ -465,7 +466,7 @@ impl MetaSlot {
         (magic == META_MAGIC && version != FORMAT_VERSION).then_some(version)
     }
 
-    /// The start that wrote this slot, and those before it.
+    /// Returns the history of process starts, including the start that wrote this slot.
     pub fn lineage(&self) -> Lineage {
         self.before.after(Boot { generation: self.generation, nonce: self.boot_nonce })
     }

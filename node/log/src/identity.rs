@@ -7,15 +7,15 @@
 /// since peers last saw the original.
 pub const LINEAGE_MAX: usize = 64;
 
-/// One start of one data directory.
+/// Identifies one process start on a data directory.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Boot {
     pub generation: u64,
-    /// Random, drawn at the start.
+    /// A random number that is generated at each start.
     pub nonce: u64,
 }
 
-/// The starts before the current one, newest first.
+/// The earlier process starts on a data directory, newest first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Lineage {
     /// Generations start at 1, so 0 marks an unused element.

@@ -37,7 +37,7 @@ pub(crate) const SPARE_NAME: &str = "spare.new";
 pub(crate) const RESERVE_NAME: &str = "reserve";
 /// Default segment length. Preallocating a segment with zeros halves the flush latency.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
-/// Dropped segments that may wait for [`Log::do_background_work`] before `append` removes one itself.
+/// The maximum number of obsolete segments that wait for [`Log::do_background_work`]. Beyond it, `append` removes a segment itself.
 const REMOVALS_WAITING_MAX: usize = 4;
 /// A batch header stores the body length in 32 bits. The Raft core's batch limits are far lower.
 const BODY_BYTES_MAX: usize = 1 << 30;
@@ -88,7 +88,7 @@ pub(crate) struct Tail {
     pub(crate) len_bytes: u64,
     /// Offset of the next batch.
     pub(crate) offset_bytes: u64,
-    /// Sequence of the last durable batch.
+    /// The sequence number of the last durable batch.
     pub(crate) seq: u64,
     /// CRC of the last batch's header.
     pub(crate) chain: u32,
@@ -106,7 +106,7 @@ pub struct Log<D> {
     options: Options,
     identity: DirectoryOwner,
     generation: u64,
-    /// The starts before this one.
+    /// The earlier process starts on this data directory.
     before: Lineage,
     meta_file: FileId,
     meta_write_no: u64,
@@ -122,7 +122,7 @@ pub struct Log<D> {
     /// The segment may contain a partial write up to this offset, left by a batch that ran out of space.
     remains_end: u64,
     spare: Option<Spare>,
-    /// Number of background calls to skip before trying to create a spare again.
+    /// The number of background work calls to skip before retrying to preallocate the next segment.
     spare_pause: u32,
     has_reserve: bool,
     removals: VecDeque<u64>,
@@ -258,7 +258,7 @@ impl<D: Disk> Log<D> {
     /// the batch may be on disk and the log has stopped.
     ///
     /// # Durability
-    /// On `Ok` every record is durable, a `HardState` in both of its copies.
+    /// On `Ok`, every record is durable, and a `HardState` is durable in both the log and the meta file.
     pub fn append(&mut self, batch: &[(WriteSeq, Record)]) -> Result<(), LogError> {
         if self.stopped {
             return Err(LogError::Stopped);
@@ -289,7 +289,7 @@ impl<D: Disk> Log<D> {
     /// `CheckpointBehind`: the log dropped entries that the checkpoint does not hold.
     ///
     /// # Durability
-    /// A mark this adds is durable on return.
+    /// Any snapshot mark that this method appends is durable on return.
     pub fn adopt_checkpoint(&mut self, recovered: &mut Recovered, checkpoint: &SnapshotMeta) -> Result<(), LogError> {
         if checkpoint.index < self.mark.index {
             return Err(LogError::CheckpointBehind { checkpoint: checkpoint.index, mark: self.mark.index });
@@ -469,7 +469,7 @@ impl<D: Disk> Log<D> {
         if self.stopped {
             return Err(LogError::Stopped);
         }
-        // Write both slots, so that the record survives the loss of either.
+        // Write both meta slots, so that the durable sequence number survives the loss of either slot.
         for _ in 0..self.meta_durable.len() {
             if self.meta_durable.iter().any(|durable| *durable < self.tail.seq) {
                 let result = self.write_meta();
@@ -489,7 +489,7 @@ impl<D: Disk> Log<D> {
         self.generation
     }
 
-    /// The starts of this directory before this one.
+    /// Returns the earlier process starts on this data directory.
     pub fn lineage(&self) -> &Lineage {
         &self.before
     }
@@ -497,7 +497,7 @@ impl<D: Disk> Log<D> {
     pub fn segment_count(&self) -> usize {
         self.segments.count()
     }
-    /// Index of the last entry, or of the mark when there is none above it.
+    /// The index of the last entry, or of the snapshot mark if no entry follows it.
     pub fn last_index(&self) -> Index {
         self.terms.last
     }
@@ -505,7 +505,7 @@ impl<D: Disk> Log<D> {
     pub fn hard_state(&self) -> HardState {
         self.hard
     }
-    /// Returns the disk. An unfinished spare stays on it and is removed at the next open.
+    /// Returns the disk. A partly preallocated segment stays on it and is removed at the next open.
     pub fn into_disk(self) -> D {
         self.disk
     }

@@ -332,7 +332,7 @@ impl Replay {
     }
 }
 
-/// Checks that nothing between mark and entries is missing.
+/// Checks that no entry is missing between the snapshot mark and the replayed entries.
 fn conclude(
     mark: Option<SnapshotMeta>,
     entries: Vec<Entry>,

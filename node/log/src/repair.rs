@@ -25,9 +25,9 @@ pub const ASIDE_SUFFIX: &str = ".damaged";
 const TRIES_MAX: u32 = 20_000;
 /// Maximum number of records other than appends that are inferred for one batch.
 const INFERRED_MAX: u32 = 2;
-/// A candidate counts as one extra try for each multiple of this length.
+/// A candidate counts as one extra try against `TRIES_MAX` for each multiple of this length.
 const COST_BYTES: usize = 64 << 10;
-/// Maximum range of terms searched for a lost vote that later votes supersede.
+/// The maximum range of terms to search when rebuilding a lost vote record that later votes have superseded.
 const TERMS_MAX: u64 = 64;
 
 /// An inclusive range of entries that must be fetched from another member.
@@ -244,7 +244,7 @@ struct KnownLog<'a> {
     identity: DirectoryOwner,
     newest: MetaSlot,
     nonces: Vec<u64>,
-    /// Both slots can be read.
+    /// Whether both meta slots are readable.
     has_both_slots: bool,
     slot_hards: Vec<HardState>,
     hints: &'a [SnapshotMeta],
@@ -252,14 +252,14 @@ struct KnownLog<'a> {
     /// All members that may have received this member's vote.
     voters: BTreeSet<MemberId>,
     state: RecordedState,
-    /// The entries above the mark that have been read so far.
+    /// The entries after the snapshot mark that have been read so far.
     entries: Vec<Entry>,
     hard_seq: u64,
     mark_seq: u64,
     lost: Vec<Forgotten>,
 }
 
-/// A batch that could not be rebuilt. It is not needed if a later mark covers all of it.
+/// A batch that could not be rebuilt. It is not needed if a later snapshot mark covers all of its entries.
 struct Forgotten {
     file: String,
     at: usize,
@@ -664,7 +664,7 @@ impl MendingWalk<'_, '_> {
         });
         let end = match room_end {
             Some(end) => end,
-            // This is the last batch of a finished segment.
+            // The damaged batch is the last one of a finished segment, so it may extend to the end of the file.
             None => self.bytes.len(),
         };
         Ok((end, after))

@@ -73,7 +73,7 @@ impl Scrub {
         }
     }
 
-    /// Goes to the next finished segment.
+    /// Starts scrubbing the next finished segment.
     fn begin<D: Disk>(&mut self, disk: &mut D) -> Result<Scrubbed, LogError> {
         let names = disk.list().map_err(failed("listing", "."))?;
         let mut ids = live_segments(&names)?;

@@ -1,4 +1,4 @@
-//! Creates segments from the spare, from a new file or, on a full volume, from the reserve.
+//! Creates a segment from the preallocated spare file, from a new file or, on a full volume, from the reserve file.
 //!
 //! A file is not part of the log until it has its final name, so an attempt that runs out of space can be discarded and retried.
 
@@ -177,7 +177,8 @@ pub(crate) fn fill_unnamed<D: Disk>(
     }
 }
 
-/// The spare when it is ready and long enough, else a new file, else, on a full volume, the reserve.
+/// Selects the file for a new segment: the preallocated spare if it is ready and long enough, otherwise a new file. On a full volume it
+/// uses the reserve file.
 fn take_file<D: Disk>(
     disk: &mut D,
     options: &Options,
@@ -238,7 +239,7 @@ pub(crate) fn write_first_meta<D: Disk>(
         before: Lineage::default(),
     };
     let file = disk.create(META_NEW_NAME, META_BYTES as u64).map_err(failed("creating", META_NEW_NAME))?;
-    // Both slots are valid from the start, so that an unreadable one always means damage.
+    // Both meta slots are initialized, so that an unreadable slot always indicates damage.
     let both = Bytes::from([slot.encode(), slot.encode()].concat());
     disk.write_at(file, 0, &both).map_err(failed("writing", META_NEW_NAME))?;
     disk.datasync(file).map_err(failed("flushing", META_NEW_NAME))?;

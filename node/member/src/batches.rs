@@ -77,7 +77,7 @@ impl Batches {
         self.decayed_at = self.decayed_at.max(now);
     }
 
-    /// When a batch of `waiting` writes is due.
+    /// Returns the time at which a batch of `waiting` writes must be sent.
     pub(crate) fn due(&self, waiting: usize) -> Time {
         if self.is_complete(waiting) { Time(0) } else { self.last.after(self.limits.delay_max_us) }
     }
@@ -106,7 +106,7 @@ impl Batches {
     /// Records that a batch is sent. `outstanding` includes its writes.
     pub(crate) fn send(&mut self, now: Time, waiting: usize, outstanding: usize) {
         if !self.is_complete(waiting) {
-            // The expected writes did not arrive.
+            // The expected writes did not arrive, so lower the concurrency estimate.
             self.concurrency = outstanding as f64;
         }
         self.last = now;

@@ -88,7 +88,8 @@ fn check_incarnation(given: u64, own: u64) -> Result<(), CarriedError> {
     }
 }
 
-/// What a client has seen: a cluster's history up to a log index. It is valid on every member and for any client.
+/// The latest state that a client has seen, as a log index in a cluster's history. The token is valid on every member and for any
+/// client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SessionToken {
     pub cluster_id: u64,
@@ -117,7 +118,7 @@ impl FromStr for SessionToken {
 }
 
 impl SessionToken {
-    /// The token for the response to a request that carried `sent`. A lagging member must not move a client back.
+    /// Returns the token for the response to a request that carried `sent`. The token never moves backward, even on a lagging member.
     #[must_use]
     pub fn at_least(self, sent: SessionToken) -> SessionToken {
         let is_ahead = (sent.incarnation, sent.index) > (self.incarnation, self.index);
@@ -143,7 +144,7 @@ pub fn fence_text(fence: &Fence, incarnation: u64) -> String {
 }
 
 /// # Errors
-/// It is no fence, or one of another incarnation.
+/// If the text is not a valid fence, or the fence belongs to another incarnation.
 pub fn parse_fence(text: &str, own_incarnation: u64) -> Result<Fence, CarriedError> {
     let read = || {
         // The key can contain `@` too.

@@ -56,7 +56,7 @@ impl PeerVersions {
 
     /// The first version of a cluster, chosen by the connected members. `None` if they are not a majority of the voters.
     ///
-    /// An absent member may run any release or hold the version back, so it counts as the first release.
+    /// An absent member may run any release or be configured with a lower version, so it is assumed to support only the first release.
     pub fn for_new_cluster(&self, own: MemberId, config: &Membership) -> Option<ClusterVersion> {
         let of = |id: MemberId| if id == own { Some(ClusterVersion::SPOKEN) } else { self.of(id) };
         let connected = config.voters.iter().filter_map(|id| of(*id)).count();

@@ -8,12 +8,12 @@ use quorate_state::request::query::ReadQuery;
 use quorate_state::request::validation::{ReadStart, ReadValidation};
 use quorate_state::{Caller, View};
 
-/// The minimum that a read includes.
+/// The consistency level of a read. Each variant states which writes the read must reflect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Consistency {
     /// Every write that was acknowledged before the read began.
     Linearizable,
-    /// The same, provided that the clocks of a majority run at nearly the same rate.
+    /// Like `Linearizable`, provided that the clocks of a majority run at nearly the same rate.
     Lease,
     /// Everything that this client has seen.
     Sequential,
@@ -38,7 +38,7 @@ pub struct ReadWish {
 /// The cluster's settings for reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadDefaults {
-    /// The level of a `serializable` read that names none.
+    /// The level of a `serializable` read that does not specify one.
     pub serializable: Consistency,
     /// Whether a member may answer without contacting its leader.
     pub follower_reads: bool,
@@ -50,7 +50,7 @@ impl Default for ReadDefaults {
     }
 }
 
-/// What a state must include before a read is answered from it.
+/// The writes that a member must have applied before it serves a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadLevel {
     /// Every write that was acknowledged before the read began.
@@ -64,7 +64,7 @@ pub enum ReadLevel {
 impl ReadLevel {
     pub const LINEARIZABLE: ReadLevel = ReadLevel::Latest(ReadMode::Index);
 
-    /// Decides about a read, given a view that meets this level. `now_ms` is called only if the read has to wait.
+    /// Decides how to serve a read, given a view that meets this level. `now_ms` is called only if the read has to wait.
     pub fn start(
         self,
         query: ReadQuery<'_>,
@@ -74,7 +74,7 @@ impl ReadLevel {
     ) -> ReadStart {
         match (query.authorize(&view, caller), self) {
             (Err(denied), ReadLevel::Latest(_)) => ReadStart::Deny(denied),
-            // This member may not have applied a grant yet.
+            // This member may not have applied the latest permission grant yet.
             (Err(_), _) => ReadStart::Escalate,
             (Ok(()), ReadLevel::From { from: 0 }) => ReadStart::Answer(view),
             (Ok(()), _) => match query.writers(view.catalog()) {
@@ -96,8 +96,8 @@ impl ReadWish {
         self.is_serializable || !matches!(level, ReadLevel::Latest(_))
     }
 
-    /// A read that requests nothing is linearizable under all settings. The lock recipes of etcd's clients make such reads, and
-    /// on a lagging member two clients could both find that they hold the lock.
+    /// A read that specifies no level is linearizable under all settings. The lock recipes of etcd's clients make such reads, and on a
+    /// lagging member two clients could both find that they hold the lock.
     pub fn level(&self, defaults: ReadDefaults) -> ReadLevel {
         let unsaid = if self.is_serializable { defaults.serializable } else { Consistency::Linearizable };
         let latest = ReadLevel::Latest(ReadMode::Index);

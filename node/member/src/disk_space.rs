@@ -77,13 +77,13 @@ impl Default for OwnSpace {
 pub struct GrowthLimits {
     /// This member is the leader, and too many disks are nearly full.
     pub is_disk_short: bool,
-    /// This member refuses growth, based on its own information.
+    /// This member refuses writes that add data, based on its own information.
     pub is_full: bool,
-    /// The leader has reported that it refuses growth.
+    /// The leader has reported that it refuses writes that add data.
     pub is_leader_full: bool,
 }
 
-/// What a member knows about its own space and that of others.
+/// The disk, memory and quota status of this member and its peers.
 #[derive(Debug)]
 pub(crate) struct Space {
     own: OwnSpace,
@@ -94,7 +94,7 @@ pub(crate) struct Space {
     pub(crate) quota: Quota,
     /// Whether this member was full at the last check.
     was_full: bool,
-    /// Whether this leader's last report said that it refuses growth.
+    /// Whether this leader last reported that it refuses writes that add data.
     has_reported_full: bool,
     limits: GrowthLimits,
     pub(crate) report_due: Time,

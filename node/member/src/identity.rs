@@ -23,7 +23,8 @@ pub enum IdentityError {
     Duplicate { generation: u64 },
 }
 
-/// Whether `seen` is older than all of a full lineage. The member must then look up that start in its own longer history.
+/// Whether `seen` is older than every start in a lineage that has reached its maximum length. The member must then look up that start
+/// in its own longer history.
 pub fn is_beyond_lineage(seen: Boot, before: &Lineage) -> bool {
     before.boots().nth(LINEAGE_MAX - 1).is_some_and(|oldest| seen.generation < oldest.generation)
 }

@@ -24,12 +24,12 @@ use crate::consistency::ReadLevel;
 use crate::disk_space::{GrowthLimits, OwnSpace};
 use crate::replication::{ReplicationDemand, ReplicationReport};
 
-/// An event that the shell passes to the member.
+/// An event that the caller (the node's driver or the simulator) passes to the member.
 #[derive(Debug)]
 pub enum MemberInput {
     Tick,
 
-    // From this member's clients. Their tokens are below [`crate::OWN_TOKENS`], increase, and are not reused after a
+    // A write from one of this member's clients. Client tokens are below [`crate::OWN_TOKENS`], increase, and are not reused after a
     // restart.
     /// `payload` comes from [`crate::encode_proposal`].
     Write {
@@ -69,7 +69,7 @@ pub enum MemberInput {
         token: Token,
     },
 
-    // From other members.
+    // A Raft message from another member.
     Msg {
         from: MemberId,
         msg: Msg,
@@ -89,7 +89,7 @@ pub enum MemberInput {
     /// The versions of the members that are connected.
     Versions(PeerVersions),
 
-    // From this member's own threads.
+    // A notification from this member's log thread that writes are durable.
     Written {
         upto: WriteSeq,
     },
@@ -126,7 +126,7 @@ pub enum MemberInput {
     ClientsGone,
 }
 
-/// An action that the shell must carry out.
+/// An action that the caller (the node's driver or the simulator) must execute.
 #[derive(Debug)]
 pub enum MemberEffect {
     Write {
@@ -138,8 +138,8 @@ pub enum MemberEffect {
         msg: Msg,
         after: Option<WriteSeq>,
     },
-    /// If the shell cannot send a `Forward`, it passes back a `NotLeading` refusal. Other messages can be lost
-    /// silently.
+    /// Sends a message to a peer. If a `Forward` cannot be sent, the caller must pass back a `NotLeading` refusal. Other messages can
+    /// be lost silently.
     Tell {
         to: MemberId,
         message: PeerMessage,

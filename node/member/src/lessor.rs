@@ -30,13 +30,13 @@ use quorate_state::{
 };
 
 const SECOND_US: u64 = 1_000_000;
-/// The most that the clock advances between two calls of [`Lessor::look`].
+/// The maximum time by which the lease clock advances between two calls of [`Lessor::look`].
 const STEP_US_MAX: u64 = SECOND_US;
 /// An expiry that has not taken effect after this time is assumed lost and is issued again.
 const LOST_AFTER_US: u64 = 10 * SECOND_US;
-/// Shorter leases are recorded only after a leader change, because their clients often renew them late.
+/// The remaining time of a lease with a shorter TTL is logged only after a leader change, because clients often renew such leases late.
 const NOTED_TTL_MIN: u64 = 5;
-/// The longest time before a remainder is recorded.
+/// The maximum delay before the remaining time of a lease is logged.
 const NOTE_US_MAX: u64 = 300 * SECOND_US;
 /// The bounds of [`Lessor::check_interval_us`].
 const CHECK_INTERVAL_US: (u64, u64) = (20_000, 500_000);
@@ -44,14 +44,14 @@ const CHECK_INTERVAL_US: (u64, u64) = (20_000, 500_000);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Countdown {
     lease: Lease,
-    /// On the lessor's clock, like `note_us`.
+    /// The expiry time. Like `note_us`, it is measured on the lessor's clock.
     ends_us: u64,
     is_expiring: bool,
     /// The lease is from an earlier term and has not been renewed in this one.
     is_carried_over: bool,
-    /// When the remainder is recorded next.
+    /// When the remaining time is next written to the log.
     note_us: u64,
-    /// The number of the last command that recorded a remainder, which is or may come to be in the log.
+    /// The number of the last command that recorded the remaining time. That command is in the log or may still be appended.
     noted: Option<u64>,
 }
 
@@ -80,20 +80,20 @@ pub struct Lessor {
     followed: Option<(Term, Time)>,
     /// How long the previous term lasted, as far as this member saw it.
     previous_term_us: u64,
-    /// The applied index of the newest state seen, which `leases` and `catalog` are from.
+    /// The applied index of the newest state seen, from which `leases` and `catalog` were taken.
     applied: Index,
     leases: Leases,
     catalog: Catalog,
     version: ClusterVersion,
     looked: Time,
-    /// Starts at zero in each term.
+    /// The lease clock, which starts at zero in each term.
     clock_us: u64,
     countdowns: BTreeMap<i64, Countdown>,
     /// Lease IDs by `ends_us`.
     due: BTreeSet<(u64, i64)>,
     /// Lease IDs by `note_us`.
     unnoted: BTreeSet<(u64, i64)>,
-    /// The number of remainder commands issued in this term.
+    /// The number of commands issued in this term that record or clear remaining lease times.
     commands: u64,
 }
 
@@ -104,7 +104,7 @@ impl Lessor {
         if term < self.term {
             return false;
         }
-        // `rest` sets `term` in advance, so the first call of a term can also find it equal.
+        // `rest` sets `self.term` in advance, so on the first call of a term the two terms can be equal.
         if term > self.term || self.applied == 0 {
             let previous_term_us = self.followed.map_or(0, |(_, since)| now.since(since));
             *self = Lessor { term, followed: Some((term, now)), previous_term_us, looked: now, ..Lessor::default() };
@@ -131,7 +131,7 @@ impl Lessor {
         self.term == term && self.applied > 0
     }
 
-    /// How long the leader should wait before it checks for expiries and remainders again. The interval is short early in a
+    /// How long the leader should wait before it next expires leases and logs their remaining times. The interval is short early in a
     /// term, so that short terms make progress too.
     pub fn check_interval_us(term_age_us: u64) -> u64 {
         (term_age_us / 8).clamp(CHECK_INTERVAL_US.0, CHECK_INTERVAL_US.1)
@@ -152,7 +152,7 @@ impl Lessor {
         }
     }
 
-    /// `remainder` is the value that an earlier leader recorded.
+    /// Starts the countdown of a lease. `remainder` is the remaining time that an earlier leader logged.
     fn start(&mut self, id: i64, lease: Lease, remainder: Option<u64>, is_carried_over: bool) {
         let ttl = lease.ttl.unsigned_abs();
         let left_us = remainder.map_or(u64::MAX, LeaseRemainder::to_micros).min(ttl.saturating_mul(SECOND_US));
@@ -221,13 +221,13 @@ impl Lessor {
             let is_meant =
                 |countdown: &&mut Countdown| countdown.lease.granted_at == renewed.granted_at && !countdown.is_expiring;
             let Some(countdown) = self.countdowns.get_mut(&renewed.id).filter(is_meant) else { return false };
-            // A remainder that was recorded after this command still has to be cleared.
+            // A remaining time that was logged after this command still has to be cleared.
             countdown.noted = countdown.noted.filter(|noted| !is_of_term || *noted > command.number);
             true
         })
     }
 
-    /// In whole seconds, rounded down.
+    /// Returns the remaining and granted time of a lease in whole seconds, rounded down.
     pub fn time_to_live(&self, id: i64) -> Option<LeaseTime> {
         let countdown = self.live(id)?;
         let left = countdown.ends_us.saturating_sub(self.clock_us) / SECOND_US;
@@ -252,7 +252,7 @@ impl Lessor {
         commands
     }
 
-    /// Returns a command that records the remainders that are due. Those that do not fit wait for the next call.
+    /// Returns a command that logs the remaining time of the leases that are due for it. Leases that do not fit wait for the next call.
     pub fn note(&mut self) -> Option<Command> {
         if self.version < Feature::LeaseRemainders.since() {
             return None;

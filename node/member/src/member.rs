@@ -27,7 +27,8 @@ pub struct MemberSettings {
     pub incarnation: u64,
     /// The minimum election timeout.
     pub election_us: u64,
-    /// At least [`OWN_TOKENS`], and far from the tokens of earlier runs, whose entries may still be applied.
+    /// The first token for the member's own requests. It must be at least [`OWN_TOKENS`], and far from the tokens of earlier runs,
+    /// whose entries may still be applied.
     pub first_token: u64,
     pub patience: Patience,
     pub batches: BatchLimits,
@@ -73,7 +74,7 @@ impl Patience {
     }
 }
 
-/// When the shell should next wake up for client requests. Waking earlier would cost CPU time without advancing them.
+/// When the driver should next wake up for client requests. Waking earlier would cost CPU time without advancing them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NextLook {
     /// Wake once this many writes have arrived.
@@ -94,7 +95,7 @@ impl NextLook {
 pub struct Member {
     node: Node,
     pub(crate) settings: MemberSettings,
-    /// The newest applied state that the shell has reported.
+    /// The newest applied state that the driver has reported.
     pub(crate) overview: Arc<Overview>,
     /// Used only to look up the length of a value that a put leaves unchanged.
     pub(crate) state: StateReader,
@@ -291,7 +292,7 @@ impl Member {
         self.note_fullness(now, out);
     }
 
-    // The consensus core.
+    // Passes an input to the consensus core and handles its effects.
 
     pub(crate) fn step_core(&mut self, now: Time, input: core::Input, out: &mut Vec<MemberEffect>) {
         let mut effects = Vec::new();
@@ -337,7 +338,7 @@ impl Member {
             RaftEvent::ConfigActive { config, .. } => self.config = Arc::new(config.clone()),
             RaftEvent::ConfigCommitted { config, .. } => self.committed_config = Arc::new(config.clone()),
             RaftEvent::SteppedDown { .. } => {
-                // Its uncommitted entries may be truncated, so they no longer count against the quota.
+                // A former leader's uncommitted entries may be truncated, so they no longer count against the quota.
                 self.space.quota.inherit([]);
                 self.watching.begin(now);
             }
@@ -355,7 +356,7 @@ impl Member {
         }
     }
 
-    // Status.
+    // Status accessors.
 
     pub fn node(&self) -> &Node {
         &self.node

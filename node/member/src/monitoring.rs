@@ -77,7 +77,7 @@ impl ReplicaLags {
     }
 }
 
-/// More elections than this within [`STORM_US`] are a storm.
+/// An election storm is more than this number of elections within [`STORM_US`].
 const STORM_ELECTIONS: usize = 5;
 const STORM_US: u64 = 60 * SECOND_US;
 
@@ -86,7 +86,7 @@ const STORM_US: u64 = 60 * SECOND_US;
 pub struct Elections {
     term: Option<Term>,
     count: u64,
-    /// A continuing storm is counted repeatedly.
+    /// The number of election storms. A storm that continues is counted repeatedly.
     storm_count: u64,
     /// The elections of the last minute that are not part of a counted storm.
     lately: VecDeque<Time>,

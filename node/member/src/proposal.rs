@@ -37,7 +37,7 @@ pub fn decode_proposal(mut payload: Bytes) -> Option<Proposal> {
 mod tests {
     use super::*;
 
-    /// Logs on disk hold these bytes.
+    /// Logs on disk contain this encoding, so it must not change.
     #[test]
     fn the_header_is_the_member_and_its_token() {
         let command = Command::Compact { revision: 3 };

@@ -17,8 +17,8 @@ pub struct Quota {
     /// The size of the state at the last index seen.
     size: u64,
     taken: BTreeMap<Token, u64>,
-    /// Ordered by index. It includes the entries that a new leader found in its log, which will commit if it stays the
-    /// leader.
+    /// The growth of committed commands that are not applied yet, ordered by index. It includes the entries that a new leader found in
+    /// its log, which will commit if it stays the leader.
     committed: VecDeque<(Index, u64)>,
     coming: u64,
     /// The space that a refused command needed. Nothing is admitted until that much is free, as under etcd's NOSPACE

@@ -24,7 +24,7 @@ const ENTRY_WITHIN_US: u64 = 5_000_000;
 /// An open request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request {
-    /// This and the next four variants come from this member's clients.
+    /// A client write. This and the next four variants are requests from this member's clients.
     Write(Write),
     /// `is_waiting` is true between attempts, while the read waits for a leader.
     Read {
@@ -71,17 +71,17 @@ pub struct Write {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WriteState {
-    /// It is part of the next batch.
+    /// The write is queued for the next batch.
     Queued,
-    /// No leader accepted it, and it will be retried.
+    /// No leader accepted the write, so it will be retried.
     WaitingForLeader,
-    /// This member proposed it as the leader of `term`.
+    /// This member proposed the write as the leader of `term`.
     Proposed { term: Term },
-    /// It is committed, and answered as soon as it is applied here.
+    /// The write is committed, and is answered as soon as this member applies it.
     Committed { term: Term },
-    /// It was forwarded to the leader of `term`, which has not refused it.
+    /// The write was forwarded to the leader of `term`, which has not refused it.
     Forwarded { term: Term },
-    /// This member lost the leadership of `term` before it was committed.
+    /// This member lost the leadership of `term` before the write was committed.
     InDoubt { term: Term },
 }
 
@@ -220,7 +220,7 @@ impl Retry {
 }
 
 impl Member {
-    // Client requests.
+    // Handling of client requests.
 
     pub(crate) fn on_write(&mut self, now: Time, token: Token, payload: Bytes, out: &mut Vec<MemberEffect>) {
         if self.stopping.is_draining() {
@@ -293,7 +293,7 @@ impl Member {
         }
     }
 
-    // Batches.
+    // Batching of writes.
 
     fn enqueue(&mut self, now: Time, token: Token) {
         self.queue.push(token);
@@ -325,13 +325,13 @@ impl Member {
         for token in queue {
             let payload = match self.requests.get(&token) {
                 Some(Request::Write(write)) => write.payload.clone(),
-                // The origin relies on the write being in the term that it named, in order to resolve its outcome.
+                // The forwarding member can resolve the outcome only if the write is appended in the term that it specified.
                 Some(Request::ForwardedWrite { term: meant, .. }) if *meant != term => {
                     self.refuse_forward(token, ForwardRefusal::NotLeading, out);
                     continue;
                 }
                 Some(Request::ForwardedWrite { payload, .. }) => payload.clone(),
-                // Its caller gave up.
+                // The caller has cancelled this request.
                 _ => continue,
             };
             if !self.has_room_for(token, &payload) {
@@ -369,7 +369,7 @@ impl Member {
         self.step_core(now, core::Input::Propose { batch: vec![(token, payload)] }, out);
     }
 
-    // Forwards.
+    // Forwarding of writes to the leader.
 
     /// Forwards a client's write to the leader. A write that was forwarded here is refused, so that its origin finds
     /// the leader itself.
@@ -430,7 +430,7 @@ impl Member {
         }
     }
 
-    // Outcomes.
+    // Handling of request outcomes.
 
     pub(crate) fn on_outcome(&mut self, now: Time, token: Token, outcome: RequestOutcome, out: &mut Vec<MemberEffect>) {
         self.space.quota.resolve(token, &outcome);
@@ -438,7 +438,7 @@ impl Member {
             Some(Request::Write(_)) => self.on_write_outcome(now, token, outcome, out),
             Some(Request::ForwardedWrite { .. }) => match outcome {
                 RequestOutcome::Refused(refusal) => self.refuse_forward(token, ForwardRefusal::of(&refusal), out),
-                // The origin either applies the write or resolves it in a later term.
+                // The forwarding member learns the outcome itself, by applying the write or an entry of a later term.
                 _ => drop(self.requests.remove(&token)),
             },
             Some(Request::Read { .. }) => self.on_read_outcome(now, token, outcome, out),
@@ -537,7 +537,7 @@ impl Member {
         }
     }
 
-    // Writes in doubt.
+    // Resolution of writes whose outcome is unknown.
 
     /// Called when an entry of `term` is applied, so every earlier entry that will ever commit has been applied. Writes
     /// from earlier terms that are still open were not executed, and are sent again.

@@ -1,4 +1,4 @@
-//! The most complete state that one member's checkpoint and log can yield when its peers are lost.
+//! Recovers the most complete state from one member's checkpoint and log when its peers are lost.
 //!
 //! A member does not know how much of its log was committed, nor what was decided about pending writes. Any of them may
 //! have been acknowledged, so all are applied. The result can include writes whose clients saw an error.
@@ -14,12 +14,13 @@ use crate::proposal::decode_proposal;
 #[derive(Debug)]
 pub struct Salvaged {
     pub view: View,
-    /// The last entry that the member had. Among the members of a cluster, the highest pair is the most complete.
+    /// The term and index of the member's last entry. The member with the highest pair has the most complete data.
     pub last_term: Term,
     pub last_index: Index,
     /// How many undecided pending writes were executed.
     pub pending_writes: usize,
-    /// How many of those failed. One may have succeeded in the lost cluster, if an earlier one was rolled back there.
+    /// How many of the executed pending writes failed. Such a write may have succeeded in the lost cluster, if an earlier write was
+    /// rolled back there.
     pub failed_writes: usize,
 }
 
@@ -82,7 +83,7 @@ pub fn salvage(mut machine: Machine, log: &Recovered) -> Result<Salvaged, Salvag
     Ok(Salvaged { view: machine.view(), last_term, last_index, pending_writes, failed_writes })
 }
 
-/// The entries after a state. There are none if the state is a snapshot that superseded the log.
+/// Returns the log entries after `index` and `term`. There are none if that position is a snapshot that superseded the log.
 fn tail(log: &Recovered, index: Index, term: Term) -> &[Entry] {
     let (covered, rest) = log.entries.split_at(log.entries.partition_point(|entry| entry.index <= index));
     if covered.last().map_or(log.snapshot.term, |entry| entry.term) == term { rest } else { &[] }

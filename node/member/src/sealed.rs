@@ -1,4 +1,5 @@
-//! Distributes the leader's sealed indexes, so that the other members can detect a shortened log after the leader has failed.
+//! Distributes the leader's sealed indexes (how much of the committed log each member has stored), so that the other members can detect
+//! a shortened log after the leader has failed.
 
 use quorate_raft::types::{Index, MemberId, Time};
 use quorate_state::ClusterVersion;

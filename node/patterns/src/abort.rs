@@ -41,7 +41,7 @@ impl AbortKind {
         AbortKind::ALL.into_iter().find(|kind| *kind as i32 == number)
     }
 
-    /// Whether the same shares may commit in a new transaction.
+    /// Whether the same operations may commit if they are retried in a new transaction.
     pub fn is_retryable(self) -> bool {
         matches!(self, AbortKind::Conflict | AbortKind::Unavailable)
     }

@@ -85,13 +85,13 @@ pub struct Enlisted {
     /// The participant's name in the coordinating cluster's settings.
     pub name: String,
     pub history: ClusterHistory,
-    /// Its encoded operations, which are opaque to this crate. Cleared when the transaction finishes.
+    /// The participant's encoded operations, which are opaque to this crate. They are cleared when the transaction finishes.
     pub operations: Bytes,
-    /// The results of its reads, recorded once all have voted yes.
+    /// The results of the participant's reads, recorded once all participants have voted yes.
     pub results: Bytes,
     /// The participant's own revision of the commit, or 0 until it is known.
     pub revision: i64,
-    /// An administrator declared it destroyed, so the coordinator no longer waits for it.
+    /// An administrator declared the participant destroyed, so the coordinator no longer waits for it.
     pub is_abandoned: bool,
 }
 
@@ -100,7 +100,7 @@ pub struct Enlisted {
 pub struct TransactionRecord {
     pub state: TransactionState,
     pub protocol: Protocol,
-    /// The Raft term in which the transaction started. A leader of another term has not received its votes.
+    /// The Raft term in which the transaction started. A leader of a later term has not received the participants' votes.
     pub term: u64,
     /// The start time, by the clock of the member that received the request.
     pub began_ms: u64,
@@ -192,7 +192,7 @@ impl TransactionRecord {
             CoordinatorStep::Commit => self.state = Committing,
             CoordinatorStep::Finish { revisions } => {
                 self.state = if self.state == Committing { Committed } else { Aborted };
-                // The share of an abandoned participant is kept, so that it can be applied by hand.
+                // The operations of an abandoned participant are kept, so that they can be applied manually.
                 for (one, revision) in self.participants.iter_mut().zip(revisions).filter(|(one, _)| !one.is_abandoned)
                 {
                     (one.revision, one.operations) = (revision, Bytes::new());
@@ -369,7 +369,7 @@ pub enum Fate {
     Abort,
     /// The transaction is not decided yet, so the participant must ask again.
     Undecided,
-    /// One of the two clusters is no longer in the history that took part. An administrator must decide.
+    /// The coordinator or the participant was restored or replaced after the transaction began. An administrator must decide.
     Unknowable,
 }
 

@@ -114,7 +114,7 @@ mod tests {
 
     const COUNT: usize = 4;
 
-    /// The oldest has number 0. The bits of `owners` say which of two clusters coordinates each.
+    /// Builds the age of transaction `number`, where 0 is the oldest. Bit `number` of `owners` selects one of two coordinators.
     fn age(number: usize, owners: usize) -> TransactionAge {
         let coordinator = ClusterHistory { cluster: (owners >> number & 1) as u64, incarnation: 1 };
         TransactionAge { began_ms: number as u64, id: TransactionId { coordinator, number: number as u64 } }

@@ -1,4 +1,4 @@
-//! What a participant does while it does not know the outcome of a transaction that it has prepared.
+//! The actions of a participant that has prepared a transaction and does not know its outcome.
 
 use crate::consensus::is_majority;
 use crate::coordinator::Fate;
@@ -31,7 +31,7 @@ pub fn after_asking(prepared: &Participation, fate: Option<Fate>, now_ms: u64) -
     }
 }
 
-/// The cluster behind one participant name, after all of its members were asked.
+/// The cluster to which a participant name resolves, determined by querying all of its members.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct NamedCluster {
     /// `None` if no member responded.
@@ -46,7 +46,7 @@ pub struct NamedCluster {
 enum Whereabouts {
     Answers(ClusterHistory),
     Silent,
-    /// Every name leads to another cluster.
+    /// No participant name resolves to this cluster.
     Unknown,
 }
 
@@ -115,11 +115,11 @@ pub struct PersonsWord {
     pub coordinator_is_gone: bool,
 }
 
-/// Checks a manual decision about a share that `own` has prepared, if the coordinator does not know the outcome or is declared
+/// Checks a manual decision about a transaction that `own` has prepared, if the coordinator does not know the outcome or is declared
 /// gone.
 ///
 /// # Errors
-/// A reachable cluster knows the outcome or can still decide it.
+/// If a reachable cluster knows the outcome or can still decide it.
 pub fn may_person_decide(
     id: TransactionId,
     prepared: &Participation,

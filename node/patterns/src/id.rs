@@ -3,7 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// One history of a cluster. A restore or recovery raises the incarnation, because the cluster may have lost its votes.
+/// Identifies one history of a cluster by its ID and incarnation. A restore or recovery raises the incarnation, because the cluster may
+/// have lost its votes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct ClusterHistory {
     pub cluster: u64,

@@ -43,11 +43,11 @@ impl ParticipantState {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Participation {
     pub state: ParticipantState,
-    /// The history of this cluster that has voted.
+    /// The cluster history (ID and incarnation) in which this participant voted.
     pub history: ClusterHistory,
     /// The transaction's start time, by the coordinator's clock.
     pub began_ms: u64,
-    /// The keys that it has locked or is waiting for.
+    /// The keys that the transaction has locked or is waiting for.
     pub keys: Vec<Bytes>,
     /// The encoded operations, which are invisible to reads until the commit.
     pub operations: Bytes,
@@ -99,7 +99,7 @@ impl Addressed {
     }
 }
 
-/// Why a participant votes no. Nothing has changed then.
+/// Why a participant votes no. The state is unchanged in that case.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, thiserror::Error)]
 pub enum NoVote {
     #[error("Cannot acquire lock for key: {}: transaction {} comes first", String::from_utf8_lossy(.key), .holder.id)]
@@ -142,7 +142,7 @@ pub enum Unresolvable {
     Contradiction { id: TransactionId, state: Option<ParticipantState> },
 }
 
-/// The error for a transaction in which another history of this cluster took part.
+/// Builds the error for a transaction that this cluster took part in before it was restored or recovered.
 pub(crate) fn unresolvable(message: Addressed, to: ClusterHistory) -> Unresolvable {
     Unresolvable::OtherHistory { id: message.id, to, own: message.own }
 }
@@ -163,7 +163,8 @@ pub struct WriteIntent<'a> {
 /// Locks the keys and votes yes. Repeating it for a prepared transaction gives the same vote.
 ///
 /// # Errors
-/// The vote is no. `check` determines whether the operations can be applied once the locks are held.
+/// Returns [`NoVote`] unless the participant votes yes. `check` determines whether the operations can be applied once the locks are
+/// held.
 pub fn prepare<T: ParticipantTables>(
     tables: &mut T,
     message: Addressed,
@@ -276,7 +277,8 @@ pub fn commit<T: ParticipantTables>(
 ) -> Result<i64, Unresolvable> {
     let Addressed { id, to, .. } = message;
     let known = tables.participation(id);
-    // A restored cluster can answer for the history that voted only if the backup held the share or its commit.
+    // A restored cluster can act on a vote from before the restore only if the backup contained the prepared operations or their
+    // commit.
     let has_share = known.as_ref().is_some_and(|known| {
         matches!(known.state, ParticipantState::Prepared | ParticipantState::Committed) && known.history == to
     });

@@ -10,13 +10,13 @@ use crate::doubt::{NamedCluster, PersonRefused, PersonsWord, may_person_decide};
 use crate::id::{ClusterHistory, TransactionId};
 use crate::participant::Participation;
 
-/// The state of a cluster's own share of a transaction.
+/// The state of a cluster's own part of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum ShareStatus {
     /// The cluster is reachable but cannot report the state, because it runs release 0.1 or has no quorum.
     #[default]
     Unreported,
-    /// The cluster has not voted yes in its present history.
+    /// The cluster has not voted yes in its current incarnation.
     Absent,
     Prepared,
     /// Committed, aborted, or too old to be remembered.
@@ -36,7 +36,7 @@ pub struct TransactionEvidence {
     pub accepted: Option<(Ballot, bool)>,
 }
 
-/// What an administrator asks for.
+/// An administrator's request to resolve a transaction.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ResolutionRequest {
     /// The decision to force, or `None` to apply the protocol's decision.
@@ -101,7 +101,7 @@ impl ResolutionRequest {
     }
 }
 
-/// A share that is in doubt, and what its cluster could find out.
+/// A prepared transaction that is in doubt on a participant, with the evidence that the participant has collected.
 #[derive(Debug)]
 pub struct ParticipantCase<'a> {
     pub id: TransactionId,
@@ -113,10 +113,10 @@ pub struct ParticipantCase<'a> {
 }
 
 impl ParticipantCase<'_> {
-    /// Whether to commit the share.
+    /// Decides whether the participant commits its part of the transaction.
     ///
     /// # Errors
-    /// The request could contradict another cluster.
+    /// If the request could contradict another cluster's decision.
     pub fn resolve(&self, request: &ResolutionRequest) -> Result<bool, ResolutionRefused> {
         let commits = match (self.fate, request.commits) {
             (Fate::Commit, _) => return request.agree_with(true),
@@ -133,7 +133,7 @@ impl ParticipantCase<'_> {
         Ok(commits)
     }
 
-    /// A cluster that was restored under a new ID answers for its predecessor, like one that kept the ID.
+    /// A cluster that was restored under a new ID stands in for its predecessor, as if it had kept the ID.
     fn successors(&self) -> impl Iterator<Item = NamedCluster> {
         let acceptors = self.prepared.acceptor.iter().flat_map(|acceptor| &acceptor.acceptors);
         acceptors.chain([&self.id.coordinator]).filter_map(|old| {
@@ -173,10 +173,11 @@ impl CoordinatorCase<'_> {
         self.id.coordinator != self.own || !request.gone.is_empty() || self.awaits_acceptors()
     }
 
-    /// Whether the transaction commits, and the steps to propose. The caller stops if a step leaves another decision.
+    /// Returns whether the transaction commits, and the steps to propose. The caller stops if the record shows a different decision
+    /// after a step.
     ///
     /// # Errors
-    /// The request could contradict another cluster.
+    /// If the request could contradict another cluster's decision.
     pub fn resolve(&self, request: &ResolutionRequest) -> Result<(bool, Vec<CoordinatorStep>), ResolutionRefused> {
         let is_restored = self.id.coordinator != self.own;
         if request.coordinator_is_gone && !is_restored {

@@ -1,4 +1,4 @@
-//! Whether a read may return the values from before a prepared write.
+//! Decides whether a read may ignore a prepared write and return the earlier values.
 //!
 //! A transaction takes effect in all clusters when its coordinator has counted the votes and checked its fence, which is before
 //! any cluster applies the commit. A read may therefore ignore a prepared write only if that had not happened when the read took
@@ -21,7 +21,8 @@ pub enum WriterStatus {
     Unknown,
     /// The read may ignore the write.
     Uncommitted,
-    /// The decision must be applied first, even an abort: a coordinator reports a commit that it has forgotten as an abort.
+    /// The transaction is decided. The decision must be applied before the read, even if it is an abort, because a coordinator reports
+    /// a commit as an abort once it has deleted the record.
     Decided {
         commits: bool,
     },
@@ -38,7 +39,7 @@ pub struct WriterInquiry {
 }
 
 impl WriterInquiry {
-    /// `incarnation` is that of the read's view.
+    /// Starts an inquiry about a prepared transaction. `incarnation` is the incarnation of the read's view.
     pub fn new(prepared: &Participation, incarnation: u64) -> WriterInquiry {
         let acceptors = prepared.acceptor.iter().flat_map(|acceptor| &acceptor.acceptors);
         WriterInquiry {
@@ -53,7 +54,7 @@ impl WriterInquiry {
         self.status
     }
 
-    /// The participants whose report could still let the read pass.
+    /// The participants whose report could still allow the read to ignore the prepared write.
     pub fn pending_acceptors(&self) -> &[ClusterHistory] {
         &self.unconfirmed
     }
@@ -79,9 +80,9 @@ impl WriterInquiry {
         };
     }
 
-    /// Only a missing vote or an abort lets the read pass. It is not enough that no acceptor has accepted a commit yet: the fence
-    /// may have been checked already, and the next holder of the lock must see the write. A transaction that has all its votes
-    /// finishes without any further vote, so waiting for it cannot deadlock.
+    /// The read may ignore the prepared write only if a vote is missing or the transaction has aborted. It is not enough that no
+    /// acceptor has accepted a commit yet: the fence may have been checked already, and the next holder of the lock must see the write.
+    /// A transaction that has all its votes finishes without any further vote, so waiting for it cannot deadlock.
     fn record_acceptor(&mut self, evidence: &TransactionEvidence) -> WriterStatus {
         // A restored participant reports another history. It may have lost its vote.
         if !self.unconfirmed.contains(&evidence.history) {
@@ -108,7 +109,7 @@ mod tests {
         ClusterHistory { cluster, incarnation: 1 }
     }
 
-    /// The read runs in cluster 1, which prepared the share in its first incarnation.
+    /// The read runs in cluster 1, which prepared the transaction in its first incarnation.
     fn inquiry(acceptors: u64, incarnation: u64) -> WriterInquiry {
         let acceptor = Acceptor { acceptors: (1..=acceptors).map(history).collect(), ..Acceptor::default() };
         let prepared = Participation {

@@ -27,8 +27,7 @@ pub const MEMBER_URLS_MAX: usize = 16;
 /// Longest URL, in bytes.
 pub const URL_BYTES_MAX: usize = 2_048;
 
-/// The only kind of member so far: a voter or learner with a log and state. The tag leaves room for others, such as a
-/// witness.
+/// The only kind of member so far: a voter or learner with a log and state. The tag allows for other kinds, such as a witness.
 const MEMBER_FULL: u8 = 0;
 /// The encoded size of an entry's term, index and kind.
 const ENTRY_HEADER_BYTES: usize = 8 + 8 + 1;

@@ -11,7 +11,7 @@ use crate::types::{Index, WriteSeq};
 pub(crate) struct Durable {
     issued: WriteSeq,
     written: WriteSeq,
-    /// The last write of the term and vote.
+    /// The sequence number of the last write of the term and vote.
     hard: WriteSeq,
     index: Index,
     /// Appends that are not durable yet. Their sequence numbers and indexes never decrease.
@@ -78,7 +78,7 @@ impl Durable {
         self.next()
     }
 
-    /// Limits the effect of all writes so far to index `to`.
+    /// Caps at `to` the log index that any write issued so far can make durable.
     fn cap(&mut self, to: Index) {
         self.index = self.index.min(to);
         for pending in &mut self.pending {

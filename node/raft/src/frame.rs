@@ -26,7 +26,7 @@ pub fn begin(out: &mut BytesMut) -> usize {
 /// Writes the header of the frame that began at `start` and ends where `out` ends.
 ///
 /// # Panics
-/// If the body has 4 GiB or more; the senders' budgets are far below.
+/// If the body is 4 GiB or larger. The senders' size limits are far below that.
 pub fn seal(out: &mut BytesMut, start: usize) {
     let body = start + HEADER_BYTES;
     let len = u32::try_from(out.len() - body).expect("a frame is below 4 GiB");

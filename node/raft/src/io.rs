@@ -33,7 +33,7 @@ pub enum ReadMode {
     Lease,
 }
 
-/// An event that the shell passes to the core.
+/// An event that the caller passes to the core.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Input {
     /// A timer event, which must be passed no later than [`crate::Node::deadline`].
@@ -42,8 +42,8 @@ pub enum Input {
         from: MemberId,
         msg: Msg,
     },
-    /// Commands to append, in order. Each token is resolved separately. A member that is not the leader refuses them
-    /// with `Refusal::NotLeader`, and the shell forwards them.
+    /// Commands to append, in order. Each token is resolved separately. A member that is not the leader refuses them with
+    /// `Refusal::NotLeader`, and the caller forwards them.
     Propose {
         batch: Vec<(Token, Bytes)>,
     },
@@ -76,11 +76,12 @@ pub enum Input {
     PeerGone {
         peer: MemberId,
     },
-    /// The shell dropped an append, because the peer's queue was full or there was no connection.
+    /// The caller dropped an append, because the peer's queue was full or there was no connection.
     Dropped {
         to: MemberId,
     },
-    /// A leader's [`crate::Node::sealed_indexes`].
+    /// For each member, the highest committed index that it has stored durably, as reported by a leader's
+    /// [`crate::Node::sealed_indexes`].
     SealedIndexes {
         indexes: Vec<(MemberId, Index)>,
     },
@@ -98,7 +99,7 @@ pub enum Input {
         index: Index,
         ok: bool,
     },
-    /// The shell has received, verified and staged a snapshot from the leader of `term`.
+    /// The caller has received, verified and staged a snapshot from the leader of `term`.
     SnapshotReady {
         from: MemberId,
         term: Term,
@@ -154,9 +155,9 @@ pub enum Refusal {
     NotLeader {
         leader: Option<MemberId>,
     },
-    /// The leader has not applied the no-op of its term yet. This refuses changes; reads wait instead.
+    /// The leader has not applied the no-op entry of its term yet. Membership changes are refused in this state, and reads wait.
     NotReady,
-    /// Uncommitted bytes are over budget.
+    /// The uncommitted entries exceed their size limit.
     Overloaded {
         uncommitted_bytes: usize,
         limit_bytes: usize,
@@ -197,7 +198,7 @@ pub enum Refusal {
         behind: u64,
         lag_max: u64,
     },
-    /// The member has not responded within the election timeout, or has not acknowledged the barrier of its promotion.
+    /// The member has not responded within the election timeout, or has not acknowledged the no-op entry that precedes its promotion.
     MemberSilent {
         id: MemberId,
     },
@@ -228,7 +229,7 @@ pub enum RequestOutcome {
     Unknown,
 }
 
-/// An action that the shell must carry out.
+/// An action that the core's caller must execute.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Effect {
     Write {
@@ -270,7 +271,7 @@ pub enum Effect {
     Event(RaftEvent),
 }
 
-/// State changes, for logs, metrics and the shell's own bookkeeping.
+/// State changes, for logs, metrics and the caller's own bookkeeping.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum RaftEvent {
     BecameFollower {

@@ -86,7 +86,7 @@ impl Log {
     }
 
     /// # Panics
-    /// When the entry does not continue the log.
+    /// If the entry does not directly follow the last entry of the log.
     pub(crate) fn push(&mut self, entry: Entry) {
         assert_eq!(entry.index, self.last_index() + 1, "entries are contiguous");
         assert!(entry.term >= self.last_term(), "terms never decrease along a log");

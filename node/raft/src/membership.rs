@@ -78,7 +78,7 @@ impl ConfigHistory {
 /// Applies a change to a committed configuration that is not joint.
 ///
 /// # Errors
-/// The membership rule that forbids the change.
+/// Returns the membership rule that forbids the change, if there is one.
 pub fn changed(config: &Membership, change: &Change) -> Result<Membership, Refusal> {
     let mut next = config.clone();
     match change {

@@ -18,7 +18,7 @@ impl LeaseSettings {
     /// 5% and 10 ms, which is far more than a healthy clock needs.
     pub const DEFAULT: LeaseSettings = LeaseSettings { drift_ppm: 50_000, guard_us: 10_000 };
 
-    /// How long the leader can rely on a promise of `promise_us`, allowing for drift and the guard.
+    /// How long the leader can rely on a voter that refuses votes for `promise_us`, allowing for clock drift and the safety margin.
     pub(crate) fn trusted_us(self, promise_us: u64) -> u64 {
         let kept_ppm = u128::from(PPM.saturating_sub(self.drift_ppm));
         let shrunk = u128::from(promise_us) * kept_ppm / u128::from(PPM);
@@ -38,7 +38,7 @@ pub struct Settings {
     /// the larger of the previous and the current election timeout.
     pub start_refusal_us: u64,
     pub heartbeat_us: u64,
-    /// The shell reports a flush that takes longer than this as `Input::DiskStalled`.
+    /// The caller reports a flush that takes longer than this as `Input::DiskStalled`.
     pub stall_us: u64,
     /// The maximum size of an append. A single entry may exceed it.
     pub max_append_bytes: usize,
@@ -133,8 +133,7 @@ impl Settings {
         Ok(())
     }
 
-    /// Whether a broken connection ends this voter's refusal to vote. If so, it cannot make the promise that leases
-    /// need.
+    /// Whether a broken connection ends this voter's refusal to vote. If so, a read lease cannot rely on this voter.
     pub(crate) fn honours_hints(&self) -> bool {
         self.hint_on_disconnect && self.leases.is_none()
     }

@@ -16,7 +16,7 @@ const EXAMPLE: &str = "N=3 W=2 R=2";
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FixedQuorum {
     pub prefix: Bytes,
-    /// N. The quorum applies only while the cluster has exactly this many voters; otherwise majorities apply.
+    /// The member count N. The quorum applies only while the cluster has exactly this many voters; otherwise majorities apply.
     pub members: u8,
     pub write: u8,
     pub read: u8,

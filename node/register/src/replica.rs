@@ -112,7 +112,7 @@ pub enum RegisterRecord {
 }
 
 /// # Invariants
-/// `bytes` is the sum over all registers.
+/// One member's registers. `bytes` is their total size.
 #[derive(Clone, Default, Debug)]
 pub struct Replica {
     epoch: Arc<Epoch>,

@@ -1,9 +1,9 @@
 //! The replicated machine: a multi-version key-value store with etcd's revisions, transactions and compaction.
 //!
-//! [`Machine`] consumes committed log entries in order and is a pure function of them: no clock, no randomness, no
-//! I/O, no hash order. Equal prefixes of the log give equal states, equal answers and equal hashes on every member.
-//! A [`View`] is an immutable picture of everything, taken in O(1): readers, watchers and snapshots work on views
-//! while the machine goes on. [`StateReader`] says how they come by one.
+//! [`Machine`] consumes committed log entries in order and is a pure function of them: it uses no clock, randomness, I/O or hash
+//! iteration order. Equal prefixes of the log yield equal states, responses and hashes on every member. A [`View`] is an immutable copy
+//! of the whole state, taken in O(1). Readers, watchers and snapshots use views while the machine keeps applying entries, and obtain
+//! them from a [`StateReader`].
 //!
 //! # Layers
 //!
@@ -36,49 +36,50 @@
 //!
 //! # Compaction
 //!
-//! Compaction at revision `C` gives up the past below `C`: reads and watches that start there are refused from then on.
-//! Per key the newest version at or below `C` stays, and everything above. A tombstone at exactly `C` stays too, so that a
-//! watch may start at `C`, but not what it deleted. Readers see the effect at once; memory is freed over the following
-//! entries in bounded steps ([`machine::COMPACTION_STEP`]). These steps are part of the deterministic state, so members
-//! free the same versions with the same entry.
+//! Compaction at revision `C` discards the history below `C`, and reads and watches that start there are refused from then on. Each key
+//! keeps its newest version at or below `C`, and all later versions. A tombstone at exactly `C` is kept too, so that a watch may start
+//! at `C`, but the version that it deleted is not. Readers see the effect at once, and memory is freed over the following entries in
+//! bounded steps ([`machine::COMPACTION_STEP`]). These steps are part of the deterministic state, so all members free the same versions
+//! at the same entry.
 //!
 //! # Checkpoints
 //!
-//! [`View::snapshot_chunks`] writes the whole state as a *run* of checksummed chunks, and [`View::change_chunks`] only what
-//! changed since an earlier run. A checkpoint is one whole run and the runs of changes that follow it; [`Restorer`] merges
-//! them and compares the result with the hash the newest run promises. A member writes checkpoints to disk so that its log
-//! can be cut, and a leader sends them to members that need entries it no longer has. [`snapshot`] describes the format.
+//! [`View::snapshot_chunks`] writes the whole state as a *run* of checksummed chunks, and [`View::change_chunks`] writes only the
+//! changes since an earlier run. A checkpoint is one full run and the incremental runs that follow it. [`Restorer`] merges them and
+//! verifies the result against the hash in the newest run. A member writes checkpoints to disk so that its log can be compacted, and a
+//! leader sends them to members that need compacted entries. [`snapshot`] describes the format.
 //!
 //! # Versions of the program
 //!
-//! What an earlier release cannot carry out waits for the version that all members have agreed on; see
+//! A command that an earlier release cannot apply is refused until all members have agreed on a version that supports it; see
 //! [`cluster_version`].
 //!
 //! # Leases
 //!
-//! A key that is put with a lease is deleted when the lease ends. The machine knows which leases there are and which keys belong
-//! to them, and no time: the leader's clock decides when one has expired; see [`lease`].
+//! A key that is put with a lease is deleted when the lease ends. The machine stores the leases and their keys, but has no clock: the
+//! leader decides when a lease has expired; see [`lease`].
 //!
 //! # Guarded writes
 //!
-//! A write may come with a [`guard`]: a lock that its caller must still hold, and an id under which it is executed at most once.
+//! A write may have a [`guard`]: a lock that its caller must still hold, and a request ID under which it is executed at most once.
 //!
 //! # The catalog
 //!
-//! What the cluster notes for itself, beside the keys of its users and without a revision of theirs, is in the [`catalog`]. Its [`setting`]s
-//! apply to all members from one entry on. The [`register_epoch`] says who holds the registers, which are no part of the machine.
+//! The [`catalog`] stores the cluster's internal data, separately from user keys and without creating revisions. Its [`setting`]s take
+//! effect on all members at the same entry. The [`register_epoch`] lists the members that store the registers, which are not part of
+//! the machine.
 //!
 //! # Transactions across clusters
 //!
-//! A [`transaction`] may change keys of several clusters. This cluster's part of it is prepared in the catalog, with locks on its keys,
-//! and becomes one revision when it is committed. Until then writes to these keys are refused.
+//! A [`transaction`] may change keys in several clusters. This cluster's part is prepared in the catalog, with locks on its keys, and
+//! becomes one revision when it is committed. Until then, writes to these keys are refused.
 //!
 //! # Pending writes
 //!
-//! A write can be kept as it came until a later entry executes or drops it; see [`pending_write`].
+//! A write can be stored unevaluated until a later entry executes or discards it; see [`pending_write`].
 //!
-//! What is not here: the clock by which leases expire, password checks, quotas, watch delivery. This crate must not know about Raft
-//! messages, protobuf, files or sockets.
+//! Lease timers, password checks, quotas and watch delivery are in other crates. This crate must not depend on Raft messages, protobuf,
+//! files or sockets.
 
 mod live;
 pub mod machine;

@@ -25,7 +25,7 @@ struct SharedState {
 #[derive(Debug)]
 struct Live {
     machine: Machine,
-    /// A cached view, shared by all readers until the next turn.
+    /// A cached view, shared by all readers until the writer applies its next batch of entries.
     view: Option<Arc<View>>,
 }
 
@@ -62,7 +62,8 @@ impl StateReader {
         view.get_or_insert_with(|| Arc::new(machine.view())).clone()
     }
 
-    /// Returns the current state without the keys. It is at least as recent as any earlier view and does not wait for a turn.
+    /// Returns the current state without the keys. It is at least as recent as any earlier view, and the call does not wait for the
+    /// writer's current batch.
     pub fn overview(&self) -> Arc<Overview> {
         self.0.overview.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -110,7 +111,7 @@ pub struct StateTurn<'a> {
     aside: Option<Machine>,
 }
 
-/// The result of a turn.
+/// The result of publishing a batch of changes.
 #[derive(Debug)]
 pub struct PublishedState {
     pub overview: Arc<Overview>,
@@ -139,7 +140,7 @@ impl StateTurn<'_> {
         self.aside.as_mut().expect(THERE).apply(index, term, command)
     }
 
-    /// Releases the lock before slow work and continues on a clone. Readers see the current state until the turn is published.
+    /// Releases the lock before slow work and continues on a clone. Readers see the current state until this batch is published.
     pub fn step_aside(&mut self) {
         if let Some(live) = self.live.take() {
             self.shared.tell(&live);
@@ -156,7 +157,7 @@ impl StateTurn<'_> {
         std::mem::replace(old, machine)
     }
 
-    /// Ends the turn. Later views include all of its changes.
+    /// Publishes the batch of changes. Later views include all of them.
     pub fn publish(self) -> PublishedState {
         let (live, replaced) = match self.aside {
             Some(machine) => {
@@ -189,7 +190,7 @@ mod tests {
         Command::DeleteRange(DeleteRange { range: KeyRange::prefix(Bytes::new()), prev_kv: false })
     }
 
-    /// Reads between turns of various lengths. Each view must contain the published state and never change.
+    /// Reads between batches of various lengths. Each view must contain the published state and never change.
     #[test]
     fn views_are_immutable_and_contain_the_published_state() {
         let commands = [put("a", "1"), put("b", "22"), delete_all(), put("a", "333"), Command::Compact { revision: 3 }];

@@ -183,7 +183,7 @@ impl Machine {
     /// The state of a new cluster whose first log entry, of `term`, installed the image.
     ///
     /// # Errors
-    /// [`RestoreRefusal::Invalid`].
+    /// Returns [`RestoreRefusal::Invalid`] if the image is invalid.
     pub fn restored(image: RestoreImage, plan: &RestorePlan, term: u64) -> Result<Machine, StateError> {
         Machine::restored_at(ClusterVersion::SPOKEN, image, plan, term)
     }

@@ -170,7 +170,7 @@ pub fn check(chunk: &[u8]) -> Result<ChunkHeader, ChunkDamage> {
 pub struct RunPosition {
     /// The number of preceding chunks.
     pub sequence: u32,
-    /// The checksum of the chunk before it.
+    /// The checksum of the previous chunk.
     pub crc: u32,
     /// Whether the last chunk has been seen.
     pub is_over: bool,
@@ -211,7 +211,7 @@ fn seal(body: &[u8], place: &mut RunPosition, last: bool) -> Bytes {
 
 // ---- writing ---------------------------------------------------------------------------------------------------
 
-/// The end of a run: the index of the state there, and the checksum of the last chunk.
+/// The end of a full or incremental checkpoint run: the applied index of its state, and the checksum of its last chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RunEnd {
     pub index: u64,

@@ -11,7 +11,7 @@ use crate::error::ArchiveError;
 
 pub(super) fn settle_all(mut sources: Vec<CutSource>) -> Result<Vec<SettledCluster>, ArchiveError> {
     let open: BTreeSet<_> = sources.iter().flat_map(CutSource::open_transactions).collect();
-    // Finishing one transaction can evict the evidence about another, so all of it is collected first.
+    // Collect the evidence for all transactions first, because finishing one transaction can evict the evidence about another.
     let cases: Vec<_> = open.into_iter().map(|id| OpenAtCut::new(&sources, id)).collect();
     for case in cases {
         if let Some(commits) = case.decision()? {
@@ -32,7 +32,7 @@ fn position(group: &[TransactionEvidence], history: ClusterHistory) -> Option<us
 
 struct OpenAtCut {
     id: TransactionId,
-    /// One for each source.
+    /// The evidence from each source cluster.
     evidence: Vec<TransactionEvidence>,
     coordinator: Option<usize>,
     record: Option<TransactionRecord>,
@@ -50,7 +50,7 @@ impl OpenAtCut {
         OpenAtCut { id, evidence, coordinator, record, fate }
     }
 
-    /// The source of each participant. `None` if one is outside the cut.
+    /// The index of each participant's source cluster. `None` if any participant is outside the cut.
     fn participants(&self) -> Option<Vec<usize>> {
         self.record.as_ref()?.participants.iter().map(|one| position(&self.evidence, one.history)).collect()
     }

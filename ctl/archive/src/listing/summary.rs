@@ -9,7 +9,7 @@ use std::mem::discriminant;
 use super::{ArchiveListing, is_failure, is_suspect};
 use crate::name::{ArchiveName, ArchiveObjectKind};
 
-/// Of the older copies of the registers, the last of each such period is kept.
+/// Older copies of the registers are thinned out to the last copy in each period of this length.
 const REGISTERS_PERIOD_US: u64 = 6 * 3600 * 1_000_000;
 
 /// The name that stands for `run` and the next name in the listing, if one name can stand for both.

@@ -9,7 +9,7 @@ use quorate_state::{ClusterVersion, Command, Machine, Put};
 pub const SECOND: u64 = 1_000_000;
 
 pub struct LogRecorder {
-    /// By index.
+    /// The state after each entry, by log index.
     pub states: Vec<Machine>,
     entries: Vec<CommittedEntry>,
 }

@@ -30,7 +30,7 @@ pub(super) enum ClientRequest {
     Range(Range, ReadLevel),
     ReadOnlyTxn(Txn, ReadLevel),
     Write(Command),
-    /// An RPC that is checked only when it is admitted.
+    /// An RPC for root only, whose permission is checked only at admission.
     RootOnly,
 }
 
@@ -53,7 +53,7 @@ enum CallStage {
         read: Box<ReadValidation>,
         poll_at: u64,
     },
-    /// A linearizable state, to confirm that a write is denied.
+    /// Waits for a linearizable read, to confirm that a write must be denied.
     Confirmation,
     Outcome(Command),
 }

@@ -16,7 +16,7 @@ use crate::oracle::{BrokenPromise, hold};
 
 #[derive(Debug, Default)]
 pub(super) struct FencedTransfers {
-    /// A fenced transfer's request hash is its position here, counted from 1.
+    /// The fences of fenced transfers. Each transfer's request hash is its 1-based index in this list.
     fences: Vec<Fence>,
     /// Transfers whose lock was lost before their votes were counted.
     doomed: BTreeSet<TransactionId>,
@@ -34,7 +34,7 @@ impl FencedTransfers {
     }
 }
 
-/// The fence of the locker that holds the lock in this view.
+/// Returns the fencing token of the client that holds the lock in this view.
 fn holder(view: &View) -> Option<Fence> {
     let queue = view.range(&Range { range: KeyRange::prefix(LINE), ..Range::default() }).ok()?.kvs;
     let first = queue.iter().min_by_key(|kv| kv.create_revision)?;
@@ -76,7 +76,7 @@ impl Federation {
                     continue;
                 }
                 let id = TransactionId { coordinator: history(at), number };
-                // If it commits, it precedes everything that the next holder of the lock does.
+                // If the transaction commits, it must be ordered before every call of the next lock holder.
                 self.history.complete(HistoryCall::Transaction(id));
                 if record.is_voting() && self.fenced.doomed.insert(id) {
                     self.count("transactions that lost their lock");

@@ -17,7 +17,7 @@ use crate::oracle::BrokenPromise;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum HistoryCall {
     Transaction(TransactionId),
-    /// By the number of the client's call.
+    /// A client call, identified by its number.
     Client(u64),
     /// A write that no recorded call made, by cluster and log index.
     Entry(usize, Index),
@@ -25,7 +25,7 @@ pub(super) enum HistoryCall {
     Instant(u64),
 }
 
-/// A call saw these keys as they were at a log index.
+/// The keys that a call read, and the log index at which it read them.
 #[derive(Debug)]
 struct ObservedKeys {
     call: HistoryCall,
@@ -94,7 +94,7 @@ impl FederationHistory {
         self.reads.push(ObservedKeys { call, cluster, index, ranges });
     }
 
-    /// Call for each cluster's commands in log order.
+    /// Records the keys that an applied command accessed. Call this for each cluster's commands in log order.
     pub(super) fn record_entry(&mut self, cluster: usize, proposal: &Proposal, applied: &Applied) {
         let command = match proposal.command.without_caller() {
             Command::Guarded { write, .. } => &**write,
@@ -136,7 +136,7 @@ impl FederationHistory {
         Err(BrokenPromise(format!("I20 each of these calls must precede the next, and the last the first: {cycle:?}")))
     }
 
-    /// A chain of instants keeps the number of edges linear.
+    /// Adds the real-time ordering edges. Routing them through a chain of timestamps keeps the number of edges linear.
     fn add_real_time(&self, graph: &mut PrecedenceGraph) {
         let mut instants: Vec<u64> = self.returned.values().copied().collect();
         instants.sort_unstable();

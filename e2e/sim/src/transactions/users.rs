@@ -99,7 +99,7 @@ pub(super) struct SimUsers {
     results: Vec<AccessResult>,
     /// The logins of writes, by call.
     writers: BTreeMap<u64, Login>,
-    /// Each model holds from its index on. Filled when the log is replayed.
+    /// The permission models, each valid from its log index onward. Filled when the log is replayed.
     models: Vec<(Index, PermissionModel)>,
 }
 
@@ -149,7 +149,7 @@ impl SimUsers {
         self.writers.insert(call, login);
     }
 
-    /// Call for each command in log order. `call` is the client call that proposed it.
+    /// Checks a command against the permission model. Call this in log order. `call` is the client call that proposed the command.
     pub(super) fn check_entry(
         &mut self,
         proposal: &Proposal,
@@ -177,7 +177,7 @@ impl SimUsers {
         Ok(())
     }
 
-    /// Call after the log was replayed.
+    /// Checks the clients' results against the permission models. Call this after the log has been replayed.
     pub(super) fn check_results(&self) -> Result<(), BrokenPromise> {
         let model_at = |index| self.models.partition_point(|(from, _)| *from <= index) - 1;
         for result in &self.results {

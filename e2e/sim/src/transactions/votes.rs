@@ -1,4 +1,4 @@
-//! Requests to prepare, which wait for the vote holds of earlier reads as they do in a member.
+//! Delays Prepare requests until earlier reads release their holds on votes, as a real member does.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +47,7 @@ impl Federation {
         self.votes.holds.entry(process).or_default().update(update, self.now / 1_000);
     }
 
-    /// Other commands are proposed at once.
+    /// Proposes a Prepare after earlier reads have released their holds, and any other command immediately.
     pub(super) fn propose_after_reads(
         &mut self,
         call: u64,

@@ -23,13 +23,13 @@ const BETWEEN_ADMINISTRATION_US: (u64, u64) = (100_000, 700_000);
 const LINK_DELAYS_US: [u64; 4] = [0, 0, 40_000, 200_000];
 /// Keys that ordinary writes create and delete among the accounts.
 const NOTES: u64 = 3;
-/// Under contention: enough keys for no two open transactions to share one, and the number of concurrent readers.
+/// For the contention workload: enough keys that no two open transactions share a key, and the number of concurrent readers.
 const BUSY_KEYS: u64 = 1_000;
 const BUSY_READERS: usize = 4;
 
 #[derive(Debug)]
 pub(crate) struct FederationWorkload {
-    /// No faults, and 200 transactions per second on one range that clients read without a pause.
+    /// Selects the contention workload: no faults, and 200 transactions per second on one range that clients read continuously.
     pub(super) is_contended: bool,
     pub(super) has_users: bool,
     pub(super) link_delays_us: [[u64; CLUSTERS]; CLUSTERS],
@@ -194,7 +194,8 @@ impl Federation {
         (Protocol::TwoPhase, (0..CLUSTERS).filter(|cluster| *cluster != omitted).collect())
     }
 
-    /// A participant's operations are the position of its share in `self.shares`.
+    /// Builds the request that begins a transaction. Each participant's operations are stored in `self.shares` and sent as an index
+    /// into it.
     fn enlist(&mut self, protocol: Protocol, lock_wait_ms: u64, shares: Vec<(usize, Txn)>) -> BeginTransaction {
         self.begun += 1;
         let invoked = self.history.now();

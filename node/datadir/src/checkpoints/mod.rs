@@ -216,7 +216,7 @@ impl Snapshots {
         self.taken.load(Ordering::Relaxed)
     }
 
-    /// The newest checkpoint there is.
+    /// Returns the newest checkpoint on disk.
     pub fn newest(&self) -> Option<Chain> {
         self.current().clone()
     }

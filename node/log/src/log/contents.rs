@@ -46,7 +46,7 @@ impl TermIndex {
         }
     }
 
-    /// Whether the log holds the mark's (index, term), so that entries above it stay.
+    /// Whether the log contains the snapshot mark's (index, term), in which case the entries after the mark are kept.
     pub(super) fn holds(&self, mark: &SnapshotMeta) -> bool {
         self.term_at(mark.index) == Some(mark.term)
     }
@@ -122,7 +122,7 @@ impl Segments {
     pub(super) fn active(&self) -> u64 {
         self.items.back().map_or(0, |item| item.0)
     }
-    /// Removes and returns the finished segments that have no entry above the mark.
+    /// Removes and returns the finished segments that have no entry after the snapshot mark.
     pub(super) fn drop_behind(&mut self, mark: Index) -> Vec<u64> {
         let mut dropped = Vec::new();
         while self.items.len() > 1 && self.items[0].1 <= mark {

@@ -12,7 +12,7 @@ use super::{Log, RESERVE_NAME, SPARE_NAME, failed, segment_name};
 const IDLE_CHUNK_BYTES: u64 = 1 << 20;
 /// Bytes zeroed after an append under load. Takes a fraction of the time of one flush.
 const PACE_CHUNK_BYTES: u64 = 256 << 10;
-/// Number of calls to skip after a spare ran out of space: about 30 seconds on an idle log.
+/// The number of calls to skip after preallocation ran out of space. This is about 30 seconds on an idle log.
 const SPARE_PAUSE_CALLS: u32 = 64;
 
 /// A segment that is being filled with zeros ahead of its use.
@@ -26,22 +26,22 @@ pub(crate) struct Spare {
 /// Available space on the log's volume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VolumeSpace {
-    /// Free on the volume.
+    /// The free space on the volume.
     pub free_bytes: u64,
-    /// Preallocated in the spare and the reserve.
+    /// The space that is preallocated for the next segment and the reserve file.
     pub reserved_bytes: u64,
     /// Writes that add data must be rejected. The remaining space is for votes and for operations that free space.
     pub is_low: bool,
 }
 
 impl<D: Disk> Log<D> {
-    /// Does one small piece of work that is not urgent: removes a dropped segment, or fills the reserve and then the next
-    /// segment with zeros. Returns whether more is waiting. The log thread calls it when it has nothing to append.
+    /// Does one small unit of background work: removes an obsolete segment, or zero-fills part of the reserve file or, after that, of
+    /// the next segment. Returns whether more work remains. The log thread calls this when it has nothing to append.
     pub fn do_background_work(&mut self) -> Result<bool, LogError> {
         self.do_some_background_work(IDLE_CHUNK_BYTES)
     }
 
-    /// Does background work under load. Called after an append, it keeps enough pace to have the next segment ready in time.
+    /// Preallocates part of the next segment. Under load it is called after each append, so that the segment is ready in time.
     pub fn prepare_next_segment(&mut self) -> Result<(), LogError> {
         let filled_bytes = self.spare.as_ref().map_or(0, |spare| spare.filled_bytes);
         let wanted_bytes = if self.has_reserve { 2 * self.tail.offset_bytes } else { self.options.segment_bytes };
@@ -68,7 +68,8 @@ impl<D: Disk> Log<D> {
         result
     }
 
-    /// Renames the spare to the reserve. Its zeros are already durable, so a reserve found at open is always complete.
+    /// Turns the preallocated spare segment into the reserve file by renaming it. Its zeros are already durable, so a reserve file
+    /// found at open is always complete.
     fn set_aside(&mut self) -> Result<bool, LogError> {
         let Some(spare) = self.spare.take() else { return Ok(true) };
         if let Err(error) = self.disk.rename(SPARE_NAME, RESERVE_NAME) {
@@ -113,7 +114,7 @@ impl<D: Disk> Log<D> {
             self.spare_pause -= 1;
             return Ok(false);
         }
-        // Start a spare only if it fits, so that preallocation never fills the volume.
+        // Preallocate the next segment only if it fits, so that preallocation never fills the volume.
         let free_bytes = self.disk.free_bytes().map_err(failed("measuring the free space", "."))?;
         if free_bytes < self.options.segment_bytes {
             return Ok(false);
@@ -141,7 +142,7 @@ impl<D: Disk> Log<D> {
         Ok(false)
     }
 
-    /// Frees space by removing the spare or else the reserve. Returns false if neither exists.
+    /// Frees space by removing the preallocated spare segment or, if there is none, the reserve file. Returns false if neither exists.
     pub(super) fn give_up_room(&mut self) -> io::Result<bool> {
         if let Some(spare) = self.spare.take() {
             self.disk.close(spare.file);

@@ -91,7 +91,7 @@ fn read_record(rest: &mut Bytes, entries: &mut Vec<Option<Entry>>) -> Option<()>
     let before = rest.len();
     for _ in 0..take(rest, 4, "entry count").ok()?.get_u32_le() {
         if before - rest.len() == len {
-            // The count is damaged.
+            // The record's entry count is damaged.
             break;
         }
         entries.push(decode_entry_frame(rest).ok()?.ok());

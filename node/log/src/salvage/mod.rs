@@ -1,8 +1,8 @@
 //! Reads as much as possible of a log that may be damaged, for recovery from a cluster's last disk.
 //!
-//! Unlike recovery at startup, salvage needs only the entries after a checkpoint, and neither votes nor earlier entries. It
-//! therefore continues at the next valid batch header. Stored values cannot pose as headers, because header checksums are salted.
-//! Salvage changes nothing on disk, and its result must not be used for voting.
+//! Unlike recovery at startup, salvage needs only the entries after a checkpoint, and neither votes nor earlier entries. It therefore
+//! continues at the next valid batch header. Stored values cannot be mistaken for headers, because header checksums are salted. Salvage
+//! changes nothing on disk, and its result must not be used for voting.
 
 mod damaged_batch;
 mod runs;
@@ -20,7 +20,7 @@ use crate::recover::{check_meta, corrupt, read_meta};
 use damaged_batch::DamagedBatch;
 use runs::Runs;
 
-/// Fills a block that the device cannot read. The value is arbitrary, but unlikely to fill a block of a stored value.
+/// The filler byte for a block that the device cannot read. The value is arbitrary, but a stored value is unlikely to consist of it.
 const UNREADABLE_BYTE: u8 = 0xd7;
 
 /// The result of [`salvage_log`].
@@ -132,9 +132,9 @@ struct Scan {
     runs: Runs,
     /// The sequence number of the last batch that was processed.
     last_seq: Option<u64>,
-    /// The header checksum of that batch, if it is known.
+    /// The header checksum of the last processed batch, if it is known.
     chain: Option<u32>,
-    /// Invalid bytes after that batch. The next valid header shows whether they were a batch, and which entries it had.
+    /// Invalid bytes after the last processed batch. The next valid header shows whether they were a batch, and which entries it had.
     pending: Option<(LogDamage, DamagedBatch)>,
     damage: Vec<LogDamage>,
 }

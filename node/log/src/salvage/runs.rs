@@ -16,7 +16,8 @@ pub(super) struct Runs {
     next_index: Option<Index>,
     mark: SnapshotMeta,
     follows_damage: bool,
-    /// The entry after the checkpoint was appended right after damage, which may hide the mark that discarded earlier entries.
+    /// Whether the first entry after the checkpoint directly follows damaged data. That data may have held a snapshot mark that
+    /// discarded the earlier entries.
     resumes_after_damage: bool,
 }
 
@@ -50,7 +51,7 @@ impl Runs {
         }
     }
 
-    /// Records that a truncation or a mark may be missing at this point.
+    /// Records that the damaged data at this point may have held a truncation or a snapshot mark.
     pub(super) fn note_damage(&mut self) {
         self.follows_damage = true;
     }

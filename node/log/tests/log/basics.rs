@@ -270,7 +270,7 @@ fn each_record_changes_what_the_log_holds_as_it_says_and_no_more() {
     let histories = [
         // A mark that conflicts with the log discards all entries, including later ones.
         vec![run(1, 1, 9), Record::SnapshotMark(mark(5, 3)), run(3, 6, 7)],
-        // A mark in the middle keeps exactly what is above it, over several segments.
+        // A snapshot mark in the middle of the log keeps exactly the entries after it, which span several segments.
         vec![run(1, 1, 40), run(1, 41, 80), Record::SnapshotMark(mark(38, 1)), run(1, 81, 82)],
         vec![run(1, 1, 40), run(1, 41, 80), Record::SnapshotMark(mark(40, 1)), run(1, 81, 120), run(1, 121, 160)],
         vec![run(1, 1, 30), Record::TruncateTo(12), run(2, 13, 14), Record::SnapshotMark(mark(12, 1))],

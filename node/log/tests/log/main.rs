@@ -77,7 +77,8 @@ impl Model {
 
 pub(crate) type Batch = Vec<(WriteSeq, Record)>;
 
-/// A run with votes, appends of several sizes, truncations, marks that keep and marks that replace, over many segments.
+/// Returns batches that span many segments: votes, appends of several sizes, truncations, and snapshot marks that keep or discard later
+/// entries.
 pub(crate) fn script() -> Vec<Batch> {
     let mut seq = 0;
     let mut batch = |records: Vec<Record>| -> Batch {

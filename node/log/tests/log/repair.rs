@@ -41,7 +41,7 @@ fn open_or_repair(disk: &FaultyDisk, hints: &[SnapshotMeta], peer: &Peer) -> Res
     }
 }
 
-/// Every entry that was ever appended by the script, also the ones truncated later: several per index.
+/// Returns every entry that the script appends, including those truncated later, so an index can have several entries.
 fn peer_of_script() -> Peer {
     let mut peer = Peer::new();
     for batch in crate::script() {
@@ -56,7 +56,7 @@ fn peer_of_script() -> Peer {
     peer
 }
 
-/// A log over several segments with all kinds of records, nothing dropped, its tail sealed.
+/// Builds an uncompacted log that spans several segments and has every record type. Its last batch is recorded as durable.
 fn long_log() -> (FaultyDisk, Model, Peer) {
     let disk = FaultyDisk::new(3);
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
@@ -175,7 +175,7 @@ fn every_flipped_byte_is_harmless_repaired_exactly_or_refused() {
         let bytes = disk.medium(&name).expect("is there");
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         for (at, byte) in bytes[..used].iter().enumerate() {
-            // Runs of padding matter little: a sample of them is enough.
+            // Zero bytes are mostly padding, so test only a sample of them.
             if *byte == 0 && !rng.chance(60) {
                 continue;
             }
@@ -335,7 +335,7 @@ fn a_log_with_snapshot_marks_is_repaired() {
     assert!(tally.repaired > tally.refused, "{tally:?}");
 }
 
-/// A log whose first segments are mostly behind the mark, with a vote in each part.
+/// Builds a log whose first segments are mostly covered by the snapshot mark, with votes before and after the mark.
 fn compacted_log() -> (FaultyDisk, Model) {
     let disk = FaultyDisk::new(3);
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");

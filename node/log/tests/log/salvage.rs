@@ -38,7 +38,7 @@ fn indexes(entries: &[Entry]) -> Vec<u64> {
     entries.iter().map(|entry| entry.index).collect()
 }
 
-/// Every header and the first records of each batch, and a sample of the other bytes.
+/// Returns the offsets to corrupt: every header, the first records of each batch, and a sample of the other bytes.
 fn offsets(bytes: &[u8]) -> impl Iterator<Item = usize> {
     let starts_structure = |offset: usize| bytes[offset / BLOCK_BYTES * BLOCK_BYTES] == b'Q';
     (0..bytes.len()).filter(move |offset| {

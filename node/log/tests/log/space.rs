@@ -138,7 +138,7 @@ fn a_spare_without_room_is_dropped_and_tried_again_later_and_nothing_else_stops(
     }
 }
 
-/// A full volume, a quota, a limit on the length of files, and too many open files in the process or on the machine.
+/// The errno values for a full volume, an exceeded quota, the file size limit, and too many open files per process and per system.
 const SHORTAGES: [i32; 5] = [28, 122, 27, 24, 23];
 
 #[test]

@@ -167,14 +167,14 @@ fn timely_renewals_write_no_entries() {
             assert!((1..=100).all(|id| lessor.renew(id).expect("the lease exists").command.is_none()));
         }
     }
-    // All clients stop at once, and one entry records all remainders.
+    // All clients stop at once, and one entry records the remaining time of every lease.
     assert!((100..106).all(|half| lessor.look(at(5 * half), 1, &view)));
     let Some(Command::LeaseRemainders(noted)) = lessor.note() else { panic!("they are abandoned") };
     assert_eq!((noted.remainders.len(), LeaseRemainder::to_micros(noted.remainders[0].seconds)), (100, 3 * SECOND_US));
     assert!(lessor.renew(7).expect("the lease exists").command.is_some());
 }
 
-// Random schedules.
+// Randomized tests of lease expiry.
 
 /// A bug that the random schedules must detect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -188,9 +188,9 @@ enum Bug {
     NoProof,
     /// A lease is renewed after its expiry was issued.
     LateRenewal,
-    /// A renewal is acknowledged while the log still records a remainder.
+    /// A renewal is acknowledged before the logged remaining time is cleared.
     BesideLog,
-    /// A remainder takes effect although it was issued before the last renewal.
+    /// A logged remaining time takes effect although it was issued before the last renewal.
     LateNote,
 }
 
@@ -216,7 +216,7 @@ struct World {
     clocks: [u64; 3],
     expiries: Vec<Command>,
     renewals: Vec<KeepAlive>,
-    /// Remainder commands in flight, each with the renewal that waits for it, if any.
+    /// In-flight commands that log remaining times, each with the renewal that waits for it, if any.
     notes: Vec<(LeaseRemainders, Option<KeepAlive>)>,
     /// The time until which each client can rely on its lease.
     promised: BTreeMap<i64, u64>,
@@ -265,7 +265,7 @@ impl World {
 
     fn grant_or_revoke(&mut self) {
         let (id, ttl) = (1 + self.below(4).cast_signed(), 1 + self.below(4));
-        // Only longer leases get remainders without a leader change.
+        // Without a leader change, the remaining time is logged only for longer leases, so generate some.
         let ttl = if self.below(3) == 0 { ttl + 4 } else { ttl };
         if apply(&mut self.machine, self.term, &Command::LeaseGrant { id, ttl: ttl.cast_signed() }) {
             self.promised.insert(id, self.now + 10 * ttl);
@@ -312,7 +312,7 @@ impl World {
         }
     }
 
-    /// Applies a remainder command. They can arrive in any order.
+    /// Applies a command that logs remaining times. These commands can arrive in any order.
     fn write_note(&mut self, mut noted: LeaseRemainders, renewal: Option<KeepAlive>) {
         if self.bug == Bug::LateNote {
             noted.number = u64::MAX;

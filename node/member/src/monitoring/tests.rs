@@ -62,7 +62,7 @@ fn lag_is_reset_for_removed_members_and_new_terms() {
     assert!(lags.replicas.is_empty() && lags.ends.is_empty(), "a follower knows nothing of others");
 }
 
-/// Whatever the load, the memory is bounded, and every age is right within a few hundredths.
+/// Memory use is bounded under any load, and every lag is accurate to a few percent.
 #[test]
 fn a_long_absence_is_measured_in_little_memory() {
     let mut lags = ReplicaLags::default();

@@ -1,4 +1,5 @@
-//! The member that received a write asks the current leader for its replicas until it gets an answer or times out.
+//! Waiting for replication on the member that received a write. It asks the current leader which replicas have the write, until it gets
+//! a response or times out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use crate::member::Member;
 /// The leader answers at the timeout, so a member waits at least this much longer. It covers the round trip of a distant follower.
 const ANSWER_GRACE_US: u64 = 1_000_000;
 
-/// What a client of this member waits for after its proposal.
+/// The event that a client of this member waits for after its write was proposed.
 #[derive(Debug)]
 enum Wanted {
     /// The replicas of a committed write.
@@ -26,7 +27,7 @@ enum Wanted {
 struct ReplicaQuestion {
     wanted: Wanted,
     until: Time,
-    /// When the question is repeated or abandoned.
+    /// When the request to the leader is next repeated, or abandoned.
     due: Time,
 }
 
@@ -75,7 +76,7 @@ impl ReplicaQuestions {
         self.kept.get(&kept).copied().into_iter().for_each(|token| drop(self.take(token)));
     }
 
-    /// Repeats all questions now, because the leader has changed.
+    /// Resends all requests now, because the leader has changed.
     pub(crate) fn hurry(&mut self, now: Time) {
         for (token, question) in &mut self.questions {
             if let Wanted::Replicas { .. } = question.wanted {
@@ -86,7 +87,7 @@ impl ReplicaQuestions {
         }
     }
 
-    /// Fails all questions, because the member stops.
+    /// Fails all waiting requests, because the member is stopping.
     pub(crate) fn end(&mut self, out: &mut Vec<MemberEffect>) {
         let unanswered = std::mem::take(self).questions;
         out.extend(unanswered.into_iter().map(|(token, question)| question.wanted.unanswered(token)));
@@ -121,7 +122,7 @@ impl Member {
         self.asking.add(token, ReplicaQuestion { wanted: Wanted::Decision { kept }, until, due: until });
     }
 
-    /// Sends the questions that are due, and abandons those that have timed out.
+    /// Sends the requests that are due to the leader, and abandons those that have timed out.
     pub(crate) fn ask_leader(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         while let Some((_, token)) = self.asking.due.first().copied().filter(|(due, _)| *due <= now) {
             let question = self.asking.take(token).expect("every due token has a question");
@@ -155,7 +156,7 @@ impl Member {
                 let message = PeerMessage::ReplicasAsked { number: token.0, index, demand, within_us };
                 out.push(MemberEffect::Tell { to, message });
             }
-            // It is repeated when there is a leader.
+            // The request is resent once a leader is known.
             None => {}
         }
     }

@@ -1,4 +1,4 @@
-//! What an executed request changed, for errors that must report this without the response.
+//! Summarizes the effect of an executed request, for errors that must report it without the response.
 
 use quorate_state::{Command, Range, Response, Txn, TxnOp};
 
@@ -23,13 +23,13 @@ impl WriteEffect {
         }
     }
 
-    /// The effect that a complete response shows.
+    /// Derives the effect from a complete response.
     pub fn of_response(response: &Response) -> WriteEffect {
         let succeeded = if let Response::Txn(txn) = response { Some(txn.succeeded) } else { None };
         WriteEffect { revision: response.revision(), succeeded, has_written: Some(contains_write(response)) }
     }
 
-    /// If the branch that ran has only ranges, a read-only `Txn` that returns the same results from history.
+    /// If the executed branch has only range reads, returns a read-only `Txn` that repeats them at the original revision.
     pub fn repeatable_reads(self, command: &Command) -> Option<Txn> {
         let pinned = |op: &TxnOp| match op {
             TxnOp::Range(range) if range.revision > 0 => Some(op.clone()),
@@ -51,7 +51,8 @@ fn txn_of(command: &Command) -> Option<&Txn> {
     }
 }
 
-/// A delete that found no key counts: it may repeat a delete that has not reached the replicas.
+/// Whether the response includes a put or delete. A delete that found no key counts, because it may repeat a delete that has not
+/// reached the replicas.
 fn contains_write(response: &Response) -> bool {
     match response {
         Response::Range(_) => false,

@@ -40,7 +40,7 @@ impl FailureDomains {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ReplicaState {
     pub has_it: bool,
-    /// See [`is_there`].
+    /// Whether the voter is available. See [`is_there`].
     pub is_there: bool,
     /// Time from the leader's append until the voter had the write, if still known.
     pub after_us: Option<u64>,

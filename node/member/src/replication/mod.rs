@@ -41,7 +41,7 @@ pub use policy::{POLICY_BYTES_MAX, PolicyError, ReplicationPolicy};
 pub use report::ReplicationReport;
 pub(crate) use watching::Watching;
 
-/// What must be true of a write before it is acknowledged.
+/// The replication requirement that a write must meet before it is acknowledged.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct ReplicationDemand {
     pub policy: ReplicationPolicy,

@@ -1,4 +1,4 @@
-//! Decides what the client of a write is told.
+//! Decides which response the client of a write receives.
 //!
 //! The shell proposes the write, as a pending write if it may be rolled back, and passes the result to [`after_apply`]. If that
 //! returns [`WriteProgress::AwaitReplicas`], the shell asks the leader and passes the report to [`ExecutedWrite::after_replicas`].
@@ -69,7 +69,8 @@ impl ExecutedWrite {
     pub fn after_replicas(self, report: Option<ReplicationReport>) -> WriteOutcome {
         match report {
             Some(report) if report.is_met() => self.done(Some(report)),
-            // An error would claim a write. The report still shows which replicas may lack the data that was read.
+            // The request wrote nothing, and an error would imply that it did. The report still shows which replicas may lack the data
+            // that was read.
             report if self.effect.has_written == Some(false) => self.done(report.map(ReplicationReport::skip_missing)),
             report => WriteOutcome::NotReplicated { effect: self.effect, report },
         }

@@ -22,7 +22,7 @@ const MARKS: &str = "(),\"*";
 /// The members that must store a write durably before it is acknowledged.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub enum ReplicationPolicy {
-    /// A majority of the voters: what every committed write has.
+    /// A majority of the voters, which every committed write satisfies.
     #[default]
     Majority,
     All,

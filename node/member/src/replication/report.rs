@@ -4,12 +4,12 @@ use std::fmt;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// The most replicas in one list.
+/// The maximum number of replicas in one list.
 const REPLICAS_MAX: usize = 256;
-/// The longest name, which is a failure domain followed by a member name.
+/// The maximum length of a replica name, which is a failure domain followed by a member name.
 const NAME_BYTES_MAX: usize = 1_024;
 
-/// How far a policy was met, as a leader saw it.
+/// The leader's report of which replicas have a write, compared with those that the policy requires.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ReplicationReport {
     /// How many replicas the policy waited for, and how many of them have the write.
@@ -57,7 +57,7 @@ impl ReplicationReport {
         worse
     }
 
-    /// `zone-a=1.2ms, zone-b=0.9ms`
+    /// Formats the acknowledging replicas and their latencies, as in `zone-a=1.2ms, zone-b=0.9ms`.
     pub fn acked_text(&self) -> String {
         let one = |(name, after_us): &(String, Option<u64>)| match after_us {
             Some(after_us) => format!("{name}={}.{}ms", after_us / 1_000, after_us % 1_000 / 100),
@@ -110,7 +110,7 @@ impl ReplicationReport {
 }
 
 impl fmt::Display for ReplicationReport {
-    /// `2/3 replicas acknowledged; missing: zone-c`
+    /// Formats the report, as in `2/3 replicas acknowledged; missing: zone-c`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{} replicas acknowledged", self.held, self.needed)?;
         if self.missing.is_empty() { Ok(()) } else { write!(f, "; missing: {}", self.missing.join(", ")) }

@@ -76,7 +76,8 @@ impl Course {
 #[derive(Debug, Default)]
 pub(crate) struct Watching {
     awaited: BTreeMap<Awaiter, Awaited>,
-    /// Requests by requirement, in index order. If one is not met, no later one is.
+    /// The requests, grouped by replication requirement and ordered by index. If a request is not satisfied, no later one in its group
+    /// is.
     by_demand: BTreeMap<Arc<ReplicationDemand>, BTreeSet<(Index, Awaiter)>>,
     due: BTreeSet<(Time, Awaiter)>,
     /// Whether anything changed since the requests were last evaluated.
@@ -89,7 +90,7 @@ pub(crate) struct Watching {
     applied: BTreeMap<MemberId, Course>,
     /// The index up to which followers were last asked to report their applied index, and when.
     asked_upto: (Index, Time),
-    /// The index of the last pending write that has been picked up.
+    /// The index of the last pending write that this leader has started to track.
     pub(super) pending_seen: Index,
 }
 

@@ -21,13 +21,13 @@ fn ask(bench: &mut Bench, index: Index, demand: ReplicationDemand, within_us: u6
     bench.step(MemberInput::AwaitReplicas { token: QUESTION, index, demand: Arc::new(demand), within_us })
 }
 
-/// The only report, as text.
+/// Returns the replication report among the effects as text. There is at most one.
 fn said(told: &Told) -> Option<String> {
     let [(QUESTION, report)] = &told.replicated[..] else { return None };
     Some(report.as_ref().map_or("unknown".to_owned(), ReplicationReport::to_string))
 }
 
-/// This member leads, and a write of its client has reached one other member.
+/// Returns a leader that has replicated a client's write to one other member.
 fn written() -> (Bench, Term, Index) {
     let mut bench = Bench::new(MemberSettings::default());
     let term = bench.lead();
@@ -189,7 +189,7 @@ fn keep(policy: &str, incarnation: u64) -> Command {
     })
 }
 
-/// This member leads, and a pending write of its client is committed.
+/// Returns a leader that has committed a client's pending write.
 fn kept(policy: &str) -> (Bench, Term, Index) {
     let settings = MemberSettings::default();
     let mut bench = Bench::new(settings);

@@ -1,4 +1,4 @@
-//! What an administrator may decide at a coordinator.
+//! Tests of the manual decisions that a coordinator accepts.
 
 use quorate_patterns::TransactionState::{Aborting, Committing, PreCommitting, Preparing};
 use quorate_patterns::resolution::{CoordinatorCase, ResolutionRequest, ShareStatus, TransactionEvidence};
@@ -26,7 +26,8 @@ fn evidence(cluster: u64, word: &str) -> Option<TransactionEvidence> {
     })
 }
 
-/// One word for each participant; `!` names it in `gone`. Three participants use three-phase commit.
+/// `participants` has one word per participant, and `!` marks those that the request lists in `gone`. With three participants, the
+/// transaction uses three-phase commit.
 fn resolve(incarnation: u64, state: TransactionState, participants: &str, commits: Option<bool>) -> String {
     let words: Vec<(u64, &str)> = (1..).zip(participants.split(' ')).collect();
     let enlisted =

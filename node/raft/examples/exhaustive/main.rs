@@ -1,8 +1,8 @@
 //! The long exhaustive search: `cargo run --release -p quorate-raft --example exhaustive -- --states 10000000`.
 //!
 //! `--states N` is the budget of distinct states for all scopes together, `--seconds N` the time limit (600), and `--scope WORDS`
-//! searches only scopes whose name contains the words. Prints one line per scope; ends with an error at the first
-//! schedule that breaks an invariant, and prints it.
+//! searches only scopes whose name contains the words. The program prints one line per scope. At the first schedule that violates an
+//! invariant, it prints the schedule and fails.
 
 mod search;
 
@@ -34,7 +34,7 @@ fn args() -> Result<Args, String> {
     Ok(args)
 }
 
-/// Scopes are searched side by side, each by one thread.
+/// The number of scopes that are searched in parallel, with one thread each.
 const THREADS: usize = 2;
 
 struct Work {

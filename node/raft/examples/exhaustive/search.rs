@@ -72,7 +72,7 @@ impl Scope {
         }
     }
 
-    /// The bounds in words.
+    /// Describes the bounds as text.
     pub fn bounds(&self) -> String {
         let mut text = format!(
             "{} voters, {} terms, {} entries, {} proposals, {} under way",
@@ -186,7 +186,7 @@ struct Flight {
     msg: Msg,
 }
 
-/// The history that later steps must be consistent with.
+/// The global history, with which every later step must be consistent.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 struct Truth {
     leaders: BTreeMap<Term, MemberId>,
@@ -353,7 +353,7 @@ struct Origin {
 struct Successor {
     /// The position of the action among those of the parent world.
     act: usize,
-    /// How its members were renamed.
+    /// The permutation of member IDs that was applied to the successor.
     order: u8,
     world: World,
 }
@@ -573,7 +573,7 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// A message is as good as lost if it has no effect now and its term is below the one on its receiver's disk.
+    /// Whether a message can be treated as lost: it has no effect now, and its term is below the term on its receiver's disk.
     fn is_dead(&mut self, world: &World, flight: u32) -> Result<bool, String> {
         let Flight { to, msg, .. } = self.flights.get(flight);
         let (to, term) = (*to, msg.term());
@@ -902,7 +902,7 @@ fn check_commit(truth: &mut Truth, node: &Node, was_leader: bool, entries: &[Ent
     Ok(())
 }
 
-// One member.
+// The transitions of a single member.
 
 type Made = (Member, Vec<Flight>, Vec<Told>);
 

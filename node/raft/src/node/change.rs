@@ -18,7 +18,8 @@ use crate::wire::Msg;
 use super::leader::Leader;
 use super::{Node, Role};
 
-/// A change of the voters that is waiting for its barrier. It is not in the log yet.
+/// A change of the voters that waits until a majority of the new voters has stored a no-op entry, the barrier. The change is not in the
+/// log yet.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct ProposedChange {
     token: Token,

@@ -18,7 +18,7 @@ use super::{Node, Role};
 impl Node {
     pub(super) fn schedule_election(&mut self) {
         let (min, max) = self.settings.election_us;
-        // A promise from before the restart also forbids this member to vote for itself.
+        // A refusal to vote that began before the restart also prevents this member from voting for itself.
         let from = self.now.max(Time(self.refuse_until.0.saturating_sub(min)));
         self.election_due = from.after(self.rng.between(min, max));
     }
@@ -92,7 +92,7 @@ impl Node {
         }
     }
 
-    // The voter's side.
+    // Handling of vote requests on a voter.
 
     pub(super) fn on_pre_vote(&mut self, from: MemberId, term: Term, last: LogPosition, out: &mut Vec<Effect>) {
         // While the voter's term is not durable, it could not send a real vote either.
@@ -166,7 +166,7 @@ impl Node {
         true
     }
 
-    // The candidate's side.
+    // Handling of vote responses on a candidate.
 
     pub(super) fn on_pre_vote_reply(&mut self, from: MemberId, term: Term, granted: bool, out: &mut Vec<Effect>) {
         if !granted && term > self.hard.term {

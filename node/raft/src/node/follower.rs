@@ -202,8 +202,8 @@ impl Node {
         self.send(to, Msg::SnapshotReply { term: self.hard.term, index }, out);
     }
 
-    /// The snapshot is durable, so the old log can be dropped. After a crash before the mark is written, the checkpoint
-    /// serves as the mark.
+    /// The snapshot is durable, so the old log can be dropped. After a crash before the snapshot mark is written, recovery derives the
+    /// mark from the checkpoint.
     pub(super) fn on_installed(&mut self, index: Index, out: &mut Vec<Effect>) {
         let Some(meta) = self.installing.take_if(|meta| meta.index == index) else { return };
         self.log = Log::behind(meta.position());

@@ -165,8 +165,8 @@ impl Node {
         self.replicate_all(out);
     }
 
-    /// Runs before an index is assigned, so a refused command never takes effect. Charges an admitted command to the
-    /// budget.
+    /// Decides whether to accept a command, and charges it to the size budget. This runs before an index is assigned, so a refused
+    /// command never takes effect.
     fn admit(&mut self, _token: Token, data: &Bytes) -> Result<Admission, Refusal> {
         let Role::Leader(leader) = &mut self.role else {
             return Err(Refusal::NotLeader { leader: self.leader });
@@ -187,7 +187,7 @@ impl Node {
             (self.unapplied_bytes, self.settings.unapplied_bytes_max),
         ];
         for (used, limit_bytes) in budgets {
-            // An unused budget accepts one command of any valid size.
+            // If none of the budget is in use, one command of any valid size is accepted.
             if used > 0 && used + bytes > limit_bytes {
                 return Err(Refusal::Overloaded { uncommitted_bytes: used, limit_bytes });
             }
@@ -205,7 +205,7 @@ impl Node {
         }
     }
 
-    /// Appends the core's own entries, which no budget limits.
+    /// Appends entries that the core generates itself, which are exempt from the size budgets.
     pub(super) fn append_payloads(&mut self, payloads: impl IntoIterator<Item = Payload>, out: &mut Vec<Effect>) {
         let before = self.log.bytes();
         self.append_admitted(payloads, out);
@@ -222,7 +222,7 @@ impl Node {
         self.append(entries, out);
     }
 
-    // Commit.
+    // Advancing the commit index.
 
     pub(super) fn maybe_commit(&mut self, out: &mut Vec<Effect>) {
         let Role::Leader(leader) = &self.role else { return };

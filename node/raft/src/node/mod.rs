@@ -63,8 +63,8 @@ pub struct Node {
     unapplied_bytes: usize,
     role: Role,
     leader: Option<MemberId>,
-    /// The last message from a leader of any term. Votes are refused for an election timeout after it, and `None` ends
-    /// that refusal.
+    /// The time of the last message from a leader of any term. Votes are refused for an election timeout after it. Setting it to `None`
+    /// ends that refusal.
     contact: Option<Time>,
     /// Like `contact`, but never cleared. It is used to measure failover time.
     last_contact: Time,
@@ -75,7 +75,7 @@ pub struct Node {
     matched_in_term: Index,
     /// The snapshot that is being installed.
     installing: Option<SnapshotMeta>,
-    /// The sealed index of each member; see [`sealed`].
+    /// For each member, the highest index that is both committed and durable on it; see [`sealed`].
     sealed: BTreeMap<MemberId, Index>,
     forwarded: ForwardedReads,
     pending_transfer: Option<PendingTransfer>,
@@ -142,7 +142,7 @@ pub struct Status {
     /// On a leader, the index of its term's first entry. `is_ready` is true once that entry is committed and applied.
     pub noop_index: Option<Index>,
     pub is_ready: bool,
-    /// The last message from a leader. On a leader, this is the current time.
+    /// The time of the last message from a leader. On a leader, this is the current time.
     pub leader_contact: Option<Time>,
     /// On a leader, the last time at which a majority confirmed its leadership.
     pub quorum_confirmed: Option<Time>,
@@ -220,7 +220,7 @@ impl Node {
         node
     }
 
-    /// Handles one input and appends its effects to `out`. If `now` is earlier than before, time stands still.
+    /// Handles one input and appends its effects to `out`. If `now` is earlier than in a previous call, the previous time is used.
     pub fn step(&mut self, now: Time, input: Input, out: &mut Vec<Effect>) {
         self.now = self.now.max(now);
         if self.has_failed {
@@ -315,7 +315,7 @@ impl Node {
         }
     }
 
-    // Reports from the shell.
+    // Handling of storage and state machine notifications.
 
     fn on_written(&mut self, upto: WriteSeq, out: &mut Vec<Effect>) {
         let was_term_safe = self.durable.is_hard_state_written();
@@ -523,7 +523,7 @@ impl Node {
         self.history.at(self.commit)
     }
 
-    // Status.
+    // Status accessors.
 
     pub fn id(&self) -> MemberId {
         self.settings.id

@@ -1,10 +1,10 @@
 //! Linearizable reads. One heartbeat round confirms every read that was queued before the round was sent.
 //!
-//! A lease read needs no round. A majority has promised not to vote until some future time, so no other leader can have
+//! A lease read needs no heartbeat round. A majority has agreed not to vote until some future time, so no other leader can have
 //! committed anything. Its read index is the commit index at the moment when the lease is checked.
 //!
-//! A follower asks the leader for a read index, and the shell waits until that index is applied. A read that fails has
-//! no effect and can be retried.
+//! A follower asks the leader for a read index, and the caller waits until that index is applied. A read that fails has no effect and
+//! can be retried.
 //!
 //! Source: Ongaro, thesis §6.4.
 
@@ -18,7 +18,7 @@ use crate::wire::Msg;
 use super::leader::{Leader, ReadRound};
 use super::{NEVER, Node, Role};
 
-/// Where a read came from: this member's shell, or a follower.
+/// Where a read came from: this member's own caller, or a follower.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) enum ReadOrigin {
     Local(Token),
@@ -36,7 +36,7 @@ pub(super) struct ForwardedReads {
     /// The number of requests sent so far, and when the last was sent.
     sent: u64,
     sent_at: Time,
-    /// In order of arrival.
+    /// The waiting reads, in order of arrival.
     reads: VecDeque<WaitingRead>,
 }
 
@@ -88,7 +88,7 @@ impl Node {
         }
     }
 
-    // The leader's side.
+    // Handling of reads on the leader.
 
     fn queue_read(&mut self, reader: ReadOrigin, mode: ReadMode, out: &mut Vec<Effect>) {
         if mode == ReadMode::Lease && self.holds_lease() {
@@ -163,8 +163,8 @@ impl Node {
         leader.is_ready && self.lease_until(leader).is_some_and(|until| self.now < until)
     }
 
-    /// When the promises of a majority expire. Each is measured from the send time of its heartbeat, allowing for
-    /// drift. `None` if lease reads are disabled, or if a transfer was started in this term.
+    /// When the read lease expires, which is when a majority may vote again. Each voter's refusal is measured from the send time of the
+    /// heartbeat that it answered, allowing for drift. `None` if lease reads are disabled, or if a transfer was started in this term.
     pub(super) fn lease_until(&self, leader: &Leader) -> Option<Time> {
         let leases = self.settings.leases?;
         if leader.has_transferred {
@@ -223,7 +223,7 @@ impl Node {
         }
     }
 
-    // The follower's side.
+    // Handling of reads on a follower.
 
     /// Sends one request for all waiting reads, if there are any and a leader is known.
     pub(super) fn request_read_index(&mut self, out: &mut Vec<Effect>) {
@@ -276,7 +276,8 @@ impl Node {
             return;
         }
         if let Some(index) = index {
-            // The index is committed. Waiting to be told so could take another round trip.
+            // The read index is committed, so advance the commit index now. Waiting for the leader to announce it could take another
+            // round trip.
             self.follow_matched_commit(index, out);
         }
         while let Some(read) = self.forwarded.reads.pop_front_if(|read| read.first_request <= request) {

@@ -69,8 +69,8 @@ impl Node {
         let transfer =
             LeadershipTransfer { to, token, deadline, is_timeout_now_sent: false, held: Vec::new(), held_bytes: 0 };
         leader.transfer = Some(transfer);
-        // `TimeoutNow` can arrive late, and voters then ignore their promises. Leases are therefore off for the rest of
-        // the term.
+        // `TimeoutNow` can arrive late, and voters then grant votes despite the leader's lease. Lease reads are therefore disabled for
+        // the rest of the term.
         leader.has_transferred = true;
         out.push(Effect::Event(RaftEvent::TransferStarted { to }));
         self.maybe_send_timeout_now(to, out);

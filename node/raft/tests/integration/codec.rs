@@ -18,7 +18,7 @@ fn info() -> impl Strategy<Value = MemberInfo> {
     })
 }
 
-/// Every id gets a role: voter, outgoing voter, both, learner or removed.
+/// Each generated ID gets a role: voter, outgoing voter, both, learner or removed.
 fn at(term: u64, index: u64) -> LogPosition {
     LogPosition { term, index }
 }

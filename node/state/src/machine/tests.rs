@@ -92,7 +92,7 @@ impl TestCoordinator {
         Ok(answer)
     }
 
-    /// Leaves the record in `PREPARING`.
+    /// Starts a transaction and advances its record to `PREPARING`.
     fn start(&mut self, command: TransactionCommand) -> TransactionId {
         let Ok(TransactionAnswer::Begun { number }) = self.transact(command) else { panic!("not begun") };
         let id = self.0.catalog.transaction_id(OLD.cluster, number);
@@ -130,7 +130,8 @@ impl TestCoordinator {
     }
 }
 
-/// A committed, an aborted and an undecided transaction. The first and the last are still prepared.
+/// Returns a backup with a committed, an aborted and an undecided transaction. The first and the last are still prepared on the
+/// participant.
 fn backup() -> (Bytes, [TransactionId; 3]) {
     let mut old = TestCoordinator::new(2);
     assert!(old.export().is_empty());
@@ -277,7 +278,7 @@ fn an_abandoned_commit_is_never_presumed_aborted() {
     }
     let finish = CoordinatorStep::Finish { revisions: vec![0] };
     assert_eq!(cluster.step(id, finish.clone()).participants[0].operations, "share");
-    // One large record displaces all others.
+    // One large transaction record evicts all the other records.
     let large = cluster.start(TransactionCommand::Begin(begin(None)));
     for step in [CoordinatorStep::Decide { results: vec![vec![0; 9 << 20].into()] }, CoordinatorStep::Commit, finish] {
         cluster.step(large, step);

@@ -6,9 +6,9 @@ use super::codec::{DecodeError, get_flags, get_u64, put_flags, put_u64};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AlarmOrigin {
-    /// The whole cluster refuses writes, as in etcd.
+    /// An administrator raised the alarm. The whole cluster refuses writes, as in etcd.
     Administrator,
-    /// A majority has a different state. Only the named member stops serving.
+    /// The auditor found that a member's state differs from the majority's. Only that member stops serving.
     Auditor,
 }
 

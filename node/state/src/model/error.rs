@@ -50,7 +50,7 @@ pub enum StateError {
     /// The cluster already has [`crate::lease::LEASES_MAX`] leases.
     #[error("etcdserver: too many leases: revoke some first")]
     TooManyLeases,
-    /// An expiry was decided in an earlier term than the one it was appended in: the lease may have been renewed since.
+    /// A lease expiry was appended in a later term than the one in which it was decided, so the lease may have been renewed since.
     #[error("etcdserver: leader changed")]
     LeaderChanged,
     /// A NOSPACE alarm is raised and the command would add data.

@@ -75,7 +75,7 @@ fn finish(hash: u64) -> u64 {
     hash ^ (hash >> 32)
 }
 
-/// Continues the checksum that HashKV compares.
+/// Adds a key version to the running checksum that HashKV compares.
 pub fn crc_of_version(crc: u32, version: &KeyValue) -> u32 {
     let mut numbers = [0; 44];
     numbers[0..8].copy_from_slice(&version.mod_revision.to_be_bytes());

@@ -11,9 +11,9 @@ pub const FIRST_INCARNATION: u64 = 1;
 
 /// 2026-01-01 in Unix microseconds. Counting from here keeps incarnations exact as JSON numbers for 285 years.
 const EPOCH_US: u64 = 1_767_225_600_000_000;
-/// Separates restores that read the same time from a coarse clock.
+/// The range of the random jitter that distinguishes restores that read the same time from a coarse clock.
 const JITTER_US: u64 = 1_000;
-/// The least distance from the old history if the clock is not ahead of it.
+/// The minimum amount by which a restore advances past the old history's value if the clock is not ahead of it.
 const FALLBACK_DISTANCE: u64 = 1_000_000_000;
 
 /// Lua's JSON encoder rounds numbers from 10^14 on. At this rate, restored revisions stay below that until 2043.
@@ -30,7 +30,7 @@ pub struct RestoreStamp {
 }
 
 impl RestoreStamp {
-    /// A count of microseconds above `known`, and above the counts that earlier restores derived from `known`.
+    /// Returns a microsecond count that exceeds `known` and every count that an earlier restore derived from `known`.
     pub(crate) fn above(self, known: u64) -> u64 {
         let clock = self.unix_us.saturating_sub(EPOCH_US);
         if clock > known {

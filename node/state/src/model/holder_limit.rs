@@ -1,8 +1,8 @@
 //! Decides which keys in a lock's wait queue hold the lock.
 //!
-//! Each key states in its name how many holders it tolerates, itself included. A key holds the lock if the keys up to and
-//! including it, in order of creation, do not exceed the limit of any of them. Keys only ever join at the end of the queue, so a
-//! holder remains a holder until its own key is deleted.
+//! Each key's name encodes the maximum number of holders that it allows, itself included. A key holds the lock if the number of keys up
+//! to and including it, in order of creation, does not exceed the limit of any of them. Keys only ever join at the end of the queue, so
+//! a holder remains a holder until its own key is deleted.
 //!
 //! Granting a lock and checking a fence both use this rule.
 
@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::version::KeyValue;
 
-/// The most holders that a key in a wait queue tolerates, itself included.
+/// The maximum number of concurrent lock holders that a key in a wait queue allows, itself included.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct HolderLimit(usize);
 
@@ -37,7 +37,8 @@ impl HolderLimit {
         [prefix, name.as_bytes()].concat().into()
     }
 
-    /// The limit that a key states, or `None` if [`HolderLimit::key`] would not give that name to a key with its lease.
+    /// The holder limit that is encoded in a key's name, or `None` if [`HolderLimit::key`] could not have produced that name for the
+    /// key's lease.
     pub fn stated_by(kv: &KeyValue) -> Option<HolderLimit> {
         let start = kv.key.iter().rposition(|byte| *byte == b'/')? + 1;
         let name = std::str::from_utf8(&kv.key[start..]).ok()?;

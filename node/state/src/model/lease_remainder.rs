@@ -1,8 +1,8 @@
 //! The remaining time of leases, recorded so that the next leader continues their countdowns instead of restarting them.
 //!
-//! A leader records a remainder, and clears it before it acknowledges a renewal. Its commands can reach the log out of order, so
-//! they are numbered: a record is ignored if a later command has already cleared a remainder. Clearing is always safe. Both are
-//! valid only in the term of their leader.
+//! A leader records a lease's remaining time, and clears the record before it acknowledges a renewal. Its commands can reach the log
+//! out of order, so they are numbered: a record is ignored if a later command has already cleared one. Clearing is always safe. Both
+//! operations are valid only in the term of their leader.
 
 use bytes::{Bytes, BytesMut};
 
@@ -14,7 +14,7 @@ pub const REMAINDERS_MAX: usize = 1_000;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaseRemainders {
     pub term: u64,
-    /// Increases with each command of the term.
+    /// A sequence number that increases with each such command in the term.
     pub number: u64,
     pub remainders: Vec<LeaseRemainder>,
 }
@@ -24,19 +24,20 @@ pub struct LeaseRemainder {
     pub id: i64,
     /// Identifies the lease, because IDs can be reused.
     pub granted_at: u64,
-    /// Whole seconds, or milliseconds tagged by [`LeaseRemainder::tag_millis`]. Zero clears the remainder after a renewal.
+    /// The remaining time in whole seconds, or in milliseconds tagged by [`LeaseRemainder::tag_millis`]. Zero clears it after a
+    /// renewal.
     pub seconds: u64,
 }
 
 impl LeaseRemainder {
     const MILLIS_TAG: u64 = 1 << 63;
 
-    /// Encodes a remainder in milliseconds, which leaders do from cluster version 0.4. The state stores the value as it is.
+    /// Encodes a remaining time in milliseconds, as leaders do from cluster version 0.4. The state machine stores the value unchanged.
     pub fn tag_millis(millis: u64) -> u64 {
         LeaseRemainder::MILLIS_TAG | millis
     }
 
-    /// Converts a stored remainder of either unit to microseconds.
+    /// Converts a stored remaining time, in either unit, to microseconds.
     pub fn to_micros(stored: u64) -> u64 {
         let unit_us = if stored & LeaseRemainder::MILLIS_TAG == 0 { 1_000_000 } else { 1_000 };
         (stored & !LeaseRemainder::MILLIS_TAG).saturating_mul(unit_us)

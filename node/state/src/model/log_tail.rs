@@ -1,4 +1,4 @@
-//! Decisions in the log of a single surviving member.
+//! Finds the transaction decisions that may be uncommitted in the log of a single surviving member.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,9 +9,9 @@ use super::transaction::TransactionCommand;
 
 /// The indexes of the entries to skip when a log is applied without knowing how much of it was committed.
 ///
-/// If a decision to commit never reached a majority, the next leader aborted the transaction. A decision therefore counts only
-/// if a step follows that is proposed after it was applied. Otherwise the record is restored as undecided, and the
-/// participants or an administrator supply the outcome.
+/// If a decision to commit never reached a majority, the next leader aborted the transaction. A decision therefore counts only if the
+/// log has a later step that can be proposed only after the decision was applied. Otherwise the record is restored as undecided, and
+/// the participants or an administrator supply the outcome.
 pub fn unconfirmed_decisions(entries: impl IntoIterator<Item = (u64, Command)>) -> BTreeSet<u64> {
     let mut unconfirmed = BTreeMap::<u64, Vec<u64>>::new();
     for (index, command) in entries {
@@ -23,7 +23,7 @@ pub fn unconfirmed_decisions(entries: impl IntoIterator<Item = (u64, Command)>) 
         };
         match step {
             CoordinatorStep::Decide { .. } => unconfirmed.entry(number).or_default().push(index),
-            // An abort that lost the race against the decision must not win because the decision is skipped.
+            // An abort that followed the decision had no effect. Skip it too, or it would take effect once the decision is skipped.
             CoordinatorStep::Abort { .. } => unconfirmed.get_mut(&number).into_iter().for_each(|all| all.push(index)),
             CoordinatorStep::Prepare => {}
             CoordinatorStep::PreCommit

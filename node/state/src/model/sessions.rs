@@ -22,7 +22,8 @@ pub const REQUESTS_KEPT: usize = 32;
 /// Upper bound on the bytes that a request ID adds to the state: its outcome, the session's entry and the session count.
 pub(crate) const REQUEST_BYTES: u64 = 768;
 
-/// Every write with a request ID updates its session on every member, so the requests stay encoded and are spliced.
+/// One session's stored requests. Every write with a request ID updates its session on every member, so the requests stay encoded and
+/// new ones are spliced in.
 ///
 /// # Invariants
 /// - `requests` holds `count` well-formed requests. They ascend by number, all above `forgotten`.
@@ -55,7 +56,7 @@ impl<'a> KeptRequest<'a> {
 }
 
 impl ClientSession {
-    /// The encoded requests below `number`, and the others.
+    /// Splits the encoded requests into those numbered below `number` and the rest.
     fn split(&self, number: u64) -> (&[u8], &[u8]) {
         if number > self.newest {
             return (&self.requests, &[]);

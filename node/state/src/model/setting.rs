@@ -10,7 +10,7 @@ use super::error::StateError;
 
 /// Maximum number of settings, both in total and per command.
 pub const SETTINGS_MAX: usize = 1_024;
-/// Longest name, and longest value.
+/// The maximum length of a setting's name, and of its value.
 pub const SETTING_BYTES_MAX: usize = 4_096;
 
 /// A setting's new value. `None` resets it to its default.

@@ -11,7 +11,7 @@ use crate::model::error::{AuthError, StateError};
 use crate::model::response::Response;
 use crate::view::Overview;
 
-/// Who may call an RPC while authentication is enabled.
+/// The callers that may use an RPC while authentication is enabled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AccessRule {
     Open,
@@ -19,9 +19,9 @@ pub enum AccessRule {
     Identified,
     /// An existing user. The handler checks the permissions that the request needs.
     User,
-    /// Checked on a state that a quorum has confirmed, because most of these calls are not checked again.
+    /// Requires the root role. It is checked on a state that a quorum has confirmed, because most of these calls are not checked again.
     Root,
-    /// Root according to the local state if there is no quorum. A handler that returns keys must check again.
+    /// Requires the root role, checked on the local state if there is no quorum. A handler that returns keys must check again.
     LocalRoot,
     /// A cluster that the settings name as a participant.
     Participant,
@@ -30,7 +30,7 @@ pub enum AccessRule {
     AdminPort,
 }
 
-/// How recent the state is on which a call is admitted.
+/// How recent the state must be on which a call is authorized.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Freshness {
     /// The state that this member has applied, however old it is.
@@ -55,7 +55,7 @@ pub enum TokenRefusal {
 /// The caller behind a token whose signature and expiry are valid. Its user and password are checked with each permission.
 ///
 /// # Errors
-/// [`TokenRefusal::Ahead`].
+/// Returns [`TokenRefusal::Ahead`] if the token refers to a state that this member has not reached.
 pub fn token_caller(state: &Overview, user: Bytes, revision: u64) -> Result<Caller, TokenRefusal> {
     if revision > state.catalog().auth().revision() {
         return Err(TokenRefusal::Ahead);
@@ -66,7 +66,7 @@ pub fn token_caller(state: &Overview, user: Bytes, revision: u64) -> Result<Call
 /// The credentials of a request. Each method is called only if the decision needs it, because both may use cryptography.
 pub trait PresentedCredentials {
     /// # Errors
-    /// The request has a token that `state` does not accept.
+    /// If the request has a token that `state` does not accept.
     fn caller(&self, state: &Overview) -> Result<Caller, TokenRefusal>;
     /// Whether the request comes from a cluster that the settings in `state` name.
     fn is_participant(&self, state: &Overview) -> bool;
@@ -82,8 +82,8 @@ pub enum CallAdmission {
 }
 
 impl AccessRule {
-    /// Start with [`Freshness::Local`]. `has_outdated_users`: the member has restarted and has not yet applied a change of users
-    /// that is in its log.
+    /// Decides whether to admit a call. The first attempt passes [`Freshness::Local`]. `has_outdated_users` is true if the member has
+    /// restarted and has not yet applied a change of users that is in its log.
     pub fn admit(
         self,
         credentials: &impl PresentedCredentials,
@@ -109,7 +109,7 @@ impl AccessRule {
         }
     }
 
-    /// `None` if `state` is recent enough to admit a call.
+    /// The freshness that the call requires, or `None` if `state` is recent enough.
     fn needed_freshness(self, state: &Overview, freshness: Freshness, has_outdated_users: bool) -> Option<Freshness> {
         let is_in_use = state.catalog().auth().is_in_use();
         match (self, freshness) {

@@ -1,7 +1,7 @@
 //! Permissions in transactions across clusters.
 //!
-//! The coordinator checks its caller against every share and sends the caller's role names with each `Prepare`. A participant
-//! gives these names no meaning of its own: it applies its roles `ROLE@CLUSTER`. Nothing after the vote depends on permissions.
+//! The coordinator checks its caller's permissions for every participant's operations, and sends the caller's role names with each
+//! `Prepare`. A participant maps each name to its own role `ROLE@CLUSTER`. Nothing after the vote depends on permissions.
 
 use bytes::Bytes;
 use quorate_patterns::{ParticipantState, TransactionId};
@@ -38,8 +38,8 @@ pub enum DecisionAdmission {
     Deny,
 }
 
-/// An unrecognized coordinator is answered once its decision changes nothing, so that it can finish after this cluster has
-/// fetched the outcome itself. `latest` must be linearizable.
+/// Acknowledges a decision from an unrecognized coordinator only if it would change nothing. The coordinator can then finish after this
+/// cluster has fetched the outcome itself. `latest` must be linearizable.
 pub fn admit_unrecognized_decision(latest: &Overview, id: TransactionId, commits: bool) -> DecisionAdmission {
     match (latest.catalog().participation(id).map(|share| share.state), commits) {
         _ if !latest.catalog().auth().is_enabled() => DecisionAdmission::Propose,

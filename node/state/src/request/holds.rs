@@ -1,8 +1,8 @@
-//! Delays votes on keys that a read cannot otherwise [validate](super::validation).
+//! Holds: a read that keeps failing [validation](super::validation) can delay the votes of new transactions on its keys.
 //!
-//! No transaction commits without this cluster's vote, so the writers of a held range drain. A vote waits only for the holds
-//! that existed when it was requested, so readers cannot starve it. Every member keeps its own table in memory, because a
-//! coordinator may ask any member to vote. Losing a hold costs the read another round and never affects its result.
+//! No transaction commits without this cluster's vote, so the prepared writes in a held range eventually finish without being replaced.
+//! A vote waits only for the holds that existed when it was requested, so readers cannot starve it. Every member keeps its own table in
+//! memory, because a coordinator may ask any member to vote. Losing a hold costs the read another round and never affects its result.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ impl HoldUpdate {
     }
 }
 
-/// The holds that one member knows. All times are from one monotonic clock.
+/// The holds with which reads delay transaction votes on this member. All times are from one monotonic clock.
 #[derive(Default, Debug)]
 pub struct VoteHolds {
     /// The holds by read, each with its expiry time.

@@ -1,4 +1,4 @@
-//! Determines who made a revision, and which revision was current at a given time.
+//! Determines which user or process created a revision, and which revision was current at a given time.
 //!
 //! Neither is part of the replicated state. A member records both as it applies entries, and a replay of the log archive derives
 //! them from the archived entries and marks.

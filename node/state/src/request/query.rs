@@ -15,13 +15,13 @@ use crate::view::View;
 pub enum ReadQuery<'a> {
     Range(&'a Range),
     Txn(&'a Txn),
-    /// The whole state. It includes the prepared shares, so it does not wait for them.
+    /// A read of the whole state. A backup includes prepared transactions, so it does not wait for them.
     Backup,
 }
 
 impl ReadQuery<'_> {
     /// # Errors
-    /// The caller may not make this read in `view`.
+    /// If the caller lacks permission for this read in `view`.
     pub fn authorize<S>(self, view: &View<S>, caller: &Caller) -> Result<(), AuthError> {
         let rights = view.rights(caller)?;
         match self {

@@ -1,4 +1,4 @@
-//! Finds a view that a read can be answered from while transactions across clusters write to its keys.
+//! Finds a view that can answer a read while cross-cluster transactions write to its keys.
 //!
 //! A view is *valid* if none of its prepared writers had been committed when the view was current. Each round takes a view and
 //! only then asks about its writers. If all are uncommitted, the read is answered from that view, not from a later one: a later
@@ -84,7 +84,7 @@ struct AwaitedWriter {
     due_ms: u64,
 }
 
-/// One read that has found prepared writers. All times are from one monotonic clock.
+/// The validation state of one read whose keys have prepared writes. All times are from one monotonic clock.
 #[derive(Debug)]
 pub struct ReadValidation {
     /// The view under validation. `None` once one of its prepared writers may have committed.
@@ -107,7 +107,7 @@ impl ReadValidation {
     }
 
     pub fn record(&mut self, ticket: WriterTicket, report: WriterReport, now_ms: u64) {
-        // A request of an earlier round was sent before this view was taken.
+        // Ignore reports from earlier rounds, which were requested before the current view was taken.
         let Some(writer) = self.writers.get_mut(&ticket.id).filter(|_| ticket.round == self.round) else { return };
         let before = writer.inquiry.status();
         writer.inquiry.record(report);
@@ -143,7 +143,8 @@ impl ReadValidation {
         ReadProgress::Wait { pause_ms: (age_ms / 8).clamp(POLL_MS.0, POLL_MS.1) }
     }
 
-    /// A failed round still waits for all its writers. A read that an unreachable coordinator blocks thus holds no votes.
+    /// A failed round still waits for all of its prepared transactions, so a read that is blocked by an unreachable coordinator delays
+    /// no votes.
     fn forget_settled(&mut self, latest: &Overview) {
         let catalog = latest.catalog();
         let mut is_valid = self.view.as_ref().is_some_and(|view| view.catalog().incarnation() == catalog.incarnation());

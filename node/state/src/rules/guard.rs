@@ -38,7 +38,7 @@ impl<S: Store> State<S> {
                 return Err(StateError::KeyLocked(deleter));
             }
         }
-        // A contender that is still waiting has a key too.
+        // The key's existence is not enough, because a contender that is still waiting for the lock has a key too.
         let limit = self.require(Feature::SharedLocks).map_or(HolderLimit::EXCLUSIVE, |()| HolderLimit::of(own));
         let older = contenders().filter(|kv| kv.create_revision < fence.token);
         if limit.holds_behind(older) { Ok(()) } else { Err(StateError::LockNotHeld) }
@@ -50,7 +50,7 @@ impl<S: Store> State<S> {
             return Err(StateError::SessionNotFound);
         }
         match self.catalog.get(Table::Sessions, &lease.to_be_bytes()) {
-            // A later release may use another encoding. Its requests then count as forgotten.
+            // A later release may use another encoding. The session's requests are then treated as evicted.
             Some(known) => ClientSession::decode(known.clone()).map_err(|_| StateError::RequestForgotten),
             None if self.session_count() >= SESSIONS_MAX => Err(StateError::TooManySessions),
             None => Ok(ClientSession::default()),

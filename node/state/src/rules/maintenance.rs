@@ -1,4 +1,4 @@
-//! Commands that change no key: compaction, revision bumps, alarms, settings, the auditor's mark and the register epoch.
+//! Commands that change no key: compaction, revision bumps, alarms, settings, the auditor's probe write and the register epoch.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

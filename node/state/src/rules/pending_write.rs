@@ -51,7 +51,7 @@ impl<S: Store> State<S> {
         decode_pending(&value)
     }
 
-    /// Dropping one attempt of a request does not roll back its other attempts.
+    /// The outcome of a discarded pending write. Discarding one attempt of a request does not roll back its other attempts.
     pub(crate) fn outcome_of_dropped(&self, write: &Command) -> Result<Response, StateError> {
         let request = request_id_of(write).filter(|_| self.require(Feature::CombinedGuarantees).is_ok());
         let Some(request) = request else { return Err(StateError::RolledBack) };

@@ -14,7 +14,7 @@ use crate::model::error::StateError;
 use crate::model::hash;
 use crate::model::version::KeyValue;
 
-/// The compact revision of a store that was never compacted. As in etcd, below every revision a client can name.
+/// The compact revision of a store that was never compacted. As in etcd, it is below every revision that a client can request.
 pub const NEVER_COMPACTED: i64 = -1;
 
 /// The revision of a store that has never been written to.

@@ -94,7 +94,7 @@ impl OlderVersions {
 }
 
 impl KeyVersions {
-    /// `older` ascends by revision, below `newest`.
+    /// `older` must be in ascending order of revision, and older than `newest`.
     pub fn of(older: Vec<Arc<KeyValue>>, newest: Arc<KeyValue>) -> KeyVersions {
         KeyVersions { newest, older: (!older.is_empty()).then(|| Arc::new(OlderVersions::of(older))) }
     }

@@ -36,7 +36,7 @@ impl View {
         found == wanted || entries.next().is_none()
     }
 
-    /// The cost of both branches of `txn`, whichever is higher. Stops early once it exceeds `scanned_max` keys.
+    /// The higher of the costs of the two branches of `txn`. The estimate stops early once it exceeds `scanned_max` keys.
     pub fn txn_cost(&self, txn: &Txn, scanned_max: usize) -> ReadCost {
         self.add_txn_cost(txn, ReadCost::default(), &mut 0, scanned_max)
     }

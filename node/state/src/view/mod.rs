@@ -97,7 +97,7 @@ impl<S> View<S> {
     }
 
     /// # Errors
-    /// [`StateError::NotAllMembersCan`]; the command must not be proposed.
+    /// Returns [`StateError::NotAllMembersCan`] if the cluster version is too low. The command must then not be proposed.
     pub fn require(&self, feature: Feature) -> Result<(), StateError> {
         self.state.require(feature)
     }
@@ -271,7 +271,7 @@ impl<S: Store> View<S> {
 
 impl<S> View<S> {
     /// # Errors
-    /// Authentication is enabled and the caller's credentials are missing or no longer valid.
+    /// If authentication is enabled and the caller's credentials are missing or no longer valid.
     pub fn rights<'a>(&'a self, caller: &'a Caller) -> Result<Rights<'a>, AuthError> {
         self.state().rights(caller)
     }
@@ -288,8 +288,9 @@ impl<S> View<S> {
         if record.is_none() && id.number <= catalog.highest_abandoned() {
             return Fate::Unknowable;
         }
-        // A cluster that was bootstrapped again with the same flags has its predecessor's history until it is restored. Only a
-        // later finished record shows that this cluster could have issued the number to another one and forgotten it.
+        // A cluster that was bootstrapped again with the same flags has the same ID and incarnation as its predecessor until it is
+        // restored. Only a later finished record shows that this cluster itself could have issued the number to another cluster and
+        // evicted its record.
         let own = catalog.own_history(cluster);
         let may_have_issued = asker == own || catalog.transactions(true, id.number).next().is_some();
         let newest = if may_have_issued { catalog.transaction_number_at(self.applied_index()) } else { 0 };

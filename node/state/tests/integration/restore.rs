@@ -9,7 +9,7 @@ use quorate_state::{
 };
 
 const UPLOAD: i64 = 1_000;
-/// 2027-01-15.
+/// The simulated current time, 2027-01-15.
 const NOW_US: u64 = 1_800_000_000_000_000;
 
 /// Applies a command, and checks that it survives encoding and decoding.
@@ -153,7 +153,7 @@ fn restored_revisions_fit_14_digits_and_exceed_those_of_release_0_3() {
     assert!(restore(ClusterVersion::V0_4, &original, NOW_US + 1).revision() > old.revision());
     assert!(restore(ClusterVersion::V0_4, &original, NOW_US + 15 * 365 * DAY_US).revision() < 10_i64.pow(14));
 
-    // In 2028, a revision of release 0.3 is ahead of the clock of version 0.4.
+    // In 2028, a revision that release 0.3 derives from the clock exceeds the one that version 0.4 derives.
     let mut current = restore(v0_3, &original, NOW_US + 365 * DAY_US);
     for day in 366..600 {
         let [earlier, later] =

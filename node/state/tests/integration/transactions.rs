@@ -32,7 +32,7 @@ fn put(key: &Bytes, amount: i64) -> Put {
     Put { key: key.clone(), value: amount.to_string().into(), ..Put::default() }
 }
 
-/// Changes an account from one amount to another.
+/// Builds the operations that change an account's balance from `from` to `to`.
 fn share(key: &Bytes, from: i64, to: i64) -> Txn {
     let target = CompareTarget::Value(from.to_string().into());
     let compare = Compare { range: KeyRange::one(key.clone()), result: CompareResult::Equal, target };

@@ -1,4 +1,4 @@
-//! Who may execute each command and read each key.
+//! Tests of the permissions that each command and read requires.
 
 use bytes::Bytes;
 use quorate_patterns::{Addressed, ClusterHistory, Protocol, TransactionId};
@@ -17,7 +17,7 @@ use crate::{add_role, add_user, administer, apply, certificate, grant, grant_rol
 const NO_KEYS: i64 = 1;
 const READABLE: i64 = 2;
 const WRITABLE: i64 = 3;
-/// Its first keys are permitted. Its last key is the first one after a permitted range.
+/// A lease whose first keys are permitted, and whose last key lies just after a permitted range.
 const PARTLY_PERMITTED: i64 = 4;
 
 fn with_leases() -> Machine {

@@ -109,7 +109,8 @@ fn root_exists_and_has_its_role_while_authentication_is_enabled() {
 fn a_full_store_refuses_additions_until_something_is_removed() {
     let (base, padding) = (changed(&secured(), &[add_user("large")]), Bytes::from(vec![0; 16 << 20]));
     let with_hash_of = |bytes| changed(&base, &[set_password("large", padding.slice(..bytes))]);
-    // The state has five entries: the header, three users and a role. The limit counts one byte less of each.
+    // The state has five entries: the header, three users and a role. The limit counts one byte less for each entry than the state size
+    // does.
     let trial = 2 << 20;
     let fitting = padding.len() - (usize::try_from(with_hash_of(trial).size_bytes()).unwrap() - 5 - trial);
     let (almost_full, full) = (with_hash_of(fitting - 1), with_hash_of(fitting));
@@ -232,7 +233,7 @@ fn a_restore_replaces_users_and_roles_only_while_authentication_is_disabled() {
 fn a_restore_never_disables_authentication_and_invalidates_every_token() {
     let (unused, enabled) = (without_users(), secured());
     let disabled = changed(&enabled, &[Disable]);
-    // Its auth revision is above the incarnation that the next restore begins.
+    // This cluster's auth revision exceeds the incarnation that the next restore begins.
     let restored = changed(&restore(&enabled, &enabled), &[add_role("x"), add_role("y")]);
     for (target, backup, is_enabled, is_in_use) in [
         (&unused, &unused, false, false),

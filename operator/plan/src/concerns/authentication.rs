@@ -1,4 +1,4 @@
-//! Applies `spec.authentication.enabled`. A new cluster serves no client before that.
+//! Applies `spec.authentication.enabled`. A new cluster serves no clients until this setting is applied.
 
 use super::rollout::fix_template;
 use crate::model::report::{Decision, Operation, Waiting};

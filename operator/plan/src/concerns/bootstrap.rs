@@ -34,7 +34,8 @@ pub(crate) fn bootstrap(pass: &mut Pass<'_>) -> Next {
         // All records are created before any member starts, because a restarted member may report an outdated configuration.
         return remember(pass);
     }
-    // A member ID or a sealed start is written only after the marker, so the cluster exists and only the marker was lost.
+    // A record gets a member ID or `StartAs::Member` only after the bootstrap marker is written. So the cluster exists, and only the
+    // marker was lost.
     if pass.view.records.values().any(|r| r.member_id.is_some() || r.start == Some(StartAs::Member)) {
         return None;
     }
@@ -68,7 +69,7 @@ fn start_seed(pass: &mut Pass<'_>, seed: &MemberRecord) -> Next {
     let volume = pass.view.volume(seed);
     let is_usable = volume.is_some_and(|volume| volume.deletion == Deletion::No);
     if !is_usable && seed.running == Running::Started && pass.cluster.seed_source().is_some() {
-        // A running seed would start on its next volume before the backup is restored into that volume.
+        // Stop the bootstrap member, or it would start on its new volume before the backup is restored into that volume.
         return act(ObjectStep::StopMember { record: record_ref(seed) });
     }
     let Some(volume) = volume else { return act(ObjectStep::CreateVolume { record: record_ref(seed) }) };
@@ -91,14 +92,14 @@ fn start_seed(pass: &mut Pass<'_>, seed: &MemberRecord) -> Next {
             template_hash: pass.template_hash.clone(),
         });
     }
-    // The seed has no clients yet, so it gets a corrected spec at once.
+    // The bootstrap member has no clients yet, so a corrected spec is applied to it immediately.
     fix_template(pass, seed).or_else(|| {
         let reason = ClusterView::why_down(seed);
         Some(Decision::Wait(Waiting::MemberStarting { member: seed.name.clone(), reason }))
     })
 }
 
-/// Revokes the seed's permission to bootstrap, then lets it serve clients.
+/// Revokes the first member's permission to bootstrap a cluster, then lets it serve clients.
 pub(crate) fn seal_and_activate(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for record in pass.records() {
         if let (Some(StartAs::Seed), Some(member_id)) = (record.start, record.member_id) {

@@ -23,7 +23,7 @@ pub(crate) fn budget(pass: &mut Pass<'_>) -> Next {
 fn min_available(pass: &Pass<'_>, current: Option<u32>) -> Option<u32> {
     if let Some(leader) = pass.view.leader {
         let floor = Some(budget_floor(leader.voters().count() + usize::from(is_about_to_promote(pass, leader))));
-        // The uncommitted change may be a promotion.
+        // Do not lower the budget during a membership change, because the uncommitted change may be a promotion.
         return if leader.is_changing() { floor.max(current) } else { floor };
     }
     if pass.cluster.replicas == 0 {

@@ -1,7 +1,8 @@
 //! Resolves the competition between voters and a new member for nodes and pod quota.
 //!
-//! A voter that stays has priority: no learner starts while it is unscheduled, and a learner that may have taken its place is removed.
-//! An outgoing voter gives up its node if there is no other, and gets it back if the learner still cannot run.
+//! An existing voter has priority: no learner starts while the voter is unscheduled, and a learner that may have taken its node or
+//! quota is removed. A voter that is being replaced releases its node if there is no spare node, and restarts if the learner still
+//! cannot run.
 
 use quorate_api::PodAntiAffinity;
 
@@ -16,7 +17,7 @@ use crate::model::step::{Eviction, ObjectStep};
 use crate::pass::{Next, Pass, act};
 use crate::view::{ClusterView, ConfirmedLeader, DiskState};
 
-/// How long the scheduler may look for a spare node before another member has to give up its own.
+/// How long the scheduler may look for a spare node before another member must release its node.
 const SPARE_NODE_WAIT_MS: u64 = 15_000;
 /// A voter is stopped only for a learner's pod that is at most this old. That leaves time for the voter to terminate before the pod
 /// counts as failed, at `RESTART_MS_MAX`.
@@ -46,7 +47,8 @@ fn stays(pass: &Pass<'_>, voter: &MemberRecord) -> bool {
     voter.retirement.is_none() && pass.replaced.is_none_or(|replaced| replaced.record.name != voter.name)
 }
 
-/// A voter's priority expires. Otherwise, a voter whose node is gone would block the repair of all others.
+/// Whether an unscheduled voter still has priority over learners. The priority expires, or a voter whose node is gone would block the
+/// repair of all other members.
 fn has_priority(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, voter: &MemberRecord) -> bool {
     let limit_ms = pass.cluster.replace_after_ms.map_or(LEARNER_DEADLINE_MS, |ms| ms.min(LEARNER_DEADLINE_MS));
     silence_ms(leader, voter) < limit_ms
@@ -56,7 +58,7 @@ fn waiting_for(voter: &MemberRecord) -> Waiting {
     Waiting::VoterUnscheduled { voter: voter.name.clone(), reason: ClusterView::why_down(voter) }
 }
 
-/// Why no new member may start yet.
+/// Returns a reason to wait if a voter is unscheduled, because no new member may start before it.
 pub(crate) fn await_unscheduled_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<Waiting> {
     let voters = pass.voter_records(leader);
     // The node that a removed member frees goes to a voter, even to one whose priority has expired.
@@ -78,7 +80,7 @@ fn may_displace(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, learner: &MemberRe
     !is_unplaced(learner) && pod.scheduled_ms.is_some_and(came_later) && may_share_domain(pass, leader, learner, voter)
 }
 
-/// Removes a learner that may keep a voter down. Until that is decided, the learner is not promoted.
+/// Removes a learner that may occupy the node or quota that a voter needs. The learner is not promoted until this is decided.
 pub(crate) fn yield_to_voter(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, learner: &MemberRecord) -> Next {
     let outranks = |voter: &MemberRecord| stays(pass, voter) || (was_resumed(pass, voter) && has_failed(pass, learner));
     let voter = unscheduled_voters(pass, leader).into_iter().find(|voter| {
@@ -90,7 +92,8 @@ pub(crate) fn yield_to_voter(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, l
     Some(abandon(pass, leader, learner, displacement(voter)))
 }
 
-/// Why a learner that cannot vote from its failure domain should go early: a voter still has no node, although its priority has expired.
+/// Returns a reason to remove a learner early if its failure domain prevents its promotion while a voter is still unscheduled after its
+/// priority has expired.
 pub(crate) fn lasting_displacement(
     pass: &Pass<'_>,
     leader: ConfirmedLeader<'_>,
@@ -110,7 +113,7 @@ fn has_failed(pass: &Pass<'_>, learner: &MemberRecord) -> bool {
         && learner.pod.as_ref().is_some_and(|pod| age_ms(pass, pod) > RESTART_MS_MAX)
 }
 
-/// An outgoing voter that could serve again after it has been stopped.
+/// Whether a voter that is being replaced could serve again after it has been stopped.
 fn can_resume(pass: &Pass<'_>, voter: &MemberRecord) -> bool {
     let is_intact = |reason| !matches!(reason, RetireReason::Lost | RetireReason::Unreachable);
     voter.retirement.as_ref().is_some_and(|mark| is_intact(mark.reason))
@@ -119,7 +122,8 @@ fn can_resume(pass: &Pass<'_>, voter: &MemberRecord) -> bool {
         && !pass.is_fenced(voter)
 }
 
-/// The outgoing voter got a new pod recently, late enough after its mark to have been stopped for a learner before.
+/// Whether the outgoing voter was recently restarted after being stopped for a learner. This is inferred from a pod created long enough
+/// after the voter was marked for removal.
 fn was_resumed(pass: &Pass<'_>, voter: &MemberRecord) -> bool {
     let Some(pod) = &voter.pod else { return false };
     can_resume(pass, voter)

@@ -84,7 +84,7 @@ fn decide(
     if let Some(record) = records.values().find(|r| r.pod.is_some()).filter(|_| patient) {
         return Decision::Wait(Waiting::PodStopping { member: record.name.clone() });
     }
-    // The volume of a stuck pod remains until the pod is gone, and deletion does not wait for it.
+    // Skip the volume of a stuck pod: it cannot be removed until the pod is gone, and cluster deletion does not wait for that.
     let doomed = |volume: &&crate::model::member::Volume| {
         policy.volumes == ReclaimPolicy::Delete && volume.deletion == Deletion::No
     };
@@ -97,7 +97,8 @@ fn decide(
     Decision::act(ObjectStep::RemoveFinalizer)
 }
 
-/// New transactions are refused first, or they could delay the deletion indefinitely. Without a leader, none can finish.
+/// Waits for open cross-cluster transactions. New transactions are disabled first, or they could delay the deletion indefinitely.
+/// Without a leader no transaction can finish.
 fn unfinished_transactions(policy: &DeletionPolicy, observed: &Observation, now_ms: u64) -> Option<Decision> {
     let leader = ClusterView::new(observed).leader?;
     let left_ms = (policy.since_ms + TRANSACTIONS_WAIT_MS).checked_sub(now_ms).filter(|left| *left > 0)?;

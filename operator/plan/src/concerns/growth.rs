@@ -1,4 +1,5 @@
-//! Adds and replaces members, one observation per arrow: record and volume -> learner -> start -> caught up -> voter.
+//! Adds and replaces members. The stages are: create the record and volume, add a learner, start it, wait until it catches up, and
+//! promote it. The operator observes again after each stage.
 //!
 //! A replacement catches up as a learner, and one joint change then exchanges it for the old member.
 
@@ -16,7 +17,7 @@ use crate::model::step::{MemberStep, ObjectStep, RecordFor};
 use crate::pass::{Next, Pass, Replaced, act, successor};
 use crate::view::{ClusterView, ConfirmedLeader, LAG_ENTRIES_MAX, budget_floor};
 
-/// Whether fewer voters stay than the spec requires.
+/// Whether there are fewer voters than the spec requires, not counting those that are leaving.
 pub(crate) fn needs_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
     pass.keepers(leader).len() - usize::from(replaced(pass, leader).is_some()) < pass.cluster.replicas
 }
@@ -63,8 +64,8 @@ pub(crate) fn grow(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     match coming.first() {
         Some(record) => bring_in(pass, leader, record),
         None => {
-            // A marked member no longer counts for spreading. The successor of an unmarked one needs an affinity for its failure
-            // domain.
+            // A member that is marked for removal no longer counts for topology spreading. The replacement of an unmarked member needs
+            // an affinity for that member's failure domain.
             let purpose = replaced.and_then(|r| r.record.member_id).map_or(RecordFor::Joiner, RecordFor::Successor);
             act(ObjectStep::CreateMember {
                 name: pass.fresh_name(),
@@ -105,7 +106,7 @@ fn bring_in(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRec
         // `budget` has tried to raise the disruption budget and reports the error. With one more voter, drains could break the quorum.
         None if is_about_to_promote(pass, leader) && has_low_budget(pass, leader) => None,
         None => Some(match make_voter(pass, leader, record, id) {
-            // Another learner may be placed better.
+            // The learner's failure domain prevents its promotion. A new learner may be scheduled in a better one.
             Decision::Wait(waiting @ (Waiting::DomainMajority { .. } | Waiting::PlacementUnknown { .. })) => {
                 let misplaced =
                     || is_old(pass, record).then(|| format!("it cannot vote from where it runs: {waiting}"));
@@ -125,7 +126,7 @@ fn has_low_budget(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
     pass.view.observed.objects.budget_min_available.is_some_and(|current| current < needed)
 }
 
-/// Helps a learner that has not caught up, or gives up on it.
+/// Handles a learner that has not caught up: corrects its template, frees a node for it, or removes it.
 fn await_learner(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord, waiting: Waiting) -> Next {
     // No quorum depends on a learner, so it gets a corrected spec at once.
     if let Some(decision) = fix_template(pass, record) {
@@ -162,7 +163,8 @@ fn still_behind(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRec
 /// Whether the learner is blocked by something that a rolling update need not wait for, such as a missing node or quota. Other
 /// failures may be due to the template, which the learner tests as a canary until a voter runs it.
 fn may_never_run(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
-    // One or two voters tolerate no failure and may need the learner. A retiring voter is no longer protected against drains.
+    // A cluster of one or two voters tolerates no failure and may need the learner first. A retiring voter is no longer protected
+    // against drains.
     let can_spare_one =
         leader.voters().count() > 2 && pass.voter_records(leader).iter().all(|r| r.retirement.is_none());
     // A node or a volume may still be provisioning.
@@ -188,7 +190,7 @@ fn is_old(pass: &Pass<'_>, record: &MemberRecord) -> bool {
     pass.now_ms.saturating_sub(record.created_ms) > LEARNER_DEADLINE_MS
 }
 
-/// The leader is retiring and no voter can take over, so its replacement is promoted first rather than swapped in.
+/// Whether the leader is being removed and no voter can take over. Its replacement is then promoted first instead of swapped in.
 fn leads_alone_and_leaves(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
     let leaving: Vec<_> = pass.voter_records(leader).into_iter().filter(|r| r.retirement.is_some()).collect();
     let wanted = pass.keepers(leader).len() < pass.cluster.replicas;
@@ -225,7 +227,7 @@ fn make_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecor
     if let Some(waiting) = old.and_then(|old| crowds_domain(pass, leader, id, old)) {
         return Decision::Wait(waiting);
     }
-    // The mark makes the replacement final, even if the old member returns. It is written before the member is removed.
+    // Mark the old member for removal before removing it. The mark makes the replacement final, even if the old member returns.
     if let Some(Replaced { record, reason }) = replaced {
         return Decision::act(mark(record, leader, reason));
     }

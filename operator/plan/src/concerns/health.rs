@@ -1,4 +1,4 @@
-//! Whether a member runs, serves, or cannot be scheduled.
+//! Checks whether a member is running, serving or unschedulable.
 
 use crate::model::member::{MemberRecord, Termination, UNSCHEDULABLE, VOLUME_ELSEWHERE};
 use crate::pass::Pass;

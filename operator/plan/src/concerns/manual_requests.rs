@@ -28,7 +28,8 @@ pub(crate) fn transfer_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
     act(MemberStep::TransferLeader { leader: leader.id(), to, expect_term: leader.report.term })
 }
 
-/// Stops a fenced voter if a quorum remains without it. Unlike a restart, this can last, so small clusters are not exempt.
+/// Stops a voter that the user asked to keep stopped (fenced), if a quorum remains without it. Unlike a restart, this can last
+/// indefinitely, so small clusters are not exempt.
 pub(crate) fn fence_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for record in pass.keepers(leader) {
         // Stopping a member whose volume or record was deleted would destroy it. It is replaced instead.
@@ -88,7 +89,7 @@ pub(crate) fn restart_is_asked(pass: &Pass<'_>, record: &MemberRecord) -> bool {
     (is_named || (pod.is_restart_asked && is_current)) && !pass.is_fenced(record) && is_sound
 }
 
-/// Any other voter that is down or behind.
+/// Finds another voter that is down or not caught up.
 pub(crate) fn other_down<'a>(
     pass: &Pass<'a>,
     leader: ConfirmedLeader<'_>,

@@ -50,7 +50,7 @@ fn crowded_after(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, new: MemberId, af
     let widest = pass.cluster.domains.iter().copied().find(|key| current(new, *key).is_some())?;
     let known = |id: MemberId, key| current(id, key).or_else(|| recorded_domain(leader, id).filter(|_| key == widest));
     pass.cluster.domains.iter().copied().find_map(|key| {
-        // `beside` is assumed to share the new member's domain.
+        // Assume that the member `beside`, if any, is in the same failure domain as the new member.
         let majority = |beside: Option<MemberId>| {
             let place = |id: &MemberId| VoterPlace {
                 domain: known(if Some(*id) == beside { new } else { *id }, key),

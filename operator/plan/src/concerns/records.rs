@@ -14,7 +14,7 @@ pub(crate) fn start_stopped(pass: &mut Pass<'_>) -> Next {
     for record in pass.view.records.values() {
         let stays = record.deletion == Deletion::No && (record.retirement.is_none() || is_needed_to_wake(pass, record));
         if record.start == Some(StartAs::Seed) && record.running == Running::Stopped && stays {
-            // An unsealed seed was never activated and has acknowledged nothing, so it may bootstrap again.
+            // A bootstrap member that is not sealed was never activated and has acknowledged no writes, so it may bootstrap again.
             if pass.view.disk(record) == DiskState::Sound {
                 return act(start_as(record, pass, StartAs::Seed));
             }

@@ -1,7 +1,8 @@
-//! Removes members, one observation per arrow:
-//! mark -> transfer leadership -> remove from the configuration -> stop -> pod gone -> delete volume -> delete record.
+//! Removes members. The stages are: mark the member, transfer leadership, remove it from the configuration, stop it, wait for its pod
+//! to go, delete its volume, and delete its record. The operator observes again after each stage.
 //!
-//! A count never removes a member. Only a durable mark on its record does, and the mark names the member ID.
+//! The operator never removes a member merely because there are too many. A removal requires a durable mark on the member's record that
+//! names its member ID.
 
 use quorate_api::{ChangePolicy, ReclaimPolicy};
 
@@ -66,7 +67,7 @@ pub(crate) fn move_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> 
     if is_anybody_leaving(pass, leader) {
         return None;
     }
-    // A replacement is already pending, and a second one would meet the same obstacle.
+    // A replacement is already pending, and whatever delays it would delay a second replacement too.
     if pass.replaced.is_some() || pass.keepers(leader).len() < pass.cluster.replicas {
         return None;
     }
@@ -95,7 +96,7 @@ pub(crate) fn mark(record: &MemberRecord, leader: ConfirmedLeader<'_>, reason: R
     }
 }
 
-/// Marks a member that has not become a voter for removal. `why` completes "it is removed because".
+/// Marks a joining member for removal before it becomes a voter. `why` completes the sentence "it is removed because".
 pub(crate) fn abandon(
     pass: &mut Pass<'_>,
     leader: ConfirmedLeader<'_>,
@@ -137,7 +138,7 @@ pub(crate) fn clean_up(pass: &mut Pass<'_>, record: &MemberRecord) -> Next {
             return act(ObjectStep::DeletePod { record: record_ref(record), pod_uid: pod.uid.clone() });
         }
         let waiting = Waiting::PodStopping { member: member() };
-        // A stuck pod does not affect the cluster, which would otherwise be unready for as long as the dead node exists.
+        // Report a stuck pod as a note instead of waiting for it, or the cluster would be unready for as long as the dead node exists.
         if ClusterView::hangs(record, pass.now_ms) {
             pass.report.notes.push(format!("{waiting}: its node does not answer"));
         } else {
@@ -218,7 +219,8 @@ pub(crate) fn shrink_down(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> N
 /// Marks one voter to leave when there are more than wanted.
 pub(crate) fn shrink(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let victim = victim(pass, leader, |_| true)?;
-    // A member that is only starting ranks first for a moment. If the next pass chose another, a delayed mark would retire both.
+    // Wait for a member that is only restarting: it is briefly the preferred victim. If a later pass chose another member and this
+    // pass's mark arrived late, both would be removed.
     if is_down(leader, victim) && is_coming_back(pass, leader, victim) {
         pass.operate(Operation::ScaleIn, Some(&victim.name));
         return Some(Decision::Wait(awaited(pass, leader, victim)));
@@ -235,7 +237,8 @@ fn is_down(leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
     record.member_id.is_some_and(|id| !leader.is_caught_up(id))
 }
 
-/// Prefers voters that are down, then deleted, then in the most crowded zone, then the newest. The leader is chosen last.
+/// Chooses the voter to remove. Prefers voters that are down, then deleted, then in the most crowded zone, then the newest. The leader
+/// is chosen last.
 fn victim<'a>(
     pass: &Pass<'a>,
     leader: ConfirmedLeader<'_>,

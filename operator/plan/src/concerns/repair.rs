@@ -1,8 +1,8 @@
 //! Selects voters to replace: those that are unreachable, and those whose volume or record was deleted.
 //!
-//! `removal::mark_leavers` handles a proven loss at once. Silence is no proof, so the unreachable voter is marked and swapped out
-//! only when a new learner has caught up. If the voter returns or the spec changes before that, the learner is removed instead. A
-//! deleted voter is replaced in the same way, and counts for the disruption budget until then.
+//! `removal::mark_leavers` handles a proven loss immediately. Unreachability does not prove a loss, so an unreachable voter is marked
+//! and swapped out only when a new learner has caught up. If the voter returns or the spec changes before that, the learner is removed
+//! instead. A deleted voter is replaced in the same way, and counts for the disruption budget until then.
 
 use super::health::{is_up, runs};
 use crate::model::member::{Deletion, MemberRecord, Pod, RetireReason, Running};
@@ -36,7 +36,7 @@ pub(crate) fn replaceable<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>) -> V
     doomed
 }
 
-/// Why a serving voter will be lost when its pod exits: its record or its volume was deleted.
+/// Returns the reason why a serving voter will be lost when its pod exits, if its record or its volume was deleted.
 pub(crate) fn doomed(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Option<RetireReason> {
     let votes = record.member_id.and_then(|id| leader.member(id)).is_some_and(|m| !m.is_learner);
     let serves =
@@ -53,8 +53,8 @@ pub(crate) fn doomed(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &Memb
 
 /// The voter that has been unreachable for longer than `spec.repair.replaceUnhealthyAfter`.
 ///
-/// Time alone is not enough. A confirmed leader must have lost contact with it, the other voters must be a caught-up quorum, and one
-/// of them must run the template that the replacement will get.
+/// The timeout alone is not enough. A confirmed leader must have lost contact with the voter, the other voters must form a caught-up
+/// quorum, and one of them must run the template that the replacement will get.
 fn overdue<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>, keepers: &[&'a MemberRecord]) -> Option<&'a MemberRecord> {
     let after_ms = pass.cluster.replace_after_ms?;
     let late = |r: &&MemberRecord| silence_ms(pass, leader, r) >= after_ms;
@@ -77,8 +77,8 @@ fn silence_ms(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecor
 
 /// Whether the member is restarting with the current template, and nothing prevents its return.
 ///
-/// Only the leader's contact counts, because a member that answers just the operator is of no use. The pod's age limits the wait, or
-/// a member that never catches up would block other work indefinitely.
+/// Only contact with the leader counts, because a member that responds only to the operator cannot replicate. The wait is limited by
+/// the pod's age, or a member that never catches up would block other work indefinitely.
 pub(crate) fn is_coming_back(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
     let is_young = |pod: &Pod| pass.now_ms.saturating_sub(pod.created_ms) < RESTART_MS_MAX;
     record.template_hash == pass.template_hash
@@ -94,7 +94,7 @@ pub(crate) fn is_coming_back(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, recor
 pub(crate) fn awaited(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Waiting {
     let member = record.name.clone();
     let silent_ms = silence_ms(pass, leader, record);
-    // A learner has a deadline of its own.
+    // Only voters are replaced for being unreachable. A learner has a separate deadline.
     let votes = record.member_id.and_then(|id| leader.member(id)).is_some_and(|m| !m.is_learner);
     if let Some(replaced_after_ms) = pass.cluster.replace_after_ms
         && silent_ms >= TOLD_MS_MIN

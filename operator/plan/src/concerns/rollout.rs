@@ -78,7 +78,7 @@ pub(crate) fn restart(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &Mem
     Decision::act(ObjectStep::RestartMember { record: record_ref(record), pod_uid: pod.uid.clone(), evict })
 }
 
-/// What must happen before this member may be stopped. None if it may be stopped now.
+/// Returns the step or wait that must precede stopping this member, or `None` if it may be stopped now.
 ///
 /// A member that is already behind may be restarted if the others form a quorum, or if its process is not running.
 fn may_go_down(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Option<Decision> {
@@ -123,8 +123,8 @@ fn heal(pass: &mut Pass<'_>, members: &[&MemberRecord], works: bool) -> Next {
     })
 }
 
-/// Without a leader, updates only members that are not running. Until the template has proved to work, one member tries it and the
-/// others wait. A member that started on it once proves it, even if that member is unreachable now.
+/// Updates the template while there is no leader, only on members that are not running. An untested template is tried on one member
+/// first. It counts as working once any member has started with it, even if that member is unreachable now.
 pub(crate) fn heal_without_leader(pass: &mut Pass<'_>) -> Next {
     let stays = |r: &&MemberRecord| r.retirement.is_none() || is_needed_to_wake(pass, r);
     let members: Vec<_> = pass.records().into_iter().filter(stays).collect();

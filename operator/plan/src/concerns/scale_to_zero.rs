@@ -43,8 +43,8 @@ pub(crate) fn scale_to_zero(pass: &mut Pass<'_>) -> Next {
     Some(ending.map_or(Decision::Steady, |r| Decision::Wait(Waiting::PodStopping { member: r.name.clone() })))
 }
 
-/// A stopped cluster can neither send nor receive the outcome of a transaction. An old transaction is waiting for a missing cluster
-/// and will continue later, so the deadline counts from the newest one.
+/// Waits for open transactions, because a stopped cluster can neither send nor receive their outcomes. The deadline counts from the
+/// newest transaction: an old one is waiting for an unavailable cluster and can resume later.
 fn open_transactions(leader: ConfirmedLeader<'_>, now_ms: u64) -> Option<Waiting> {
     let TransactionsReport { in_doubt, in_doubt_since_ms, open, open_since_ms, newest_ms, .. } =
         leader.report.transactions.as_ref()?;

@@ -14,9 +14,10 @@ use crate::pass::{Next, Pass};
 use crate::topology::domain_of;
 use crate::view::ConfirmedLeader;
 
-/// Followed by a member ID. The value is the zone or node by which replication policies refer to that member.
+/// The prefix of a setting name, followed by a member ID. The value is the zone or node by which replication policies refer to that
+/// member.
 pub(crate) const FAILURE_DOMAIN: &str = "failure-domain/";
-/// Whether members accept new cross-cluster transactions. They do by default.
+/// The setting that controls whether members accept new cross-cluster transactions. By default they do.
 const TRANSACTIONS: &str = "transactions";
 
 const REFUSED: &str = "refused";
@@ -63,8 +64,8 @@ pub(crate) fn refuses_transactions(leader: ConfirmedLeader<'_>) -> bool {
     leader.report.settings.as_ref().and_then(|told| told.get(TRANSACTIONS)).is_some_and(|told| told == REFUSED)
 }
 
-/// The step that makes a stopping cluster refuse new transactions, for which other clusters would wait with locked keys. None if the
-/// cluster has no participants or refuses them already.
+/// Returns the step that disables new transactions on a stopping cluster, because other clusters would wait for them with keys locked.
+/// Returns `None` if the cluster has no participants or transactions are already disabled.
 pub(crate) fn refuse_transactions(leader: ConfirmedLeader<'_>) -> Option<Step> {
     let told = leader.report.settings.as_ref()?;
     let has_participants = told.keys().any(|name| participant_of(name).is_some());

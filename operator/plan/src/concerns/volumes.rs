@@ -13,7 +13,7 @@ use crate::model::step::{ObjectStep, Step};
 use crate::pass::{Next, Pass};
 use crate::view::ConfirmedLeader;
 
-/// A file system that supports online expansion has finished within this time.
+/// A file system that supports online expansion finishes growing within this time. After that, the volume is assumed to need a remount.
 const REMOUNT_AFTER_MS: u64 = 300_000;
 
 /// With manual approval, expansion runs last instead, so that it does not block an operation in progress.
@@ -42,7 +42,8 @@ fn ask_for_more(pass: &mut Pass<'_>) -> Next {
     None
 }
 
-/// The request that withdraws an unfinished expansion beyond `wanted`. Kubernetes requires it to stay above the current capacity.
+/// Returns the lower storage request that cancels an unfinished expansion beyond `wanted`. Kubernetes requires it to stay above the
+/// current capacity.
 fn lowered_request(volume: &Volume, wanted: u64) -> Option<u64> {
     let capacity = volume.capacity_bytes.filter(|capacity| *capacity <= wanted)?;
     let lowered = if wanted > capacity { wanted } else { capacity.saturating_add(1 << 20) };

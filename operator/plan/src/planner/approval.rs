@@ -51,7 +51,7 @@ fn object_disrupts(pass: &Pass<'_>, step: &ObjectStep) -> bool {
     match step {
         ObjectStep::RestartMember { evict, .. } => *evict == Eviction::Evict,
         ObjectStep::ApplyTemplate { record, .. } => {
-            // A new template disrupts nothing if the member is not running or already runs it.
+            // A new template disrupts nothing if the member is not running or already uses that template.
             let is_felt = |r: &MemberRecord| !pass.view.is_idle(r) && !runs(r, &pass.template_hash);
             pass.view.leader.is_some_and(|l| pass.keepers(l).iter().any(|r| r.uid == record.uid && is_felt(r)))
         }
@@ -80,7 +80,7 @@ fn object_disrupts(pass: &Pass<'_>, step: &ObjectStep) -> bool {
 /// Whether the step is the first of a change.
 fn begins(pass: &Pass<'_>, step: &Step) -> bool {
     match step {
-        // These steps continue a change that began with a new record or a mark.
+        // These steps continue a change that began by creating a record or marking a member for removal.
         Step::Member(
             MemberStep::AddLearner { .. }
             | MemberStep::Promote { .. }
@@ -97,7 +97,7 @@ fn begins(pass: &Pass<'_>, step: &Step) -> bool {
 
 fn object_begins(pass: &Pass<'_>, step: &ObjectStep) -> bool {
     match step {
-        // Recreating a record begins nothing, because its member is already in the configuration.
+        // Recreating a record does not start a change, because its member is already in the configuration.
         ObjectStep::CreateMember { purpose, .. } => !matches!(purpose, RecordFor::Returning(_) | RecordFor::Remembered),
         // If the old voter stayed unmarked, the change began with the creation of its replacement.
         ObjectStep::MarkRetiring { reason, .. } => *reason != RetireReason::Abandoned && pass.replaced.is_none(),

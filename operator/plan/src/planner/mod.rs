@@ -1,4 +1,5 @@
-//! Runs one planning pass. The concerns run in order of precedence, and the first one with something to do decides.
+//! Runs one planning pass. The rule sets (concerns) run in order of precedence, and the first that has something to do makes the
+//! decision.
 //!
 //! A concern returns nothing, a step, or a reason to wait. A wait that need not block the others, such as for a slowly terminating
 //! pod, is set aside and becomes the decision only if no concern has one.

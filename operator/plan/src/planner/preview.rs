@@ -27,7 +27,7 @@ const REPLACE: [StepName; 10] = [
     DeleteVolume,
     DeleteRecord,
 ];
-/// A member that serves until its replacement has caught up is marked only then.
+/// The steps for replacing a member that keeps serving. It is marked for removal only after its replacement has caught up.
 const REPLACE_BESIDE: [StepName; 10] = [
     CreateMember,
     CreateVolume,
@@ -64,7 +64,7 @@ pub(crate) fn preview(pass: &Pass<'_>, next: &Decision) -> Vec<PlannedStep> {
     lines
 }
 
-/// The step that a wait delays.
+/// Returns the step that is delayed while the given operation is waiting.
 fn waiting_step(operation: Option<Operation>) -> StepName {
     match operation {
         Some(Operation::Bootstrap) => RecordBootstrap,

@@ -1,4 +1,5 @@
-//! Every scenario, and every scenario again with a fault around each of its steps. `ALL_FAULTS=1` tries every fault at every step.
+//! Runs every scenario without faults, and again with a fault injected at each of its steps. `ALL_FAULTS=1` tries every fault at every
+//! step.
 //!
 //! In every run, no invariant is violated, the final state equals that of the run without faults, and no step follows for ten
 //! minutes.
@@ -34,7 +35,7 @@ const FAILURES_MAX: usize = 30;
 
 #[test]
 fn a_fault_around_any_step_ends_as_the_clean_run() {
-    // Each processor takes the next scenario.
+    // Each worker thread takes the next scenario from a shared queue.
     let scenarios = Mutex::new(chosen().into_iter());
     let found = Mutex::new((0, Vec::new()));
     let work = || {

@@ -15,7 +15,7 @@ fn every_script_says_what_it_said() {
     assert!(differing.is_empty(), "these differ from what is stored:\n{}", differing.join("\n"));
 }
 
-/// Every reason to wait or to stop is shown by a script.
+/// Every `Waiting` and `Blocked` reason must appear in at least one script.
 #[test]
 fn every_reason_appears_in_a_script() {
     const REASONS: [&str; 24] = [

@@ -10,7 +10,7 @@ fn tell(world: &World, previous: Option<&ConsistentClusterStatus>, failure: Opti
     status(StatusInput { intent: &intent, observed: &observed, plan: &made, previous, now_ms: world.now_ms, failure })
 }
 
-/// A world of three members that has settled.
+/// Returns a model of a three-member cluster in a steady state.
 fn settled() -> World {
     let mut world = World::new(3);
     for _ in 0..200 {

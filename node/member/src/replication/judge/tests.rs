@@ -83,7 +83,7 @@ fn policies_match_the_reference_model() {
         let all = holds(&|half| half.is_subset(&drawn.has));
         let majority = holds(&|half| 2 * half.intersection(&drawn.has).count() > half.len());
         let any = holds(&|half| list.iter().filter(|domain| drawn.is_in(half, domain, &drawn.has)).count() >= number);
-        // Enough domains must be available, and the first of them must have the write.
+        // With `FIRST n`, at least n domains must be available, and the first n of them must have the write.
         let first = holds(&|half| {
             let is_here =
                 |domain: &&&str| drawn.is_in(half, domain, &drawn.has) || drawn.is_in(half, domain, &drawn.there);

@@ -48,7 +48,8 @@ fn decided(outcome: Result<Response, StateError>, report: &ReplicationReport) ->
     Response::Decided(Box::new(DecidedWrite { revision: REVISION, outcome, report: bytes.freeze() }))
 }
 
-/// The outcomes of every path on which a policy is missed: a timeout, a silent leader, and a retry that is rolled back.
+/// Returns the outcome for each way in which a policy can be missed: a timeout, an unresponsive leader, and a retry that is rolled
+/// back.
 fn unreplicated(txn: Txn, response: &Response) -> [WriteOutcome; 3] {
     let (command, demand) = (guarded(txn), all(false));
     let WriteProgress::AwaitReplicas(write) = after_apply(&command, Some(&demand), Ok(response.clone())) else {

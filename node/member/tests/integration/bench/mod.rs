@@ -19,7 +19,7 @@ pub const OWN: MemberId = MemberId(1);
 pub const LEADER: MemberId = MemberId(2);
 pub const OTHER: MemberId = MemberId(3);
 
-/// The effects of an input and of everything that became due with it.
+/// The effects of an input, including those of any work that it made due.
 #[derive(Debug, Default)]
 pub struct Told {
     pub messages: Vec<(MemberId, PeerMessage)>,
@@ -200,7 +200,7 @@ impl Bench {
         self.append(from, term, commands.iter().map(payload).collect(), true)
     }
 
-    /// Applies the decision on a pending write without an input to the member, which will see it only in a snapshot.
+    /// Applies the decision on a pending write without notifying the member, which learns of it only from a snapshot.
     pub fn decide_unseen(&mut self, decision: &WriteDecision) {
         let mut changes = self.state.turn();
         let index = changes.machine().applied_index() + 1;
@@ -208,7 +208,7 @@ impl Bench {
         changes.publish();
     }
 
-    /// The leader of a term sends puts of others that are not committed.
+    /// Delivers uncommitted puts of other members' clients from the leader of `term`.
     pub fn append_puts(&mut self, from: MemberId, term: Term, count: u64, value_bytes: usize) -> Told {
         let payloads = (0..count).map(|n| Payload::Data(put(from, Token(n), "key", value_bytes))).collect();
         self.append(from, term, payloads, false)

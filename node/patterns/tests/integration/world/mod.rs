@@ -35,7 +35,7 @@ pub struct Scope {
     pub states_max: usize,
 }
 
-/// What a complete search found.
+/// The statistics of a completed search.
 #[derive(Debug)]
 pub struct Found {
     pub states: usize,
@@ -149,7 +149,7 @@ enum Act {
     /// A message arrives. The flag is the result of the participant's check.
     Deliver(u8, bool),
     AskForFate(u8),
-    /// A client without a transaction changes the key, if it may.
+    /// A client writes the key outside any transaction, if the participant allows it.
     Write(u8),
     RestoreParticipant(u8),
     RestoreCoordinator,
@@ -327,7 +327,7 @@ impl Search<'_> {
         let Some(record) = world.record.clone() else { return };
         let is_open = record.state <= TransactionState::Preparing;
         if !is_open {
-            // Votes no longer matter.
+            // The votes no longer affect the outcome, so clear them to merge equivalent states.
             world.votes.clear();
         }
         for is_from_start in [true, false] {

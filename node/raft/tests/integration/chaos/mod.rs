@@ -76,7 +76,7 @@ impl Chaos {
             let snapshot = if voters.contains(&number) { bootstrap(&voters) } else { SnapshotMeta::default() };
             net.add(settings, snapshot);
             if has_leases {
-                // Any two rates differ by less than the lease allows for.
+                // The clock rates of any two members differ by less than the drift that the lease tolerates.
                 let rate = i64::try_from(dice.below(48_000)).unwrap() - 24_000;
                 net.members.get_mut(&id(number)).expect("just added").rate_ppm = rate;
             }
@@ -286,7 +286,7 @@ impl Chaos {
             "a healed group commits: {done:?}\n{}",
             self.net.summary()
         );
-        // A member whose limits are below those of its leader takes an entry per heartbeat.
+        // A member whose size limits are below its leader's accepts only one entry per heartbeat, so allow time to catch up.
         for _ in 0..STEPS / 100 {
             self.net.run(1_000_000, |_, _| false);
             if self.is_caught_up() {

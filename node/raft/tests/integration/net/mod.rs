@@ -136,7 +136,7 @@ pub struct Member {
     was_wiped: bool,
     /// The member has no disk space for a snapshot.
     pub is_full: bool,
-    /// How much faster its clock runs than the test's, in parts per million.
+    /// How much faster the member's clock runs than the test's, in parts per million.
     pub rate_ppm: i64,
 }
 
@@ -160,7 +160,7 @@ pub struct Flight {
     pub packet: Packet,
 }
 
-/// The history that later steps must be consistent with.
+/// The global history, with which every later step must be consistent.
 #[derive(Default, Debug)]
 pub struct Truth {
     leaders: BTreeMap<Term, MemberId>,
@@ -312,7 +312,7 @@ impl Net {
         member.boots += 1;
         let meta = member.persisted.meta();
         let disk = &mut member.disk.recovered;
-        // After a crash between an install and its mark, the checkpoint serves as the mark.
+        // After a crash between installing a snapshot and writing its snapshot mark, the mark is derived from the checkpoint.
         let is_beyond = meta.index > disk.snapshot.index && !disk.holds(meta.index, meta.term);
         if is_beyond {
             disk.mark(meta.clone());

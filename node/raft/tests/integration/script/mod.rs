@@ -234,7 +234,7 @@ impl Script {
         self.net.settle(|from, to| cuts.contains(&(from, to)));
     }
 
-    /// Waits out every election timeout, lets a partitioned leader step down, and then wakes `id` first.
+    /// Elects `id`: lets every election timeout pass and a partitioned leader step down, and then ticks `id` first.
     fn elect(&mut self, id: MemberId) {
         self.settle();
         self.net.now = self.net.now.after(400_000);
@@ -256,7 +256,7 @@ impl Script {
 
     fn fly(&mut self, link: &str, count: usize, fate: Fate) {
         let (from, to) = Script::link(link);
-        // Only messages that are in flight now. Responses to them wait for the next command.
+        // Select only the messages that are in flight now. Responses to them wait for the next command.
         let is_on_link =
             |flight: &Flight| from.is_none_or(|id| id == flight.from) && to.is_none_or(|id| id == flight.to);
         let mut chosen = Vec::new();

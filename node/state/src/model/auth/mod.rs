@@ -142,7 +142,7 @@ impl Default for AuthHeader {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct AuthImage {
     pub is_enabled: bool,
-    /// `tokens_from` is 0: no token survives a restore.
+    /// The users by name. Their `tokens_from` is stored as 0, because no token survives a restore.
     pub users: BTreeMap<Bytes, UserRecord>,
     pub roles: BTreeMap<Bytes, Vec<KeyPermission>>,
 }

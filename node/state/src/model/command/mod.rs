@@ -204,7 +204,8 @@ impl Command {
         if let Command::As { command, .. } = self { command } else { self }
     }
 
-    /// Lease expiry, the decision of a prepared transaction, and administration continue under the alarm.
+    /// Whether an administrator's CORRUPT alarm blocks the command. Lease expiry, the decision of a prepared transaction, and
+    /// administration are exempt.
     pub(crate) fn obeys_write_protection(&self) -> bool {
         match self {
             Command::Put(_)

@@ -149,7 +149,8 @@ impl<'a> Changes<'a> {
         let group_starts: Vec<usize> =
             (1..self.puts.len()).filter(|at| self.puts[*at].2 != self.puts[at - 1].2).collect();
         self.deletes.iter().any(|(range, group)| {
-            // Either the first put in the range or the first put of the next run belongs to another group.
+            // There is a conflict if the first put in the range, or the next put of a different group, does not belong to the delete's
+            // group.
             let first = self.puts.partition_point(|(key, ..)| **key < range.key);
             let next = group_starts.get(group_starts.partition_point(|start| *start <= first));
             let mut candidates = std::iter::once(&first).chain(next).filter_map(|at| self.puts.get(*at));

@@ -18,7 +18,7 @@ const OPEN: u8 = 4;
 
 /// Users and roles are stored under a name that no setting can have, so parts without them keep the format of version 0.2.
 const AUTH_SETTING: &[u8] = b"";
-/// The label is stored in the same way.
+/// The source label is also stored under a name that no setting can have.
 const LABEL_SETTING: &[u8] = b"\0label";
 
 impl SourceLabel {
@@ -124,7 +124,7 @@ impl RestoreImage {
     }
 
     pub(crate) fn decode(mut part: Bytes) -> Result<RestoreImage, DecodeError> {
-        // A slice would keep the whole part in memory.
+        // Copy the bytes, because a slice would keep the whole encoded part in memory.
         let copy = |input: &mut Bytes, field| get_bytes(input, field).map(|bytes| Bytes::copy_from_slice(&bytes));
         let (input, mut image) = (&mut part, RestoreImage::default());
         for _ in 0..get_u64(input, "keys")? {

@@ -31,9 +31,9 @@ pub enum RestoreCommand {
 pub struct RestorePlan {
     pub source: ImageSource,
     pub stamp: RestoreStamp,
-    /// The least distance of the new revision from the backup's. `Some(0)` continues directly after the backup.
+    /// The minimum increase of the revision over the backup's. `Some(0)` continues directly after the backup's revision.
     pub bump: Option<u64>,
-    /// Whether the cluster may have keys. Those that are not in the backup remain.
+    /// Whether the cluster may already have keys. Existing keys that are not in the backup are kept.
     pub overwrite: bool,
 }
 
@@ -62,7 +62,7 @@ pub struct ImageSource {
 /// Describes a backup to the administrators of the restored cluster.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct SourceLabel {
-    /// The file, the backup or the log archive.
+    /// The name of the file, backup or log archive that was restored.
     pub name: String,
     /// The time that the backup represents, in Unix microseconds. 0 if it is unknown.
     pub time_us: u64,
@@ -89,7 +89,7 @@ pub struct RestoreImage {
     pub settings: BTreeMap<Bytes, Bytes>,
     /// From [`crate::Catalog::export_transactions`]. The parts of an image are concatenated.
     pub transactions: Vec<u8>,
-    /// From [`crate::auth::AuthImage::encode`], concatenated in the same way.
+    /// The users and roles, from [`crate::auth::AuthImage::encode`]. The parts of an image are concatenated.
     pub auth: Vec<u8>,
     /// A staged part may have a label only with [`crate::Feature::RecordedRestores`].
     pub label: Option<SourceLabel>,

@@ -1,7 +1,7 @@
 //! The commands with which a cluster coordinates transactions across clusters and takes part in them.
 //!
-//! The rules are in [`quorate_patterns`]. A prepared share is stored only in the catalog, so readers and watchers cannot see
-//! it. Its commit creates one revision.
+//! The rules are in [`quorate_patterns`]. A participant's prepared operations (its *share*) are stored only in the catalog, so readers
+//! and watchers cannot see them. Their commit creates one revision.
 
 pub(crate) mod codec;
 
@@ -23,15 +23,15 @@ use super::version::KeyValue;
 
 /// The limit on open transactions that this cluster coordinates, and separately on those that it has prepared.
 pub const TRANSACTIONS_MAX: u64 = 4_096;
-/// The limit on the bytes of their operations, also separately for both.
+/// The limit on the total size of open transactions' operations. It applies separately to coordinated and to prepared transactions.
 pub const TRANSACTION_BYTES_MAX: u64 = 32 << 20;
-/// Participants of one transaction.
+/// The maximum number of participants in one transaction.
 pub const PARTICIPANTS_MAX: usize = 64;
 
 /// A step of a transaction across clusters.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TransactionCommand {
-    /// The transaction gets its number, which follows from the index of this entry.
+    /// Begins a transaction. Its number is derived from the index of this entry.
     Begin(BeginTransaction),
     /// Begins a transaction that commits only if `fence` still holds when all participants have voted.
     BeginFenced {
@@ -45,12 +45,12 @@ pub enum TransactionCommand {
         number: u64,
         step: CoordinatorStep,
     },
-    /// One step of a record that this cluster coordinates.
+    /// Advances the record of a transaction that this cluster coordinates.
     Step {
         number: u64,
         step: CoordinatorStep,
     },
-    /// This cluster is asked for its vote on `share`: what it is to compare, read and change.
+    /// Asks this cluster to prepare and vote on `share`, which lists its compares, reads and writes.
     Prepare {
         message: Addressed,
         now_ms: u64,
@@ -59,19 +59,19 @@ pub enum TransactionCommand {
         /// Whether to wait for locks that others hold.
         waits: bool,
         share: Txn,
-        /// With three phases: all participants.
+        /// All participants of a three-phase transaction. Empty for two-phase commit.
         acceptors: Vec<ClusterHistory>,
     },
     Commit(Addressed),
     Abort(Addressed),
     /// Starts a takeover, because the coordinator is unreachable.
     TakeOver(Addressed),
-    /// Asks this cluster to accept nothing under a lower ballot.
+    /// Paxos phase 1: asks this cluster to reject lower ballots.
     Promise {
         message: Addressed,
         ballot: Ballot,
     },
-    /// This cluster is asked to accept a decision.
+    /// Paxos phase 2: asks this cluster to accept a decision.
     Accept {
         message: Addressed,
         ballot: Ballot,
@@ -99,11 +99,11 @@ pub enum TransactionAnswer {
     Begun {
         number: u64,
     },
-    /// The state that the record is in now. None: there is no record.
+    /// The record's current state, or `None` if there is no record.
     Stepped(Option<TransactionState>),
     /// This cluster's vote, with the keys it was asked to read.
     Voted(Result<Vec<Arc<KeyValue>>, NoVote>),
-    /// Done, at this revision if it was a commit.
+    /// The decision was applied. For a commit, the value is its revision.
     Ended(Result<i64, Unresolvable>),
     /// The takeover's ballot. `None` if there is nothing to take over.
     TakenOver(Option<Ballot>),
@@ -111,7 +111,7 @@ pub enum TransactionAnswer {
 }
 
 impl TransactionCommand {
-    /// A step of the record that has this number in this incarnation.
+    /// Builds the command that advances transaction `number` in this incarnation.
     pub fn step(incarnation: u64, number: u64, step: CoordinatorStep) -> TransactionCommand {
         if incarnation == FIRST_INCARNATION {
             TransactionCommand::Step { number, step }
@@ -139,7 +139,7 @@ impl TransactionCommand {
         if commits { TransactionCommand::Commit(message) } else { TransactionCommand::Abort(message) }
     }
 
-    /// What every member must support before the command is proposed.
+    /// The feature that every member must support before the command is proposed.
     pub fn feature(&self) -> Feature {
         match self {
             TransactionCommand::Step { step: CoordinatorStep::Abort { why }, .. }
@@ -206,7 +206,7 @@ impl TransactionCommand {
         }
     }
 
-    /// A share counts twice: as an intent now, and as versions of keys once it is committed.
+    /// A participant's operations count twice: as stored intents now, and as key versions once they are committed.
     pub(crate) fn growth(&self, value_bytes: &dyn Fn(&[u8]) -> u64) -> u64 {
         match self {
             TransactionCommand::Begin(begin) | TransactionCommand::BeginFenced { begin, .. } => {
@@ -229,7 +229,7 @@ pub fn made_ms(client_id: u128) -> u64 {
     u64::try_from(client_id >> 80).expect("48 bits are left")
 }
 
-/// The keys that a share puts or deletes.
+/// The keys that a participant's operations put or delete.
 pub(crate) fn written_keys(share: &Txn) -> impl Iterator<Item = &Bytes> {
     share.success.iter().filter_map(|op| match op {
         TxnOp::Put(put) => Some(&put.key),
@@ -238,10 +238,10 @@ pub(crate) fn written_keys(share: &Txn) -> impl Iterator<Item = &Bytes> {
     })
 }
 
-/// The keys that a participant locks for its share.
+/// The keys that a participant locks for its operations.
 ///
 /// # Errors
-/// What a transaction across clusters cannot contain, and what to use instead.
+/// If the operations are not supported in a cross-cluster transaction. The message suggests an alternative.
 pub fn share_keys(share: &Txn) -> Result<Vec<Bytes>, String> {
     if !share.failure.is_empty() {
         return Err("failure: a transaction across clusters is aborted when a compare fails: leave it empty".to_owned());

@@ -15,9 +15,10 @@ use crate::storage::state::State;
 use crate::storage::store::Store;
 
 const NAME_BYTES_MAX: usize = 1_024;
-/// Users and roles have this limit and are exempt from the storage quota, so that an administrator can log in to free space.
+/// The size limit for users and roles. They are exempt from the storage quota, so that an administrator can log in to free space.
 const STORE_BYTES_MAX: u64 = 16 << 20;
-/// Each start of a member adds at most one key. Tokens of a dropped key need a new login.
+/// The maximum number of token verification keys. Each start of a member adds at most one. If a key is dropped, clients with its tokens
+/// must log in again.
 const TOKEN_KEYS_MAX: usize = 64;
 
 fn ensure(holds: bool, otherwise: AuthError) -> Result<(), AuthError> {

@@ -45,8 +45,8 @@ impl<S> State<S> {
         Ok(Rights { store, leases: &self.leases, roles: roles.filter(|roles| !roles.contains(ROOT)) })
     }
 
-    /// Checks that the caller may read the keys in a response. A retry finds a stored response by a hash that a caller can make
-    /// collide, so the request's own check is not enough. The response of a newly executed command always passes.
+    /// Checks that the caller may read the keys in a response. A retry finds its stored response by a hash, and a caller can construct
+    /// a collision, so authorizing the request is not enough. The response of a newly executed command always passes.
     pub(crate) fn disclose(&self, command: &Command, response: Response) -> Result<Response, StateError> {
         if let Command::As { caller, command } = command
             && matches!(**command, Command::Guarded { .. })
@@ -176,7 +176,7 @@ impl Rights<'_> {
         self.range(write_access(delete.prev_kv), &delete.range)
     }
 
-    /// Whether permissions extend without a gap from `start` to an end that is far enough.
+    /// Whether the caller's permissions cover a contiguous range from `start` to an end that satisfies `is_far_enough`.
     fn covers(self, access: KeyAccess, start: &[u8], is_far_enough: &dyn Fn(&Bytes) -> bool) -> bool {
         let mut position = start;
         loop {

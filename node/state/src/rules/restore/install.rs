@@ -141,7 +141,7 @@ impl<S: Store> State<S> {
 }
 
 impl RestoreImage {
-    /// Whether a cluster can have had this state at `revision`. The keys must be sorted.
+    /// Whether the image is a state that a cluster could have had at `revision`. The keys must be sorted.
     pub(super) fn is_valid(&self, revision: i64) -> bool {
         let is_valid_key = |kv: &Arc<KeyValue>| {
             !kv.key.is_empty()

@@ -18,15 +18,15 @@ use crate::storage::catalog::transaction::{put_usage, table_key};
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
-/// A client that retries within this time gets the outcome, however many transactions followed.
+/// How long finished records are kept. A client that retries within this time gets the outcome, however many transactions followed.
 const OVER_KEPT_MS: u64 = 10 * 60 * 1000;
 /// This many finished records are kept for longer, for inspection.
 const OVER_KEPT: u64 = 4_096;
-/// Enough for about 50,000 write-only transactions.
+/// The size limit for finished records, which is enough for about 50,000 write-only transactions.
 const OVER_BYTES_MAX: u64 = 8 << 20;
-/// The most records deleted when a transaction begins. A backlog shrinks, and no entry takes long.
+/// The maximum number of records deleted when a transaction begins. It lets a backlog shrink without making any entry slow to apply.
 const FORGOTTEN_AT_ONCE: usize = 4;
-/// The most records deleted to make space for one that finishes, which may be much larger than the oldest ones.
+/// The maximum number of records deleted to make space for a newly finished record, which may be much larger than the oldest ones.
 const FORGOTTEN_FOR_ROOM: usize = 1_000;
 
 impl<S: Store> State<S> {
@@ -70,8 +70,8 @@ impl<S: Store> State<S> {
         }
     }
 
-    /// Turns the last vote into an abort if the fence no longer holds. Every key is locked at this point, so the next
-    /// holder of the lock cannot read or write ahead of a transaction that passes.
+    /// Turns the decision to commit into an abort if the fence no longer holds. Every key is locked at this point, so the next holder
+    /// of the lock cannot read or write ahead of a transaction that passes this check.
     fn fenced(&self, number: u64, step: &CoordinatorStep) -> CoordinatorStep {
         let is_own = |id: TransactionId| {
             id.number == number && self.catalog.prepared(id).is_some_and(|share| share.history == id.coordinator)
@@ -90,7 +90,7 @@ impl<S: Store> State<S> {
     fn after_voting(&mut self, number: u64, record: &mut TransactionRecord) {
         self.set_entry(Table::Transactions, &table_key(FENCE, [number]), None);
         if record.decision() == Some(false) {
-            // An unreachable participant must not tie up capacity with shares that will never be applied.
+            // Drop the operations, which will never be applied, so that they do not use capacity while a participant is unreachable.
             record.participants.iter_mut().for_each(|one| one.operations = Bytes::new());
         } else if record.participants.iter().any(|one| one.is_abandoned) {
             let highest = self.catalog.highest_abandoned().max(number);
@@ -166,8 +166,8 @@ impl<S: Store> State<S> {
         }
     }
 
-    /// Deleting an ID refuses all unknown IDs up to its time. An ID from a fast clock is therefore kept until that time, so
-    /// that it does not lock out clients with correct clocks.
+    /// Once a client ID is deleted, all unknown IDs with the same or an earlier timestamp are refused. An ID from a fast clock is
+    /// therefore kept until its timestamp has passed, so that it does not lock out clients with correct clocks.
     fn forget_client_id(&mut self, id: u128, now_ms: u64) {
         if made_ms(id) <= now_ms {
             self.set_entry(Table::Transactions, &client_key(id), None);

@@ -15,10 +15,11 @@ use crate::storage::state::State;
 use crate::storage::store::Store;
 
 impl<S: Store> State<S> {
-    /// Removes the prepared shares, this cluster's records of them, and all undecided records, as if those transactions had not
-    /// begun. Returns the IDs of the shares. With `keeps_committed`, a share stays if this cluster has already decided to commit it.
+    /// Removes the prepared operations, this cluster's records of them, and all undecided records, as if those transactions had not
+    /// begun. Returns the IDs of the prepared transactions that were removed. With `keeps_committed`, a transaction stays if this
+    /// cluster has already decided to commit it.
     ///
-    /// No log entry does this. It is for a copy of the state that is about to become a backup.
+    /// This is never applied through the log. It is used on a copy of the state that is about to become a backup.
     pub(crate) fn discard_unapplied(&mut self, keeps_committed: bool) -> Vec<TransactionId> {
         let (catalog, mut discarded) = (self.catalog.clone(), Vec::new());
         for (id, share) in catalog.in_doubt(TransactionId::default()) {

@@ -32,8 +32,8 @@ impl Catalog {
         self.history_number(RESTORED_INDEX).is_some_and(|index| lease.granted_at <= index)
     }
 
-    /// Whether a revision belongs to an earlier incarnation. A lock key created then grants nothing any more: the lock
-    /// may have changed hands after the backup.
+    /// Whether a revision belongs to an earlier incarnation. A lock key from such a revision no longer grants the lock, because another
+    /// client may have acquired it after the backup.
     pub fn predates_restore(&self, revision: i64) -> bool {
         self.history_number(RESTORED_REVISION).is_some_and(|restored| revision <= restored.cast_signed())
     }

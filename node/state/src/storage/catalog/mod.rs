@@ -90,7 +90,7 @@ impl Catalog {
     }
 
     pub fn get(&self, table: Table, key: &[u8]) -> Option<&Bytes> {
-        // Every write looks up several short keys, so they are not allocated.
+        // Build short keys on the stack, because every write looks up several of them.
         let mut buffer = [table as u8; 64];
         let Some(whole) = buffer.get_mut(..=key.len()) else { return self.entries.get(&key_of(table, key)) };
         whole[1..].copy_from_slice(key);

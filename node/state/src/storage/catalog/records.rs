@@ -1,4 +1,4 @@
-//! Readers of the small tables: the auditor's mark, CORRUPT alarms, lease remainders, settings and the register epoch.
+//! Readers of the small tables: the auditor's probe write, CORRUPT alarms, remaining lease times, settings and the register epoch.
 //!
 //! The register epoch is opaque here; `quorate-register` decodes it.
 
@@ -15,7 +15,7 @@ pub(crate) const EPOCH_INDEX_BYTES: usize = 8;
 /// The auditor's latest probe write.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct AuditMark {
-    /// Index of the entry that wrote it.
+    /// The index of the log entry that contained the probe write.
     pub index: u64,
     /// The audit round that was written.
     pub round: u64,
@@ -38,7 +38,7 @@ impl Catalog {
         Some(AuditMark { index: number(index)?, round: number(round)? })
     }
 
-    /// Does not allocate while there is no alarm.
+    /// The active CORRUPT alarms. This does not allocate if there are none.
     pub fn corrupt_alarms(&self) -> impl Iterator<Item = CorruptAlarm> {
         let entries = self.has_entries(Table::CorruptAlarms).then(|| self.scan(Table::CorruptAlarms, b""));
         entries.into_iter().flatten().filter_map(|(key, _)| CorruptAlarm::get(&mut Bytes::copy_from_slice(key)).ok())
@@ -52,7 +52,8 @@ impl Catalog {
         self.corrupt_alarms().any(|alarm| alarm == CorruptAlarm { member, origin: AlarmOrigin::Auditor })
     }
 
-    /// The last recorded remaining TTL of a lease, in seconds. `None` means the full TTL.
+    /// The last recorded remaining TTL of a lease, in the stored form that `LeaseRemainder::to_micros` decodes. `None` means the full
+    /// TTL.
     pub fn lease_remainder(&self, id: i64) -> Option<u64> {
         number_of(self.get(Table::LeaseRemainders, &id.to_be_bytes()))
     }

@@ -17,7 +17,7 @@ use crate::view::quorum;
 /// The value of `names::ANNOTATION_ADOPT` that starts a new cluster despite retained volumes.
 const ADOPT_NONE: &str = "none";
 
-/// Whether certificates may be issued for the cluster's present lineage.
+/// Whether the cluster's identity is decided, so that certificates may be issued for it.
 pub fn is_identity_settled(cluster: &ValidatedCluster, observed: &Observation) -> bool {
     (observed.unread.is_empty() || !observed.records.is_empty()) && settle_identity(cluster, observed).is_none()
 }
@@ -86,7 +86,8 @@ fn forgotten_group<'a>(cluster: &ValidatedCluster, inventory: &'a NamespaceInven
         .max_by_key(|group| group.incarnation)
 }
 
-/// No client has been served. A backup tool may create the volumes after the resource, so a seed may already exist.
+/// Whether the cluster has never served a client. A backup tool may restore the volumes after the resource, so a bootstrap member may
+/// already exist.
 fn is_new(cluster: &ValidatedCluster, observed: &Observation) -> bool {
     matches!(cluster.identity.origin, DataOrigin::Spec | DataOrigin::Empty)
         && observed.objects.bootstrapped.is_none()
@@ -96,7 +97,8 @@ fn is_new(cluster: &ValidatedCluster, observed: &Observation) -> bool {
 
 fn adopt_volumes(cluster: &ValidatedCluster, inventory: &NamespaceInventory, claims: &[&FoundClaim]) -> Next {
     let lineage = &claims.first()?.group.lineage;
-    // Once adopted, a deleted record would mean "replace this member and delete its volume".
+    // If a StatefulSet that is being deleted were adopted, the operator would take the deletion as a request to replace the member and
+    // delete its volume.
     let mut records = inventory.records.iter().filter(|found| found.group.lineage == *lineage);
     if let Some(found) =
         records.find(|found| found.owner == ObjectOwner::Previous || found.deletion == Deletion::Requested)
@@ -117,7 +119,7 @@ fn adopt_volumes(cluster: &ValidatedCluster, inventory: &NamespaceInventory, cla
     set_identity(cluster, group, if can_resume { DataOrigin::Volumes } else { DataOrigin::Copies })
 }
 
-/// Keeps the lineage of a retained CA, because client certificates name it.
+/// Adopts the identity of a retained CA, because existing client certificates contain that identity.
 fn adopt_without_volumes(cluster: &ValidatedCluster, inventory: &NamespaceInventory) -> Next {
     let identity = &cluster.identity;
     let records = inventory.records.iter().map(|found| (found.owner, &found.group, true));

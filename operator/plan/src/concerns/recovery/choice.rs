@@ -1,4 +1,4 @@
-//! Chooses the copy to rebuild from, and states what may be lost.
+//! Chooses the copy of the data to rebuild the cluster from, and describes which writes may be lost.
 
 use std::cmp::Reverse;
 
@@ -10,9 +10,9 @@ use crate::model::inventory::CopyContents;
 use crate::model::step::recovery::VolumeTask;
 use crate::view::quorum;
 
-/// The result of one inspection.
+/// The result of inspecting one volume or backup.
 pub(super) struct CandidateCopy {
-    /// None for a backup.
+    /// The member whose volume was inspected, or `None` for a backup.
     pub member: Option<String>,
     pub location: BackupLocation,
     pub contents: Result<CopyContents, String>,
@@ -26,7 +26,7 @@ pub(super) struct ChosenCopy {
     pub is_complete: bool,
 }
 
-/// Puts the copy to use first: a requested backup, otherwise the log that would win an election.
+/// Sorts the copies, best first: a requested backup, and otherwise the log that would win a Raft election.
 pub(super) fn rank(copies: &mut [CandidateCopy]) {
     copies.sort_by_key(|copy| {
         let position = copy.contents.as_ref().ok().map(|c| (c.incarnation, c.last_term, c.last_index));
@@ -44,7 +44,7 @@ pub(super) fn choose(
     let first = &ranked[0];
     let volumes: Vec<ReadVolume<'_>> =
         ranked.iter().filter_map(|copy| Some((copy.member.as_ref()?, copy.contents.as_ref().ok()?))).collect();
-    // Damage that appears after the inspection was not approved.
+    // Accept only the log damage that the inspection found. The user has not approved damage that appears later.
     let accept_data_loss = first.location.accept_data_loss && best.log_damage.is_some();
     let mut source = BackupLocation { accept_data_loss, ..first.location.clone() };
     let (mut loss, is_complete) = if first.member.is_some() {
@@ -98,7 +98,8 @@ fn backup_loss(
     loss
 }
 
-/// The possible loss, and whether `best` is known to hold every write. If `are_copies`, the volumes may predate the last write.
+/// Returns the possible data loss, and whether `best` is known to contain every write. With `are_copies`, the volumes may predate the
+/// last write.
 fn volume_loss(best: &CopyContents, volumes: &[ReadVolume<'_>], are_copies: bool) -> (Vec<String>, bool) {
     let (same, others): (Vec<&ReadVolume<'_>>, Vec<_>) =
         volumes.iter().partition(|(_, volume)| volume.cluster_id == best.cluster_id);

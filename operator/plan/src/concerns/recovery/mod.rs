@@ -1,4 +1,4 @@
-//! Brings a cluster back from whatever copy of its data survives.
+//! Rebuilds a cluster from a surviving copy of its data.
 //!
 //! ```text
 //! adoption   a new resource finds retained objects ─> SetIdentity ─> resume the members, or rebuild if the volumes are copies
@@ -30,7 +30,7 @@ pub(super) fn delete_tasks(inventory: &NamespaceInventory, is_obsolete: impl Fn(
 }
 
 impl VolumeTask {
-    /// `key` holds the UIDs that the result depends on.
+    /// Creates a task. `key` contains the UIDs of the objects that the task's result depends on.
     pub(crate) fn new(pass: &Pass<'_>, source: BackupLocation, restore_into: Option<String>, key: &str) -> VolumeTask {
         let identity = &pass.cluster.identity;
         let inputs = [&identity.uid, &pass.template_hash, &serde_json::json!(source).to_string(), key].join("\n");

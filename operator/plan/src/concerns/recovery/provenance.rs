@@ -8,7 +8,7 @@ use crate::model::inventory::{CopyContents, parse_id};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BackupProvenance {
     Own,
-    /// With the dataset ID of the other cluster, or its cluster ID if the backup has no dataset ID.
+    /// The backup belongs to another cluster. Holds that cluster's dataset ID, or its cluster ID if the backup has no dataset ID.
     OtherCluster(u64),
     Unknown,
 }
@@ -30,7 +30,7 @@ impl BackupProvenance {
         }
     }
 
-    /// The sentence that the recovery's plan adds to the possible loss.
+    /// Returns the warning that the recovery plan adds to its description of the possible data loss.
     pub fn remark(self) -> Option<String> {
         match self {
             BackupProvenance::Own => None,
@@ -44,7 +44,7 @@ impl BackupProvenance {
     }
 }
 
-/// Whether the location selects a history or the folder of another cluster, so that foreign data there is no surprise.
+/// Whether the location explicitly selects a history or another cluster's folder, in which case data from another cluster is expected.
 pub(super) fn names_its_cluster(location: &BackupLocation, identity: &ClusterIdentity) -> bool {
     let ClusterIdentity { namespace, name, .. } = identity;
     let folder = location.folder(namespace, name);

@@ -1,7 +1,7 @@
-//! Takes a recovery up to its commit point: stops the members, inspects the copies, and waits for approval.
+//! Runs a recovery up to its commit point: stops the members, inspects the surviving copies of the data, and waits for approval.
 //!
-//! Adopted copies take the same path without a request, and need no approval if they are complete.
-//! With `spec.replaceData`, only the backup is inspected, so the members stop after the approval instead.
+//! Adopted volume copies follow the same steps without a ConsistentRecovery, and need no approval if they are complete. With
+//! `spec.replaceData`, only the backup is inspected, so the members stop after the approval instead of before the inspection.
 
 use quorate_api::{
     BackupLocation, ConsistentRecoverySpec, DataOrigin, RecoveryPhase, RecoveryStatus, RestoredData, StoredIdentity,
@@ -22,7 +22,7 @@ use crate::parse::repository::check_location;
 use crate::pass::{Next, Pass, act};
 use crate::view::ClusterView;
 
-/// An inspection normally ends within this time. Only after it does the status suggest that the member may be lost.
+/// An inspection normally finishes within this time. After that, the status suggests that the member may be permanently lost.
 const INSPECTION_MS: u64 = 60_000;
 
 pub(crate) fn rebuild(pass: &mut Pass<'_>) -> Next {
@@ -50,7 +50,8 @@ pub(crate) fn rebuild(pass: &mut Pass<'_>) -> Next {
         set_status(pass, request, RecoveryStatus { message, ..status });
     }
     if keeps_serving {
-        // Repairs must not wait for a person, nor for an inspection pod that Kubernetes refuses.
+        // Return only executable steps, so that repairs are not blocked by a pending approval or by an inspection pod that Kubernetes
+        // rejects.
         return Some(decision).filter(|decision| matches!(decision, Decision::Act(step) if !pass.is_put_off(step)));
     }
     pass.operate(Operation::Recover, None);
@@ -101,7 +102,7 @@ impl RebuildAttempt<'_> {
         })
     }
 
-    /// Why no member may be stopped yet.
+    /// Returns the reason, if any, why the recovery may not stop any member yet.
     fn obstacle(&self) -> Next {
         let Pass { cluster, view, .. } = self.pass;
         let mut problems: Vec<String> = version_problem(cluster, None).into_iter().collect();
@@ -186,7 +187,7 @@ impl RebuildAttempt<'_> {
         }
     }
 
-    /// Each task with the member whose volume it reads.
+    /// Returns the inspection tasks, each with the member whose volume it reads.
     fn tasks(&self) -> Vec<(Option<String>, VolumeTask)> {
         let request = self.request_uid.as_deref().unwrap_or_default();
         let task = |source: BackupLocation, key: &str| {

@@ -8,8 +8,8 @@ use crate::model::member::Pod;
 use crate::model::report::Decision;
 use crate::pass::Pass;
 
-/// The oldest request that is not blocked, or else the newest. The others fail permanently, so that none takes effect during a later
-/// outage.
+/// Selects the oldest request that is not blocked, or else the newest. All other requests fail permanently, so that none takes effect
+/// during a later outage.
 pub(super) fn active_request<'a>(
     pass: &mut Pass<'_>,
     inventory: &'a NamespaceInventory,
@@ -58,7 +58,7 @@ fn fail(pass: &mut Pass<'_>, request: &ConsistentRecovery, message: String) {
     set_status(pass, request, RecoveryStatus { phase: RecoveryPhase::Failed, message, ..RecoveryStatus::default() });
 }
 
-/// Reports on the request that started this incarnation, once the pass has decided.
+/// Updates the status of the recovery request that started the current incarnation. Runs after the pass has chosen its decision.
 pub(crate) fn report_committed(pass: &mut Pass<'_>, next: &Decision) {
     let mut requests = pass.view.observed.inventory.iter().flat_map(|inventory| &inventory.requests);
     let Some(request) = requests.find(|request| request.metadata.uid == pass.cluster.identity.recovery) else { return };
@@ -68,7 +68,7 @@ pub(crate) fn report_committed(pass: &mut Pass<'_>, next: &Decision) {
         let served = restored.unwrap_or_else(|| "clients".to_owned());
         (RecoveryPhase::Completed, format!("the cluster serves {served}; it is Ready when all members have joined"))
     } else {
-        // A refused step that was postponed is not the decision, but may be what the recovery waits for.
+        // A rejected step that awaits a retry is not this pass's decision, but the recovery may be waiting for it.
         let postponed = pass.report.refused.clone();
         (RecoveryPhase::Restoring, postponed.unwrap_or_else(|| describe(pass, next)))
     };

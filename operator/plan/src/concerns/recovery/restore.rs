@@ -1,4 +1,4 @@
-//! Starts an incarnation from a copy of the data, and retires the incarnations before it.
+//! Starts a new incarnation of the cluster from a copy of the data, and removes the members of earlier incarnations.
 
 use quorate_api::recovery::NoBackupPolicy;
 use quorate_api::{BackupLocation, DataOrigin, RestoredData, StoredIdentity, names};
@@ -36,12 +36,12 @@ pub(crate) fn restored_data(cluster: &ValidatedCluster, observed: &Observation) 
     let restore = tasks.find(|task| task.is_restore && task.termination == Termination::No);
     let download = restore.and_then(|task| CopyContents::of_fetch(Ok(task.download.clone()?)).ok());
     let Some(download) = download else { return Some(planned) };
-    // The archive may have grown since the inspection. The planned loss then names the wrong revision.
+    // The archive may have grown since the inspection, in which case the planned description of the data loss names the wrong revision.
     let possible_loss = planned.possible_loss.filter(|_| planned.revision == Some(download.revision));
     Some(RestoredData { possible_loss, ..download.as_restored(planned.source) })
 }
 
-/// The lowest cluster version at which a member restores.
+/// The lowest cluster version at which a member can restore a backup.
 const RESTORE_VERSION_MIN: (u16, u16) = (0, 3);
 
 /// Reports a `spec.maxClusterVersion` below what a restore needs. `source` is the cluster version of the data, if it is known.
@@ -56,7 +56,7 @@ pub(super) fn version_problem(cluster: &ValidatedCluster, source: Option<&str>) 
     })
 }
 
-/// Fills the volume of a seed that has not started. In local mode, the seed's process does this itself.
+/// Restores the data into the bootstrap member's volume before it starts. In local mode, the member's process does this itself.
 pub(crate) fn restore_seed(pass: &Pass<'_>, volume: &Volume) -> Next {
     let failed = |why| Some(Decision::Blocked(Blocked::RestoreFailed { why }));
     let inventory = pass.view.observed.inventory.as_ref()?;
@@ -73,7 +73,7 @@ pub(crate) fn restore_seed(pass: &Pass<'_>, volume: &Volume) -> Next {
     let start_empty = || {
         act(RecoveryStep::SetIdentity(StoredIdentity { origin: DataOrigin::Empty, ..pass.cluster.identity.stored() }))
     };
-    // An approved recovery has seen data, so it never ends in an empty cluster.
+    // An approved recovery has already found data in the source, so it must never fall back to an empty cluster.
     let is_new = pass.cluster.identity.origin == DataOrigin::Spec;
     let is_optional = is_new && source.if_no_backup == Some(NoBackupPolicy::StartEmpty);
     delete_tasks(inventory, |found| found.name != task.name).or_else(|| match task.state(inventory) {
@@ -120,7 +120,8 @@ pub(crate) fn finish_restore(pass: &mut Pass<'_>) -> Next {
     let inventory = pass.view.observed.inventory.as_ref()?;
     pass.view.observed.objects.bootstrapped?;
     let identity = &pass.cluster.identity;
-    // Only a rebuild has examined the older volumes. Otherwise they appeared late, and remain available for adoption.
+    // Only a rebuild has inspected the older volumes. In any other case they appeared after the bootstrap, and they remain available
+    // for adoption.
     let is_rebuilt = matches!(identity.origin, DataOrigin::Restore(_));
     let mut claims = inventory.claims.iter().filter(|claim| is_rebuilt && claim.group.lineage == identity.lineage);
     if let Some(claim) = claims.find(|claim| claim.group.incarnation < identity.incarnation) {

@@ -1,4 +1,4 @@
-//! A repository that loses data, under the same sequence of decisions as the controllers make.
+//! Simulates a backup repository that loses data, running the same sequence of decisions as the controllers.
 //!
 //! Every tick checks the invariant: a backup or window that is reported as restorable has not been unrestorable for
 //! longer than the interval of the scans, and no backup is reported as lost while it is intact.
@@ -30,9 +30,9 @@ struct RepositoryWorld {
     rig: ScheduleRig,
     has_schedule: bool,
     archiver: ArchiverMode,
-    /// The state of each `CLUSTER/HISTORY/NAME`, and since when it has had it.
+    /// The state of each backup, by `CLUSTER/HISTORY/NAME`, and the time at which it entered that state.
     objects: BTreeMap<String, (ScannedState, u64)>,
-    /// When the log archive was deleted. No new base is stored, as in a full bucket.
+    /// When the log archive was deleted. No new base snapshot is stored afterward, as if the bucket were full.
     log_lost_ms: Option<u64>,
     is_reachable: bool,
     /// When the archiver last scanned, what it found, and the window that it knows.
@@ -337,7 +337,7 @@ fn a_loss_stays_visible_while_no_backup_can_start_and_ends_if_the_data_returns()
 #[test]
 fn retention_causes_no_warning_and_no_extra_backup() {
     for mode in [ArchiverMode::Running, ArchiverMode::Off] {
-        // The scans fall at every point of the Job's run.
+        // Vary the offset, so that scans happen at every stage of the Job.
         for offset in 0..6 {
             let mut world = RepositoryWorld::new(mode, json!({"retention": {"keep": 1}}));
             world.run(offset * TICK);

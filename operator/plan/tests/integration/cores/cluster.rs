@@ -1,7 +1,7 @@
-//! Objects of a simulated API server around members that run the shipped core and log.
+//! Simulated Kubernetes objects for members that run the production Raft and log code.
 //!
-//! Records, pods and volumes are plain versioned data, and a kubelet starts and stops processes according to them. Membership changes
-//! and reports go through the real cores.
+//! Records, pods and volumes are plain versioned data, and a simulated kubelet starts and stops processes according to them. Membership
+//! changes and status reports go through the real Raft code.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -354,7 +354,7 @@ impl Cluster {
         config.members.keys().map(member).collect()
     }
 
-    /// Carries out one step as a shell does: preconditions, then one call.
+    /// Executes one step as the operator would: checks its preconditions, then makes one call.
     pub fn apply(&mut self, step: &Step) -> Result<Result<(), Refused>, BrokenPromise> {
         *self.steps.entry(step.name()).or_default() += 1;
         if let Intent::Run(cluster) = self.intent() {

@@ -1,4 +1,4 @@
-//! Runs the planner against members with the real core and log, in a seeded simulation.
+//! Runs the planner against members with the real Raft and log code, in a seeded simulation.
 //!
 //! Under any edits and faults, the simulator's invariants must hold and no step may destroy a member that is still needed. Once the
 //! faults end, the cluster must converge to the last spec, keep serving meanwhile, and have lost nothing.
@@ -19,7 +19,7 @@ use quorate_sim::rng::Rng;
 const SEEDS: u64 = 20;
 /// Simulated length of the part with faults, in microseconds.
 const FAULTY_US: u64 = 240_000_000;
-/// The interval of the kubelets.
+/// The interval at which the simulated kubelets run.
 const TICK_US: u64 = 250_000;
 /// A cluster without faults must match its spec within this many passes.
 const PASSES_MAX: u64 = 600;
@@ -216,7 +216,7 @@ impl Story {
         for id in self.cluster.world.ids() {
             self.cluster.world.heal_member(id);
         }
-        // Pauses end by themselves, and kubelets start what crashed.
+        // Wait for paused members to resume and for the kubelets to restart crashed members.
         self.pass_time(10_000_000)?;
         let (mut served, mut since) = (self.cluster.world.acknowledged(), self.now());
         for _ in 0..PASSES_MAX {

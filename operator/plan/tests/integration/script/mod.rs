@@ -268,7 +268,7 @@ impl Stage {
             ["namespace-ends"] => self.observed.objects.namespace_ends = true,
             ["services-incomplete"] => self.observed.objects.applied_hash = None,
             ["no-service", name] => self.observed.objects.unserved.push(full(name)),
-            // The next step was refused a moment ago.
+            // Simulates a recent rejection of the next step.
             [kind @ ("put-off" | "not-expandable"), ref words @ ..] => {
                 let plan = plan(&self.intent(), &self.observed, NOW_MS, names::seed("c1"));
                 let Decision::Act(step) = plan.next else { return None };
@@ -616,7 +616,7 @@ impl Stage {
         }
     }
 
-    /// Its pod proves that nothing runs.
+    /// Marks the member as down, with a pod status that proves that its process is not running.
     fn down(&mut self, name: &str, reason: &str) {
         self.silent(name);
         if let Some(pod) = self.get(name).and_then(|r| r.pod.as_mut()) {
@@ -626,7 +626,8 @@ impl Stage {
         }
     }
 
-    /// A member that answers has just begun to terminate. One that does not is stuck on a dead node.
+    /// Marks the member's pod as terminating. If the member responds, termination has just begun; otherwise the pod is stuck on a dead
+    /// node.
     fn ending(&mut self, name: &str) -> Option<()> {
         let answers = self.report(Some(name)).is_some();
         let pod = self.get(name)?.pod.as_mut()?;
@@ -647,7 +648,8 @@ impl Stage {
         self.observed.probe = Some(Probe { age_ms: 0, outcome: Err("no leader".to_owned()) });
     }
 
-    /// `old`: record and pod; `applied`: the record has the wanted template, the pod the old one; `taken-back`: the other way round.
+    /// Sets which template a member has. `old`: both record and pod have the old one. `applied`: only the record has the new one.
+    /// `taken-back`: only the pod has the new one.
     fn template(&mut self, name: &str, which: &str) -> Option<()> {
         let wanted = self.template_hash();
         let record = self.get(name)?;
@@ -731,7 +733,7 @@ impl Stage {
     }
 }
 
-/// The access to a cluster that requires TLS, or that has none if `authorities` is empty.
+/// Returns the connection details of a cluster that requires TLS, or of one without TLS if `authorities` is empty.
 fn access(authorities: &str) -> ClusterAccess {
     let is_secure = !authorities.is_empty();
     let mode = if is_secure { TlsMode::Required } else { TlsMode::Disabled };

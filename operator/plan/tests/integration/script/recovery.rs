@@ -1,4 +1,4 @@
-//! Script lines for adoption and recovery. `run` takes steps until the planner waits, or asks for one that needs a real member.
+//! Script commands for adoption and recovery. `run` executes steps until the planner waits or chooses a step that needs a real member.
 
 use std::fmt::Write as _;
 
@@ -164,7 +164,7 @@ impl Stage {
         Some(())
     }
 
-    /// The message that the next pass gives each request.
+    /// Returns the status message that the next pass gives each recovery request.
     pub(super) fn recovery_messages(&self) -> String {
         let plan = plan(&self.intent(), &self.observed, NOW_MS, names::seed("c1"));
         let requests = self.observed.inventory.iter().flat_map(|inventory| &inventory.requests);

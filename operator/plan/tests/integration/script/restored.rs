@@ -1,4 +1,4 @@
-//! Script lines for what members report about their data, and for the status fields that record a restore.
+//! Script commands that set the members' reports about their data, and show the status fields that record a restore.
 
 use quorate_plan::{ClusterId, ConfigMember, RestoreReport};
 use serde_json::json;
@@ -9,7 +9,7 @@ impl Stage {
     pub(super) fn change_data(&mut self, words: &[&str]) -> Option<()> {
         match *words {
             ["dataset", id] => self.report(None)?.dataset_id = u64::from_str_radix(id, 16).ok()?,
-            // The seed of a rebuilt cluster leads, in a new log. It is the cluster's only voter.
+            // The bootstrap member of a rebuilt cluster is the leader and only voter, with a new log.
             ["seed-leads", incarnation] => {
                 let name = self.observed.records.first()?.name.clone();
                 let seed = ConfigMember { id: id_of(&name), name: name.clone(), is_learner: false, is_outgoing: false };

@@ -1,4 +1,5 @@
-//! Invariants about states that last. They compare the status with the model's own state, never with the observation.
+//! Liveness invariants, which limit how long a bad state may last. They compare the status with the model's own state, never with the
+//! observation.
 //!
 //! - If writes have failed for 15 s, the status says so.
 //! - If the cluster has lacked a voter for longer than `spec.progressDeadline`, it is `Stalled`.
@@ -11,7 +12,8 @@ use quorate_plan::MemberId;
 use super::{TICK_MS, World};
 
 const FAILING_WRITES_MS_MAX: u64 = 15_000;
-/// Covers an operator that is down for some ticks, and a status that is built only at every tenth tick.
+/// Extra time in the liveness limits. It allows for an operator that is down for some ticks, and for a status that is built only at
+/// every tenth tick.
 const SLACK_MS: u64 = 30_000;
 /// A learner gets two minutes to start on the node of the voter that it replaces.
 const VOTER_DOWN_MS_MAX: u64 = 120_000 + 2 * SLACK_MS;
@@ -40,7 +42,7 @@ impl<T: PartialEq> Lasting<T> {
 #[derive(Debug, Clone, Default)]
 pub(super) struct LastingStates {
     failing_writes: Lasting<()>,
-    /// With the voters that the cluster has meanwhile.
+    /// For how long the cluster has lacked a voter, with the set of voters that it has had during that time.
     missing_voter: Lasting<Vec<MemberId>>,
     voter_down: Lasting<String>,
     drain_blocked: Lasting<()>,

@@ -1,6 +1,6 @@
 //! A model of the planner's environment: versioned API objects, pods that take time to start, disks, and a Raft cluster that elects,
-//! commits and catches up. Steps are executed as a shell would, preconditions first. A broken invariant is recorded as a violation at
-//! once.
+//! commits and catches up. Steps are executed as the operator would, preconditions first. A broken invariant is recorded as a violation
+//! immediately.
 
 #![allow(clippy::unwrap_used, reason = "a broken model or script is a failed test")]
 
@@ -114,9 +114,9 @@ pub struct World {
     write_fault: Option<(writes::WriteFault, u64)>,
     lasting: liveness::LastingStates,
     images: BTreeMap<String, String>,
-    /// The record UID that used each name. Reusing a name that had a member is a violation.
+    /// The UID of the record that used each member name. Reusing the name of a former member is a violation.
     name_owners: BTreeMap<String, (String, Option<MemberId>)>,
-    /// Faults of the scenario excuse a lost quorum until this time.
+    /// Until this time, a lost quorum is not a violation, because the scenario's own faults cause it.
     excused_until_ms: u64,
     serial: u64,
     pub violations: Vec<String>,
@@ -282,7 +282,7 @@ impl World {
             let pullable = !self.images.get(&image).is_some_and(|i| self.bad_images.contains(i));
             let refuses = self.images.get(&image).is_some_and(|i| self.refused_images.contains(i));
             if self.cut_off.contains(&name) {
-                // The API server marks the pod, but its node never learns of that.
+                // The API server marks the pod as terminating, but its partitioned node never learns of that.
                 let record = self.records.get_mut(&name).unwrap();
                 if let Some(pod) = record.pod.as_mut().filter(|_| record.running == Running::Stopped) {
                     end(pod, self.now_ms);
@@ -419,7 +419,7 @@ impl World {
         if living.len() < quorum {
             self.raft.leader = None;
         } else if leads.is_none() {
-            // Only a voter that holds everything committed can win.
+            // Only a voter that has all committed entries can win the election.
             self.raft.leader =
                 living.into_iter().max_by_key(|id| (self.data(*id).map(|d| d.matched), std::cmp::Reverse(*id)));
             self.raft.term += 1;
@@ -622,7 +622,7 @@ impl World {
 
     // ---- acting ----------------------------------------------------------------------------------------------------------
 
-    /// Carries out one step as a shell does: preconditions, then one call.
+    /// Executes one step as the operator would: checks its preconditions, then makes one call.
     pub fn apply(&mut self, step: &Step) -> Result<(), Refused> {
         if self.finished {
             return Err(Refused("the cluster is gone".to_owned()));
@@ -966,8 +966,8 @@ impl World {
         }
     }
 
-    /// A marked voter leaves the disruption budget but still votes, so no more may be marked than the quorum can spare. If it can
-    /// spare several, a stale observation may mark a second one.
+    /// A voter that is marked for removal leaves the disruption budget but still votes, so no more voters may be marked than the quorum
+    /// can spare. If the quorum can spare several, a stale observation may mark a second voter.
     fn check_budget_holds(&mut self) {
         let serves = |r: &&MemberRecord| {
             let votes = |id| self.voters().iter().any(|m| m.id == id) && self.is_caught_up(id);

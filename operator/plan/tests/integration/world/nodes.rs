@@ -47,7 +47,7 @@ impl World {
             && self.voters().iter().all(|voter| voter.name == name || self.is_caught_up(voter.id))
     }
 
-    /// A voter that has its data and is down, although its node exists.
+    /// Finds a voter that is down although it has its data and its node exists.
     pub(super) fn voter_kept_down(&self) -> Option<String> {
         let has_node = |name: &String| self.volume_nodes.get(name).is_some_and(|node| self.nodes.contains(node));
         let voters = self.voters().into_iter().filter(|voter| has_node(&voter.name) && self.data(voter.id).is_some());

@@ -34,13 +34,13 @@ pub struct Scenario {
 pub enum Fault {
     CrashBefore,
     CrashAfter,
-    /// The step is applied, but the shell receives an error.
+    /// The step is applied, but the operator receives an error.
     ReplyLost,
     /// The step is not applied, because another writer changed the object first.
     Conflict,
     /// The step is not applied, and the request times out.
     Timeout,
-    /// Applied only after the planner's next decision.
+    /// The step is applied only after the planner's next decision.
     AppliedLate,
     /// The step is applied, but the next observations of objects predate it.
     StaleObjects,
@@ -72,9 +72,9 @@ pub struct Outcome {
 
 struct Runner {
     world: World,
-    /// Steps that the planner decided.
+    /// The number of steps that the planner chose.
     taken: usize,
-    /// Steps that were carried out.
+    /// The number of steps that were executed.
     applied: usize,
     fault: Option<(usize, Fault)>,
     stale: Option<(Observation, usize, Fault)>,
@@ -91,15 +91,15 @@ struct Runner {
 /// Runs a scenario, with a fault around its n-th mutating step if one is given.
 ///
 /// # Errors
-/// The first violation, or what did not settle, with the trace.
+/// Fails with the first violation or the phase that did not converge, together with the trace.
 pub fn run(scenario: &Scenario, fault: Option<(usize, Fault)>) -> Result<Outcome, String> {
     run_with(scenario, fault, None)
 }
 
-/// Runs a scenario with two operators, the second always one reading behind.
+/// Runs a scenario with two operators, the second of which always acts on the previous observation.
 ///
 /// # Errors
-/// As `run`.
+/// Fails in the same cases as `run`.
 pub fn run_with_two(scenario: &Scenario) -> Result<Outcome, String> {
     run_with(scenario, None, Some(Observation::default()))
 }
@@ -289,7 +289,7 @@ impl Runner {
 
 /// Runs a scenario cleanly, then with faults around each of its steps. Returns the number of runs and the failures.
 ///
-/// With `ALL_FAULTS` set, each step meets every fault. Otherwise it meets one, and the faults take turns.
+/// With `ALL_FAULTS` set, every fault is injected at each step. Otherwise each step gets one fault, chosen in rotation.
 pub fn enumerate(scenario: &Scenario) -> (usize, Vec<String>) {
     let clean = match run(scenario, None) {
         Ok(clean) => clean,
@@ -298,7 +298,7 @@ pub fn enumerate(scenario: &Scenario) -> (usize, Vec<String>) {
     let per_step = if std::env::var_os("ALL_FAULTS").is_some() { Fault::ALL.len() } else { 1 };
     let mut failures = Vec::new();
     for at in 0..clean.steps {
-        // Many scenarios begin with the same steps, so the name varies the first fault.
+        // Many scenarios begin with the same steps, so the length of the scenario's name varies which fault comes first.
         for fault in Fault::ALL.into_iter().cycle().skip(at + scenario.name.len()).take(per_step) {
             match run(scenario, Some((at, fault))) {
                 Ok(outcome) if outcome.summary == clean.summary => {}

@@ -1,4 +1,4 @@
-//! The scenarios that must converge, whatever fault strikes any of their steps.
+//! The scenarios that must converge regardless of which fault is injected at which step.
 
 use quorate_api::requests::{ANNOTATION_FENCE, ANNOTATION_REPLACE, ANNOTATION_RESTART, ANNOTATION_TRANSFER};
 use quorate_plan::MemberRecord;
@@ -210,13 +210,13 @@ fn never_replace(w: &mut World) {
 fn three_zones(w: &mut World) {
     w.zones.extend(["a", "b", "c"].map(str::to_owned));
 }
-/// A zone is lost for a while. Its member is unreachable, and it has no capacity.
+/// Makes a zone temporarily unavailable: its member is unreachable, and no pod can be scheduled there.
 fn lose_zone(w: &mut World) {
     cut_off_follower(w);
     let zone = w.placed[w.cut_off.first().unwrap()].clone();
     w.zones.remove(&zone);
 }
-/// Loses a zone, and its member's volume permanently.
+/// Makes a zone unavailable and permanently destroys its member's volume.
 fn lose_zone_and_volume(w: &mut World) {
     lose_zone(w);
     let name = w.cut_off.pop_first().unwrap();
@@ -326,13 +326,13 @@ fn add_node(w: &mut World) {
 fn scale_to_4(w: &mut World) {
     w.edit(|s| s.replicas = 4);
 }
-/// The pending learner takes this follower's node.
+/// Deletes another follower's pod, so that the pending learner is scheduled on that follower's node.
 fn lose_other_follower_pod(w: &mut World) {
     let name = w.followers()[1].clone();
     w.excuse(60);
     w.lose_pod(&name);
 }
-/// The outgoing member's node takes no further member, as if it were reserved for another workload.
+/// Replaces a member whose node accepts no other member, as if the node were reserved for another workload.
 fn replace_on_a_node_without_room(w: &mut World) {
     let name = w.followers()[0].clone();
     w.reserved_for = Some(name.clone());
@@ -351,7 +351,7 @@ fn lift_claim_quota(w: &mut World) {
     w.claims_max = None;
 }
 
-/// Faults that the status must report, and repairs that compete for nodes or quota.
+/// Scenarios with faults that the status must report, and with repairs that compete for nodes or quota.
 fn scarcity() -> Vec<Scenario> {
     let write_faults = [fill_quota, exhaust_follower_memory, raise_corrupt_alarm, stall_disks, require_unknown_zone];
     let each = write_faults.into_iter().flat_map(|fault| [Do(fault), Ticks(17), Do(end_write_fault), Ticks(2)]);

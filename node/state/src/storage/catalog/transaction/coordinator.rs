@@ -89,7 +89,8 @@ impl Catalog {
         }
     }
 
-    /// Up to this number, a missing record does not prove an abort: an abandoned participant may return.
+    /// The highest number of a transaction that was committed without one of its participants. Up to it, a missing record does not
+    /// prove an abort, because the abandoned participant may return.
     pub(crate) fn highest_abandoned(&self) -> u64 {
         let value = self.get(Table::Transactions, &[ABANDONED]);
         value.map_or(0, |value| read(value, |input| get_u64(input, "transaction")))

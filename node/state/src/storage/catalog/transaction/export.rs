@@ -1,7 +1,7 @@
 //! Transactions in a backup.
 //!
-//! A backup contains the coordinator's records, the prepared shares and the tombstones of finished shares. Locks, counters and
-//! the index of client IDs are rebuilt from those. Shares that are waiting for locks have not voted and are omitted.
+//! A backup contains the coordinator's records, and the participant's prepared transactions and tombstones. Locks, counters and the
+//! index of client IDs are rebuilt from those. Transactions that are waiting for locks have not voted and are omitted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,19 +20,19 @@ use crate::model::transaction::{PARTICIPANTS_MAX, share_keys};
 use crate::storage::catalog::Catalog;
 
 const FORMAT: u8 = 1;
-/// Low enough that adding a log index cannot overflow.
+/// The highest valid transaction number. It is low enough that adding a log index cannot overflow.
 const NUMBER_MAX: u64 = u64::MAX / 2;
 
 #[derive(Default)]
 pub(crate) struct ExportedTransactions {
-    /// Ends with the history that was backed up.
+    /// The cluster's past histories, ending with the one that was backed up.
     pub lineage: Vec<PastHistory>,
     /// Unknown client IDs made up to this time are refused.
     pub forgotten_ms: u64,
-    /// By number, each with the hash of its request.
+    /// The coordinator's records by transaction number, each with the hash of its request.
     pub records: BTreeMap<u64, (TransactionRecord, u64)>,
     pub shares: BTreeMap<TransactionId, Participation>,
-    /// For each coordinator, the number up to which tombstones are forgotten.
+    /// For each coordinator, the transaction number up to which tombstones have been evicted.
     pub coordinators: BTreeMap<ClusterHistory, u64>,
 }
 
@@ -187,7 +187,7 @@ pub fn describe_transactions(exported: &Bytes) -> Result<Vec<String>, DecodeErro
     Ok(open.into_iter().map(|(id, roles)| format!("{id} {}", roles.join("; "))).collect())
 }
 
-/// The transactions that have a prepared share in the result of [`Catalog::export_transactions`]. Empty if the bytes are invalid.
+/// The transactions that are prepared in the result of [`Catalog::export_transactions`]. Empty if the bytes are invalid.
 pub fn prepared_transactions(exported: &Bytes) -> Vec<TransactionId> {
     let exported = get_whole(exported.clone(), ExportedTransactions::get).unwrap_or_default();
     exported.prepared().map(|(id, _)| *id).collect()

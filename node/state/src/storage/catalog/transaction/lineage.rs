@@ -1,4 +1,4 @@
-//! Transaction IDs across restores, and what this cluster can say about an ID.
+//! Keeps transaction IDs stable across restores, and reports what this cluster has recorded about an ID.
 //!
 //! Restored records keep their numbers, and new numbers continue above them whatever the log index is. Each range of
 //! numbers therefore belongs to one history, and the lineage lists those ranges.
@@ -33,7 +33,7 @@ pub(super) fn get_lineage(input: &mut Bytes) -> Result<Vec<PastHistory>, DecodeE
     })
 }
 
-/// The past history that began the record with this number.
+/// The past cluster history in which the transaction with this number began.
 pub(super) fn issuer(lineage: &[PastHistory], number: u64) -> Option<ClusterHistory> {
     lineage.get(lineage.partition_point(|past| past.last_number < number)).map(|past| past.history)
 }

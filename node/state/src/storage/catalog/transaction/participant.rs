@@ -1,4 +1,4 @@
-//! The tables of the shares that this cluster has prepared and of the keys that they lock.
+//! The tables of the transactions that this cluster has prepared and of the keys that they lock.
 
 use bytes::Bytes;
 use quorate_patterns::{ClusterHistory, CoordinatorNote, LockTables, Participation, TransactionId};
@@ -80,7 +80,7 @@ impl Catalog {
         (range.range_end == FROM_KEY || key < &range.range_end[..]).then(|| holder(value))
     }
 
-    /// The share of a transaction that is in doubt here.
+    /// The participant record of a transaction that is prepared here and has no known outcome.
     pub fn prepared(&self, id: TransactionId) -> Option<Participation> {
         self.get(Table::Prepared, &id_key(IN_DOUBT, id)).map(|value| read(value, get_participation))
     }

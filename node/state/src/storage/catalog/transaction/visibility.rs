@@ -18,7 +18,7 @@ use crate::storage::catalog::{Catalog, Table};
 /// Collects the prepared transactions that write to the keys of a request.
 struct PreparedWriters<'a> {
     catalog: &'a Catalog,
-    /// The keys that each transaction writes, cached so that each share is decoded only once.
+    /// The keys that each transaction writes, cached so that its operations are decoded only once.
     written: BTreeMap<TransactionId, BTreeSet<Bytes>>,
     found: BTreeSet<TransactionId>,
 }
@@ -40,7 +40,7 @@ impl Catalog {
         Some(read(&self.prepared(id)?.operations, |input| get_txn(input, TXN_DEPTH_MAX)))
     }
 
-    /// The keys that a prepared share puts or deletes. Empty if the share is not prepared.
+    /// The keys that a prepared transaction puts or deletes. Empty if the transaction is not prepared.
     pub fn prepared_writes(&self, id: TransactionId) -> BTreeSet<Bytes> {
         self.prepared_share(id).iter().flat_map(written_keys).cloned().collect()
     }
