@@ -146,7 +146,10 @@ impl Federation {
             (CallStage::Confirmation, FederationAnswer::Latest(_)) => self.propose_write(number, &mut call, true)?,
             (CallStage::Outcome(proposed), FederationAnswer::Applied(outcome)) => {
                 let state = self.local_overview(call.process);
-                if state.is_some_and(|state| access::lacked_caller(proposed, &outcome, &call.caller, &state)) {
+                if state.is_none() && matches!(*outcome, Err(StateError::Auth(quorate_state::AuthError::UserEmpty))) {
+                    // The member crashed before it could repeat the write with its caller, so the client got no response.
+                    CallProgress::Ended
+                } else if state.is_some_and(|state| access::lacked_caller(proposed, &outcome, &call.caller, &state)) {
                     self.count("writes repeated with their caller");
                     self.propose_write(number, &mut call, false)?
                 } else {
