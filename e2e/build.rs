@@ -6,7 +6,7 @@ use std::path::Path;
 use prost::Message;
 
 const PROTO_DIR: &str = "../common/proto/proto";
-const FILES: [&str; 16] = [
+const FILES: [&str; 19] = [
     "etcd/mvccpb/kv.proto",
     "etcd/authpb/auth.proto",
     "etcd/etcdserverpb/kv.proto",
@@ -23,6 +23,9 @@ const FILES: [&str; 16] = [
     "quorate/v1/register.proto",
     "quorate/v1/restore.proto",
     "quorate/v1/archive.proto",
+    "quorate/v1/usage.proto",
+    "quorate/v1/quota.proto",
+    "quorate/v1/replica.proto",
 ];
 
 /// Messages with passwords, hashes or tokens. `quorate-proto` implements `Debug` for them.
