@@ -10,7 +10,7 @@ use quorate_backup::{Backup, BackupExtension};
 use quorate_log::{DirectoryOwner, RealDisk, SalvagedLog, salvage_log};
 use quorate_member::salvage::{SalvageError, Salvaged, position, salvage};
 use quorate_raft::types::{MemberId, Membership, Payload};
-use quorate_register::{RegisterError, RegisterOwner, read_registers};
+use quorate_register::{RegisterFileState, RegisterOwner, read_registers};
 use quorate_state::{KeyRange, Machine, Range, View};
 
 use crate::checkpoints::{self, Snapshots};
@@ -28,6 +28,8 @@ pub struct Survivor {
     pub extension: BackupExtension,
     /// The writes that damage has made unrecoverable. The warnings in `extension` describe them too.
     pub loss: Option<Loss>,
+    /// Describes the writes to registers that damage has made unrecoverable.
+    register_loss: Option<String>,
     _lock: RealDisk,
 }
 
@@ -101,23 +103,25 @@ impl Survivor {
                     .to_owned(),
             );
         }
-        let (registers, is_torn) = registers(data_dir, owner)?;
-        match is_torn {
-            Ok(false) => {}
-            Ok(true) => warnings
+        let (registers, register_file) = registers(data_dir, owner)?;
+        let mut register_loss = None;
+        match register_file {
+            RegisterFileState::Intact => {}
+            RegisterFileState::TornTail => warnings
                 .push("the end of the register file is unreadable: the newest writes to registers may be lost".into()),
-            Err(error) => {
+            RegisterFileState::Unreadable(error) => {
                 let loss =
                     format!("the register file cannot be read in full ({error}): later writes to registers are lost");
                 ensure!(
                     policy == DataLoss::Accept,
                     "{loss}: use another member or a backup, or add --accept-data-loss"
                 );
-                warnings.insert(0, loss);
+                warnings.insert(0, loss.clone());
+                register_loss = Some(loss);
             }
         }
         let extension = BackupExtension::new(&salvaged.view, owner.cluster_id, registers, warnings);
-        Ok(Survivor { owner, config, salvaged, extension, loss, _lock: disk })
+        Ok(Survivor { owner, config, salvaged, extension, loss, register_loss, _lock: disk })
     }
 
     pub fn into_backup(self) -> Backup {
@@ -145,21 +149,22 @@ impl Survivor {
             "registers": self.extension.registers.len(),
             "open_transactions": view.catalog().open_transaction_count() + view.catalog().in_doubt_count(),
             "voters": self.config.voters.iter().map(name).collect::<Vec<_>>(),
-            "log_damage": self.loss.as_ref().map(Loss::to_string),
+            // The operator passes --accept-data-loss to a recovery only if this is set.
+            "log_damage": self.loss.as_ref().map(Loss::to_string).or_else(|| self.register_loss.clone()),
             "warnings": self.extension.origin.as_ref().map(|origin| &origin.warnings),
         })
     }
 }
 
 /// See [`read_registers`].
-fn registers(data_dir: &Path, owner: DirectoryOwner) -> Result<(BTreeMap<Bytes, Bytes>, Result<bool, RegisterError>)> {
+fn registers(data_dir: &Path, owner: DirectoryOwner) -> Result<(BTreeMap<Bytes, Bytes>, RegisterFileState)> {
     if !data_dir.join(HAS_REGISTERS).try_exists()? {
-        return Ok((BTreeMap::new(), Ok(false)));
+        return Ok((BTreeMap::new(), RegisterFileState::Intact));
     }
     let owner = RegisterOwner { cluster_id: owner.cluster_id, member_id: owner.member_id, salt: 0 };
     Ok(match RealDisk::read_only(&data_dir.join(REGISTERS)) {
         Ok(disk) => read_registers(disk, owner),
-        Err(error) => (BTreeMap::new(), Err(error.into())),
+        Err(error) => (BTreeMap::new(), RegisterFileState::Unreadable(error.into())),
     })
 }
 

@@ -73,12 +73,23 @@ impl<D: Disk> Keeper<D> {
     }
 }
 
-/// Reads the latest value of each register from a member's disk, without modifying the file.
-///
-/// The values are those before any damage. The second result is an error if the file is missing, is damaged or belongs to another
-/// member. Otherwise it says whether the last batch is unreadable, which a torn write also causes.
-pub fn read_registers<D: Disk>(disk: D, owner: RegisterOwner) -> (BTreeMap<Bytes, Bytes>, Result<bool, RegisterError>) {
+/// How much of a register file could be read.
+#[derive(Debug)]
+pub enum RegisterFileState {
+    Intact,
+    /// The last batch is unreadable, which a torn write also causes.
+    TornTail,
+    /// The file is missing, is damaged or belongs to another member.
+    Unreadable(RegisterError),
+}
+
+/// Reads the latest value of each register from a member's disk, up to any damage, without modifying the file.
+pub fn read_registers<D: Disk>(disk: D, owner: RegisterOwner) -> (BTreeMap<Bytes, Bytes>, RegisterFileState) {
     let mut replica = Replica::default();
-    let file = RegisterFile::load(disk, owner, &mut |record| replica.restore(record));
-    (replica.into_values(), file.map(|file| file.is_torn()))
+    let state = match RegisterFile::load(disk, owner, &mut |record| replica.restore(record)) {
+        Ok(file) if file.is_torn() => RegisterFileState::TornTail,
+        Ok(_) => RegisterFileState::Intact,
+        Err(error) => RegisterFileState::Unreadable(error),
+    };
+    (replica.into_values(), state)
 }

@@ -93,7 +93,7 @@ pub use codec::{CodecError, KEY_BYTES_MAX, VALUE_BYTES_MAX, samples};
 pub use epoch::Epoch;
 pub use file::{RegisterError, RegisterOwner};
 pub use handover::Handover;
-pub use keeper::{Keeper, read_registers};
+pub use keeper::{Keeper, RegisterFileState, read_registers};
 pub use operation::{Ask, Count, Done, Operation, Task, Unreached};
 pub use quorum::FixedQuorum;
 pub use replica::{Asked, RegisterQuestion, RegisterRecord, Replica, Reply, Stamped, Tag, check_key, register_bytes};

@@ -95,6 +95,11 @@ async fn after_any_flipped_byte_recovery_returns_everything_or_names_the_loss() 
                     assert!(found.len() == all_keys.len() || warnings.contains(" lost"), "{place}: {warnings}");
                     let names_registers = warnings.contains("register file");
                     assert!(survivor.extension.registers == all_registers || names_registers, "{place}: {warnings}");
+                    if survivor.summary()["log_damage"].is_null() {
+                        drop(survivor);
+                        let strict = Survivor::read(&data_dir);
+                        assert!(strict.is_ok(), "{place}: the summary omits a loss that needs consent: {strict:?}");
+                    }
                     losses += usize::from(found.len() < all_keys.len());
                 }
                 Err(error) => {
