@@ -94,7 +94,8 @@ async fn a_late_joiner_catches_up_by_snapshot_votes_and_leaves() {
 
 #[tokio::test]
 async fn a_stopping_leader_transfers_leadership_and_fails_no_request() {
-    let mut cluster = Cluster::start(3, &[]);
+    // With a long election timeout, a slow disk or a pause of the machine causes no other change of leader.
+    let mut cluster = Cluster::start(3, &["--election-timeout=3000"]);
     cluster.members[0].put_surely("k", "v").await;
     let leader = cluster.leader().await;
     let term = cluster.members[leader].status().await.expect("it runs").term;
@@ -122,13 +123,10 @@ async fn a_stopping_leader_transfers_leadership_and_fails_no_request() {
     cluster.leader().await;
     is_done.store(true, Ordering::Relaxed);
     let written = writer.await.expect("the writer does not panic");
-    // A slow disk or a pause of the machine also changes the leader, and may then fail a request.
-    let logs = format!("{log}{}", cluster.logs());
-    if !["QuorumLost", "DiskStalled", "the disk has not answered"].iter().any(|cause| logs.contains(cause)) {
-        assert!(written.expect("a planned transfer fails no request") > 0);
-        assert!(log.contains("handing leadership over"), "{log}");
-        assert!(logs.contains(&format!("became leader term={}", term + 1)), "the first election failed: {logs}");
-    }
+    assert!(written.expect("a planned transfer fails no request") > 0);
+    assert!(log.contains("handing leadership over"), "{log}");
+    let logs = cluster.logs();
+    assert!(logs.contains(&format!("became leader term={}", term + 1)), "the first election failed: {logs}");
 }
 
 #[tokio::test]
