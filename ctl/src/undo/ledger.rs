@@ -13,6 +13,7 @@ use bytes::Bytes;
 use quorate_client::{Event, KeyValue};
 use quorate_proto::quorate::v1::RevisionChanges;
 use quorate_proto::quorate::v1::revision_changes::Cause;
+use quorate_state::HolderLimit;
 
 /// The changes to undo.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -50,13 +51,8 @@ impl Contents {
     }
 }
 
-/// A contender for a lock has the key `NAME/LEASE`. Shared locks and semaphores add a suffix that begins with a dot.
 fn is_lock_key(key: &[u8], lease: i64) -> bool {
-    let name = key
-        .iter()
-        .rposition(|byte| *byte == b'/')
-        .and_then(|slash| key[slash + 1..].split(|byte| *byte == b'.').next());
-    lease != 0 && name == Some(format!("{lease:x}").as_bytes())
+    HolderLimit::stated_by(key, lease).is_some()
 }
 
 #[derive(Clone, Default, Debug)]

@@ -246,7 +246,7 @@ impl Api {
         let is_enforced = synchronous::is_enforced(self.current_overview().await?.catalog());
         if is_enforced {
             let found = self.handle().linearizable_view().await.map_err(status::of_call)?.get(key);
-            if found.is_some_and(|kv| HolderLimit::stated_by(&kv).is_none()) {
+            if found.is_some_and(|kv| HolderLimit::stated_by(&kv.key, kv.lease).is_none()) {
                 return Ok(self.write(command, None, OwnTerms::default()).await?.answer);
             }
         }

@@ -39,20 +39,20 @@ impl HolderLimit {
 
     /// The holder limit that is encoded in a key's name, or `None` if [`HolderLimit::key`] could not have produced that name for the
     /// key's lease.
-    pub fn stated_by(kv: &KeyValue) -> Option<HolderLimit> {
-        let start = kv.key.iter().rposition(|byte| *byte == b'/')? + 1;
-        let name = std::str::from_utf8(&kv.key[start..]).ok()?;
+    pub fn stated_by(key: &[u8], lease: i64) -> Option<HolderLimit> {
+        let start = key.iter().rposition(|byte| *byte == b'/')? + 1;
+        let name = std::str::from_utf8(&key[start..]).ok()?;
         let limit = match name.split_once('.') {
             None => HolderLimit::EXCLUSIVE,
             Some((_, "shared")) => HolderLimit::SHARED,
             Some((_, suffix)) => HolderLimit::permits(suffix.strip_prefix("max")?.parse().ok()?)?,
         };
-        (kv.lease != 0 && limit.key(b"", kv.lease) == name).then_some(limit)
+        (lease != 0 && limit.key(b"", lease) == name).then_some(limit)
     }
 
     /// The limit of any key in a queue. A key that states no limit is exclusive, as it is for etcd's clients.
     pub fn of(kv: &KeyValue) -> HolderLimit {
-        HolderLimit::stated_by(kv).unwrap_or(HolderLimit::EXCLUSIVE)
+        HolderLimit::stated_by(&kv.key, kv.lease).unwrap_or(HolderLimit::EXCLUSIVE)
     }
 
     /// Whether a key with this limit holds the lock, given all older keys of its queue in any order.
@@ -117,8 +117,7 @@ mod tests {
             ("l/1f.max1001", 0x1f, None),
             ("1f.shared", 0x1f, None),
         ] {
-            let kv = KeyValue { key: key.into(), lease, ..KeyValue::default() };
-            assert_eq!(HolderLimit::stated_by(&kv), limit, "{key}");
+            assert_eq!(HolderLimit::stated_by(key.as_bytes(), lease), limit, "{key}");
         }
     }
 
