@@ -20,7 +20,7 @@ data:
     end
     local byReason = {
       Paused = "Suspended", MemberFenced = "Suspended", WaitingForApproval = "Suspended",
-      Unavailable = "Degraded", WritesRefused = "Degraded", ReconcileFailed = "Degraded",
+      Unavailable = "Degraded", WritesRefused = "Degraded", ReconcileFailed = "Degraded", NotFollowing = "Degraded",
       InvalidSpec = "Degraded", SecretConflict = "Degraded", ClusterTooOld = "Degraded",
     }
     return {status = byReason[ready.reason] or "Progressing", message = ready.message}

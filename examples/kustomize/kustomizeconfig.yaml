@@ -9,10 +9,19 @@ nameReference:
   - {kind: ConsistentCluster, path: spec/imagePullSecrets/name}
   - {kind: ConsistentCluster, path: spec/tls/client/secretRef/name}
   - {kind: ConsistentCluster, path: spec/tls/peer/secretRef/name}
+  - {kind: ConsistentCluster, path: spec/tls/client/revocationListSecretRef/name}
+  - {kind: ConsistentCluster, path: spec/tls/peer/revocationListSecretRef/name}
   - {kind: ConsistentCluster, path: spec/podTemplate/env/valueFrom/secretKeyRef/name}
   - {kind: ConsistentCluster, path: spec/bootstrap/restore/repository/caSecretRef/name}
   - {kind: ConsistentCluster, path: spec/bootstrap/restore/repository/credentialsSecretRef/name}
   - {kind: ConsistentCluster, path: spec/bootstrap/restore/repository/encryptionSecretRef/name}
+  - {kind: ConsistentCluster, path: spec/replica/source/quorate/tlsSecretRef/name}
+  - {kind: ConsistentCluster, path: spec/replica/source/quorate/credentialsSecretRef/name}
+  - {kind: ConsistentCluster, path: spec/replica/source/etcd/tlsSecretRef/name}
+  - {kind: ConsistentCluster, path: spec/replica/source/etcd/credentialsSecretRef/name}
+  - {kind: ConsistentCluster, path: spec/replica/source/repository/caSecretRef/name}
+  - {kind: ConsistentCluster, path: spec/replica/source/repository/credentialsSecretRef/name}
+  - {kind: ConsistentCluster, path: spec/replica/source/repository/encryptionSecretRef/name}
   - {kind: ConsistentRecovery, path: spec/backup/repository/caSecretRef/name}
   - {kind: ConsistentRecovery, path: spec/backup/repository/credentialsSecretRef/name}
   - {kind: ConsistentRecovery, path: spec/backup/repository/encryptionSecretRef/name}
@@ -29,6 +38,7 @@ nameReference:
   fieldSpecs:
   - {kind: ConsistentCluster, path: spec/podTemplate/serviceAccountName}
   - {kind: ConsistentCluster, path: spec/bootstrap/restore/repository/workloadIdentity/serviceAccountName}
+  - {kind: ConsistentCluster, path: spec/replica/source/repository/workloadIdentity/serviceAccountName}
   - {kind: ConsistentRecovery, path: spec/backup/repository/workloadIdentity/serviceAccountName}
   - {kind: ConsistentBackup, path: spec/repository/workloadIdentity/serviceAccountName}
   - {kind: ConsistentScheduledBackup, path: spec/repository/workloadIdentity/serviceAccountName}
@@ -41,12 +51,14 @@ nameReference:
   fieldSpecs:
   - {kind: ConsistentCluster, path: spec/bootstrap/restore/claimName}
   - {kind: ConsistentCluster, path: spec/bootstrap/restore/repository/claimName}
+  - {kind: ConsistentCluster, path: spec/replica/source/repository/claimName}
   - {kind: ConsistentRecovery, path: spec/backup/repository/claimName}
   - {kind: ConsistentBackup, path: spec/repository/claimName}
   - {kind: ConsistentScheduledBackup, path: spec/repository/claimName}
 - kind: ConsistentCluster
   group: quorate.dev
   fieldSpecs:
+  - {kind: ConsistentCluster, path: spec/replica/source/clusterName}
   - {kind: ConsistentBackup, path: spec/clusterName}
   - {kind: ConsistentBackup, path: spec/togetherWith}
   - {kind: ConsistentScheduledBackup, path: spec/clusterName}

@@ -11,6 +11,7 @@ pub mod network;
 pub mod pods;
 mod quantity;
 pub mod recovery;
+pub mod replica;
 pub mod repository;
 pub mod requests;
 pub mod scheduling;
@@ -31,10 +32,10 @@ pub use recovery::{
 };
 pub use requests::{Requests, Transfer};
 pub use spec::{
-    Approval, AutoCompactionMode, CertManager, ChangePolicy, ConsistentCluster, ConsistentClusterSpec, Disruption,
-    FailureDomainKey, ImagePullPolicy, IssuerRef, LogFormat, LogLevel, OperatorIssued, Options, PodAntiAffinity,
-    PodDisruptionBudget, PrivateKeyAlgorithm, ReclaimPolicy, Repair, ResourceAmounts, Resources, SecretRef, Storage,
-    Timing, TimingProfile, Tls, TlsListener, TlsMode, Topology,
+    Approval, AuditLogScope, AutoCompactionMode, CertManager, ChangePolicy, ConsistentCluster, ConsistentClusterSpec,
+    Disruption, FailureDomainKey, ImagePullPolicy, IssuerRef, LogFormat, LogLevel, OperatorIssued, Options,
+    PodAntiAffinity, PodDisruptionBudget, PrivateKeyAlgorithm, ReclaimPolicy, Repair, ResourceAmounts, Resources,
+    SecretRef, Storage, Timing, TimingProfile, Tls, TlsListener, TlsMode, Topology,
 };
 pub use status::{
     AwaitedVoterStatus, Condition, ConditionStatus, ConsistentClusterStatus, FailoverStatus, LeaderStatus,

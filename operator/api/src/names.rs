@@ -13,6 +13,8 @@ pub const LABEL_INCARNATION: &str = "quorate.dev/incarnation";
 pub const LABEL_MEMBER: &str = "quorate.dev/member";
 /// On the pods of a recovery: `inspect` or `restore`.
 pub const LABEL_TASK: &str = "quorate.dev/task";
+/// On the pod that copies the source of a replica: `true`.
+pub const LABEL_FOLLOWER: &str = "quorate.dev/follower";
 /// On the StatefulSets and pods that the PodDisruptionBudget covers. A member loses it when it is marked for removal.
 pub const LABEL_VOTER: &str = "quorate.dev/voter";
 /// On objects that have an owner: the name of the ConsistentCluster. Claims lack it, because tools such as Argo CD prune objects that have
@@ -62,6 +64,10 @@ pub const ANNOTATION_ROTATE_AUTHORITY: &str = "quorate.dev/rotate-authority";
 pub const ANNOTATION_TLS: &str = "quorate.dev/tls";
 /// Set it on a ConsistentCluster to `status.planHash` to approve that change.
 pub const ANNOTATION_APPROVE: &str = "quorate.dev/approve";
+/// Set it on a ConsistentCluster to `status.replica.failoverToken` to promote the cluster without its primary.
+pub const ANNOTATION_FAILOVER: &str = "quorate.dev/failover";
+/// Set it on a ConsistentCluster to `status.replica.reseedToken` to discard the cluster's data and copy its source again.
+pub const ANNOTATION_RESEED: &str = "quorate.dev/reseed";
 /// Set it on a ConsistentCluster in place of `spec.maxClusterVersion`, which the 0.1 CRD lacks.
 pub const ANNOTATION_MAX_CLUSTER_VERSION: &str = "quorate.dev/max-cluster-version";
 

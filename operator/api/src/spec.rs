@@ -12,6 +12,7 @@ use crate::network::Network;
 use crate::pods::{Metadata, PodTemplate};
 use crate::quantity;
 use crate::recovery::ClusterBootstrap;
+use crate::replica::ClusterReplica;
 use crate::status::ConsistentClusterStatus;
 use crate::transactions::ClusterTransactions;
 use crate::units;
@@ -59,6 +60,14 @@ pub const DEFAULT_SIZE: &str = "1Gi";
     printcolumn(name = "Version", type_ = "string", json_path = ".status.clusterVersion", priority = 1),
     printcolumn(name = "Term", type_ = "integer", json_path = ".status.raft.term", priority = 1),
     printcolumn(name = "ConfigIndex", type_ = "integer", json_path = ".status.membership.configIndex", priority = 1),
+    printcolumn(name = "Role", type_ = "string", json_path = ".status.replica.role", priority = 1),
+    printcolumn(
+        name = "Lag",
+        type_ = "integer",
+        json_path = ".status.replica.lagSeconds",
+        description = "Seconds by which a replica is behind its source",
+        priority = 1
+    ),
     validation = Rule::new("size(self.metadata.name) <= 40")
         .message("metadata.name can have at most 40 characters, because member names are derived from it; choose a shorter name"),
     validation = Rule::new("self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')")
@@ -110,6 +119,10 @@ pub struct ConsistentClusterSpec {
     /// The initial data of a new cluster. By default, a new cluster is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bootstrap: Option<ClusterBootstrap>,
+    /// Makes this cluster a read-only replica of a source, or the primary of such a replica. While this is absent, the operator does not
+    /// change the cluster's role and runs no follower. For the number of members, see replicas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica: Option<ClusterReplica>,
     #[serde(default)]
     pub storage: Storage,
     #[serde(default)]
@@ -153,6 +166,7 @@ impl Default for ConsistentClusterSpec {
             approval: Approval::default(),
             progress_deadline: default_progress_deadline(),
             bootstrap: None,
+            replica: None,
             storage: Storage::default(),
             timing: Timing::default(),
             resources: Resources::default(),
@@ -444,6 +458,19 @@ pub struct Options {
     /// Format of the members' log lines. Defaults to text.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_format: Option<LogFormat>,
+    /// Requests that members record in the audit log, which is part of their container log. admin: administrative actions, logins and
+    /// denials. writes: also requests that change data. all: also reads. Defaults to admin.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub audit_log_level: Option<AuditLogScope>,
+    /// Limits the reads and writes in the audit log to keys with these prefixes. A prefix cannot contain a comma or white space.
+    /// Defaults to all keys.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 32), inner(length(min = 1, max = 256)))]
+    pub audit_log_prefixes: Vec<String>,
+    /// Members log each request that takes at least this long, such as 100ms. 0s turns the slow-request log off. Defaults to 300ms.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 20), regex(pattern = units::DURATION_PATTERN))]
+    pub slow_request_threshold: Option<String>,
     /// Lets the leader answer reads of level `lease` without asking the other members, as long as its lease lasts. This is faster, but safe only
     /// if the clocks of all nodes run at the same speed to within 5 % and do not stop when a machine is paused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -498,6 +525,14 @@ pub enum LogLevel {
 pub enum LogFormat {
     Text,
     Json,
+}
+
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
+#[serde(rename_all = "lowercase")]
+pub enum AuditLogScope {
+    Admin,
+    Writes,
+    All,
 }
 
 /// Protection against voluntary disruptions, such as a node drain.
@@ -559,6 +594,10 @@ pub struct TlsListener {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(length(min = 1, max = 253)))]
     pub extra_names: Vec<String>,
+    /// A Secret in this namespace whose key ca.crl holds certificate revocation lists, in PEM or DER format. Members refuse the listed
+    /// certificates and close their connections. Members are not restarted when the content of the Secret changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revocation_list_secret_ref: Option<SecretRef>,
 }
 
 /// Whether connections use TLS. Disabled: plain text only. Preferred: both plain text and TLS, as a step between the other two. Required:

@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::RestoreStatus;
+use crate::replica::ClusterReplicaStatus;
 
 /// The maximum number of members in a status.
 pub const MEMBERS_MAX: usize = 15;
@@ -42,6 +43,9 @@ pub struct ConsistentClusterStatus {
     /// The source, revision and time of the latest restore or recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_restore: Option<RestoreStatus>,
+    /// The role of the cluster, and the progress of a replica. Not set on a primary without spec.replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica: Option<ClusterReplicaStatus>,
     /// Starts at 1 and rises when the cluster is recovered or restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<i64>,
@@ -89,7 +93,7 @@ pub struct ConsistentClusterStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub participant_hashes: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 16), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
+    #[schemars(length(max = 24), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
 }
 
@@ -177,7 +181,7 @@ pub struct FailoverStatus {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct OperationStatus {
-    /// Bootstrap, ScaleOut, ScaleIn, Upgrade, ReplaceMember, ScaleToZero, ExpandVolume, Recover or Delete.
+    /// Bootstrap, ScaleOut, ScaleIn, Upgrade, ReplaceMember, ScaleToZero, ExpandVolume, Recover, ChangeRole or Delete.
     #[serde(rename = "type")]
     pub kind: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -311,6 +315,11 @@ fn steady(status: &ConsistentClusterStatus) -> ConsistentClusterStatus {
     for member in &mut status.members {
         member.match_lag = None;
         (member.lag_bytes, member.lag_seconds, member.heartbeat_age_seconds) = (None, None, None);
+    }
+    if let Some(replica) = &mut status.replica {
+        (replica.revision, replica.source_revision, replica.complete_time) = (None, None, None);
+        // A growing lag is written every ten seconds, because users decide on a failover by it.
+        replica.lag_seconds = replica.lag_seconds.map(|seconds| seconds / 10);
     }
     for step in &mut status.plan {
         step.have = None;

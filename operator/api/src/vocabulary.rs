@@ -42,9 +42,9 @@ macro_rules! vocabulary {
 vocabulary! {
     /// Each comment says when the condition is True.
     ConditionType {
-        /// The cluster matches its spec and serves reads and writes, or is scaled to zero as requested.
+        /// The cluster matches its spec: it serves reads and writes, follows its source as a replica, or is scaled to zero.
         Ready [],
-        /// A linearizable read succeeded.
+        /// A linearizable read succeeded. On a replica, the members have a quorum and a copy of the source.
         Available [],
         /// The leader commits writes, no alarm restricts them, and the replication policy can be met.
         Writable [],
@@ -74,6 +74,8 @@ vocabulary! {
         ParticipantsReady [],
         /// The certificates are valid. Absent without TLS.
         TLSReady [],
+        /// The cluster is a replica, and keeps up with its source. Absent on a primary without `spec.replica`.
+        Following [],
     }
 }
 
@@ -259,8 +261,42 @@ vocabulary! {
         Rotating [TLSReady],
         /// A certificate cannot be issued, renewed or read.
         CertificateFault [TLSReady, Degraded],
+        /// The replica keeps up with its source.
+        Following [Ready, Following],
+        /// The replica does not keep up with its source. The condition `Following` has the cause.
+        NotFollowing [Ready, Degraded],
+        /// The cluster is a replica, so it refuses writes by design.
+        Replica [Writable],
+        /// The cluster is the primary. The message says whether a switchover is possible.
+        Primary [Following],
+        /// The cluster has stopped accepting writes for a switchover, and does not follow its successor yet.
+        Demoted [Writable, Following],
+        /// The replica does not have a complete copy of its source yet, so it refuses reads.
+        Copying [Available, Following],
+        /// The cluster is becoming a replica or the primary.
+        ChangingRole [Progressing],
+        /// `spec.replica.role` cannot be applied without discarding data or letting two clusters accept writes.
+        RoleConflict [Ready, Progressing, Stalled],
+        /// The replica is more than 60 s behind its source, not counting `spec.replica.delay`.
+        Lagging [Following],
+        /// The follower cannot reach the source.
+        SourceUnavailable [Following],
+        /// The source refuses the follower's credentials.
+        AccessDenied [Following],
+        /// The follower does not run, or fails for another reason.
+        FollowerFailing [Following],
+        /// The source no longer has the changes that the replica needs next.
+        LogGap [Following],
+        /// The data of the replica differs from that of its source.
+        Diverged [Following],
+        /// The source was restored, replaced or made a replica.
+        SourceChanged [Following],
+        /// The source has a higher cluster version than the replica.
+        SourceNewer [Following],
+        /// The replica of this primary was promoted without a handover, so both clusters accept writes.
+        Superseded [Following, Degraded],
         /// The cluster has no serving leader.
-        NoLeader [Available, Writable, FailoverReady, MembershipStable, TopologySatisfied, DataConsistent, ReplicationSatisfied, TransactionsInDoubt],
+        NoLeader [Available, Writable, FailoverReady, MembershipStable, TopologySatisfied, DataConsistent, ReplicationSatisfied, TransactionsInDoubt, Following],
         /// The operator cannot reach any member, or cannot read the cluster's objects.
         Unreachable [Ready, Available, Writable, Degraded, LeaderServing, StorageHealthy],
         /// `spec.replicas` is 0.
@@ -313,7 +349,19 @@ vocabulary! {
         QuorumRestored [Normal],
         /// The cluster accepts writes again after `WritesRefused`.
         WritesResumed [Normal],
-        /// `Writable` became False, or has a new cause. Elections, starts and scaling to zero are exempt.
+        /// The cluster became a replica, and waits for a copy of its source.
+        BecameReplica [Normal],
+        /// The primary stopped accepting writes, so that its replica can take over.
+        Demoted [Normal],
+        /// The replica became the primary in a switchover, with every write of the old primary.
+        Promoted [Normal],
+        /// `Following` became True.
+        Following [Normal],
+        /// The cluster became the primary without a handover, so writes may be lost.
+        FailedOver [Warning],
+        /// A replica stopped following its source, or a failover has replaced this primary.
+        NotFollowing [Warning],
+        /// `Writable` became False, or has a new cause. Elections, starts, scaling to zero and replicas are exempt.
         WritesRefused [Warning],
         /// Fewer members respond than an election needs.
         QuorumLost [Warning],

@@ -58,12 +58,14 @@
 //!   deleted only after `RemoveMember` has committed.
 //! - **Replace a member.** A learner catches up while the old member remains, and `SwapVoter` exchanges them in one change.
 //! - **Change the template.** Members restart one at a time, the leader last. If the first does not start, the others are left alone.
+//! - **Switch over.** The primary is demoted in favor of one replica, which is promoted once it has applied the demotion.
 //!
 //! # Invariants
 //!
 //! - A removal needs a retirement mark that names the member ID. A count alone never removes a member.
 //! - A voter is stopped only if a caught-up quorum remains. With one or two voters, editing the spec accepts the interruption.
 //! - An unreachable member may still be running. It is replaced only after a timeout, and only by a learner that has caught up.
+//! - A replica becomes the primary only after a handover, or after a request that names the current failover token.
 //! - A pass takes at most one step.
 
 pub mod backup;
@@ -84,6 +86,7 @@ pub mod view;
 pub use concerns::authentication::supports_authentication;
 pub use concerns::delete::STOP_WAIT_MS;
 pub use concerns::health::LEARNER_DEADLINE_MS;
+pub use concerns::replica::takes_users_from_source;
 pub use model::defaults::Defaults;
 pub use model::intent::{
     CertificateSource, ClusterIdentity, ClusterKey, DeletionPolicy, Intent, LastKnown, ListenerIntent, NetworkIntent,
@@ -94,8 +97,8 @@ pub use model::member::{
     Retirement, Running, StartAs, Termination, TlsModes, VOLUME_ELSEWHERE, Volume, VolumeRef,
 };
 pub use model::member_report::{
-    AlarmReport, AuthenticationReport, ConfigMember, MemberProgress, MemberReport, Probe, ReplicationHealth,
-    RestoreReport, Role, TransactionsReport,
+    AlarmReport, AuthenticationReport, ConfigMember, MemberProgress, MemberReport, PrefixSize, Probe,
+    ReplicationHealth, RestoreReport, Role, TransactionsReport,
 };
 pub use model::observation::{
     ClusterAccess, Neighbours, Observation, OtherCluster, Presence, PutOff, SharedObjects, TlsReport,
@@ -107,7 +110,7 @@ pub use planner::plan;
 pub use status::{StatusInput, shown, status};
 pub use view::budget_floor;
 
-pub use model::{intent, observation, report, step};
+pub use model::{intent, observation, replica, report, step};
 
 /// Adoption and recovery: the objects that were found, and the steps that only these take.
 pub mod recovery {

@@ -69,6 +69,16 @@ fn defaults_are_accepted_and_names_are_bounded() {
 }
 
 #[test]
+fn a_replica_needs_exactly_one_source() {
+    let with = |replica| cluster("orders", |spec| spec.replica = serde_json::from_value(replica).unwrap());
+    accepted(&with(serde_json::json!({"role": "Primary"})));
+    accepted(&with(serde_json::json!({"role": "Replica", "source": {"clusterName": "west"}})));
+    refused(&with(serde_json::json!({"role": "Replica"})), &["spec.replica.source is required"]);
+    let both = serde_json::json!({"clusterName": "west", "etcd": {"endpoints": ["http://etcd:2379"]}});
+    refused(&with(serde_json::json!({"role": "Replica", "source": both})), &["spec.replica.source", "exactly one"]);
+}
+
+#[test]
 fn anti_affinity_requires_the_hostname_failure_domain() {
     use quorate_api::{FailureDomainKey, PodAntiAffinity};
     let with = |keys: Vec<FailureDomainKey>, apart| {

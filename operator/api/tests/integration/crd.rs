@@ -126,7 +126,7 @@ fn quantities_can_be_strings_or_numbers() {
     let mut found = Vec::new();
     schemas("", &version["schema"]["openAPIV3Schema"], &mut found);
     let quantities = found.iter().filter(|(_, schema)| schema["x-kubernetes-int-or-string"] == true);
-    assert_eq!(quantities.count(), 11);
+    assert_eq!(quantities.count(), 15);
 }
 
 /// Deployment tools consider a resource ready if its status has no `observedGeneration`.
@@ -177,7 +177,8 @@ fn scale_and_columns_read_fields_that_exist() {
 /// kustomize updates only the name references that it knows. A missed one leaves pods waiting for a Secret that does not exist.
 #[test]
 fn kustomize_configuration_lists_every_name_reference() {
-    const ENDS: [&str; 8] = [
+    const ENDS: [&str; 9] = [
+        "clusterName",
         "claimName",
         "SecretRef/name",
         "imagePullSecrets/name",

@@ -14,6 +14,13 @@ pub fn supports_authentication(cluster_version: &str) -> bool {
 
 pub(crate) fn set_authentication(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let enabled = pass.cluster.authentication.as_ref()?.enabled;
+    if !super::replica::is_primary(leader.report) {
+        if pass.view.observed.authentication.is_some_and(|report| report.enabled != enabled) {
+            let note = "a replica takes authentication from its source, so spec.authentication.enabled applies only after a promotion";
+            pass.report.notes.push(note.to_owned());
+        }
+        return None;
+    }
     let version = &leader.report.cluster_version;
     let why = match pass.view.observed.authentication {
         Some(report) if report.enabled == enabled => {

@@ -8,6 +8,7 @@ use super::authentication::set_authentication;
 use super::records::remember;
 use super::recovery::restore::{abort_restore, restore_seed};
 use super::removal::clean_up;
+use super::replica::role::hold_activation;
 use super::rollout::fix_template;
 use super::volumes::is_misprovisioned;
 use crate::model::member::{Deletion, MemberRecord, Running, StartAs, record_ref, volume_ref};
@@ -108,7 +109,7 @@ pub(crate) fn seal_and_activate(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>
             return act(ObjectStep::SealSeed { record: record_ref(record), member_id, template_hash });
         }
     }
-    if let Some(decision) = set_authentication(pass, leader) {
+    if let Some(decision) = hold_activation(pass, leader).or_else(|| set_authentication(pass, leader)) {
         return Some(decision);
     }
     let alone = leader.voters().count() == 1;

@@ -13,6 +13,7 @@ pub(crate) mod records;
 pub(crate) mod recovery;
 pub(crate) mod removal;
 pub(crate) mod repair;
+pub(crate) mod replica;
 pub(crate) mod rollout;
 pub(crate) mod scale_to_zero;
 pub(crate) mod settings;

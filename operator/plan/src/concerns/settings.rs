@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use super::replica::role::awaits_transactions;
 use crate::model::member_report::{ConfigMember, MemberReport};
 use crate::model::report::Decision;
 use crate::model::step::{MemberStep, Step};
@@ -34,7 +35,9 @@ pub(crate) fn configure(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Nex
     let unconfirmed = participants::unconfirmed(&pass.cluster.identity, leader.report);
     let former = unconfirmed.iter().filter(|participant| participant.was_in_use);
     let former = former.map(|participant| (format!("{PARTICIPANT}{}", participant.name), participant.urls.to_owned()));
-    let wanted: BTreeMap<String, String> = of_spec.chain(domains).chain(former).chain(participants).collect();
+    let draining = awaits_transactions(pass, leader).then(|| (TRANSACTIONS.to_owned(), REFUSED.to_owned()));
+    let wanted: BTreeMap<String, String> =
+        of_spec.chain(domains).chain(former).chain(participants).chain(draining).collect();
     let keeps_participants = participants::are_kept(pass.cluster, told);
     let is_ours = |name: &str| match participant_of(name) {
         Some(_) => keeps_participants,

@@ -16,6 +16,7 @@ use quorate_api::{
 
 use super::defaults::Defaults;
 use super::inventory::ObjectGroup;
+use super::replica::ReplicaIntent;
 
 /// What the operator should do with one ConsistentCluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -170,6 +171,8 @@ pub struct ValidatedCluster {
     pub rotate_authority: Option<String>,
     /// `spec.bootstrap.restore`
     pub restore: Option<BackupLocation>,
+    /// `spec.replica`. It does not affect the members' pod template.
+    pub replica: Option<ReplicaIntent>,
     /// The value of `names::ANNOTATION_ADOPT`.
     pub adopt: Option<String>,
     pub last_known: LastKnown,
@@ -267,6 +270,8 @@ pub struct ListenerIntent {
     pub key_algorithm: PrivateKeyAlgorithm,
     /// Further names in the members' certificates.
     pub extra_names: Vec<String>,
+    /// The name of the Secret that holds the certificate revocation lists.
+    pub revocation_list: Option<String>,
 }
 
 /// The issuer of a listener's certificates.

@@ -141,7 +141,7 @@ pub struct CopyContents {
     pub registers: u64,
     pub voters: Vec<String>,
     pub warnings: Vec<String>,
-    /// Describes the part of a member's log that could not be read.
+    /// Describes the part of a member's log or register file that could not be read.
     pub log_damage: Option<String>,
     /// The file that was selected from a directory of backups.
     pub path: Option<String>,

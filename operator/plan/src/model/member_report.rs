@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::member::{ClusterId, ConfigId, MemberId};
+use super::replica::ReplicaReport;
 
 /// A member's response to the status request of this pass.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +22,8 @@ pub struct MemberReport {
     pub dataset_id: u64,
     /// None if the cluster was not restored at cluster version 0.4 or later.
     pub last_restore: Option<RestoreReport>,
+    /// None below cluster version 0.4.
+    pub replica: Option<ReplicaReport>,
     pub version: String,
     /// Empty if the members have not agreed on one.
     pub cluster_version: String,
@@ -114,6 +117,17 @@ pub struct AlarmReport {
     pub is_write_protected: bool,
     pub size_bytes: u64,
     pub quota_bytes: u64,
+    /// Largest first. Empty unless a NOSPACE alarm is active.
+    pub largest_prefixes: Vec<PrefixSize>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PrefixSize {
+    /// Escaped and shortened for display.
+    pub name: String,
+    /// Includes `history_bytes`.
+    pub bytes: u64,
+    pub history_bytes: u64,
 }
 
 /// The unfinished cross-cluster transactions, as one member knows them.

@@ -7,5 +7,6 @@ pub(crate) mod inventory;
 pub(crate) mod member;
 pub(crate) mod member_report;
 pub mod observation;
+pub mod replica;
 pub mod report;
 pub mod step;

@@ -8,6 +8,7 @@ use super::intent::{ClusterKey, TransactionsIntent};
 use super::inventory::NamespaceInventory;
 use super::member::{ClusterId, MemberRecord, TlsModes, Volume};
 use super::member_report::{AuthenticationReport, MemberReport, Probe};
+use super::replica::ObservedFollowers;
 use super::step::Step;
 
 /// One observation of a cluster. Objects are read before members' reports, so that a report is never older than its record.
@@ -34,6 +35,8 @@ pub struct Observation {
     pub neighbours: Option<Neighbours>,
     /// Input of adoption and recovery; absent in local mode.
     pub inventory: Option<NamespaceInventory>,
+    /// The pods that copy the source of a replica. Local mode has none.
+    pub followers: ObservedFollowers,
 }
 
 /// A step that was refused, or repeatedly undone by another actor. It is retried later, and other steps proceed meanwhile.

@@ -57,6 +57,7 @@ pub enum Operation {
     ScaleToZero,
     ExpandVolume,
     Recover,
+    ChangeRole,
     Delete,
 }
 
@@ -71,6 +72,7 @@ impl Operation {
             Operation::ScaleToZero => "ScaleToZero",
             Operation::ExpandVolume => "ExpandVolume",
             Operation::Recover => "Recover",
+            Operation::ChangeRole => "ChangeRole",
             Operation::Delete => "Delete",
         }
     }
@@ -86,6 +88,10 @@ pub struct Report {
     pub foreign: Vec<MemberId>,
     /// Identifies the change that waits for approval, or that was approved.
     pub plan_hash: Option<String>,
+    /// The value with which a user can request a failover, while the cluster waits for a source that does not respond.
+    pub failover_token: Option<String>,
+    /// The value with which a user can request a new copy, while the cluster cannot follow its source.
+    pub reseed_token: Option<String>,
     /// The first step that was skipped because it failed recently, with the error.
     pub refused: Option<String>,
     /// Whether the cluster needs a new voter. None without a confirmed leader.
@@ -143,6 +149,8 @@ pub enum Waiting {
     TransactionsOpen { in_doubt: u64, open: u64, left_ms: u64 },
     /// A recovery or restore waits for a pod.
     Recovering { what: String },
+    /// `spec.replica.role` is not in effect yet, usually because of the other cluster.
+    RolePending { why: String },
 }
 
 impl Waiting {
@@ -170,6 +178,7 @@ impl Waiting {
             Waiting::StepRefused { .. } => "StepRefused",
             Waiting::TransactionsOpen { .. } => "TransactionsOpen",
             Waiting::Recovering { .. } => "Recovering",
+            Waiting::RolePending { .. } => "RolePending",
         }
     }
 
@@ -199,6 +208,7 @@ impl Waiting {
             | Waiting::VolumeDeleting { .. }
             | Waiting::RecordDeleting { .. }
             | Waiting::Recovering { .. }
+            | Waiting::RolePending { .. }
             | Waiting::StepRefused { .. }
             | Waiting::TransactionsOpen { .. } => None,
         }
@@ -263,6 +273,7 @@ impl fmt::Display for Waiting {
             ),
             Waiting::RecordDeleting { member } => write!(f, "the StatefulSet of {member} is still being deleted"),
             Waiting::Recovering { what } => f.write_str(what),
+            Waiting::RolePending { why } => f.write_str(why),
             Waiting::StepRefused { step, why } => write!(f, "{step}: {why}"),
             Waiting::TransactionsOpen { in_doubt, open, left_ms } => {
                 write!(
@@ -309,6 +320,8 @@ pub enum Blocked {
     RecoveryUnapproved { claim: String, loss: String },
     /// The seed does not hold the data that it must start with.
     RestoreFailed { why: String },
+    /// Applying `spec.replica.role` would discard data, or let two clusters accept writes.
+    RoleConflict { why: String },
 }
 
 impl Blocked {
@@ -332,6 +345,7 @@ impl Blocked {
             Blocked::RecoveryBlocked { .. } => ConditionReason::RecoveryBlocked,
             Blocked::RecoveryUnapproved { .. } => ConditionReason::RecoveryUnapproved,
             Blocked::RestoreFailed { .. } => ConditionReason::RestoreFailed,
+            Blocked::RoleConflict { .. } => ConditionReason::RoleConflict,
         }
     }
 }
@@ -390,6 +404,7 @@ impl fmt::Display for Blocked {
                 write!(f, "recovery from {claim} needs approval: {loss}. Approve it with `kubectl quorate recover`")
             }
             Blocked::RestoreFailed { why } => write!(f, "cannot restore: {why}"),
+            Blocked::RoleConflict { why } => f.write_str(why),
             Blocked::RequestRefused { problems } => write!(f, "{}", problems.join("; ")),
         }
     }

@@ -5,6 +5,7 @@ mod defaults;
 mod hashes;
 mod network;
 pub(crate) mod pods;
+mod replica;
 pub(crate) mod repository;
 pub(crate) mod settings;
 mod tls;
@@ -13,7 +14,8 @@ mod transactions;
 use quorate_api::spec::{DEFAULT_IMAGE, NAME_BYTES_MAX, REPLICAS_MAX, REPLICAS_MIN};
 use quorate_api::{
     AutoCompactionMode, ConsistentCluster, ConsistentClusterSpec, DataOrigin, FailureDomainKey, Options,
-    PodAntiAffinity, ReclaimPolicy, Requests, ResourceAmounts, SecretRef, TimingProfile, Topology, names, units,
+    PodAntiAffinity, ReclaimPolicy, Requests, ResourceAmounts, Resources, SecretRef, TimingProfile, Topology, names,
+    units,
 };
 
 use crate::model::defaults::Defaults;
@@ -21,6 +23,7 @@ use crate::model::intent::{
     ClusterIdentity, DeletionPolicy, Intent, LastKnown, ListenerIntent, NetworkIntent, RefusedSpec, StorageIntent,
     TimingIntent, TlsIntent, TransactionsIntent, ValidatedCluster,
 };
+use crate::model::replica::ReplicaIntent;
 use authentication::check_authentication;
 use pods::{check_annotations, check_labels, check_pods, is_name};
 use repository::check_location;
@@ -72,6 +75,11 @@ impl Intent {
                 rotate_authority,
                 adopt: text(names::ANNOTATION_ADOPT),
                 last_known,
+                replica: cluster.replica.map(|replica| ReplicaIntent {
+                    failover: text(names::ANNOTATION_FAILOVER),
+                    reseed: text(names::ANNOTATION_RESEED),
+                    ..replica
+                }),
                 ..cluster
             }),
             Err(refused) => {
@@ -100,6 +108,7 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
         approval,
         progress_deadline,
         bootstrap,
+        replica,
         storage,
         timing,
         resources,
@@ -145,6 +154,10 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
     if let Some(location) = &restore {
         check_location("spec.bootstrap.restore", location, &mut problems);
     }
+    let replica = replica.as_ref().map(|replica| ReplicaIntent::of(&identity.name, replica, &mut problems));
+    if let Some(resources) = replica.as_ref().and_then(|replica| replica.resources.as_ref()) {
+        check_resources("spec.replica.resources", resources, &mut problems);
+    }
     let domains = check_topology(topology, &mut problems);
     let replace_after_ms = check_replace_after(&repair.replace_unhealthy_after, &mut problems);
     let timing = check_timing(timing, &mut problems);
@@ -152,9 +165,7 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
     check_pods(pod_template, &mut problems);
     check_labels("spec.storage.metadata.labels", &storage.metadata.labels, &mut problems);
     check_annotations("spec.storage.metadata.annotations", &storage.metadata.annotations, &mut problems);
-    check_resources(&resources.requests, "requests", &mut problems);
-    check_resources(&resources.limits, "limits", &mut problems);
-    check_requests_within_limits(&resources.requests, &resources.limits, &mut problems);
+    check_resources("spec.resources", resources, &mut problems);
     let tls = TlsIntent {
         client: ListenerIntent::of("client", &tls.client, &mut problems),
         peer: ListenerIntent::of("peer", &tls.peer, &mut problems),
@@ -209,6 +220,7 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
         asked: Requests::default(),
         rotate_authority: None,
         restore,
+        replica,
         adopt: None,
         last_known: LastKnown::default(),
     })
@@ -251,6 +263,9 @@ fn check_options(options: &Options, problems: &mut Vec<String>) -> (Option<u64>,
         quota_backend_bytes,
         log_level: _,
         log_format: _,
+        audit_log_level: _,
+        audit_log_prefixes: _,
+        slow_request_threshold: _,
         lease_reads: _,
         snapshot_count,
         snapshot_catchup_entries,
@@ -262,6 +277,7 @@ fn check_options(options: &Options, problems: &mut Vec<String>) -> (Option<u64>,
         auto_compaction_retention: _,
     } = options;
     check_compaction(options, problems);
+    check_request_logs(options, problems);
     if let Some(delay) = max_batch_delay.as_ref().filter(|delay| units::duration_ms(delay).is_none_or(|ms| ms > 1_000))
     {
         problems.push(format!("spec.options.maxBatchDelay is {delay:?}; write a time of at most 1s, such as 10ms"));
@@ -288,6 +304,27 @@ fn check_options(options: &Options, problems: &mut Vec<String>) -> (Option<u64>,
         }
     }
     (quota, request)
+}
+
+fn check_request_logs(options: &Options, problems: &mut Vec<String>) {
+    let prefixes = &options.audit_log_prefixes;
+    // Members receive the prefixes as one comma-separated flag.
+    let is_separator = |c: char| c == ',' || c.is_whitespace() || c.is_control();
+    for prefix in prefixes.iter().filter(|prefix| prefix.is_empty() || prefix.contains(is_separator)) {
+        problems.push(format!(
+            "spec.options.auditLogPrefixes has {prefix:?}; write a key prefix without commas or white space"
+        ));
+    }
+    if !prefixes.is_empty() && options.audit_log_level.is_none_or(|level| level == quorate_api::AuditLogScope::Admin) {
+        problems.push(
+            "spec.options.auditLogPrefixes has no effect; remove it, or set auditLogLevel to writes or all".to_owned(),
+        );
+    }
+    if let Some(text) = options.slow_request_threshold.as_ref().filter(|text| units::duration_ms(text).is_none()) {
+        problems.push(format!(
+            "spec.options.slowRequestThreshold is {text:?}; write a time such as 100ms, or 0s for never"
+        ));
+    }
 }
 
 fn check_compaction(options: &Options, problems: &mut Vec<String>) {
@@ -377,20 +414,26 @@ fn check_custom_timing(heartbeat: &str, election: &str, problems: &mut Vec<Strin
     TimingIntent { heartbeat_ms, election_ms }
 }
 
-fn check_resources(amounts: &ResourceAmounts, kind: &str, problems: &mut Vec<String>) {
+fn check_resources(field: &str, resources: &Resources, problems: &mut Vec<String>) {
+    check_amounts(&format!("{field}.requests"), &resources.requests, problems);
+    check_amounts(&format!("{field}.limits"), &resources.limits, problems);
+    check_requests_within_limits(field, resources, problems);
+}
+
+fn check_amounts(path: &str, amounts: &ResourceAmounts, problems: &mut Vec<String>) {
     let ResourceAmounts { cpu, memory, ephemeral_storage } = amounts;
     if let Some(cpu) = cpu.as_deref().filter(|text| units::cpu_millis(text).is_none_or(|millis| millis == 0)) {
-        problems.push(format!("spec.resources.{kind}.cpu is {cpu:?}; write cores such as 500m or 2"));
+        problems.push(format!("{path}.cpu is {cpu:?}; write cores such as 500m or 2"));
     }
     for (field, size) in [("memory", memory), ("ephemeral-storage", ephemeral_storage)] {
         if let Some(size) = size.as_deref().filter(|text| units::size_bytes(text).is_none_or(|bytes| bytes == 0)) {
-            problems.push(format!("spec.resources.{kind}.{field} is {size:?}; write a size such as 512Mi"));
+            problems.push(format!("{path}.{field} is {size:?}; write a size such as 512Mi"));
         }
     }
 }
 
 /// Without this check, Kubernetes would reject the pod only later, during the rollout.
-fn check_requests_within_limits(requests: &ResourceAmounts, limits: &ResourceAmounts, problems: &mut Vec<String>) {
+fn check_requests_within_limits(field: &str, Resources { requests, limits }: &Resources, problems: &mut Vec<String>) {
     let parse: fn(&str) -> Option<u64> = units::cpu_millis;
     let pairs = [
         ("cpu", &requests.cpu, &limits.cpu, parse),
@@ -401,7 +444,7 @@ fn check_requests_within_limits(requests: &ResourceAmounts, limits: &ResourceAmo
         let Some((request, limit)) = request.as_deref().zip(limit.as_deref()) else { continue };
         if parse(request).zip(parse(limit)).is_some_and(|(request, limit)| request > limit) {
             problems.push(format!(
-                "spec.resources.requests.{what} is {request}, above limits.{what} of {limit}; lower the request or raise the limit"
+                "{field}.requests.{what} is {request}, above limits.{what} of {limit}; lower the request or raise the limit"
             ));
         }
     }

@@ -59,12 +59,13 @@ impl TransactionsIntent {
     }
 }
 
+pub(super) fn is_client_url(url: &str) -> bool {
+    let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
+    rest.is_some_and(|rest| !rest.is_empty() && !rest.contains(['/', ' ', ',', '?', '#', '@']))
+}
+
 fn external(endpoints: &[String], tls: Option<&ParticipantCertificates>) -> Result<ParticipantSettings, String> {
-    let is_url = |url: &&String| {
-        let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
-        rest.is_some_and(|rest| !rest.is_empty() && !rest.contains(['/', ' ', ',', '?', '#', '@']))
-    };
-    if let Some(url) = endpoints.iter().find(|url| !is_url(url)) {
+    if let Some(url) = endpoints.iter().find(|url| !is_client_url(url)) {
         return Err(format!("its endpoint {url:?} is not a client URL; write one such as https://10.0.0.1:2379"));
     }
     if tls.is_none() && endpoints.iter().any(|url| url.starts_with("https://")) {

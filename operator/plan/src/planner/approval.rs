@@ -41,6 +41,7 @@ fn disrupts(pass: &Pass<'_>, step: &Step) -> bool {
             | MemberStep::RemoveMember { .. }
             | MemberStep::Configure { .. }
             | MemberStep::SetAuthentication { .. }
+            | MemberStep::ChangeRole { .. }
             | MemberStep::Activate { .. },
         ) => false,
         Step::Object(step) => object_disrupts(pass, step),
@@ -73,6 +74,8 @@ fn object_disrupts(pass: &Pass<'_>, step: &ObjectStep) -> bool {
         | ObjectStep::DeleteVolume { .. }
         | ObjectStep::ReleaseVolume { .. }
         | ObjectStep::Recovery(_)
+        | ObjectStep::CreateFollower(_)
+        | ObjectStep::DeleteFollower { .. }
         | ObjectStep::RemoveFinalizer => false,
     }
 }
@@ -89,6 +92,7 @@ fn begins(pass: &Pass<'_>, step: &Step) -> bool {
             | MemberStep::TransferLeader { .. }
             | MemberStep::Configure { .. }
             | MemberStep::SetAuthentication { .. }
+            | MemberStep::ChangeRole { .. }
             | MemberStep::Activate { .. },
         ) => false,
         Step::Object(step) => object_begins(pass, step),
@@ -119,6 +123,8 @@ fn object_begins(pass: &Pass<'_>, step: &ObjectStep) -> bool {
         | ObjectStep::DeleteVolume { .. }
         | ObjectStep::ReleaseVolume { .. }
         | ObjectStep::Recovery(_)
+        | ObjectStep::CreateFollower(_)
+        | ObjectStep::DeleteFollower { .. }
         | ObjectStep::RemoveFinalizer => false,
     }
 }

@@ -22,6 +22,8 @@ use crate::concerns::recovery::requests::report_committed;
 use crate::concerns::recovery::restore::{delete_superseded, finish_restore};
 use crate::concerns::removal::{clean_up_removed, mark_leavers, move_volumes, remove_retiring, shrink, shrink_down};
 use crate::concerns::repair::awaited;
+use crate::concerns::replica::follower::{keep_follower, stop_follower};
+use crate::concerns::replica::role::{await_role, change_role, failover_token, reseed_token};
 use crate::concerns::rollout::{heal_without_leader, roll};
 use crate::concerns::scale_to_zero::scale_to_zero;
 use crate::concerns::settings::configure;
@@ -69,6 +71,8 @@ fn plan_run(cluster: &ValidatedCluster, observed: &Observation, now_ms: u64, see
     let decided = decide(&mut pass);
     let leader = pass.view.leader.filter(|_| observed.unread.is_empty());
     pass.report.needs_voter = leader.map(|leader| needs_voter(&pass, leader));
+    pass.report.failover_token = leader.and_then(|leader| failover_token(&pass, leader));
+    pass.report.reseed_token = leader.and_then(|leader| reseed_token(&pass, leader));
     note_transactions(&mut pass);
     let held = hold_if_paused(cluster, decided);
     let next = hold_for_approval(&mut pass, held);
@@ -99,13 +103,14 @@ fn decide(pass: &mut Pass<'_>) -> Decision {
     if let Some(what) = pass.view.observed.unread.first() {
         return Decision::Wait(Waiting::ObservationIncomplete { what: what.clone() });
     }
-    let first: [fn(&mut Pass<'_>) -> Next; 10] = [
+    let first: [fn(&mut Pass<'_>) -> Next; 11] = [
         adopt,
         shared_objects,
         delete_superseded,
         rebuild,
         finish_restore,
         budget,
+        stop_follower,
         scale_to_zero,
         bootstrap,
         start_stopped,
@@ -115,13 +120,15 @@ fn decide(pass: &mut Pass<'_>) -> Decision {
         return decision;
     }
     let Some(leader) = pass.view.leader else { return without_leader(pass) };
-    let then: [fn(&mut Pass<'_>, ConfirmedLeader<'_>) -> Next; 21] = [
+    let then: [fn(&mut Pass<'_>, ConfirmedLeader<'_>) -> Next; 24] = [
         record_ids,
         seal_and_activate,
         restore_records,
         mark_leavers,
         clean_up_removed,
+        change_role,
         configure,
+        keep_follower,
         change_in_flight,
         transfer_asked,
         fence_asked,
@@ -136,6 +143,7 @@ fn decide(pass: &mut Pass<'_>) -> Decision {
         finish_volumes,
         await_members,
         await_growth,
+        await_role,
         report_fenced,
     ];
     let decided = then.iter().find_map(|concern| {

@@ -74,7 +74,7 @@ fn waiting_step(operation: Option<Operation>) -> StepName {
         Some(Operation::Upgrade) => RestartMember,
         Some(Operation::ScaleToZero) => StopMember,
         Some(Operation::Delete) => RemoveFinalizer,
-        Some(Operation::Recover | Operation::ExpandVolume) | None => Observe,
+        Some(Operation::Recover | Operation::ExpandVolume | Operation::ChangeRole) | None => Observe,
     }
 }
 
@@ -94,7 +94,7 @@ fn rest_of_operation(pass: &Pass<'_>, lines: &mut Vec<PlannedStep>) {
             &[&ADD, &REMOVE, &ROLL]
         }
         // A single step, such as stopping a fenced member or recreating a record.
-        Some(Operation::Recover | Operation::ExpandVolume) | None => return,
+        Some(Operation::Recover | Operation::ExpandVolume | Operation::ChangeRole) | None => return,
     };
     for chain in chains {
         if let Some(at) = chain.iter().position(|step| *step == first.step) {

@@ -22,7 +22,13 @@ pub(super) fn available(facts: &StatusFacts<'_>) -> ConditionText {
         return (status, if status == ConditionStatus::False { Reason::NoLeader } else { reason }, message);
     }
     match facts.input.observed.probe.as_ref().filter(|p| p.age_ms <= PROBE_AGE_MS_MAX).map(|p| &p.outcome) {
-        Some(Ok(_)) => yes(Reason::QuorumHealthy, "a linearizable read succeeded"),
+        Some(Ok(_)) => match facts.replica() {
+            None => yes(Reason::QuorumHealthy, "a linearizable read succeeded"),
+            Some(state) if state.awaits_copy() => no(Reason::Copying, "the replica has no copy of its source yet"),
+            Some(_) => {
+                yes(Reason::QuorumHealthy, "the members have a quorum, and serve serializable reads and watches")
+            }
+        },
         Some(Err(error)) => no(Reason::ProbeFailed, format!("a linearizable read failed: {error}")),
         None => unknown(Reason::Unreachable, "the operator could not try a linearizable read"),
     }

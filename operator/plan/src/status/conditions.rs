@@ -6,7 +6,7 @@ use super::availability::{available, not_led};
 use super::progress::{progressing, stalled};
 use super::storage::storage_healthy;
 use super::writable::writable;
-use super::{ConditionText, StatusFacts, no, places, unknown, voters, yes};
+use super::{ConditionText, StatusFacts, no, places, replica, unknown, voters, yes};
 use crate::concerns::authentication::supports_authentication;
 use crate::model::intent::Intent;
 use crate::model::member::MemberRecord;
@@ -69,7 +69,8 @@ pub(super) fn conditions(facts: &StatusFacts<'_>) -> Vec<Condition> {
         (ConditionType::TransactionsInDoubt, transactions_in_doubt(facts)),
         (ConditionType::Stalled, stalled(facts)),
     ];
-    said.into_iter().chain(tls).map(|(kind, said)| dated(facts, kind, said)).collect()
+    let following = replica::following(facts).map(|said| (ConditionType::Following, said));
+    said.into_iter().chain(tls).chain(following).map(|(kind, said)| dated(facts, kind, said)).collect()
 }
 
 fn tls_ready(report: &TlsReport) -> ConditionText {
@@ -123,6 +124,9 @@ fn ready_when_steady(facts: &StatusFacts<'_>, (writable, _, why): &ConditionText
             Reason::NoEndpoints,
             "the members serve, but none of their pods is ready, so the Services have no endpoints",
         );
+    }
+    if let Some(of_replica) = replica::ready(facts) {
+        return of_replica;
     }
     // The release that added authentication also added alarms to the admin port. Older members must still become Ready.
     let has_alarms = facts.leader.is_some_and(|leader| supports_authentication(&leader.report.cluster_version));
@@ -408,8 +412,11 @@ fn degraded(facts: &StatusFacts<'_>, available: &ConditionText, writable: &Condi
             return yes(reason, message);
         }
     }
-    if let (ConditionStatus::False, _, message) = available {
+    if let (ConditionStatus::False, Reason::ProbeFailed, message) = available {
         return yes(Reason::ProbeFailed, message.clone());
+    }
+    if let Some(fault) = replica::fault(facts) {
+        return fault;
     }
     if let (ConditionStatus::False, _, message) = replication_satisfied(facts) {
         return yes(Reason::ReplicationDegraded, message);

@@ -6,6 +6,7 @@
 mod availability;
 mod conditions;
 mod progress;
+mod replica;
 mod restore;
 mod storage;
 mod writable;
@@ -68,6 +69,7 @@ pub fn status(input: StatusInput<'_>) -> ConsistentClusterStatus {
         cluster_id: cluster_id(&facts),
         dataset_id: restore::dataset_id(&facts, last_restore.as_ref()),
         last_restore,
+        replica: replica::replica_status(&facts),
         incarnation: facts.leader.map(|l| number(l.report.incarnation)).or_else(|| previous?.incarnation),
         cluster_version: facts
             .leader

@@ -55,6 +55,7 @@ pub(super) fn progressing(facts: &StatusFacts<'_>) -> ConditionText {
         Some(Operation::ScaleToZero) => Reason::ScalingToZero,
         Some(Operation::Delete) => Reason::Deleting,
         Some(Operation::Recover) => Reason::Recovering,
+        Some(Operation::ChangeRole) => Reason::ChangingRole,
         Some(Operation::ExpandVolume) | None => Reason::Reconciling,
     };
     match &plan.next {

@@ -1,5 +1,6 @@
 //! The status fields that describe where the cluster's data came from.
 
+use quorate_api::replica::ObservedRole;
 use quorate_api::{ConsistentClusterStatus, RestoreStatus, RestoredData, names, units};
 
 use super::{StatusFacts, number};
@@ -12,11 +13,12 @@ use crate::model::member_report::MemberReport;
 pub(super) fn last_restore(facts: &StatusFacts<'_>) -> Option<RestoreStatus> {
     let previous = facts.input.previous;
     let Some(report) = in_new_incarnation(facts) else { return previous?.last_restore.clone() };
-    if report.incarnation == names::FIRST_INCARNATION {
+    // A replica takes its incarnation from its source.
+    if report.incarnation == names::FIRST_INCARNATION || facts.replica().is_some() {
         return None;
     }
     let recorded = report.last_restore.as_ref().filter(|recorded| recorded.incarnation == report.incarnation);
-    let mut data = restored_by_operator(facts, report).or_else(|| {
+    let mut data = restored_by_operator(facts, report).or_else(|| failed_over(previous?)).or_else(|| {
         // Without an earlier incarnation in the status, the cluster was adopted, and its restore may be long past.
         previous?.incarnation?;
         let name = recorded.map(|recorded| recorded.source.as_str()).filter(|name| !name.is_empty());
@@ -30,6 +32,19 @@ pub(super) fn last_restore(facts: &StatusFacts<'_>) -> Option<RestoreStatus> {
     }
     let completion_time = units::rfc3339(recorded.map_or(facts.input.now_ms, |recorded| recorded.restored_ms));
     Some(RestoreStatus { data, completion_time, incarnation: number(report.incarnation) })
+}
+
+/// A replica cannot be restored into, so a new incarnation on a former replica comes from a failover.
+fn failed_over(previous: &ConsistentClusterStatus) -> Option<RestoredData> {
+    let replica = previous.replica.as_ref().filter(|replica| replica.role == ObservedRole::Replica)?;
+    let after = replica.complete_time.as_ref().map_or_else(String::new, |time| format!(" after {time}"));
+    Some(RestoredData {
+        source: format!("the replica of {}, by a failover", replica.source.as_deref().unwrap_or("another cluster")),
+        revision: replica.revision,
+        time: replica.complete_time.clone(),
+        possible_loss: Some(format!("writes that the old primary acknowledged{after} may be lost")),
+        ..RestoredData::default()
+    })
 }
 
 /// The leader's report, if the previous status describes another incarnation or none.

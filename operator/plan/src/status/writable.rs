@@ -1,9 +1,10 @@
 //! The condition `Writable`: whether a put that a client sends to the cluster's Service would succeed now.
 //!
 //! A successful read does not show that. This module covers every state in which members refuse or delay writes regardless of the
-//! request: no leader, no activation, an alarm, a log that does not commit, and a replication policy that cannot be met.
+//! request: no leader, no activation, a replica, an alarm, a log that does not commit, and a replication policy that cannot be met.
 //! Each message begins with the effect on clients, followed by a colon. The plugin shows that part in its first line.
 
+use quorate_api::replica::ObservedRole;
 use quorate_api::{ConditionReason as Reason, ConditionStatus, ConditionType, names, units};
 
 use super::storage::{STALL_MS_MIN, full_disks, no_space, stalled_disks, voters_alarms};
@@ -17,7 +18,10 @@ use crate::view::quorum;
 const INTERRUPTION_MS_MAX: u64 = 5_000;
 
 pub(super) fn writable(facts: &StatusFacts<'_>, available: &ConditionText) -> ConditionText {
-    let refusal = not_started(facts).or_else(|| alarm(facts)).or_else(|| unavailable(facts, available));
+    let refusal = not_started(facts)
+        .or_else(|| not_primary(facts))
+        .or_else(|| alarm(facts))
+        .or_else(|| unavailable(facts, available));
     refusal.or_else(|| delay(facts, facts.leader?.report)).or_else(|| no_endpoints(facts)).unwrap_or_else(|| {
         match voters_alarms(facts).next() {
             Some(_) => yes(Reason::WritesAccepted, "the leader commits writes, and no alarm restricts them"),
@@ -71,6 +75,13 @@ fn not_started(facts: &StatusFacts<'_>) -> Option<ConditionText> {
         }
         _ => Some(refused(Reason::Bootstrapping, "the cluster is being created")),
     }
+}
+
+fn not_primary(facts: &StatusFacts<'_>) -> Option<ConditionText> {
+    Some(match facts.replica()?.role {
+        ObservedRole::Demoted => refused(Reason::Demoted, "the cluster has handed over to its replica"),
+        ObservedRole::Replica | ObservedRole::Primary => refused(Reason::Replica, "the cluster is a read-only replica"),
+    })
 }
 
 fn alarm(facts: &StatusFacts<'_>) -> Option<ConditionText> {

@@ -18,7 +18,7 @@ fn every_script_says_what_it_said() {
 /// Every `Waiting` and `Blocked` reason must appear in at least one script.
 #[test]
 fn every_reason_appears_in_a_script() {
-    const REASONS: [&str; 24] = [
+    const REASONS: [&str; 26] = [
         "ObservationIncomplete",
         "NoLeader",
         "ChangeInFlight",
@@ -43,6 +43,8 @@ fn every_reason_appears_in_a_script() {
         "MemberSilent",
         "DomainMajority",
         "VoterUnscheduled",
+        "RolePending",
+        "RoleConflict",
     ];
     let text: String = crate::script::all().into_iter().map(|s| s.text).collect();
     for reason in REASONS {

@@ -11,6 +11,7 @@ use std::fmt;
 use quorate_api::names;
 
 use super::member::{ClusterId, ConfigId, MemberId, RecordRef, RetireReason, StartAs, VolumeRef};
+use super::replica::{FollowerTemplate, RoleChange};
 use recovery::RecoveryStep;
 
 /// Why a record is created.
@@ -54,6 +55,9 @@ pub enum MemberStep {
     SetAuthentication { member_id: MemberId, enabled: bool },
     /// Lets the seed serve clients, once the bootstrap marker is durable.
     Activate { record: String, member_id: MemberId, cluster_id: ClusterId },
+    /// Makes the cluster a replica or the primary. The `generation` of the spec distinguishes successive switchovers from a step that
+    /// another actor keeps undoing.
+    ChangeRole { member_id: MemberId, generation: i64, change: RoleChange },
 }
 
 /// A step that the platform executes: the Kubernetes API server, or directories and processes in local mode.
@@ -104,6 +108,10 @@ pub enum ObjectStep {
     RemoveFinalizer,
     /// A step of adoption or recovery.
     Recovery(RecoveryStep),
+    /// Creates the pod that copies the source of a replica.
+    CreateFollower(FollowerTemplate),
+    /// Deletes a follower pod by UID.
+    DeleteFollower { name: String, uid: String },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -150,6 +158,12 @@ pub enum StepName {
     ReleaseRecord,
     InspectVolume,
     RestoreVolume,
+    BecomeReplica,
+    DemoteCluster,
+    PromoteCluster,
+    Failover,
+    CreateFollower,
+    DeleteFollower,
     /// A placeholder in the plan while the operator only waits.
     Observe,
 }
@@ -191,6 +205,12 @@ impl StepName {
             StepName::ReleaseRecord => "release a StatefulSet",
             StepName::InspectVolume => "inspect a copy of the data",
             StepName::RestoreVolume => "restore the data into the first member's volume",
+            StepName::BecomeReplica => "make the cluster a replica",
+            StepName::DemoteCluster => "stop accepting writes and hand over to the replica",
+            StepName::PromoteCluster => "take over from the demoted primary",
+            StepName::Failover => "become the primary without a handover",
+            StepName::CreateFollower => "create the follower pod",
+            StepName::DeleteFollower => "delete a follower pod",
             StepName::Observe => "observe the cluster",
         }
     }
@@ -247,7 +267,10 @@ impl Step {
     /// Other steps may be taken while this one is refused: no other step relies on it.
     pub fn may_be_put_off(&self) -> bool {
         match self {
-            Step::Member(step) => matches!(step, MemberStep::Configure { .. } | MemberStep::SetAuthentication { .. }),
+            Step::Member(step) => matches!(
+                step,
+                MemberStep::Configure { .. } | MemberStep::SetAuthentication { .. } | MemberStep::ChangeRole { .. }
+            ),
             Step::Object(step) => step.may_be_put_off(),
         }
     }
@@ -261,9 +284,10 @@ impl MemberStep {
             | MemberStep::Promote { record: name, .. }
             | MemberStep::SwapVoter { record: name, .. }
             | MemberStep::RemoveMember { name, .. } => Some(name),
-            MemberStep::TransferLeader { .. } | MemberStep::Configure { .. } | MemberStep::SetAuthentication { .. } => {
-                None
-            }
+            MemberStep::TransferLeader { .. }
+            | MemberStep::Configure { .. }
+            | MemberStep::SetAuthentication { .. }
+            | MemberStep::ChangeRole { .. } => None,
         }
     }
 
@@ -277,6 +301,12 @@ impl MemberStep {
             MemberStep::Configure { .. } => StepName::Configure,
             MemberStep::SetAuthentication { .. } => StepName::SetAuthentication,
             MemberStep::Activate { .. } => StepName::Activate,
+            MemberStep::ChangeRole { change, .. } => match change {
+                RoleChange::BecomeReplica { .. } => StepName::BecomeReplica,
+                RoleChange::Demote { .. } => StepName::DemoteCluster,
+                RoleChange::Promote { .. } => StepName::PromoteCluster,
+                RoleChange::Failover { .. } | RoleChange::Resume { .. } => StepName::Failover,
+            },
         }
     }
 }
@@ -305,6 +335,8 @@ impl ObjectStep {
             | ObjectStep::RecordBootstrap { .. }
             | ObjectStep::CreateMember { .. }
             | ObjectStep::Recovery(_)
+            | ObjectStep::CreateFollower(_)
+            | ObjectStep::DeleteFollower { .. }
             | ObjectStep::RemoveFinalizer => {}
         }
         step
@@ -321,6 +353,8 @@ impl ObjectStep {
             | ObjectStep::GrowVolume { .. }
             | ObjectStep::DeleteVolume { .. }
             | ObjectStep::Recovery(RecoveryStep::StartTask(_))
+            | ObjectStep::CreateFollower(_)
+            | ObjectStep::DeleteFollower { .. }
             | ObjectStep::ReleaseVolume { .. } => true,
             ObjectStep::AddFinalizer
             | ObjectStep::RecordBootstrap { .. }
@@ -359,6 +393,8 @@ impl ObjectStep {
             | ObjectStep::SetBudget { .. }
             | ObjectStep::RecordBootstrap { .. }
             | ObjectStep::Recovery(_)
+            | ObjectStep::CreateFollower(_)
+            | ObjectStep::DeleteFollower { .. }
             | ObjectStep::RemoveFinalizer => None,
         }
     }
@@ -386,6 +422,8 @@ impl ObjectStep {
             ObjectStep::ReleaseVolume { .. } => StepName::ReleaseVolume,
             ObjectStep::RemoveFinalizer => StepName::RemoveFinalizer,
             ObjectStep::Recovery(step) => step.name(),
+            ObjectStep::CreateFollower(_) => StepName::CreateFollower,
+            ObjectStep::DeleteFollower { .. } => StepName::DeleteFollower,
         }
     }
 }

@@ -268,6 +268,7 @@ impl Cluster {
             put_off: Vec::new(),
             neighbours: None,
             inventory: None,
+            followers: Default::default(),
         }
     }
 
@@ -331,6 +332,7 @@ impl Cluster {
             consistency_violation: String::new(),
             dataset_id: 0,
             last_restore: None,
+            replica: None,
             audit_age_ms: None,
             settings: None,
             transactions: None,
@@ -394,7 +396,7 @@ impl Cluster {
                 }
                 return Ok(led.then_some(()).ok_or_else(|| Refused("another term".to_owned())));
             }
-            MemberStep::Configure { .. } | MemberStep::SetAuthentication { .. } => {
+            MemberStep::Configure { .. } | MemberStep::SetAuthentication { .. } | MemberStep::ChangeRole { .. } => {
                 return Ok(Err(Refused("these members know no settings".to_owned())));
             }
             MemberStep::Activate { .. } => {
@@ -464,7 +466,10 @@ impl Cluster {
                 let name = self.volume(volume)?.record.clone();
                 self.volumes.entry(name).and_modify(|volume| volume.size_bytes = size_bytes);
             }
-            ObjectStep::AdoptVolume { .. } | ObjectStep::RemoveFinalizer => {
+            ObjectStep::AdoptVolume { .. }
+            | ObjectStep::CreateFollower(_)
+            | ObjectStep::DeleteFollower { .. }
+            | ObjectStep::RemoveFinalizer => {
                 return Err(Refused(format!("no story asks for {}", step.name())));
             }
         }

@@ -7,6 +7,7 @@
 #![allow(clippy::unwrap_used, reason = "a broken model or script is a failed test")]
 
 mod recovery;
+mod replica;
 mod restored;
 mod writes;
 
@@ -316,9 +317,11 @@ impl Stage {
             ["scheduled-for", name, seconds] => {
                 self.get(&full(name))?.pod.as_mut()?.scheduled_ms = Some(NOW_MS - seconds.parse::<u64>().ok()? * 1_000);
             }
-            _ => {
-                self.change_writes(words).or_else(|| self.change_data(words)).or_else(|| self.change_recovery(words))?
-            }
+            _ => self
+                .change_writes(words)
+                .or_else(|| self.change_data(words))
+                .or_else(|| self.change_recovery(words))
+                .or_else(|| self.change_replica(words))?,
         }
         Some(())
     }
@@ -515,6 +518,7 @@ impl Stage {
             consistency_violation: String::new(),
             dataset_id: 0,
             last_restore: None,
+            replica: None,
             audit_age_ms: Some(1_000),
             settings: None,
             transactions: None,
@@ -792,6 +796,7 @@ fn member_step_facts(step: &MemberStep) -> String {
             format!(" at={} {}", letter(*member_id), settings.join(" "))
         }
         MemberStep::SetAuthentication { enabled, .. } => format!(" enabled={enabled}"),
+        MemberStep::ChangeRole { change, .. } => format!(" {change:?}"),
         MemberStep::Activate { .. } => String::new(),
     }
 }
@@ -803,6 +808,7 @@ fn object_step_facts(step: &ObjectStep) -> String {
         ObjectStep::MarkRetiring { reason, .. } => format!(" reason={}", reason.as_str()),
         ObjectStep::RestartMember { evict, .. } => format!(" by={evict:?}"),
         ObjectStep::SetBudget { min_available } => format!(" min_available={min_available:?}"),
+        ObjectStep::CreateFollower(template) => format!(" discard={:?}", template.discard_revision),
         ObjectStep::GrowVolume { size, .. } => format!(" size={size}"),
         ObjectStep::RecordMemberId { member_id, .. } | ObjectStep::SealSeed { member_id, .. } => {
             format!(" id={member_id}")

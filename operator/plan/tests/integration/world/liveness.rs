@@ -81,7 +81,9 @@ impl World {
 
     pub(super) fn check_status(&mut self, status: &ConsistentClusterStatus) {
         let is = |kind: &str, wanted| status.condition(kind).is_some_and(|condition| condition.status == wanted);
-        let is_green = !is("Writable", ConditionStatus::False) || is("Ready", ConditionStatus::True);
+        // A replica is ready although it refuses writes.
+        let is_green =
+            !is("Writable", ConditionStatus::False) || (is("Ready", ConditionStatus::True) && self.is_primary());
         let has_failed = self.lasting.failing_writes.age_ms(self.now_ms) >= FAILING_WRITES_MS_MAX;
         if has_failed && !self.accepts_writes() && is_green {
             self.violate(format!("writes have failed for 15 s, and the status is {:?}", status.conditions));

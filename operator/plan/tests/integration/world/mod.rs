@@ -6,6 +6,7 @@
 
 mod liveness;
 mod nodes;
+mod replica;
 pub mod run;
 pub mod scenarios;
 mod writes;
@@ -112,6 +113,8 @@ pub struct World {
     over_quota: Vec<PutOff>,
     /// Why writes fail although a leader serves, and since when.
     write_fault: Option<(writes::WriteFault, u64)>,
+    /// The role of this cluster, and the other site. None unless the scenario has replicas.
+    sites: Option<replica::Sites>,
     lasting: liveness::LastingStates,
     images: BTreeMap<String, String>,
     /// The UID of the record that used each member name. Reusing the name of a former member is a violation.
@@ -161,6 +164,7 @@ impl World {
             claims_max: None,
             over_quota: Vec::new(),
             write_fault: None,
+            sites: None,
             lasting: liveness::LastingStates::default(),
             images: BTreeMap::new(),
             name_owners: BTreeMap::new(),
@@ -268,6 +272,7 @@ impl World {
         self.elect();
         self.replicate();
         self.commit_change();
+        self.tick_sites();
         self.check();
         self.check_liveness();
     }
@@ -527,6 +532,7 @@ impl World {
             put_off: self.over_quota.iter().filter(|_| self.claims_max.is_some()).cloned().collect(),
             neighbours: None,
             inventory: None,
+            followers: self.followers_observed(),
         }
     }
 
@@ -572,7 +578,7 @@ impl World {
             age_ms: 10,
             cluster_id: ClusterId(0xc1),
             member_id: id,
-            incarnation: 1,
+            incarnation: self.sites.as_ref().map_or(1, |sites| sites.incarnation),
             version: pod.image.clone(),
             role,
             term: self.raft.term,
@@ -613,6 +619,7 @@ impl World {
             consistency_violation: String::new(),
             dataset_id: 0,
             last_restore: None,
+            replica: self.sites.as_ref().map(|sites| sites.own.clone()),
             audit_age_ms: Some(1_000),
             settings: None,
             transactions: None,
@@ -670,6 +677,7 @@ impl World {
             MemberStep::Configure { .. } | MemberStep::SetAuthentication { .. } => {
                 self.violate("configured members that told no settings")
             }
+            MemberStep::ChangeRole { change, .. } => self.change_role(change)?,
             MemberStep::RemoveMember { member_id, leader, expect, .. } => self.remove(*member_id, *leader, *expect)?,
         }
         Ok(())
@@ -684,6 +692,8 @@ impl World {
                 self.objects.policy_hash.clone_from(policy);
             }
             ObjectStep::Recovery(step) => panic!("{step:?} was planned without an inventory"),
+            ObjectStep::CreateFollower(template) => self.create_follower(template)?,
+            ObjectStep::DeleteFollower { uid, .. } => self.delete_follower(uid)?,
             ObjectStep::SetBudget { min_available } => self.objects.budget_min_available = *min_available,
             ObjectStep::RecordBootstrap { cluster_id } => self.objects.bootstrapped = Some(*cluster_id),
             ObjectStep::CreateMember { name, template_hash, purpose } => {
@@ -1186,7 +1196,7 @@ impl World {
         let sizes: BTreeSet<u64> = self.disks.values().map(|d| d.volume.size_bytes >> 20).collect();
         let sealed = self.records.values().filter(|r| r.start == Some(StartAs::Member)).count();
         format!(
-            "voters={} learners={} records={} sealed={sealed} volumes={} pods={} ready={ready} sizes={sizes:?} images={images:?} budget={:?} bootstrapped={} asked={}",
+            "voters={} learners={} records={} sealed={sealed} volumes={} pods={} ready={ready} sizes={sizes:?} images={images:?} budget={:?} bootstrapped={} asked={}{}",
             self.voters().len(),
             self.raft.members.len() - self.voters().len(),
             self.records.len(),
@@ -1195,6 +1205,7 @@ impl World {
             self.objects.budget_min_available,
             self.objects.bootstrapped.is_some(),
             self.open_requests(),
+            self.sites.as_ref().map_or_else(String::new, replica::Sites::summary),
         )
     }
 }

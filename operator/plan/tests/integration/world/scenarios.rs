@@ -732,6 +732,7 @@ pub fn all() -> Vec<Scenario> {
         }),
     );
     all.extend(scarcity());
+    all.extend(super::replica::scenarios());
     all
 }
 

@@ -29,7 +29,7 @@ impl World {
 
     /// Whether a put succeeds, whichever member the Service sends it to.
     pub(super) fn accepts_writes(&self) -> bool {
-        self.serves() && self.raft.activated && self.write_fault.is_none()
+        self.serves() && self.raft.activated && self.write_fault.is_none() && self.is_primary()
     }
 
     pub(super) fn alarms(&self, member: MemberId) -> AlarmReport {

@@ -1,0 +1,322 @@
+//! Decides when a cluster becomes a replica, hands over, or becomes the primary.
+//!
+//! | `spec.replica.role` | Stored role | Decision |
+//! |---|---|---|
+//! | Replica | Primary | an empty cluster becomes a replica; a primary is demoted only in favor of its own current replica |
+//! | Replica | Demoted | wait: the follower attaches the cluster to its successor |
+//! | Primary | Replica | promote after the handover has arrived, or on a failover request |
+//! | Primary | Demoted | wait, or resume on a failover request |
+//!
+//! A missing field never selects a failover or discards data. Only the annotations in `requests` do.
+
+use quorate_api::names::ANNOTATION_RESEED;
+use quorate_api::replica::{ObservedRole, ReplicaRole};
+
+use super::follower::{follower_error, source_report};
+use super::is_primary;
+use super::requests::DataRequest;
+use crate::concerns::rollout::fix_template;
+use crate::model::intent::ValidatedCluster;
+use crate::model::member_report::MemberReport;
+use crate::model::observation::Observation;
+use crate::model::replica::{HaltCause, ReplicaIntent, ReplicaReport, RoleChange, SourceReport, SourceRole};
+use crate::model::report::{Blocked, Decision, Operation, Waiting};
+use crate::model::step::MemberStep;
+use crate::pass::{Next, Pass};
+use crate::view::ConfirmedLeader;
+
+/// Writes pause until the successor has caught up, so a primary is not demoted in favor of a replica that is further behind.
+const SWITCHOVER_LAG_MS_MAX: u64 = 5_000;
+/// A replica that was current more recently than this still has a live source.
+const SOURCE_SILENT_MS_MIN: u64 = 10_000;
+/// The revision of a cluster whose keys were never written.
+const EMPTY_REVISION: i64 = 1;
+
+enum RoleVerdict {
+    Settled,
+    Change(RoleChange),
+    /// The demotion is due, but cross-cluster transactions must end first.
+    Drain(u64),
+    Wait(String),
+    Conflict(String),
+    /// The cluster can follow its source only with a new copy, for this cause.
+    NeedsCopy(&'static str),
+}
+
+/// The inputs of a decision about the role.
+struct RoleFacts<'a> {
+    cluster: &'a ValidatedCluster,
+    observed: &'a Observation,
+    wanted: &'a ReplicaIntent,
+    leader: &'a MemberReport,
+    state: &'a ReplicaReport,
+    source: Option<&'a SourceReport>,
+    /// The source as messages name it.
+    other: String,
+}
+
+/// Takes the step that is due. Waits are left to [`await_role`], so that they never delay a repair.
+pub(crate) fn change_role(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    let verdict = verdict(pass, leader);
+    matches!(verdict, RoleVerdict::Change(_)).then(|| decide(pass, leader, verdict))?
+}
+
+pub(crate) fn await_role(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    let verdict = verdict(pass, leader);
+    (!matches!(verdict, RoleVerdict::Change(_))).then(|| decide(pass, leader, verdict))?
+}
+
+/// Keeps clients away from a new or recovered cluster that is meant to be a replica, until it refuses writes.
+pub(crate) fn hold_activation(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    let is_new = leader.voters().count() == 1 && !leader.report.activated;
+    if !is_new || pass.cluster.replica.as_ref()?.role != ReplicaRole::Replica || !is_primary(leader.report) {
+        return None;
+    }
+    let verdict = verdict(pass, leader);
+    match decide(pass, leader, verdict)? {
+        // Without this wait, the concerns after a postponed step would add members to the cluster.
+        Decision::Act(step) if pass.is_put_off(&step) => pass.aside.last().cloned().map(Decision::Wait),
+        // A newer image may be the remedy.
+        waiting @ Decision::Wait(_) => {
+            pass.record_of(leader.id()).and_then(|seed| fix_template(pass, seed)).or(Some(waiting))
+        }
+        decision => Some(decision),
+    }
+}
+
+/// Whether a demotion waits for cross-cluster transactions, so that members must refuse new ones.
+pub(crate) fn awaits_transactions(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
+    matches!(verdict(pass, leader), RoleVerdict::Drain(_))
+}
+
+/// None unless the cluster is meant to be the primary, and its source does not respond.
+pub(crate) fn failover_token(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<String> {
+    RoleFacts::of(pass, leader).filter(|facts| !is_primary(facts.leader) && !facts.is_source_alive())?;
+    DataRequest::Failover.token(pass.cluster, leader.report)
+}
+
+/// None unless only a new copy lets the cluster follow its source.
+pub(crate) fn reseed_token(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<String> {
+    let facts = RoleFacts::of(pass, leader)?;
+    // A follower that starts after its source was replaced reports that without halting the replica.
+    let is_replaced =
+        follower_error(facts.cluster, facts.observed).is_some_and(|error| error.reason == "SourceChanged");
+    let has_stopped =
+        facts.state.is_seeded && (is_replaced || facts.state.halt.is_some_and(|halt| halt != HaltCause::SourceNewer));
+    let needs_copy = has_stopped || matches!(verdict(pass, leader), RoleVerdict::NeedsCopy(_));
+    DataRequest::Reseed.token(pass.cluster, leader.report).filter(|_| needs_copy)
+}
+
+/// The remedy for a cluster that cannot follow its source with the data that it has.
+pub(crate) fn reseed_remedy() -> String {
+    format!(
+        "to discard its data and copy the source again, set the annotation {ANNOTATION_RESEED} to status.replica.reseedToken"
+    )
+}
+
+/// Whether `source` was the replica of this cluster, and was promoted by a failover.
+pub(crate) fn is_superseded_by(leader: &MemberReport, source: &SourceReport) -> bool {
+    source.role == SourceRole::Primary
+        && source.predecessor_cluster_id == leader.cluster_id.0
+        && source.incarnation > leader.incarnation
+}
+
+/// Why this primary cannot hand over to its source now. None if it can.
+pub(crate) fn switchover_obstacle(
+    cluster: &ValidatedCluster,
+    observed: &Observation,
+    leader: &MemberReport,
+) -> Option<String> {
+    let Some(source) = source_report(cluster, observed) else {
+        let cause = follower_error(cluster, observed).map(|error| error.message);
+        return Some(cause.unwrap_or_else(|| "the follower has not reached it yet".to_owned()));
+    };
+    match source.lag_ms {
+        _ if source.role != SourceRole::Replica || source.source_cluster_id != leader.cluster_id.0 => {
+            Some("it does not follow this cluster".to_owned())
+        }
+        _ if source.halted => Some("it has stopped following; see its condition Following".to_owned()),
+        None => Some("it has not caught up yet".to_owned()),
+        Some(lag_ms) if lag_ms > SWITCHOVER_LAG_MS_MAX => Some(format!(
+            "it is {} s behind, including any delay, and at most {} s are allowed",
+            lag_ms / 1_000,
+            SWITCHOVER_LAG_MS_MAX / 1_000
+        )),
+        Some(_) => None,
+    }
+}
+
+fn decide(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, verdict: RoleVerdict) -> Next {
+    let generation = pass.cluster.identity.generation;
+    let decision = match verdict {
+        RoleVerdict::Settled => return None,
+        RoleVerdict::Change(change) => {
+            Decision::act(MemberStep::ChangeRole { member_id: leader.id(), generation, change })
+        }
+        RoleVerdict::Drain(count) => Decision::Wait(Waiting::RolePending {
+            why: format!(
+                "this cluster accepts writes until {count} transactions with other clusters have ended; `kubectl quorate tx list` shows them"
+            ),
+        }),
+        RoleVerdict::Wait(why) => Decision::Wait(Waiting::RolePending { why }),
+        RoleVerdict::Conflict(why) => Decision::Blocked(Blocked::RoleConflict { why }),
+        RoleVerdict::NeedsCopy(cause) => {
+            Decision::Blocked(Blocked::RoleConflict { why: format!("{cause}; {}", reseed_remedy()) })
+        }
+    };
+    pass.operate(Operation::ChangeRole, None);
+    Some(decision)
+}
+
+fn verdict(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> RoleVerdict {
+    let Some(facts) = RoleFacts::of(pass, leader) else {
+        return match &pass.cluster.replica {
+            Some(wanted) if wanted.role == ReplicaRole::Replica => RoleVerdict::Wait(format!(
+                "a replica needs cluster version 0.4, and the cluster is at {:?}; upgrade spec.image, and raise or remove \
+                 spec.maxClusterVersion",
+                leader.report.cluster_version
+            )),
+            Some(_) | None => RoleVerdict::Settled,
+        };
+    };
+    match (facts.wanted.role, facts.state.role) {
+        (ReplicaRole::Replica, ObservedRole::Primary) => facts.stop_writing(),
+        (ReplicaRole::Replica, ObservedRole::Demoted) => facts.rejoin(),
+        (ReplicaRole::Replica, ObservedRole::Replica) if !facts.state.is_seeded => facts.await_copy(),
+        (ReplicaRole::Primary, ObservedRole::Replica) => facts.take_over(),
+        (ReplicaRole::Primary, ObservedRole::Demoted) => facts.resume(),
+        (ReplicaRole::Primary, ObservedRole::Primary) | (ReplicaRole::Replica, ObservedRole::Replica) => {
+            RoleVerdict::Settled
+        }
+    }
+}
+
+impl<'a> RoleFacts<'a> {
+    /// None without `spec.replica`, and below cluster version 0.4.
+    fn of(pass: &Pass<'a>, leader: ConfirmedLeader<'a>) -> Option<RoleFacts<'a>> {
+        let (cluster, observed) = (pass.cluster, pass.view.observed);
+        let wanted = cluster.replica.as_ref()?;
+        Some(RoleFacts {
+            cluster,
+            observed,
+            wanted,
+            leader: leader.report,
+            state: leader.report.replica.as_ref()?,
+            source: source_report(cluster, observed),
+            other: wanted.source.as_ref().map_or_else(|| "the other cluster".to_owned(), |source| source.label()),
+        })
+    }
+
+    fn is_source_alive(&self) -> bool {
+        let is_current = self.state.excess_lag_ms().is_some_and(|ms| ms < SOURCE_SILENT_MS_MIN);
+        self.source.is_some() || (is_current && self.state.halt.is_none())
+    }
+
+    fn may_fail_over(&self) -> bool {
+        !self.is_source_alive() && DataRequest::Failover.is_made(self.cluster, self.leader)
+    }
+
+    fn is_superseded(&self) -> bool {
+        self.source.is_some_and(|source| is_superseded_by(self.leader, source))
+    }
+
+    fn stop_writing(&self) -> RoleVerdict {
+        let RoleFacts { other, state, .. } = self;
+        // A cluster that has a dataset ID may have a replica, which must be promoted first.
+        if state.revision <= EMPTY_REVISION && self.leader.dataset_id == 0 {
+            return RoleVerdict::Change(RoleChange::BecomeReplica { discard_revision: None });
+        }
+        if !self.leader.activated {
+            return self.discard("this cluster was restored or recovered, so it cannot continue as a replica");
+        }
+        let can_switch_over = self.wanted.source.as_ref().is_some_and(|source| source.can_switch_over());
+        let own_id = self.leader.cluster_id.0;
+        let is_related = |source: &SourceReport| {
+            source.role == SourceRole::Fenced
+                || [source.source_cluster_id, source.predecessor_cluster_id].contains(&own_id)
+        };
+        if !can_switch_over || self.source.is_some_and(|source| !is_related(source)) {
+            return RoleVerdict::Conflict(format!(
+                "spec.replica.role is Replica, but this cluster has data and {other} is not its replica, so it still accepts writes. \
+                 Set the role to Primary, or create a new cluster to follow {other}"
+            ));
+        }
+        let demote = |source: &SourceReport| {
+            RoleVerdict::Change(RoleChange::Demote {
+                successor: source.replica_id,
+                // Registers must not keep a second primary writable.
+                leave_registers: self.wanted.leave_registers || self.is_superseded(),
+            })
+        };
+        let open = self.leader.transactions.as_ref().map_or(0, |report| report.open + report.in_doubt);
+        let obstacle = switchover_obstacle(self.cluster, self.observed, self.leader).filter(|_| !self.is_superseded());
+        match (obstacle, self.source) {
+            (None, Some(_)) if open > 0 => RoleVerdict::Drain(open),
+            (None, Some(source)) => demote(source),
+            (why, _) => RoleVerdict::Wait(format!(
+                "this cluster accepts writes until {other} can take over: {}",
+                why.unwrap_or_default()
+            )),
+        }
+    }
+
+    fn discard(&self, cause: &'static str) -> RoleVerdict {
+        if DataRequest::Reseed.is_made(self.cluster, self.leader) {
+            RoleVerdict::Change(RoleChange::BecomeReplica { discard_revision: Some(self.state.revision) })
+        } else {
+            RoleVerdict::NeedsCopy(cause)
+        }
+    }
+
+    /// The follower's error as the end of a sentence, or an empty string.
+    fn follower_remark(&self) -> String {
+        follower_error(self.cluster, self.observed).map_or_else(String::new, |error| format!(" ({})", error.message))
+    }
+
+    fn rejoin(&self) -> RoleVerdict {
+        if self.is_superseded() {
+            return self
+                .discard("a failover has replaced this cluster, which may have writes that the new primary lacks");
+        }
+        RoleVerdict::Wait(format!(
+            "this cluster has handed over, and follows {} once spec.replica.role is Primary there{}",
+            self.other,
+            self.follower_remark()
+        ))
+    }
+
+    fn await_copy(&self) -> RoleVerdict {
+        RoleVerdict::Wait(format!("the replica waits for its first copy of {}{}", self.other, self.follower_remark()))
+    }
+
+    fn take_over(&self) -> RoleVerdict {
+        let RoleFacts { other, state, .. } = self;
+        if let Some(token) = state.token.clone() {
+            return RoleVerdict::Change(RoleChange::Promote { token });
+        }
+        match (self.may_fail_over(), self.is_source_alive()) {
+            (true, _) if state.is_seeded => RoleVerdict::Change(RoleChange::Failover { revision: state.revision }),
+            (true, _) => RoleVerdict::Change(RoleChange::Resume { token: None }),
+            (false, true) => RoleVerdict::Wait(format!(
+                "this replica takes over once {other} has handed over: set spec.replica.role to Replica there. No failover is possible \
+                 while that source responds, unless you remove spec.replica.source"
+            )),
+            (false, false) => RoleVerdict::Wait(format!(
+                "{other} has not handed over, and does not respond. If it is lost, run `kubectl quorate failover {}`",
+                self.cluster.identity.name
+            )),
+        }
+    }
+
+    /// The successor may be promoted at any time, so the demotion is never undone while it responds, and never automatically.
+    fn resume(&self) -> RoleVerdict {
+        if self.may_fail_over() {
+            return RoleVerdict::Change(RoleChange::Resume { token: self.state.token.clone() });
+        }
+        RoleVerdict::Wait(format!(
+            "this cluster has already handed over to {}. Finish the switchover and switch back. If that cluster is lost, run \
+             `kubectl quorate failover {}`",
+            self.other, self.cluster.identity.name
+        ))
+    }
+}

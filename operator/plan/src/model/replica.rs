@@ -1,0 +1,198 @@
+//! The plain types of replica clusters: the validated `spec.replica`, the role that members report, the follower pods, and the steps.
+
+use quorate_api::replica::{ObservedRole, RemoteCluster, ReplicaRole};
+use quorate_api::repository::BackupRepository;
+use quorate_api::{Resources, units};
+use serde::{Deserialize, Serialize};
+
+use super::member::Termination;
+
+/// The validated `spec.replica`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReplicaIntent {
+    pub role: ReplicaRole,
+    /// None only if `role` is Primary.
+    pub source: Option<SourceIntent>,
+    pub delay_ms: u64,
+    pub leave_registers: bool,
+    pub resources: Option<Resources>,
+    /// The value of `names::ANNOTATION_FAILOVER`.
+    pub failover: Option<String>,
+    /// The value of `names::ANNOTATION_RESEED`.
+    pub reseed: Option<String>,
+}
+
+#[derive(Serialize, Debug, Clone, PartialEq, Eq)]
+pub enum SourceIntent {
+    /// The name of a ConsistentCluster in the same namespace.
+    Local(String),
+    Quorate(RemoteCluster),
+    Etcd(RemoteCluster),
+    Repository {
+        repository: Box<BackupRepository>,
+        path: String,
+        history: Option<String>,
+    },
+}
+
+impl SourceIntent {
+    /// Whether the source is a running Quorate cluster, which is the only kind of source that can exchange roles with its replica.
+    pub(crate) fn can_switch_over(&self) -> bool {
+        matches!(self, SourceIntent::Local(_) | SourceIntent::Quorate(_))
+    }
+
+    /// The source as messages and the status name it.
+    pub(crate) fn label(&self) -> String {
+        match self {
+            SourceIntent::Local(name) => name.clone(),
+            SourceIntent::Quorate(remote) | SourceIntent::Etcd(remote) => remote.endpoints.join(","),
+            SourceIntent::Repository { repository, path, .. } => format!("{}/{path}", repository.location()),
+        }
+    }
+}
+
+/// The role of a cluster and the progress of a replica, as one member has applied them.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ReplicaReport {
+    pub role: ObservedRole,
+    pub revision: i64,
+    /// Whether a replica has installed its first copy of the source.
+    pub is_seeded: bool,
+    /// The source as the follower named it.
+    pub source_name: String,
+    /// 0 until a follower has reached the source.
+    pub source_revision: i64,
+    /// The time since the replica last had every write of its source. It includes `delay_ms`.
+    pub lag_ms: Option<u64>,
+    pub delay_ms: u64,
+    /// The time from which `lag_ms` counts, in microseconds since the Unix epoch, or 0. It advances only while the source responds.
+    pub complete_us: u64,
+    pub halt: Option<HaltCause>,
+    /// Explains `halt`, or is the follower's latest error. Empty while following works.
+    pub problem: String,
+    /// On a demoted cluster, the token of its demotion. On a replica, the token of a demotion that names this cluster as the successor.
+    pub token: Option<String>,
+}
+
+impl ReplicaReport {
+    /// The lag beyond the intended delay.
+    pub fn excess_lag_ms(&self) -> Option<u64> {
+        self.lag_ms.map(|lag_ms| lag_ms.saturating_sub(self.delay_ms))
+    }
+
+    pub(crate) fn awaits_copy(&self) -> bool {
+        self.role == ObservedRole::Replica && !self.is_seeded
+    }
+
+    /// The time before which the replica has every write of its source.
+    pub(crate) fn complete_time(&self) -> Option<String> {
+        (self.complete_us > 0).then(|| units::rfc3339(self.complete_us / 1_000))
+    }
+}
+
+/// Why a replica has stopped applying the changes of its source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HaltCause {
+    Gap,
+    Diverged,
+    SourceChanged,
+    SourceNewer,
+}
+
+/// The follower pods of a cluster, and what is needed to create one.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ObservedFollowers {
+    pub pods: Vec<FollowerPod>,
+    /// The source, if it is a ConsistentCluster of this namespace that the operator has reconciled.
+    pub local_source: Option<AdminEndpoints>,
+}
+
+/// How to reach the admin ports of a cluster in this namespace.
+#[derive(Serialize, Debug, Clone, PartialEq, Eq)]
+pub struct AdminEndpoints {
+    /// Names of members, sorted.
+    pub members: Vec<String>,
+    pub uses_tls: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FollowerPod {
+    pub name: String,
+    pub uid: String,
+    /// [`FollowerTemplate::hash`] of the template from which the pod was created.
+    pub hash: String,
+    pub created_ms: u64,
+    pub termination: Termination,
+    /// The pod was evicted, or its node stopped responding.
+    pub is_lost: bool,
+    /// The error says why the pod does not answer.
+    pub report: Result<FollowerResponse, String>,
+}
+
+/// The response to `GET /status` of `quoratectl replica follow`.
+#[derive(Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[serde(default)]
+pub struct FollowerResponse {
+    pub phase: String,
+    pub error: Option<FollowerError>,
+    /// None if the source is unreachable, or is not a Quorate cluster.
+    pub source: Option<SourceReport>,
+}
+
+#[derive(Deserialize, Debug, Clone, PartialEq, Eq)]
+pub struct FollowerError {
+    pub reason: String,
+    pub message: String,
+}
+
+/// The role of the source, as the follower has last read it.
+#[derive(Deserialize, Debug, Clone, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct SourceReport {
+    pub role: SourceRole,
+    pub cluster_id: u64,
+    /// Names the source as the successor in a demotion.
+    pub replica_id: u64,
+    pub incarnation: u64,
+    /// The cluster that the source follows, or 0.
+    pub source_cluster_id: u64,
+    /// The cluster that the source followed before its promotion, or 0.
+    pub predecessor_cluster_id: u64,
+    pub lag_ms: Option<u64>,
+    pub halted: bool,
+}
+
+#[derive(Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SourceRole {
+    Primary,
+    Replica,
+    Fenced,
+}
+
+/// The inputs of a follower pod that do not come from the spec.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FollowerTemplate {
+    pub name: String,
+    /// `SETTINGS-ENDPOINTS`: a hash of the pod's settings, and a hash of the members that it connects to and of `discard_revision`.
+    pub hash: String,
+    pub image: String,
+    pub own: AdminEndpoints,
+    pub local_source: Option<AdminEndpoints>,
+    /// Lets the follower replace the data of a halted replica, provided that the replica is still at this revision.
+    pub discard_revision: Option<i64>,
+}
+
+/// One call of the members' `Replica` service. The members check each precondition when they apply the change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RoleChange {
+    /// Makes the cluster a replica that awaits a copy. The cluster must be empty, or still be at `discard_revision`.
+    BecomeReplica { discard_revision: Option<i64> },
+    /// Stops writes, and names the only replica that may take over.
+    Demote { successor: u64, leave_registers: bool },
+    /// Completes a switchover.
+    Promote { token: String },
+    /// Promotes a replica that is still at this revision, without a handover.
+    Failover { revision: i64 },
+    /// Lets a demoted cluster accept writes again without the consent of its successor, or a replica that has no copy yet.
+    Resume { token: Option<String> },
+}
