@@ -25,8 +25,9 @@ const POLL: Duration = Duration::from_millis(500);
 /// Substitutes for Grafana's template variables.
 const VARIABLES: [(&str, &str); 4] =
     [("$namespace", ".*"), ("$cluster", ".*"), ("$instance", ".*"), ("$__range", "10m")];
-/// Metrics that a local cluster lacks, because it has no certificates or scheduled backups.
-const NOT_LOCAL: [&str; 2] = ["quorate_tls_certificate_not_after_seconds", "quorate_operator_backup_"];
+/// Metrics that a local cluster lacks, because it has no certificates, scheduled backups or replicas.
+const NOT_LOCAL: [&str; 3] =
+    ["quorate_tls_certificate_not_after_seconds", "quorate_operator_backup_", "quorate_operator_replica_"];
 
 #[derive(Args, Debug, Clone)]
 pub struct MonitoringArgs {

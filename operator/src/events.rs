@@ -2,6 +2,8 @@
 //!
 //! Pure. Kubernetes publishes these as Events, local mode prints them.
 
+mod replica;
+
 use std::collections::BTreeMap;
 
 use quorate_api::{Condition, ConditionStatus, ConsistentClusterStatus, DataOrigin, EventReason, LeaderStatus};
@@ -97,6 +99,7 @@ fn changes(before: &ConsistentClusterStatus, pass: &PassResult) -> Vec<EventDraf
         notes.extend(quorum_note(before, &pass.status));
         notes.extend(writable_note(before, &pass.status));
         notes.extend(health_notes(before, &pass.status));
+        notes.extend(replica::following_changed(before, &pass.status));
     }
     let rotated = pass.seen.observation.tls.iter().flat_map(|tls| &tls.rotated);
     notes.extend(rotated.map(|text| EventDraft::new(EventReason::CertificateRotated, text.clone())));
@@ -141,6 +144,7 @@ fn member_step_note(step: &MemberStep, member: &str) -> Option<EventDraft> {
             EventDraft::new(EventReason::AuthenticationDisabled, "every client has full access".to_owned())
         }
         MemberStep::Activate { .. } => return None,
+        MemberStep::ChangeRole { change, .. } => replica::role_changed(change),
     })
 }
 
@@ -218,6 +222,8 @@ fn object_step_note(step: &ObjectStep, member: &str, report: &Report) -> Option<
         | ObjectStep::AdoptVolume { .. }
         | ObjectStep::ReleaseVolume { .. }
         | ObjectStep::Recovery(_)
+        | ObjectStep::CreateFollower(_)
+        | ObjectStep::DeleteFollower { .. }
         | ObjectStep::RemoveFinalizer => return None,
     })
 }
@@ -288,7 +294,9 @@ fn quorum_note(before: &ConsistentClusterStatus, now: &ConsistentClusterStatus) 
 
 /// The condition `Writable`, if it reports a fault rather than a requested or momentary state.
 fn write_refusal(status: &ConsistentClusterStatus) -> Option<&Condition> {
-    let is_expected = |reason: &str| matches!(reason, "Interrupted" | "Bootstrapping" | "Starting" | "ScaledToZero");
+    let is_expected = |reason: &str| {
+        matches!(reason, "Interrupted" | "Bootstrapping" | "Starting" | "ScaledToZero" | "Replica" | "Demoted")
+    };
     status.condition("Writable").filter(|c| c.status == ConditionStatus::False && !is_expected(&c.reason))
 }
 
@@ -384,6 +392,7 @@ fn blocked_note(before: &ConsistentClusterStatus, pass: &PassResult) -> Option<E
         | Blocked::AmbiguousMember { .. }
         | Blocked::ForeignLearner { .. }
         | Blocked::MemberFenced { .. }
+        | Blocked::RoleConflict { .. }
         | Blocked::RequestRefused { .. } => EventReason::StepBlocked,
     };
     Some(EventDraft::new(reason, text))

@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 
 use prometheus::core::Collector;
 use prometheus::{GaugeVec, HistogramOpts, HistogramVec, IntCounterVec, Opts, Registry, TextEncoder};
-use quorate_api::ConditionStatus;
+use quorate_api::replica::{ObservedRole, ReplicaRole};
+use quorate_api::{ConditionReason, ConditionStatus, ConditionType};
 use quorate_plan::{Decision, Intent, Role};
 
 use crate::reconcile::{Acted, PassResult};
@@ -30,6 +31,8 @@ const HEALTH_KEPT: Duration = Duration::from_secs(60);
 struct ClusterFacts {
     health: ClusterHealth,
     wanted: f64,
+    /// Whether the cluster refuses writes by design.
+    is_replica: bool,
     voters: f64,
     config_index: f64,
     budget: f64,
@@ -52,6 +55,9 @@ struct ClusterHealth {
     ready: Option<f64>,
     available: Option<f64>,
     writable: Option<f64>,
+    following: Option<f64>,
+    superseded: Option<f64>,
+    replica_lag_seconds: Option<f64>,
     /// The lag of each member that responds to the leader.
     lags: Vec<(String, f64)>,
 }
@@ -119,7 +125,7 @@ impl Default for Metrics {
 }
 
 /// The name, help text and value of each gauge that has one series per cluster.
-const OF_CLUSTER: [(&str, &str, GaugeReading); 15] = [
+const OF_CLUSTER: [(&str, &str, GaugeReading); 19] = [
     ("quorum_tolerates", "How many voters may fail now without an outage", |f| f.health.tolerates),
     ("quorum_required", "Number of voters in a quorum", |f| f.health.required),
     ("voters_wanted", "Number of voters in the spec", |f| Some(f.wanted)),
@@ -136,6 +142,16 @@ const OF_CLUSTER: [(&str, &str, GaugeReading); 15] = [
     }),
     ("writable", "1 while the cluster accepts writes, 0 while they fail, absent if that is unknown", |f| {
         f.health.writable
+    }),
+    ("replica", "1 while the cluster is a replica and is not meant to be the primary", |f| {
+        Some(f64::from(f.is_replica))
+    }),
+    ("replica_following", "1 while a replica keeps up with its source; absent on a primary", |f| f.health.following),
+    ("replica_lag_seconds", "Time by which a replica is behind its source, beyond its intended delay", |f| {
+        f.health.replica_lag_seconds
+    }),
+    ("replica_superseded", "1 while a primary accepts writes although its replica was promoted by a failover", |f| {
+        f.health.superseded
     }),
     ("membership_config_index", "Log index of the newest committed membership change", |f| Some(f.config_index)),
     ("pdb_min_available", "Number of voters that the PodDisruptionBudget protects from evictions", |f| Some(f.budget)),
@@ -210,7 +226,7 @@ impl Metrics {
         if known.uid != identity.uid {
             *known = ClusterMetrics::new(&identity.uid);
         }
-        known.facts = facts(wanted(intent), pass);
+        known.facts = facts(intent, pass);
         known.looked = Instant::now();
         if !pass.seen.observation.reports.is_empty() {
             known.heard = Instant::now();
@@ -304,12 +320,15 @@ fn wanted(intent: &Intent) -> f64 {
     }
 }
 
-fn facts(wanted: f64, pass: &PassResult) -> ClusterFacts {
+fn facts(intent: &Intent, pass: &PassResult) -> ClusterFacts {
     let status = &pass.status;
+    let spec = if let Intent::Run(cluster) = intent { cluster.replica.as_ref() } else { None };
+    let is_replica = status.replica.as_ref().is_some_and(|replica| replica.role == ObservedRole::Replica);
     let failover = status.failover.clone().unwrap_or_default();
     ClusterFacts {
         health: health(pass),
-        wanted,
+        wanted: wanted(intent),
+        is_replica: is_replica && spec.is_none_or(|spec| spec.role == ReplicaRole::Replica),
         voters: f64::from(status.replicas),
         config_index: status.membership.as_ref().map_or(0.0, |m| number(m.config_index)),
         budget: pass.seen.observation.objects.budget_min_available.map_or(0.0, f64::from),
@@ -341,7 +360,20 @@ fn health(pass: &PassResult) -> ClusterHealth {
         let ready = pods.filter(|pod| pod.is_behind_service()).count();
         f64::from(u32::try_from(ready).unwrap_or(u32::MAX))
     };
+    let has_reason = |kind: ConditionType, reason: ConditionReason| {
+        status.condition(kind.as_str()).map(|found| found.reason == reason)
+    };
+    let leader = quorate_plan::view::ClusterView::new(seen).leader;
+    let replica =
+        leader.and_then(|leader| leader.report.replica.as_ref()).filter(|state| state.role == ObservedRole::Replica);
+    // The first copy can take long, and is not an outage.
+    let is_copying = has_reason(ConditionType::Following, ConditionReason::Copying) == Some(true);
     ClusterHealth {
+        following: holds("Following").filter(|_| replica.is_some() && !is_copying),
+        superseded: has_reason(ConditionType::Following, ConditionReason::Superseded).map(f64::from),
+        replica_lag_seconds: replica
+            .and_then(|state| state.excess_lag_ms())
+            .map(|ms| Duration::from_millis(ms).as_secs_f64()),
         tolerates: status.quorum.as_ref().map(|q| f64::from(q.tolerates)),
         required: status.quorum.as_ref().map(|q| f64::from(q.required)),
         ready_voters: is_heard.then(|| f64::from(status.ready_replicas)),
@@ -350,7 +382,7 @@ fn health(pass: &PassResult) -> ClusterHealth {
         failover_ready: holds("FailoverReady"),
         ready: holds("Ready"),
         writable: holds("Writable"),
-        available: holds("Available"),
+        available: holds("Available").filter(|_| replica.is_none_or(|state| state.is_seeded)),
         lags: status.members.iter().filter_map(|m| Some((m.name.clone(), number(m.match_lag?)))).collect(),
     }
 }
@@ -474,6 +506,7 @@ mod tests {
             consistency_violation: String::new(),
             dataset_id: 0,
             last_restore: None,
+            replica: None,
             audit_age_ms: None,
             settings: None,
             transactions: None,

@@ -91,7 +91,7 @@ pub enum ActError {
 }
 
 /// Reads a platform's objects, to which the loop adds the members' reports. It never fails as a whole, but lists unreadable parts in the
-/// observation. The only objects it modifies are the certificates needed to query members.
+/// observation. The only objects it modifies are the certificates and NetworkPolicies needed to query members and followers.
 pub trait Observer {
     fn observe(&self, intent: &Intent) -> impl Future<Output = ObservedCluster> + Send;
 

@@ -20,8 +20,8 @@ groups:
           description: "No linearizable read has succeeded for 30 s. `kubectl quorate status {{ $labels.name }} -n {{ $labels.namespace }}` says what is missing."
           runbook_url: docs/alerts.md#quoratenotavailable
       - alert: QuorateWritesRefused
-        # While reads fail too, QuorateNotAvailable fires instead.
-        expr: quorate_operator_writable == 0 and quorate_operator_available == 1
+        # While reads fail too, QuorateNotAvailable fires instead. A replica refuses writes by design.
+        expr: quorate_operator_writable == 0 and quorate_operator_available == 1 unless quorate_operator_replica == 1
         for: 30s
         labels:
           severity: critical
@@ -290,6 +290,26 @@ groups:
           summary: "{{ $labels.namespace }}/{{ $labels.pod }} was killed for lack of memory"
           description: "All members hold the same state, so the others are also at risk. Raise spec.resources.limits.memory, or lower spec.options.quotaBackendBytes and compact."
           runbook_url: docs/alerts.md#quorateoutofmemory
+  - name: quorate-replicas
+    rules:
+      - alert: QuorateReplicaBehind
+        expr: quorate_operator_replica_following == 0 or quorate_operator_replica_lag_seconds > 30
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The replica {{ $labels.namespace }}/{{ $labels.name }} does not keep up with its source"
+          description: "A failover would lose recent writes. The condition Following names the cause."
+          runbook_url: docs/alerts.md#quoratereplicabehind
+      - alert: QuorateTwoPrimaries
+        expr: quorate_operator_replica_superseded == 1
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.name }} accepts writes although its replica was promoted"
+          description: "Writes to this cluster do not reach the new primary. Set spec.replica.role to Replica."
+          runbook_url: docs/alerts.md#quoratetwoprimaries
   - name: quorate-backups
     rules:
       - alert: QuorateBackupFailing

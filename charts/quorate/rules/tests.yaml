@@ -44,6 +44,30 @@ tests:
               description: "The condition Writable names the cause. See `kubectl quorate status orders -n shop`."
               runbook_url: docs/alerts.md#quoratewritesrefused
       - { alertname: QuorateWritesRefused, eval_time: 4m, exp_alerts: [] }
+  - name: a replica alerts when it falls behind, and not because it refuses writes
+    interval: 15s
+    input_series:
+      - series: 'quorate_operator_writable{namespace="shop",name="orders"}'
+        values: "0x60"
+      - series: 'quorate_operator_available{namespace="shop",name="orders"}'
+        values: "1x60"
+      - series: 'quorate_operator_replica{namespace="shop",name="orders"}'
+        values: "1x60"
+      - series: 'quorate_operator_replica_following{namespace="shop",name="orders"}'
+        values: "1x19 0x40"
+      - series: 'quorate_operator_replica_lag_seconds{namespace="shop",name="orders"}'
+        values: "0x19 15+15x40"
+    alert_rule_test:
+      - { alertname: QuorateWritesRefused, eval_time: 4m, exp_alerts: [] }
+      - { alertname: QuorateReplicaBehind, eval_time: 4m, exp_alerts: [] }
+      - alertname: QuorateReplicaBehind
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, name: orders }
+            exp_annotations:
+              summary: "The replica shop/orders does not keep up with its source"
+              description: "A failover would lose recent writes. The condition Following names the cause."
+              runbook_url: docs/alerts.md#quoratereplicabehind
   - name: a cluster that is being created raises no alert
     interval: 15s
     input_series:

@@ -20,6 +20,7 @@ use crate::recover::RecoverArgs;
 Examples:
   kubectl quorate status                          list the clusters in the namespace
   kubectl quorate status orders                   show leader, members, next step and what blocks it
+  kubectl quorate console                         watch the clusters in a browser
   kubectl quorate plan orders -f orders.yaml      show what the operator would do for this edit, without making it
   kubectl quorate transfer-leader orders          move leadership to the most up-to-date follower
   kubectl quorate restart orders                  restart every member, one at a time, the leader last
@@ -33,6 +34,7 @@ Examples:
   kubectl quorate history orders a/ --prefix      find out when keys were changed or deleted
   kubectl quorate undo orders a/ --prefix --revision 42    undo that change while the cluster serves
   kubectl quorate recover orders                  rebuild a cluster that has lost its quorum
+  kubectl quorate switchover orders-standby       make a replica the primary, and the primary its replica
   kubectl quorate tx list                         list cross-cluster transactions, including those in doubt
   kubectl quorate report orders                   pack a report for support, without Secrets
   kubectl quorate availability --node 0.999       estimate the availability of each cluster size
@@ -89,7 +91,8 @@ Examples:
   kubectl quorate status orders -o json | jq .quorum
 
 The command also reads pods, Events and the members' metrics, to show where members run, what they use and why a pod is missing. For that you
-need the permissions list on pods and events, and get and create on pods/portforward. What you may not read is left out.")]
+need the permissions list on pods and events, and get and create on pods/portforward. What you may not read is left out. It also lists
+the cluster's backups, users and pending recoveries, and says so if you may not list them.")]
     Status {
         /// Name of the cluster [default: list all clusters in the namespace]
         cluster: Option<String>,
@@ -99,6 +102,8 @@ need the permissions list on pods and events, and get and create on pods/portfor
         #[arg(short, long, value_enum, default_value = "text")]
         output: Output,
     },
+    /// Serve a read-only web console on loopback, with your Kubernetes credentials
+    Console(crate::console::ConsoleCommand),
     /// Show the operator's next steps, or those it would take after an edit. Changes nothing
     #[command(after_help = "\
 Examples:
@@ -129,6 +134,12 @@ Examples:
 The operator stops the members and inspects their volumes. The command shows what may be lost and asks for approval. Old volumes are kept.
 To bring back some keys of a cluster that still serves, use `kubectl quorate undo`.")]
     Recover(RecoverArgs),
+    /// Exchange the roles of a replica and its primary, without losing a write
+    Switchover(crate::replica::SwitchoverCommand),
+    /// Make a replica the primary after its primary was lost. Recent writes may be lost
+    Failover(crate::replica::FailoverCommand),
+    /// Move the data of a running etcd into a cluster, with its revisions, leases and users
+    Migrate(Box<crate::replica::MigrateCommand>),
     /// Move leadership to another member
     #[command(after_help = "\
 Examples:
@@ -231,6 +242,10 @@ quoratectl is built in. The command needs the same permissions as `kubectl quora
     History(Box<crate::undo::HistoryCommand>),
     /// Undo a mistaken write while the cluster serves
     Undo(Box<crate::undo::UndoCommand>),
+    /// Show which prefixes take the most space
+    Du(Box<crate::usage::DuCommand>),
+    /// Rank prefixes, keys, users and clients by their recent requests
+    Top(Box<crate::usage::TopCommand>),
     /// Run a local etcdctl against a cluster, through port-forwards and with the clients' certificate
     #[command(after_help = "\
 Examples:

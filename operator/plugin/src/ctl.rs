@@ -12,7 +12,7 @@ use quorate_client::Pem;
 use quorate_ctl::Quoratectl;
 
 use crate::args::ConnectArgs;
-use crate::connect::Connection;
+use crate::connect::{Connection, OwnedObjects};
 use crate::etcdctl::running_members;
 use crate::forward::{ForwardFailure, forward};
 use crate::port::MemberPort;
@@ -28,18 +28,32 @@ pub async fn run(connect: &ConnectArgs, cluster: &str, args: &[OsString]) -> Res
 ///
 /// # Errors
 /// See [`run`].
-pub async fn run_command(connect: &ConnectArgs, cluster: &str, mut command: Quoratectl) -> Result<ExitCode> {
+pub async fn run_command(connect: &ConnectArgs, cluster: &str, command: Quoratectl) -> Result<ExitCode> {
+    run_through(connect, cluster, command, MemberPort::privileged).await
+}
+
+/// Like [`run_command`], for a command that may enable authentication while it runs.
+///
+/// # Errors
+/// See [`run`].
+pub async fn run_on_admin_port(connect: &ConnectArgs, cluster: &str, command: Quoratectl) -> Result<ExitCode> {
+    run_through(connect, cluster, command, MemberPort::admin).await
+}
+
+/// `default_port` chooses the port unless the command has credentials of its own.
+async fn run_through(
+    connect: &ConnectArgs,
+    cluster: &str,
+    mut command: Quoratectl,
+    default_port: fn(&OwnedObjects) -> MemberPort,
+) -> Result<ExitCode> {
     let target = &mut command.connection;
     let connection = Connection::open(connect).await?;
     let (found, members) = running_members(&connection, cluster).await?;
     let is_set = |flag: &Option<String>| flag.as_ref().is_some_and(|value| !value.is_empty());
     let has_certificate = is_set(&target.cert) || is_set(&target.secret_dir);
     // The admin port would ignore the permissions of the caller's user.
-    let port = if has_certificate || is_set(&target.user) {
-        MemberPort::client(&found)
-    } else {
-        MemberPort::privileged(&found)
-    };
+    let port = if has_certificate || is_set(&target.user) { MemberPort::client(&found) } else { default_port(&found) };
     if port.uses_tls && !has_certificate {
         let mut secret = port.certificate(&connection).await?;
         target.default_tls = ["ca.crt", "tls.crt", "tls.key"].map(|key| Some(Pem::Bytes(secret.remove(key)?.0)));

@@ -16,6 +16,7 @@ use quorate_kubectl::connect::{Connection, explain};
 use quorate_kubectl::details::details;
 use quorate_kubectl::logs::{self, LogSelection};
 use quorate_kubectl::planned::{Planned, as_applied, caveats, changes, last_applied};
+use quorate_kubectl::related::RelatedResources;
 use quorate_kubectl::user_request::UserRequest;
 use quorate_kubectl::{backup, bundle, ctl, etcdctl, observe, recover, screen, transactions, wait};
 use quorate_plan::{Intent, plan};
@@ -48,11 +49,14 @@ async fn command(cli: Cli) -> Result<ExitCode> {
         Command::Ctl { cluster, args } => return ctl::run(&cli.connect, cluster, args).await,
         Command::History(history) => return ctl::run_command(&cli.connect, &history.cluster, history.command()?).await,
         Command::Undo(undo) => return ctl::run_command(&cli.connect, &undo.cluster, undo.command()?).await,
+        Command::Du(du) => return ctl::run_command(&cli.connect, &du.cluster, du.command()?).await,
+        Command::Top(top) => return ctl::run_command(&cli.connect, &top.cluster, top.command()?).await,
         Command::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(*shell, &mut Cli::command(), "kubectl-quorate", &mut script);
             Ok(print(&String::from_utf8(script)?)?)
         }
+        Command::Console(console) => console.run(connect().await?).await,
         Command::Availability(args) => Ok(print(&availability(args)?)?),
         Command::Status { cluster: Some(cluster), output, .. } => {
             status(&connect().await?, cluster, *output, colors).await
@@ -105,6 +109,11 @@ async fn command(cli: Cli) -> Result<ExitCode> {
             backup::restore(&connect().await?, cluster, (file, *skip_hash_check), *options).await
         }
         Command::Recover(args) => recover::run(&connect().await?, args).await,
+        Command::Switchover(switchover) => switchover.run(&cli.connect).await,
+        Command::Failover(failover) => failover.run(connect().await?).await,
+        Command::Migrate(migrate) => {
+            return ctl::run_on_admin_port(&cli.connect, &migrate.cluster, migrate.command()?).await;
+        }
         Command::Tx { command } => transactions::run(&connect().await?, command).await,
         Command::Report { cluster, file, tail } => {
             let path = file.clone().unwrap_or_else(|| PathBuf::from(format!("{cluster}-report.tar.gz")));
@@ -142,9 +151,10 @@ async fn status(connection: &Connection, name: &str, output: Output, colors: Col
     let cluster = connection.cluster(name).await?;
     match output {
         Output::Text => {
-            let details = details(connection, &cluster).await;
+            let (details, related) =
+                tokio::join!(details(connection, &cluster), RelatedResources::read(connection, name));
             let now_ms = i64::try_from(now_ms()).unwrap_or(i64::MAX);
-            Ok(print(&screen::screen(&cluster, &details, now_ms, colors))?)
+            Ok(print(&screen::screen(&cluster, &details, &related, now_ms, colors))?)
         }
         Output::Json | Output::Yaml => print_as(&cluster.status, output),
     }

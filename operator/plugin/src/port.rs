@@ -26,10 +26,14 @@ impl MemberPort {
     /// A port with full access. With authentication that is the admin port, which depends on no user.
     pub fn privileged(found: &OwnedObjects) -> MemberPort {
         if found.cluster.status.as_ref().is_some_and(|status| status.authentication_enabled) {
-            MemberPort::new(found, ADMIN_PORT, TlsModes::admin, names::admin_secret)
+            MemberPort::admin(found)
         } else {
             MemberPort::client(found)
         }
+    }
+
+    pub fn admin(found: &OwnedObjects) -> MemberPort {
+        MemberPort::new(found, ADMIN_PORT, TlsModes::admin, names::admin_secret)
     }
 
     fn new(found: &OwnedObjects, number: i32, mode: fn(TlsModes) -> TlsMode, secret: fn(&str) -> String) -> MemberPort {

@@ -31,7 +31,7 @@ use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 use quorate_api::{ConsistentCluster, names};
 use quorate_plan::recovery::is_identity_settled;
-use quorate_plan::{ClusterIdentity, Intent, ObjectStep, PutOff, RefusedSpec, Step};
+use quorate_plan::{ClusterIdentity, Intent, ObjectStep, PutOff, RefusedSpec, Step, ValidatedCluster};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::args::RunArgs;
@@ -84,6 +84,10 @@ impl Observer for KubernetesPlatform {
         self.show_certificates(intent, &mut seen);
         seen.observation.neighbours = self.neighbours.neighbours(&self.cache, intent.identity());
         seen.observation.put_off = self.put_off(&intent.identity().uid);
+        if let Intent::Run(cluster) = intent {
+            seen.observation.followers.local_source =
+                self.neighbours.local_source(&self.cache, cluster).map(|(_, source)| source);
+        }
         Some(seen)
     }
 
@@ -105,6 +109,7 @@ impl Observer for KubernetesPlatform {
         }
         if let Intent::Run(cluster) = intent {
             act::dry_run::check_recovery(&self.client, cluster, &mut seen.observation).await;
+            self.connect_follower(cluster, seen).await;
         }
         self.certificates.load_credentials(&self.client, intent.identity(), &seen.observation).await;
         self.show_certificates(intent, seen);
@@ -113,6 +118,22 @@ impl Observer for KubernetesPlatform {
 }
 
 impl KubernetesPlatform {
+    /// Finds a source in the same namespace, and keeps the NetworkPolicies that admit the follower to both clusters.
+    async fn connect_follower(&self, cluster: &ValidatedCluster, seen: &mut ObservedCluster) {
+        let (source, endpoints) = self.neighbours.local_source(&self.cache, cluster).unzip();
+        seen.observation.followers.local_source = endpoints;
+        if cluster.paused || seen.observation.followers.pods.is_empty() {
+            return;
+        }
+        for identity in std::iter::once(&cluster.identity).chain(&source) {
+            let admitted =
+                backups::policy::admit_labeled_pods(&self.client, identity, objects::ADMIN_PORT, &self.home).await;
+            if let Err(problem) = admitted {
+                tracing::warn!("the follower may be unable to reach {}: {problem}", identity.name);
+            }
+        }
+    }
+
     fn put_off(&self, uid: &str) -> Vec<PutOff> {
         self.tries.lock().expect("the lock is not poisoned").put_off(uid, Instant::now())
     }

@@ -115,6 +115,11 @@ fn parse(text: &str) -> Result<ConsistentCluster, Vec<String>> {
                        use `etcdctl user add` and `etcdctl auth enable`";
         return Err(vec![problem.to_owned()]);
     }
+    if cluster.spec.replica.is_some() {
+        let problem = "spec.replica: local mode runs no follower; remove it, start the cluster empty, and run `quoratectl replica follow \
+                       --endpoints THIS-CLUSTER --source-endpoints SOURCE`";
+        return Err(vec![problem.to_owned()]);
+    }
     Ok(cluster)
 }
 
@@ -148,19 +153,20 @@ mod tests {
             Manifest::new(&file).check().map_err(|error| error.to_string())
         };
         assert_eq!(check(&manifest("  replicas: 5\n")), Ok(()));
-        assert!(check(&manifest("  replica: 5\n")).unwrap_err().contains("spec.replica is not a field"));
+        assert!(check(&manifest("  replikas: 5\n")).unwrap_err().contains("spec.replikas is not a field"));
         assert!(check(&manifest("  storage: {size: a lot}\n")).unwrap_err().contains("spec.storage.size"));
     }
 
     #[test]
     fn invalid_manifest_errors_name_the_problem() {
         let problem = |text: &str| parse(text).unwrap_err().join("; ");
-        assert!(problem(&manifest("  replica: 5\n")).contains("spec.replica is not a field"));
+        assert!(problem(&manifest("  replikas: 5\n")).contains("spec.replikas is not a field"));
         assert!(problem(&manifest("  replicas: three\n")).contains("three"));
         assert!(problem("kind: Pod\n").contains("ConsistentCluster"));
         for users in ["  authentication: {enabled: true}\n", "---\nkind: ConsistentUser\n"] {
             assert!(problem(&manifest(users)).contains("etcdctl auth enable"));
         }
+        assert!(problem(&manifest("  replica: {role: Primary}\n")).contains("quoratectl replica follow"));
         assert!(problem("a: [").contains("YAML"));
         let nameless = manifest("  replicas: 5\n").replace("name: orders", "labels: {}");
         assert!(problem(&nameless).contains("metadata.name is missing"));

@@ -3,6 +3,7 @@
 //!
 //! This loop acts as the controller, and `supervisor` as the kubelet. All decisions about members are left to the planner.
 
+mod console;
 mod manifest;
 mod platform;
 mod ports;
@@ -27,6 +28,7 @@ use crate::members::MemberClients;
 use crate::metrics::Metrics;
 use crate::reconcile::{self, Acted, PassResult};
 use crate::serve;
+use console::LocalConsole;
 use manifest::Manifest;
 use platform::LocalPlatform;
 use screen::Screen;
@@ -54,6 +56,9 @@ pub struct LocalArgs {
     /// Address that serves /metrics, /livez and /readyz, such as 127.0.0.1:8080 [default: none]
     #[arg(long, value_name = "ADDRESS")]
     pub listen_metrics: Option<std::net::SocketAddr>,
+    /// Port of 127.0.0.1 that serves the read-only web console, or 0 for a free port [default: no console]
+    #[arg(long, value_name = "PORT")]
+    pub console_port: Option<u16>,
     /// The etcdctl to use in the suggested command [default: suggest curl]
     #[arg(long, value_name = "PATH")]
     pub etcdctl: Option<PathBuf>,
@@ -79,6 +84,10 @@ pub async fn run(args: LocalArgs) -> Result<()> {
     if let Some(address) = args.listen_metrics {
         serve_metrics(address, metrics.clone()).await?;
     }
+    let console = match args.console_port {
+        Some(port) => Some(LocalConsole::start(port).await?),
+        None => None,
+    };
     let taken = store::take(&data_dir)?;
     supervisor::end_strays(&data_dir).await?;
     let platform = LocalPlatform::new(taken.open(args.fresh)?, node_bin);
@@ -92,6 +101,7 @@ pub async fn run(args: LocalArgs) -> Result<()> {
         status: read_status(&data_dir),
         told: events::Published::default(),
         screen: Screen::new(std::io::stdout().is_terminal(), &args.file, data_dir.join(ENDPOINTS), args.etcdctl),
+        console,
         data_dir,
         wrote: None,
     };
@@ -107,6 +117,7 @@ struct LocalRun {
     status: Option<ConsistentClusterStatus>,
     told: events::Published,
     screen: Screen,
+    console: Option<LocalConsole>,
     data_dir: PathBuf,
     /// When `status.json` was last written.
     wrote: Option<Instant>,
@@ -134,7 +145,7 @@ impl LocalRun {
         pass.status.conditions.iter_mut().for_each(|c| c.message = words::of_processes(&c.message));
         self.metrics.observe(intent, &pass, started.elapsed());
         self.platform.tend(intent);
-        self.tell(&pass);
+        self.tell(intent, &pass);
         Ok(match (&pass.acted, &pass.plan.next) {
             (Acted::Refused(..), _) => PAUSE_AFTER_FAILURE,
             (Acted::Done(_), _) => Duration::ZERO,
@@ -144,8 +155,8 @@ impl LocalRun {
         })
     }
 
-    /// Updates the status and endpoint files and the screen. A write failure is logged and does not stop the cluster.
-    fn tell(&mut self, pass: &PassResult) {
+    /// Updates the status and endpoint files, the console and the screen. A write failure is logged and does not stop the cluster.
+    fn tell(&mut self, intent: &Intent, pass: &PassResult) {
         let news = self.told.events_of(self.status.as_ref(), pass);
         self.told.is_in_status();
         let endpoints = self.platform.endpoints(pass);
@@ -164,6 +175,10 @@ impl LocalRun {
             && let Err(error) = store::write_if_changed(&self.data_dir.join(ENDPOINTS), &(of_voters.join(",") + "\n"))
         {
             tracing::warn!("cannot update the endpoints file: {error:#}");
+        }
+        if let Some(console) = &self.console {
+            console.update(intent, pass, &news);
+            self.screen.set_console_link(&console.link());
         }
         self.screen.show(pass, &endpoints, &news);
     }

@@ -262,6 +262,9 @@ impl PlatformState {
             ObjectStep::Recovery(_) => {
                 Err(ActError::Failed("local mode recovers only by spec.bootstrap.restore".to_owned()))
             }
+            ObjectStep::CreateFollower(_) | ObjectStep::DeleteFollower { .. } => {
+                Err(ActError::Failed("local mode runs no follower; use `quoratectl replica follow`".to_owned()))
+            }
             ObjectStep::AddFinalizer => self.edit_cluster(|c| c.has_finalizer = true),
             ObjectStep::ApplyObjects { hash, policy, .. } => self.edit_cluster(|c| {
                 c.objects_hash = Some(hash.clone());

@@ -3,6 +3,8 @@
 //! Every call has a deadline, and every membership call carries the configuration it was decided on. Nothing is retried here.
 
 mod alarms;
+mod largest_prefixes;
+mod replica;
 mod stalls;
 
 use std::collections::{BTreeMap, HashMap};
@@ -11,6 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use quorate_plan::replica::RoleChange;
 use quorate_plan::{
     AlarmReport, AuthenticationReport, ClusterId, ConfigId, ConfigMember, MemberId, MemberProgress, MemberRecord,
     MemberReport, MemberStep, Probe, ReplicationHealth, RestoreReport, Role, TransactionsReport,
@@ -111,6 +114,7 @@ pub enum MemberRequest {
     Activate(wire::ActivateRequest),
     Configure(wire::ConfigureRequest),
     SetAuthentication(bool),
+    ChangeRole(RoleChange),
 }
 
 /// The request that a step consists of. `urls` gives the addresses of a record that is to be added.
@@ -166,6 +170,9 @@ pub fn request_of(
         }
         MemberStep::SetAuthentication { member_id, enabled } => {
             call(*member_id, MemberRequest::SetAuthentication(*enabled))
+        }
+        MemberStep::ChangeRole { member_id, generation: _, change } => {
+            call(*member_id, MemberRequest::ChangeRole(change.clone()))
         }
         MemberStep::Activate { record: _, member_id, cluster_id } => {
             call(*member_id, MemberRequest::Activate(wire::ActivateRequest { cluster_id: cluster_id.0 }))
@@ -301,8 +308,11 @@ impl MemberClients {
             return Err(ActError::Conflict(format!("member {} has no address now", call.to)));
         };
         let channel = self.channel(url, seen.admin_tls.get(url))?;
+        // A refused role change usually has a lasting cause, such as registers, which the status must show.
+        let is_role_change = matches!(call.request, MemberRequest::ChangeRole(_));
         match tokio::time::timeout(CHANGE_LIMIT, send(channel, call.request)).await {
             Ok(Ok(())) => Ok(()),
+            Ok(Err(status)) if is_role_change => Err(ActError::Failed(status.message().to_owned())),
             Ok(Err(status)) => Err(refusal(&status)),
             Err(_) => {
                 Err(ActError::Failed(format!("member {} did not answer within {} s", call.to, CHANGE_LIMIT.as_secs())))
@@ -347,6 +357,7 @@ async fn send(channel: Channel, request: MemberRequest) -> Result<(), Status> {
     let mut client = AdminClient::new(channel.clone());
     match request {
         MemberRequest::SetAuthentication(enabled) => AuthAdministrator::new(channel).set_enabled(enabled).await,
+        MemberRequest::ChangeRole(change) => replica::change_role(channel, change).await,
         MemberRequest::AddLearner(r) => client.add_learner(r).await.map(drop),
         MemberRequest::Promote(r) => client.promote(r).await.map(drop),
         MemberRequest::Remove(r) => client.remove(r).await.map(drop),
@@ -396,6 +407,7 @@ fn member_report(answer: wire::StatusResponse, record: &MemberRecord, pod_uid: S
         incarnation: answer.incarnation,
         dataset_id: answer.dataset_id,
         last_restore: answer.last_restore.map(last_restore),
+        replica: answer.replica.map(replica::report),
         version: answer.version,
         cluster_version: answer.cluster_version.clone(),
         role: Role::parse(&answer.role)?,

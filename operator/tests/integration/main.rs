@@ -1,5 +1,6 @@
 //! The integration tests of this crate, linked as one binary.
 
 mod chart;
+mod follower;
 mod network;
 mod objects;

@@ -114,7 +114,7 @@ fn plan_text(status: &RecoveryStatus, (namespace, cluster): (&str, &str), curren
     copies.chain(source).chain(current).chain(loss).map(|(label, text)| format!("{label:<9}{text}\n")).collect()
 }
 
-fn confirm(question: &str) -> Result<bool> {
+pub(crate) fn confirm(question: &str) -> Result<bool> {
     let mut answer = String::new();
     if std::io::stdin().is_terminal() {
         note(question);

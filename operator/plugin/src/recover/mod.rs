@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use self::source::SourceArgs;
 use crate::args::duration;
 use crate::connect::{Connection, explain};
+pub(crate) use follow::confirm;
 
 #[derive(Args, Debug, Clone)]
 pub struct RecoverArgs {

@@ -18,6 +18,7 @@ use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::Status;
 use kube::{Api, Client, Resource, ResourceExt};
 use quorate_api::{ConsistentCluster, names};
+use quorate_plan::replica::FollowerTemplate;
 use quorate_plan::{
     ClusterId, ClusterIdentity, ConfigId, Deletion, Eviction, Intent, MemberId, ObjectStep, RecordFor, RecordRef,
     RetireReason, StartAs, ValidatedCluster, VolumeRef,
@@ -31,7 +32,7 @@ use super::client::request::{MANAGER, timed, verdict};
 use super::observe::{RetirementMark, drift};
 use super::render::objects::RecordFacts;
 use super::render::placement::Predecessor;
-use super::render::{network, objects, pod};
+use super::render::{follower, network, objects, pod};
 use crate::platform::{ActError, ObservedCluster};
 
 /// The bootstrap marker has its own field manager, so that applying the Services again does not remove it.
@@ -103,6 +104,10 @@ impl KubernetesPlatform {
             }
             ObjectStep::DeleteVolume { volume } => act.delete_volume(volume).await,
             ObjectStep::Recovery(step) => act.recover(step).await,
+            ObjectStep::CreateFollower(template) => act.create_follower(template).await,
+            ObjectStep::DeleteFollower { name, uid } => {
+                delete(&act.api::<Pod>(), name, uid.clone(), None, &format!("pod {name}")).await
+            }
         }
     }
 
@@ -479,6 +484,12 @@ impl Act<'_> {
         let name = names::pod(&record.name);
         let params = DeleteParams { preconditions: uid_only(pod_uid), ..DeleteParams::default() };
         timed(self.api::<Pod>().delete(&name, &params)).await.map(drop).map_err(|e| verdict(&format!("pod {name}"), &e))
+    }
+
+    async fn create_follower(&self, template: &FollowerTemplate) -> ActResult {
+        let pod = follower::render(self.cluster()?, template);
+        let pod = pod.ok_or_else(|| ActError::Conflict("spec.replica names no source".to_owned()))?;
+        create(&self.api(), &pod).await.map_err(|e| verdict(&format!("pod {}", template.name), &e))
     }
 
     async fn create_volume(&self, record: &RecordRef) -> ActResult {

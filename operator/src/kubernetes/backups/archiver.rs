@@ -25,7 +25,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Enough for a scan of 100,000 backups.
 const RESPONSE_BYTES_MAX: u64 = 8 << 20;
 /// A younger pod that does not answer is still starting.
-const STARTUP_MS: u64 = 60_000;
+pub(in crate::kubernetes) const STARTUP_MS: u64 = 60_000;
 
 pub(super) struct ObservedArchivers {
     pods: Vec<ArchiverPod>,
@@ -90,14 +90,14 @@ impl BackupScope<'_> {
 }
 
 /// When a node stops responding, Kubernetes clears Ready on its pods but leaves ContainersReady.
-fn is_lost(pod: &Pod) -> bool {
+pub(in crate::kubernetes) fn is_lost(pod: &Pod) -> bool {
     let Some(status) = &pod.status else { return false };
     let holds = |kind: &str| status.conditions.iter().flatten().any(|c| c.type_ == kind && c.status == "True");
     matches!(status.phase.as_deref(), Some("Failed" | "Succeeded")) || (holds("ContainersReady") && !holds("Ready"))
 }
 
 /// An HTTP/1.0 response is never chunked and ends with the connection.
-async fn request<T: DeserializeOwned>(pod: &Pod, path: &str) -> Result<T> {
+pub(in crate::kubernetes) async fn request<T: DeserializeOwned>(pod: &Pod, path: &str) -> Result<T> {
     let address = pod.status.as_ref().and_then(|status| status.pod_ip.as_deref()).context("it has no address")?;
     let mut response = String::new();
     let exchange = async {

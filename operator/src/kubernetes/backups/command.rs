@@ -9,12 +9,12 @@ use quorate_plan::backup::scan::ScanRequest;
 
 use crate::kubernetes::render::objects::{ADMIN_PORT, CLIENT_PORT, host};
 
-pub(super) const STATUS_PORT: u16 = 2390;
+pub(in crate::kubernetes) const STATUS_PORT: u16 = 2390;
 pub(super) const REPOSITORY: &str = "/repository";
 pub(super) const SCRATCH: &str = "/scratch";
 pub(in crate::kubernetes) const FETCHED_FILE: &str = "/scratch/backup.db";
 
-pub(super) fn secret_directory(name: &str) -> String {
+pub(in crate::kubernetes) fn secret_directory(name: &str) -> String {
     format!("/secrets/{name}")
 }
 
@@ -74,8 +74,8 @@ pub(in crate::kubernetes) fn fetch(location: &BackupLocation, identity: &Cluster
     ["fetch".to_owned(), FETCHED_FILE.to_owned()].into_iter().chain(selection).collect()
 }
 
-/// The flags that every command takes.
-pub(super) fn repository_flags(repository: &BackupRepository) -> impl Iterator<Item = String> {
+/// The flags that locate and open a repository.
+pub(in crate::kubernetes) fn repository_flags(repository: &BackupRepository) -> impl Iterator<Item = String> {
     let file = |secret: &Option<SecretFileRef>, default: &str| {
         let secret = secret.as_ref()?;
         Some(format!("{}/{}", secret_directory(&secret.name), secret.key.as_deref().unwrap_or(default)))
@@ -91,7 +91,6 @@ pub(super) fn repository_flags(repository: &BackupRepository) -> impl Iterator<I
         ("storage-cacert", file(&repository.ca_secret_ref, "ca.crt")),
         ("storage-timeout", repository.timeout.clone()),
         ("encryption-key-file", file(&repository.encryption_secret_ref, "encryption.key")),
-        ("result-file", Some("/dev/termination-log".to_owned())),
     ]);
     valued.chain(repository.workload_identity.as_ref().map(|_| "--workload-identity".to_owned()))
 }
@@ -123,7 +122,9 @@ fn connection(source: &BackupSource, prefers_followers: bool) -> Vec<String> {
     endpoints.chain(files).collect()
 }
 
-fn flags<const N: usize>(all: [(&'static str, Option<String>); N]) -> impl Iterator<Item = String> {
+pub(in crate::kubernetes) fn flags<const N: usize>(
+    all: [(&'static str, Option<String>); N],
+) -> impl Iterator<Item = String> {
     all.into_iter().filter_map(|(name, value)| Some(format!("--{name}={}", value?)))
 }
 

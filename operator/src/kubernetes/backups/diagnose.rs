@@ -1,14 +1,15 @@
-//! Finds out how a backup container ended, or why it does not start.
+//! Finds out how the container of a backup or follower pod ended, or why it does not start.
 
 use k8s_openapi::api::core::v1::{ContainerState, ContainerStatus, Event, Pod};
 use kube::api::ListParams;
-use kube::{Resource, ResourceExt};
+use kube::{Api, Client, Resource, ResourceExt};
 use quorate_plan::backup::{BackupOutput, BackupProblem};
 
 use super::BackupScope;
 use super::workload::CONTAINER;
 use crate::kubernetes::client::request::timed;
 use crate::kubernetes::observe::unplaced;
+use crate::kubernetes::render::follower;
 
 fn container(pod: &Pod) -> Option<&ContainerStatus> {
     let status = pod.status.as_ref()?;
@@ -17,7 +18,7 @@ fn container(pod: &Pod) -> Option<&ContainerStatus> {
         .iter()
         .chain(&status.init_container_statuses)
         .flatten()
-        .find(|found| found.name == CONTAINER)
+        .find(|found| found.name == CONTAINER || found.name == follower::CONTAINER)
 }
 
 fn has_failed(pod: &Pod) -> bool {
@@ -50,19 +51,28 @@ fn not_started(message: &str) -> BackupProblem {
     BackupProblem::new(if is_secret { "SecretNotFound" } else { "PodNotStarted" }, message)
 }
 
+pub(in crate::kubernetes) async fn why_pending(client: &Client, pod: &Pod) -> Option<BackupProblem> {
+    pod.status.as_ref().filter(|status| status.phase.as_deref() == Some("Pending"))?;
+    match obstacle(pod) {
+        None => latest_warning(client, pod).await,
+        found => found,
+    }
+}
+
+/// Failed mounts and refused pods appear only in Events.
+async fn latest_warning(client: &Client, object: &impl Resource) -> Option<BackupProblem> {
+    let about = format!("involvedObject.uid={},type=Warning,reason!=FailedScheduling", object.uid()?);
+    let api = Api::<Event>::namespaced(client.clone(), &object.namespace()?);
+    let events = timed(api.list(&ListParams::default().fields(&about))).await.ok()?;
+    events.into_iter().max_by_key(|event| event.last_timestamp.clone())?.message.as_deref().map(not_started)
+}
+
 impl BackupScope<'_> {
     pub(super) async fn why_pending(&self, pod: &Pod) -> Option<BackupProblem> {
-        pod.status.as_ref().filter(|status| status.phase.as_deref() == Some("Pending"))?;
-        match obstacle(pod) {
-            None => self.latest_warning(pod).await,
-            found => found,
-        }
+        why_pending(&self.context.client, pod).await
     }
 
-    /// Failed mounts and refused pods appear only in Events.
     pub(super) async fn latest_warning(&self, object: &impl Resource) -> Option<BackupProblem> {
-        let about = format!("involvedObject.uid={},type=Warning,reason!=FailedScheduling", object.uid()?);
-        let events = timed(self.api::<Event>().list(&ListParams::default().fields(&about))).await.ok()?;
-        events.into_iter().max_by_key(|event| event.last_timestamp.clone())?.message.as_deref().map(not_started)
+        latest_warning(&self.context.client, object).await
     }
 }

@@ -1,10 +1,10 @@
 //! The controllers of ConsistentBackup and ConsistentScheduledBackup. `quorate_plan::backup` decides; pods move the data.
 
-mod archiver;
+pub(super) mod archiver;
 pub(super) mod command;
 pub(super) mod diagnose;
 mod job;
-mod policy;
+pub(super) mod policy;
 pub(super) mod resources;
 mod scan;
 mod schedule;

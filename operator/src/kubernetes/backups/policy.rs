@@ -1,18 +1,19 @@
-//! NetworkPolicies that admit backup pods to the members, and the operator to the archiver.
+//! NetworkPolicies that admit backup and follower pods to the members, and the operator to the status port of those pods.
 //!
 //! A policy isolates the pods that it selects, so these policies exist only while the cluster's own policy does. That policy owns them.
 
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyIngressRule, NetworkPolicySpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Patch, PatchParams};
-use kube::{Resource, ResourceExt};
+use kube::{Api, Client, Resource, ResourceExt};
 use quorate_api::names;
+use quorate_plan::ClusterIdentity;
 use quorate_plan::backup::{BackupProblem, BackupSource};
 
 use super::command::{STATUS_PORT, member_port};
 use super::sources::unreadable;
 use super::workload::access_label;
-use super::{BackupScope, refused};
+use super::{BackupContext, BackupScope, refused};
 use crate::kubernetes::client::request::{MANAGER, timed};
 use crate::kubernetes::observe::is_controlled_by;
 use crate::kubernetes::render::network::{operator_pods, pods, rule, selector};
@@ -20,28 +21,33 @@ use crate::kubernetes::render::objects::pod_selector;
 
 impl BackupScope<'_> {
     pub(super) async fn admit_backup_pods(&self, source: &BackupSource) -> Result<(), BackupProblem> {
-        let identity = &source.cluster.identity;
-        let own = self.get::<NetworkPolicy>(&names::network_policy(&identity.name)).await.map_err(unreadable)?;
-        let Some(own) = own.filter(|own| is_controlled_by(&own.metadata, &identity.uid)) else { return Ok(()) };
-        for wanted in policies(source, &own, &self.context.args.lease_namespace) {
-            let name = wanted.name_any();
-            let live = self.get::<NetworkPolicy>(&name).await.map_err(unreadable)?;
-            if live.is_none_or(|live| live.spec != wanted.spec) {
-                timed(self.api::<NetworkPolicy>().patch(
-                    &name,
-                    &PatchParams::apply(MANAGER).force(),
-                    &Patch::Apply(&wanted),
-                ))
-                .await
-                .map_err(|error| refused("NetworkPolicy", &error))?;
-            }
-        }
-        Ok(())
+        let BackupContext { client, args, .. } = self.context;
+        admit_labeled_pods(client, &source.cluster.identity, member_port(source), &args.lease_namespace).await
     }
 }
 
-fn policies(source: &BackupSource, owner: &NetworkPolicy, home: &str) -> [NetworkPolicy; 2] {
-    let identity = &source.cluster.identity;
+/// Admits the pods that have the cluster's access label to `port` of its members. `home` is the operator's namespace.
+pub(in crate::kubernetes) async fn admit_labeled_pods(
+    client: &Client,
+    identity: &ClusterIdentity,
+    port: i32,
+    home: &str,
+) -> Result<(), BackupProblem> {
+    let api = Api::<NetworkPolicy>::namespaced(client.clone(), &identity.namespace);
+    let own = timed(api.get_opt(&names::network_policy(&identity.name))).await.map_err(unreadable)?;
+    let Some(own) = own.filter(|own| is_controlled_by(&own.metadata, &identity.uid)) else { return Ok(()) };
+    for wanted in policies(identity, port, &own, home) {
+        let name = wanted.name_any();
+        let live = timed(api.get_opt(&name)).await.map_err(unreadable)?;
+        if live.is_none_or(|live| live.spec != wanted.spec) {
+            let applied = timed(api.patch(&name, &PatchParams::apply(MANAGER).force(), &Patch::Apply(&wanted))).await;
+            applied.map_err(|error| refused("NetworkPolicy", &error))?;
+        }
+    }
+    Ok(())
+}
+
+fn policies(identity: &ClusterIdentity, port: i32, owner: &NetworkPolicy, home: &str) -> [NetworkPolicy; 2] {
     let backup_pods = || [access_label(&identity.name)].into();
     let policy = |suffix: &str, selected, admitted: NetworkPolicyIngressRule| NetworkPolicy {
         metadata: ObjectMeta {
@@ -58,7 +64,7 @@ fn policies(source: &BackupSource, owner: &NetworkPolicy, home: &str) -> [Networ
         }),
     };
     [
-        policy("backup", pod_selector(identity), rule(&[member_port(source)], vec![pods(None, Some(backup_pods()))])),
+        policy("backup", pod_selector(identity), rule(&[port], vec![pods(None, Some(backup_pods()))])),
         policy("archiver", backup_pods(), rule(&[STATUS_PORT.into()], vec![operator_pods(home)])),
     ]
 }
@@ -83,7 +89,8 @@ mod tests {
             let member = json!({"name": "orders-b7xk2", "role": "Leader", "ready": true, "source": "Direct"});
             let status = from_value(json!({"clusterVersion": version, "members": [member]})).unwrap();
             let source = BackupSource { cluster: testing::cluster().with_defaults(&Observation::default()), status };
-            let [members, _] = policies(&source, &NetworkPolicy::default(), "quorate-system");
+            let [members, _] =
+                policies(&source.cluster.identity, member_port(&source), &NetworkPolicy::default(), "quorate-system");
             let inputs =
                 BackupInputs { sources: vec![source], secret_versions: Vec::new(), image: "operator".to_owned() };
             let args = command::backup(&settings, &inputs.sources, "first");

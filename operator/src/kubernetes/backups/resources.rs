@@ -47,7 +47,7 @@ pub(in crate::kubernetes) fn for_data(clusters: &[&ValidatedCluster], explicit: 
 }
 
 /// For an archiver or a scan, which never holds the data and so requests little. Every amount in `explicit` is kept.
-pub(super) fn for_streaming(cluster: &ValidatedCluster, explicit: Option<&Resources>) -> Resources {
+pub(in crate::kubernetes) fn for_streaming(cluster: &ValidatedCluster, explicit: Option<&Resources>) -> Resources {
     let Resources { mut requests, limits } = explicit.cloned().unwrap_or_else(|| {
         let mut inherited = of_member(cluster);
         (inherited.requests.cpu, inherited.requests.memory) = (None, None);

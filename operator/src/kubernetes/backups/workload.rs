@@ -26,7 +26,7 @@ pub(in crate::kubernetes) const CONTAINER: &str = "backup";
 const LABEL_VOLUME: &str = "quorate.dev/backup-volume";
 
 /// The label that admits a pod to the members of a cluster.
-pub(super) fn access_label(cluster: &str) -> (String, String) {
+pub(in crate::kubernetes) fn access_label(cluster: &str) -> (String, String) {
     (format!("backup.quorate.dev/{cluster}"), "true".to_owned())
 }
 
@@ -52,14 +52,26 @@ impl RepositoryPod<'_> {
         all.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect()
     }
 
+    /// The pod that runs `quorate-backup`.
     pub fn spec(&self) -> PodSpec {
+        let result_file = "--result-file=/dev/termination-log".to_owned();
+        self.spec_running(CONTAINER, "quorate-backup", repository_flags(self.repository).chain([result_file]).collect())
+    }
+
+    /// The pod with one container `name`, which runs `program` with the pod's arguments followed by `flags`.
+    pub fn spec_running(&self, name: &str, program: &str, flags: Vec<String>) -> PodSpec {
         let facts =
             RecordFacts { name: "", start: None, template_hash: "", is_voter: false, others: &[], succeeds: None };
         let mut member = pod::pod_spec(self.cluster, facts);
         let (volumes, mounts) = self.volumes().unzip();
         let identity = self.repository.workload_identity.as_ref();
         PodSpec {
-            containers: vec![self.container(member.containers.remove(0), mounts)],
+            containers: vec![Container {
+                name: name.to_owned(),
+                command: Some(vec![program.to_owned()]),
+                args: Some(self.args.iter().cloned().chain(flags).collect()),
+                ..self.container(member.containers.remove(0), mounts)
+            }],
             volumes: Some(volumes),
             service_account_name: identity
                 .map(|identity| identity.service_account_name.clone())
@@ -83,11 +95,8 @@ impl RepositoryPod<'_> {
             ..EnvFromSource::default()
         });
         Container {
-            name: CONTAINER.to_owned(),
             image: Some(self.image.to_owned()),
             image_pull_policy: member.image_pull_policy,
-            command: Some(vec!["quorate-backup".to_owned()]),
-            args: Some(self.args.iter().cloned().chain(repository_flags(self.repository)).collect()),
             env: Some(inherited.chain([scratch]).collect()),
             env_from: Some(credentials.collect()),
             resources: Some(as_written(&self.resources)),

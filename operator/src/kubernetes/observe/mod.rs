@@ -5,6 +5,7 @@
 
 pub(super) mod cache;
 pub(super) mod drift;
+mod followers;
 pub(super) mod inventory;
 pub(super) mod participants;
 mod pod_events;
@@ -91,7 +92,7 @@ pub struct Objects {
     pub authority: Option<ObjectMeta>,
 }
 
-/// Reads the objects live. `home` is the operator's namespace. If it is None, it is taken from the NetworkPolicy.
+/// Reads the objects live. `home` is the operator's namespace. It is None in the plugin, and is then taken from the NetworkPolicy.
 pub async fn observe(client: &Client, zones: &Zones, intent: &Intent, home: Option<&str>) -> ObservedCluster {
     let identity = intent.identity();
     let (mut unread, mut unread_shared) = (Vec::new(), Vec::new());
@@ -101,7 +102,9 @@ pub async fn observe(client: &Client, zones: &Zones, intent: &Intent, home: Opti
         unread.append(&mut unread_shared);
     }
     let zones = zones.of(client, &objects.pods).await;
+    let followers = followers::read(client, &objects.pods, home.is_some()).await;
     let mut seen = read(objects, &zones, identity, home);
+    seen.observation.followers.pods = followers;
     seen.observation.unread = unread;
     seen
 }
@@ -117,7 +120,10 @@ pub(super) async fn observe_cached(
     let identity = intent.identity();
     let objects = cache.objects(identity)?;
     let zones = zones.of(client, &objects.pods).await;
-    Some(read(objects, &zones, identity, home))
+    let followers = followers::read(client, &objects.pods, home.is_some()).await;
+    let mut seen = read(objects, &zones, identity, home);
+    seen.observation.followers.pods = followers;
+    Some(seen)
 }
 
 /// Read errors are added to `shared` for shared objects, and to `unread` for the others.

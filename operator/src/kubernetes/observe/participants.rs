@@ -1,10 +1,12 @@
-//! A directory of the managed clusters, used to connect them for cross-cluster transactions. `quorate_plan::participants` decides which
-//! clusters participate.
+//! A directory of the managed clusters, used to connect them for cross-cluster transactions and replicas. `quorate_plan::participants`
+//! decides which clusters participate in transactions.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
 
 use kube::ResourceExt;
+use quorate_api::{TlsMode, names};
+use quorate_plan::replica::{AdminEndpoints, SourceIntent};
 use quorate_plan::{ClusterAccess, ClusterIdentity, Neighbours, OtherCluster, ValidatedCluster};
 
 use super::cache::Cache;
@@ -27,6 +29,22 @@ impl NeighbourDirectory {
     /// Removes a deleted cluster.
     pub fn forget(&self, uid: &str) {
         self.accesses.lock().expect("the lock is not poisoned").remove(uid);
+    }
+
+    /// The ConsistentCluster that `spec.replica.source.clusterName` names, once it has members and the operator has reconciled it.
+    pub fn local_source(&self, cache: &Cache, cluster: &ValidatedCluster) -> Option<(ClusterIdentity, AdminEndpoints)> {
+        let SourceIntent::Local(name) = cluster.replica.as_ref()?.source.as_ref()? else { return None };
+        let mut clusters = cache.clusters()?.into_iter();
+        let source = clusters.find(|other| {
+            other.name_any() == *name && other.namespace().as_ref() == Some(&cluster.identity.namespace)
+        })?;
+        let identity = ClusterIdentity::of(&source);
+        let modes = self.accesses.lock().expect("the lock is not poisoned").get(&identity.uid)?.modes;
+        let joined =
+            source.status.as_ref()?.members.iter().filter(|m| m.id.is_some() && names::is_member_of(name, &m.name));
+        let members: Vec<String> = joined.map(|member| member.name.clone()).collect();
+        (!members.is_empty())
+            .then_some((identity, AdminEndpoints { members, uses_tls: modes.admin() != TlsMode::Disabled }))
     }
 
     /// Returns the potential transaction partners of a cluster, or `None` until the watch has completed its initial list.

@@ -3,7 +3,9 @@
 //! There is no finalizer. A login without a resource is revoked whenever it is found, which also covers one that a restore brought back.
 
 mod publish;
+mod quota;
 mod reconcile;
+mod replica;
 mod secret;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,11 +18,11 @@ use kube::{Client, ResourceExt};
 use quorate_api::user::ConsistentUser;
 use quorate_plan::users::UserProblem;
 use quorate_plan::{AuthenticationReport, ClusterKey, Intent, RefusedSpec, ValidatedCluster, supports_authentication};
+use tonic::transport::Channel;
 
 use super::certificates::Lifetimes;
 use super::observe::cache;
 use crate::args::RunArgs;
-use crate::auth::AuthAdministrator;
 use crate::members::MemberClients;
 use crate::platform::{AdminTls, ObservedCluster};
 
@@ -36,6 +38,7 @@ struct UserTarget {
     authentication: Result<AuthenticationReport, UserProblem>,
     /// Rises with every restore.
     incarnation: u64,
+    is_replica: bool,
     admin: Option<(String, Option<AdminTls>)>,
 }
 
@@ -66,6 +69,7 @@ impl UserTargets {
         let url = leader.and_then(|report| seen.admin_urls.get(&report.record));
         let target = Arc::new(UserTarget {
             uses_tls: cluster.tls.serves_clients(observed),
+            is_replica: leader.is_some_and(|report| quorate_plan::takes_users_from_source(&cluster, report)),
             cluster,
             authentication: match leader {
                 Some(report) if !supports_authentication(&report.cluster_version) => Err(UserProblem::ClusterTooOld),
@@ -74,8 +78,9 @@ impl UserTargets {
             incarnation: leader.map_or(0, |report| report.incarnation),
             admin: url.map(|url| (url.clone(), seen.admin_tls.get(url).cloned())),
         });
-        let version =
-            |t: &UserTarget| (t.cluster.identity.clone(), t.uses_tls, t.authentication.clone(), t.incarnation);
+        let version = |t: &UserTarget| {
+            (t.cluster.identity.clone(), t.uses_tls, t.authentication.clone(), t.incarnation, t.is_replica)
+        };
         let before = locked(&self.clusters).insert(key.clone(), target.clone());
         if before.as_deref().map(version) != Some(version(&target)) {
             locked(&self.changed).insert(key);
@@ -96,11 +101,10 @@ struct UserController {
 }
 
 impl UserController {
-    fn administrator(&self, target: &UserTarget) -> Result<AuthAdministrator, UserProblem> {
+    fn admin_channel(&self, target: &UserTarget) -> Result<Channel, UserProblem> {
         target.authentication.clone()?;
         let (url, tls) = target.admin.as_ref().ok_or(UserProblem::ClusterUnavailable)?;
-        let channel = self.members.channel(url, tls.as_ref());
-        channel.map(AuthAdministrator::new).map_err(|error| UserProblem::Failed(error.to_string()))
+        self.members.channel(url, tls.as_ref()).map_err(|error| UserProblem::Failed(error.to_string()))
     }
 }
 

@@ -1,0 +1,49 @@
+//! Reads the follower pods of a cluster, and asks each of them for its status.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+use kube::{Client, ResourceExt};
+use quorate_api::names;
+use quorate_plan::Termination;
+use quorate_plan::replica::{FollowerPod, FollowerResponse};
+
+use super::{annotation, millis, termination};
+use crate::clock;
+use crate::kubernetes::backups::archiver::{STARTUP_MS, is_lost, request};
+use crate::kubernetes::backups::diagnose;
+
+/// Without `can_reach_pods`, as in the kubectl plugin, the followers are listed but not asked.
+pub(super) async fn read(client: &Client, pods: &[Arc<Pod>], can_reach_pods: bool) -> Vec<FollowerPod> {
+    let mut followers = Vec::new();
+    for pod in pods.iter().filter(|pod| pod.labels().contains_key(names::LABEL_FOLLOWER)) {
+        let termination = termination(&pod.metadata);
+        let created_ms = millis(pod.metadata.creation_timestamp.as_ref());
+        let is_lost = is_lost(pod) && clock::now_ms().saturating_sub(created_ms) >= STARTUP_MS;
+        let report = match (can_reach_pods, termination == Termination::No && !is_lost) {
+            (true, true) => report(client, pod).await,
+            (true, false) => Err("it has ended, or its node does not respond".to_owned()),
+            (false, _) => Err("only the operator can reach it".to_owned()),
+        };
+        followers.push(FollowerPod {
+            name: pod.name_any(),
+            uid: pod.uid().unwrap_or_default(),
+            hash: annotation(&pod.metadata, names::ANNOTATION_TEMPLATE_HASH).unwrap_or_default().to_owned(),
+            created_ms,
+            termination,
+            is_lost,
+            report,
+        });
+    }
+    followers.sort_by(|a, b| a.name.cmp(&b.name));
+    followers
+}
+
+async fn report(client: &Client, pod: &Pod) -> Result<FollowerResponse, String> {
+    let error = match request(pod, "/status").await {
+        Ok(report) => return Ok(report),
+        Err(error) => error,
+    };
+    let known = diagnose::why_pending(client, pod).await.or_else(|| diagnose::outcome(pod)?.err());
+    Err(known.map_or_else(|| error.to_string(), |problem| problem.message))
+}

@@ -1,0 +1,53 @@
+//! One pass over the users of a replica. It writes Secrets, and changes nothing in the cluster.
+
+use quorate_api::user::ConsistentUser;
+use quorate_plan::ClusterKey;
+use quorate_plan::users::{CredentialRecord, UserCatalog, UserProblem, ValidatedUser};
+
+use super::secret::UserSecret;
+use super::{UserController, UserTarget};
+use crate::auth::AuthAdministrator;
+use crate::clock;
+use crate::kubernetes::certificates::ConnectionEntries;
+
+impl UserController {
+    pub(super) async fn reconcile_on_replica(&self, key: &ClusterKey, target: &UserTarget) -> Result<(), UserProblem> {
+        let (users, _) = self.list(key, Some(target)).await?;
+        if users.is_empty() {
+            return Ok(());
+        }
+        let catalog = match self.admin_channel(target).map(AuthAdministrator::new) {
+            Ok(administrator) => {
+                administrator.catalog(String::new()).await.map_err(|_| UserProblem::ClusterUnavailable)
+            }
+            Err(problem) => Err(problem),
+        };
+        let entries = ConnectionEntries::read(&self.client, &target.cluster, target.uses_tls, self.lifetimes).await;
+        let is_enforced = target.authentication.as_ref().is_ok_and(|report| report.enabled);
+        for user in &users {
+            let outcome = match (&catalog, &entries) {
+                (Ok(catalog), Ok(entries)) => self.mirror_user(user, catalog, entries).await,
+                (Err(problem), _) => Err(problem.clone()),
+                (_, Err(fault)) => Err(UserProblem::Failed(fault.clone())),
+            };
+            self.write_status(user, &outcome, None, is_enforced).await;
+        }
+        Ok(())
+    }
+
+    async fn mirror_user(
+        &self,
+        resource: &ConsistentUser,
+        catalog: &UserCatalog,
+        entries: &ConnectionEntries<'_>,
+    ) -> Result<(ValidatedUser, CredentialRecord), UserProblem> {
+        let user = ValidatedUser::of(resource)?;
+        let (mut secret, stored) = UserSecret::read(&self.client, resource, &user).await?;
+        let method = user.choose_method(stored.as_ref().map(|record| record.method), entries.can_issue())?;
+        let record = CredentialRecord::on_replica(stored, &user, method, catalog, clock::now_ms())?;
+        secret.render(resource, &record, entries)?;
+        secret.write().await?;
+        catalog.check_replicated(&user, &record.login)?;
+        Ok((user, record))
+    }
+}
