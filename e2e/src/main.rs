@@ -14,6 +14,7 @@ mod monitoring;
 mod poll;
 mod probe;
 mod scenario;
+mod switchover_load;
 mod transfers;
 mod upgrade;
 mod writer;
@@ -45,6 +46,8 @@ enum Command {
     StopWriter { stop_file: std::path::PathBuf },
     /// Moves money between clusters by transactions until told to stop; the total must not change
     Transfers(transfers::TransfersArgs),
+    /// Writes to and watches a primary and its replica until told to stop, then checks that nothing was lost or repeated
+    SwitchoverLoad(switchover_load::SwitchoverLoadArgs),
     /// Runs a hundred clusters under one operator, on the Kubernetes cluster that KUBECONFIG names; their members share one pod
     Hosted(hosted::HostedArgs),
     /// Runs members as processes, controlled by JSON lines on standard input (used by `hosted`)
@@ -84,6 +87,7 @@ async fn main() -> anyhow::Result<()> {
         Command::Check(args) => writer::check_now(args).await,
         Command::StopWriter { stop_file } => Ok(std::fs::write(stop_file, b"stop")?),
         Command::Transfers(args) => transfers::run(args).await,
+        Command::SwitchoverLoad(args) => switchover_load::run(args).await,
         Command::Hosted(args) => hosted::run(args).await,
         Command::Host(args) => hosted::host::run(args).await,
         Command::Upgrade(args) => upgrade::rolling::run(args).await,

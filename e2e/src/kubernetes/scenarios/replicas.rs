@@ -1,0 +1,202 @@
+//! Replica clusters: switchover between two sites, and failover.
+
+use anyhow::{Result, ensure};
+use serde_json::{Map, Value, json};
+
+use super::common::{beside, edit, event, object, ready_reason};
+use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, condition, conditions, text};
+use crate::poll;
+use crate::switchover_load::PREFIX;
+
+const STORE: &str = "store";
+const LOAD: &str = "switchover-load";
+/// The copy of the other site's credentials for the follower.
+const OTHER_SITE: &str = "other-site";
+const SWITCHOVERS: usize = 10;
+
+/// Creates a namespace of its own for a site.
+async fn site(suite: &Cluster, name: &str) -> Result<Cluster> {
+    let mut site = Cluster { args: suite.args.clone(), api: suite.api.clone() };
+    site.args.namespace = format!("{}-{name}", suite.args.namespace);
+    site.apply(&json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": site.args.namespace}})).await?;
+    Ok(site)
+}
+
+/// Prints the state of the sites if the scenario has failed, and deletes their namespaces.
+async fn finish(sites: &[Cluster], outcome: Result<String>) -> Result<String> {
+    for site in sites.iter().filter(|_| outcome.is_err()) {
+        site.print_evidence().await;
+    }
+    let namespaces = sites.iter().map(|site| site.args.namespace.as_str());
+    let args: Vec<&str> = ["delete", "namespace", "--timeout=140s"].into_iter().chain(namespaces).collect();
+    let deleted = sites[0].kubectl(&args, None).await;
+    outcome.and_then(|remark| deleted.map(|_| remark))
+}
+
+/// Waits for a status of the current spec that satisfies `wanted`.
+async fn await_status(site: &Cluster, name: &str, what: &str, wanted: impl Fn(&Value) -> bool) -> Result<Value> {
+    poll::until(&format!("{name} in {} {what}", site.args.namespace), LIMIT, POLL, async || {
+        let mut found = object(site, name).await?;
+        let status = found["status"].take();
+        ensure!(
+            status["observedGeneration"] == found["metadata"]["generation"] && wanted(&status),
+            "{}",
+            conditions(&status)
+        );
+        Ok(status)
+    })
+    .await
+}
+
+fn has_reason(status: &Value, kind: &str, reason: &str) -> bool {
+    status["conditions"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .any(|found| found["type"] == kind && found["reason"] == reason)
+}
+
+/// Declares a ConsistentUser with a certificate, and returns the data of its Secret.
+async fn user(site: &Cluster, name: &str, mut spec: Value) -> Result<Value> {
+    spec["clusterName"] = json!(STORE);
+    site.apply(&json!({"apiVersion": "quorate.dev/v1alpha1", "kind": "ConsistentUser", "metadata": {"name": name}, "spec": spec})).await?;
+    site.mine(&["wait", "--for=condition=Ready", &format!("consistentuser/{name}"), "--timeout=140s"]).await?;
+    Ok(site.api.get(&format!("/api/v1/namespaces/{}/secrets/{name}-credentials", site.args.namespace)).await?["data"]
+        .take())
+}
+
+async fn put_secret(site: &Cluster, name: &str, data: Value) -> Result<()> {
+    site.apply(&json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": data})).await.map(drop)
+}
+
+fn replica_spec(role: &str, other: &Cluster) -> Value {
+    let endpoints = [format!("https://{STORE}.{}.svc:2379", other.args.namespace)];
+    json!({"role": role, "source": {"quorate": {"endpoints": endpoints, "tlsSecretRef": {"name": OTHER_SITE}}}})
+}
+
+/// Sets up two sites as the manual describes, and starts the load in the first.
+async fn start_sites(sites: &[Cluster; 2]) -> Result<()> {
+    let mut manifest = beside(STORE, 3, json!({"size": "256Mi"}));
+    manifest["spec"]["authentication"] = json!({"enabled": true});
+    manifest["spec"]["network"] = json!({"allowFrom": [{"namespaceSelector": {}}]});
+    // Nine members share the machine, and an election would be mistaken for the pause of a switchover.
+    manifest["spec"]["timing"] = json!({"profile": "WAN"});
+    let mut credentials = Map::new();
+    for (index, site) in sites.iter().enumerate() {
+        site.apply(&manifest).await?;
+        put_secret(&sites[1 - index], OTHER_SITE, user(site, "replicator", json!({"superuser": true})).await?).await?;
+        let application =
+            user(site, "app", json!({"permissions": [{"prefix": PREFIX, "access": "ReadWrite"}]})).await?;
+        credentials.extend(
+            application.as_object().into_iter().flatten().map(|(key, value)| (format!("{index}.{key}"), value.clone())),
+        );
+        manifest["spec"]["replica"] = replica_spec("Replica", site);
+    }
+    let [west, east] = sites;
+    edit(west, STORE, json!({"replica": replica_spec("Primary", east)})).await?;
+    ready_reason(west, STORE, "Reconciled").await?;
+    let status = await_status(east, STORE, "to follow", |status| has_reason(status, "Ready", "Following")).await?;
+    let is_truthful = has_reason(&status, "Writable", "Replica") && condition(&status, "Degraded") == "False";
+    ensure!(is_truthful && status["authenticationEnabled"] == true, "{status}");
+    put_secret(west, LOAD, Value::Object(credentials)).await?;
+    west.client_pod(
+        LOAD,
+        &["/quorate-e2e", "switchover-load", "--secret-dir=/tls", "--stop-file=/data/stop"],
+        Some(LOAD),
+    )
+    .await
+}
+
+async fn switch_over_repeatedly(sites: &[Cluster; 2]) -> Result<String> {
+    start_sites(sites).await?;
+    let log = format!("/api/v1/namespaces/{}/pods/{LOAD}/log?tailLines=1", sites[0].args.namespace);
+    for round in 0..SWITCHOVERS {
+        let target = 1 - round % 2;
+        let (old, new) = (&sites[1 - target], &sites[target]);
+        if round < 2 {
+            // The plugin edits the clusters in the opposite order.
+            edit(old, STORE, json!({"replica": {"role": "Replica"}})).await?;
+            edit(new, STORE, json!({"replica": {"role": "Primary"}})).await?;
+            await_status(old, STORE, "to be a replica", |status| status["replica"]["role"] == "Replica").await?;
+        } else {
+            new.plugin(&["switchover", STORE, "--from-namespace", &old.args.namespace, "--timeout=60s"]).await?;
+        }
+        poll::until("a write to the new primary", LIMIT, POLL, async || {
+            let report = new.api.get(&log).await?;
+            ensure!(report["site"] == target, "{report}");
+            Ok(())
+        })
+        .await?;
+    }
+    let summary = sites[0].stop_client(LOAD, "\"verdict\"").await?;
+    ensure!(summary["verdict"] == "correct", "{summary}");
+    let mut pauses: Vec<u64> = serde_json::from_value(summary["pausesMs"].clone())?;
+    ensure!(pauses.len() == SWITCHOVERS, "the primary changed {} times: {summary}", pauses.len());
+    for site in sites {
+        let reasons = site.mine(&["get", "events", "-o", "jsonpath={.items[*].reason}"]).await?;
+        let count = |wanted: &str| reasons.split_whitespace().filter(|reason| *reason == wanted).count();
+        ensure!(count("Promoted") > 0 && count("Demoted") > 0 && count("FailedOver") == 0, "{reasons}");
+    }
+    let copies = sites[0].mine(&["get", "events", "--field-selector=reason=BecameReplica", "-o", "name"]).await?;
+    ensure!(copies.trim().is_empty(), "the first primary was copied again");
+    pauses.sort_unstable();
+    let (median, longest) = (pauses[SWITCHOVERS / 2], pauses[SWITCHOVERS - 1]);
+    Ok(format!(
+        "{} writes, none lost or repeated; writes paused for {median} ms (median), {longest} ms at most",
+        summary["events"]
+    ))
+}
+
+/// Two clusters with TLS, authentication and separate CAs exchange roles under load.
+pub async fn switchovers(suite: &Cluster) -> Result<String> {
+    let sites = [site(suite, "west").await?, site(suite, "east").await?];
+    let outcome = switch_over_repeatedly(&sites).await;
+    finish(&sites, outcome).await
+}
+
+async fn fail_over_and_rejoin(site: &Cluster) -> Result<String> {
+    for (name, role, other) in [("west", "Primary", "east"), ("east", "Replica", "west")] {
+        let mut manifest = beside(name, 1, json!({"size": "256Mi"}));
+        manifest["spec"]["replica"] = json!({"role": role, "source": {"clusterName": other}});
+        site.apply(&manifest).await?;
+    }
+    let ctl = async |name: &str, command: &str| {
+        let args: Vec<&str> = ["ctl", name, "--"].into_iter().chain(command.split(' ')).collect();
+        site.plugin(&args).await
+    };
+    let await_value = async |name: &str, expected: &str| {
+        poll::until(&format!("{name} to have the value {expected}"), LIMIT, POLL, async || {
+            let found = ctl(name, "get owner --consistency eventual").await?;
+            ensure!(found.contains(expected), "{found}");
+            Ok(())
+        })
+        .await
+    };
+    ready_reason(site, "west", "Reconciled").await?;
+    ctl("west", "put owner first").await?;
+    await_status(site, "east", "to follow", |status| has_reason(status, "Ready", "Following")).await?;
+    await_value("east", "first").await?;
+
+    edit(site, "west", json!({"replicas": 0})).await?;
+    site.plugin(&["failover", "east", "--yes"]).await?;
+    event(site, "involvedObject.name=east", "FailedOver").await?;
+    ctl("east", "put owner second").await?;
+
+    edit(site, "west", json!({"replicas": 1})).await?;
+    await_status(site, "west", "to be superseded", |status| has_reason(status, "Degraded", "Superseded")).await?;
+    edit(site, "west", json!({"replica": {"role": "Replica"}})).await?;
+    let status =
+        await_status(site, "west", "to need a copy", |status| status["replica"]["reseedToken"].is_string()).await?;
+    site.mine(&["annotate", "qcc/west", &format!("quorate.dev/reseed={}", text(&status, "/replica/reseedToken"))])
+        .await?;
+    await_status(site, "west", "to follow", |status| has_reason(status, "Ready", "Following")).await?;
+    await_value("west", "second").await?;
+    Ok(String::new())
+}
+
+/// A replica in the same namespace takes over from a stopped primary, which returns and becomes its replica.
+pub async fn failover(suite: &Cluster) -> Result<String> {
+    let sites = [site(suite, "failover").await?];
+    let outcome = fail_over_and_rejoin(&sites[0]).await;
+    finish(&sites, outcome).await
+}

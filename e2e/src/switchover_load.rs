@@ -1,0 +1,221 @@
+//! A client of a primary and its replica. It writes to whichever accepts writes, and moves one watch back and forth between them.
+//!
+//! Every key is written once. At the end, both clusters must have every acknowledged write at its revision, and the watch must have
+//! delivered exactly the keys that exist, in order.
+
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use clap::Args;
+use futures::StreamExt;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_proto::etcdserverpb::watch_client::WatchClient;
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest, WatchRequest};
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+
+use crate::poll;
+
+pub const PREFIX: &str = "load/";
+const PREFIX_END: &str = "load0";
+const WORKERS: usize = 2;
+const PAUSE: Duration = Duration::from_millis(50);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// The watch moves to the other cluster at this interval, or earlier if its stream ends.
+const WATCH_TURN: Duration = Duration::from_secs(3);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Args, Debug)]
+pub struct SwitchoverLoadArgs {
+    /// Directory with the files N.endpoints, N.ca.crt, N.tls.crt and N.tls.key for the clusters 0 and 1
+    #[arg(long)]
+    secret_dir: PathBuf,
+    /// The client checks its results and ends when this file appears
+    #[arg(long)]
+    stop_file: PathBuf,
+}
+
+/// A key and the revision at which it was written.
+type Version = (Bytes, i64);
+
+#[derive(Debug, Clone)]
+struct AcknowledgedPut {
+    version: Version,
+    site: usize,
+    at: Duration,
+}
+
+struct SwitchoverLoad {
+    sites: [Channel; 2],
+    started: Instant,
+    acknowledged: Mutex<Vec<AcknowledgedPut>>,
+    events: Mutex<Vec<Version>>,
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().expect("the lock is not poisoned")
+}
+
+/// Prints a line of JSON every second, and a last one with the field `verdict`.
+pub async fn run(args: SwitchoverLoadArgs) -> Result<()> {
+    let sites = [channel(&args, 0)?, channel(&args, 1)?];
+    let load =
+        SwitchoverLoad { sites, started: Instant::now(), acknowledged: Mutex::default(), events: Mutex::default() };
+    let work = async {
+        futures::future::join_all((0..WORKERS).map(|worker| load.write(worker, &args))).await;
+        load.check().await
+    };
+    let outcome = tokio::select! {
+        outcome = work => outcome,
+        () = load.watch() => unreachable!("the watch is restarted forever"),
+        () = load.report_progress() => unreachable!("progress is reported forever"),
+    };
+    println!("{}", outcome.unwrap_or_else(|error| json!({"verdict": format!("{error:#}")})));
+    Ok(())
+}
+
+fn channel(args: &SwitchoverLoadArgs, site: usize) -> Result<Channel> {
+    let read = |key: &str| {
+        std::fs::read(args.secret_dir.join(format!("{site}.{key}"))).with_context(|| format!("{site}.{key}"))
+    };
+    let identity = Identity::from_pem(read("tls.crt")?, read("tls.key")?);
+    let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read("ca.crt")?)).identity(identity);
+    Ok(Endpoint::from_shared(read("endpoints")?)?.tls_config(tls)?.connect_timeout(REQUEST_TIMEOUT).connect_lazy())
+}
+
+impl SwitchoverLoad {
+    async fn put(&self, site: usize, key: String) -> Result<i64> {
+        let key = Bytes::from(key);
+        let mut client = KvClient::new(self.sites[site].clone());
+        let response =
+            timeout(REQUEST_TIMEOUT, client.put(PutRequest { key: key.clone(), ..PutRequest::default() })).await??;
+        let revision = response.into_inner().header.context("the response has no header")?.revision;
+        locked(&self.acknowledged).push(AcknowledgedPut { version: (key, revision), site, at: self.started.elapsed() });
+        Ok(revision)
+    }
+
+    /// Each worker begins every write at its own cluster, so a moment in which both clusters accept writes would be used.
+    async fn write(&self, worker: usize, args: &SwitchoverLoadArgs) {
+        for number in (0u64..).take_while(|_| !args.stop_file.exists()) {
+            for site in [worker % 2, 1 - worker % 2] {
+                if self.put(site, format!("{PREFIX}{worker}/{number}/{site}")).await.is_ok() {
+                    break;
+                }
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn watch(&self) {
+        for site in [0, 1].into_iter().cycle() {
+            // Both a timeout and an error move the watch to the other cluster.
+            let _ = timeout(WATCH_TURN, self.watch_at(site)).await;
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn watch_at(&self, site: usize) -> Result<()> {
+        let start_revision = locked(&self.events).last().map_or(1, |(_, revision)| revision + 1);
+        let create = WatchCreateRequest {
+            key: PREFIX.into(),
+            range_end: PREFIX_END.into(),
+            start_revision,
+            ..Default::default()
+        };
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let requests = futures::stream::iter([request]).chain(futures::stream::pending());
+        let mut responses = WatchClient::new(self.sites[site].clone()).watch(requests).await?.into_inner();
+        while let Some(response) = responses.message().await? {
+            ensure!(!response.canceled, "the watch was cancelled: {}", response.cancel_reason);
+            locked(&self.events)
+                .extend(response.events.into_iter().filter_map(|event| event.kv).map(|kv| (kv.key, kv.mod_revision)));
+        }
+        Ok(())
+    }
+
+    async fn report_progress(&self) {
+        loop {
+            let (progress, site) = {
+                let acknowledged = locked(&self.acknowledged);
+                (acknowledged.len(), acknowledged.last().map(|put| put.site))
+            };
+            println!("{}", json!({"progress": progress, "site": site}));
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    async fn stored(&self, site: usize, revision: i64) -> Result<Vec<Version>> {
+        let range = RangeRequest {
+            key: PREFIX.into(),
+            range_end: PREFIX_END.into(),
+            revision,
+            serializable: true,
+            ..Default::default()
+        };
+        let response =
+            timeout(REQUEST_TIMEOUT, KvClient::new(self.sites[site].clone()).range(range)).await??.into_inner();
+        let mut versions: Vec<Version> = response.kvs.into_iter().map(|kv| (kv.key, kv.mod_revision)).collect();
+        versions.sort_by_key(|(_, revision)| *revision);
+        Ok(versions)
+    }
+
+    async fn check(&self) -> Result<Value> {
+        let mut attempt = 0;
+        let last_write = async || {
+            attempt += 1;
+            self.put(attempt % 2, format!("{PREFIX}end/{attempt}")).await
+        };
+        let end = poll::until("a last write", SETTLE_TIMEOUT, PAUSE, last_write).await?;
+        let events = poll::until("the last event", SETTLE_TIMEOUT, PAUSE, async || {
+            let events = locked(&self.events);
+            ensure!(events.last().is_some_and(|(_, revision)| *revision >= end), "the watch is at {:?}", events.last());
+            Ok(events.iter().filter(|(_, revision)| *revision <= end).cloned().collect::<Vec<_>>())
+        })
+        .await?;
+        for site in 0..2 {
+            let stored =
+                poll::until("the last revision", SETTLE_TIMEOUT, PAUSE, async || self.stored(site, end).await).await?;
+            ensure!(
+                stored == events,
+                "cluster {site} has {} keys, and the watch delivered {} other events",
+                stored.len(),
+                events.len()
+            );
+        }
+        let pauses = pauses(locked(&self.acknowledged).clone(), &events)?;
+        Ok(json!({"verdict": "correct", "events": events.len(), "pausesMs": pauses}))
+    }
+}
+
+/// The time without an acknowledgement at each change of the primary. `stored` is sorted by revision.
+fn pauses(mut acknowledged: Vec<AcknowledgedPut>, stored: &[Version]) -> Result<Vec<u64>> {
+    for AcknowledgedPut { version, site, .. } in &acknowledged {
+        let found = stored.binary_search_by_key(&version.1, |(_, revision)| *revision).ok().map(|index| &stored[index]);
+        ensure!(found == Some(version), "cluster {site} acknowledged {version:?}, but that revision is {found:?}");
+    }
+    acknowledged.sort_by_key(|put| put.version.1);
+    let changes = acknowledged.windows(2).filter(|pair| pair[0].site != pair[1].site);
+    changes.map(|pair| Ok(u64::try_from(pair[1].at.saturating_sub(pair[0].at).as_millis())?)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_are_measured_and_a_write_to_a_second_primary_is_detected() {
+        let put = |key: &'static str, revision, site, ms| AcknowledgedPut {
+            version: (key.into(), revision),
+            site,
+            at: Duration::from_millis(ms),
+        };
+        let stored = [("a".into(), 2), ("b".into(), 3), ("c".into(), 4)];
+        assert_eq!(pauses(vec![put("a", 2, 0, 10), put("c", 4, 1, 950), put("b", 3, 0, 50)], &stored).unwrap(), [900]);
+        assert!(pauses(vec![put("b", 3, 0, 50), put("x", 3, 1, 60)], &stored).is_err());
+    }
+}
