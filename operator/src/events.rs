@@ -35,11 +35,11 @@ impl EventDraft {
 /// How many published Events are remembered until the status is written.
 const AHEAD_MAX: usize = 32;
 
-/// What has been published about a cluster. The status alone is not enough to avoid duplicates: it omits the leader and the operation
+/// The Events published about a cluster. The status alone is not enough to avoid duplicates: it omits the leader and the operation
 /// during an election, and cannot always be written.
 #[derive(Debug, Default)]
 pub struct Published {
-    /// Published since the status was last written, newest first.
+    /// The Events published since the status was last written, newest first.
     ahead: Vec<EventDraft>,
     told: LastPublished,
     found: LastPublished,
@@ -49,7 +49,7 @@ pub struct Published {
 struct LastPublished {
     /// The last known leader.
     leader: Option<LeaderStatus>,
-    /// None before the first pass, which takes it from the status.
+    /// Whether a rolling update is in progress. None before the first pass, which reads that from the status.
     upgrading: Option<bool>,
 }
 
@@ -281,7 +281,7 @@ fn quorum_note(before: &ConsistentClusterStatus, now: &ConsistentClusterStatus) 
     use ConditionStatus::{False, True, Unknown};
     let available = |s: &ConsistentClusterStatus| s.condition("Available").map(|c| c.status);
     match (available(before), available(now)) {
-        // If no member can be reached, we do not know whether the quorum is lost.
+        // If no member can be reached, it is unknown whether the quorum is lost.
         (Some(True | Unknown), Some(False)) if lacks_quorum(now) => {
             Some(EventDraft::new(EventReason::QuorumLost, message))
         }
@@ -324,7 +324,7 @@ fn health_notes(before: &ConsistentClusterStatus, now: &ConsistentClusterStatus)
     storage.into_iter().chain(stalled.map(|c| EventDraft::new(EventReason::Stalled, c.message.clone())))
 }
 
-/// Fewer members answered than it takes to elect a leader.
+/// Whether fewer members answered than an election needs.
 fn lacks_quorum(status: &ConsistentClusterStatus) -> bool {
     let answered = status.members.iter().filter(|m| m.source == "Direct").count();
     let required = status.replicas / 2 + 1;

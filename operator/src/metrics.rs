@@ -26,7 +26,7 @@ const STEP_SECONDS: [f64; 9] = [0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 100.0, 300.0, 1_
 /// Older health values are withheld, so that they neither raise nor suppress an alert.
 const HEALTH_KEPT: Duration = Duration::from_secs(60);
 
-/// The values of a cluster from one pass.
+/// The metric values that one pass observed for a cluster.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct ClusterFacts {
     health: ClusterHealth,
@@ -70,7 +70,7 @@ struct ClusterMetrics {
     facts: ClusterFacts,
     /// The time of the last pass.
     looked: Instant,
-    /// When a member last gave a report.
+    /// When a member last answered the operator.
     heard: Instant,
     operation: Option<(String, String, Instant)>,
     promised: Promised,

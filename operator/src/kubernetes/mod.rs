@@ -47,11 +47,11 @@ use observe::cache;
 use observe::participants::NeighbourDirectory;
 use render::objects;
 
-/// Shorter than the pod's termination grace period.
+/// How long a stopping operator keeps releasing clusters. It is shorter than the pod's termination grace period.
 pub const SEE_OFF_MAX: Duration = Duration::from_secs(20);
 const SEE_OFF_LOOK: Duration = Duration::from_millis(250);
 
-/// The platform of one API server; shared by all clusters.
+/// Observes and changes the objects of all clusters on one API server.
 pub(crate) struct KubernetesPlatform {
     client: Client,
     /// The namespace the operator runs in.
@@ -60,7 +60,7 @@ pub(crate) struct KubernetesPlatform {
     image: String,
     zones: observe::Zones,
     cache: cache::Cache,
-    /// Evictions that were refused, by pod UID.
+    /// The number of refused evictions, by pod UID.
     refused: Mutex<HashMap<String, u32>>,
     certificates: CertificateController,
     neighbours: NeighbourDirectory,

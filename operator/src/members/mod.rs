@@ -47,7 +47,7 @@ pub struct MemberClients {
     stalls: Mutex<stalls::StallTimers>,
 }
 
-/// By admin URL and certificate, with when each was used last.
+/// The cached connections by admin URL and certificate, each with the time of its last use.
 #[derive(Debug, Default)]
 struct Channels(HashMap<String, (Channel, Instant)>);
 
@@ -75,7 +75,7 @@ impl Channels {
 pub struct AdminCredentials {
     trusted: TrustStore,
     own: Identity,
-    /// Identifies these credentials.
+    /// The hash of the CAs and the certificate, which identifies these credentials.
     pub sha256: String,
 }
 
@@ -87,7 +87,7 @@ impl std::fmt::Debug for AdminCredentials {
 }
 
 impl AdminCredentials {
-    /// All in PEM.
+    /// All arguments are in PEM format.
     pub fn new(authorities: Vec<u8>, cert: Vec<u8>, key: Vec<u8>) -> AdminCredentials {
         let mut context = ring::digest::Context::new(&ring::digest::SHA256);
         [&authorities, &cert].into_iter().for_each(|part| context.update(part));
@@ -97,7 +97,7 @@ impl AdminCredentials {
     }
 }
 
-/// A step as it is sent to the member that carries it out.
+/// The request for a step, and the member that receives it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct MemberCall {
     pub to: MemberId,
@@ -120,7 +120,7 @@ pub enum MemberRequest {
 /// The request that a step consists of. `urls` gives the addresses of a record that is to be added.
 ///
 /// # Errors
-/// Those of `urls`.
+/// Returns the error of `urls`.
 pub fn request_of(
     step: &MemberStep,
     urls: impl FnOnce(&str) -> Result<MemberUrls, ActError>,
@@ -326,7 +326,7 @@ impl MemberClients {
 
     pub(crate) fn channel(&self, url: &str, tls: Option<&AdminTls>) -> Result<Channel, ActError> {
         let mut channels = self.channels.lock().expect("no panic happens while connections are looked up");
-        // A connection made with another certificate is another connection.
+        // The key includes the certificate, so that a renewed certificate gets a new connection.
         let known_as = tls.map_or_else(|| url.to_owned(), |tls| format!("{url} {} {}", tls.host, tls.access.sha256));
         let now = Instant::now();
         if let Some(channel) = channels.get(&known_as, now) {
@@ -506,7 +506,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_learner_is_added_under_its_records_uid() {
+    fn the_record_uid_is_the_idempotency_key_of_add_learner() {
         let record = RecordRef { name: "orders-b7xk2".into(), uid: "u-1".into(), resource_version: "7".into() };
         let expect = ConfigId { incarnation: 1, term: 2, index: 3 };
         let step = MemberStep::AddLearner { record, leader: MemberId(9), expect };
@@ -519,14 +519,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connections_in_use_are_kept_and_others_make_room() {
+    async fn a_full_connection_cache_evicts_only_unused_connections() {
         let mut channels = Channels::default();
         let channel = || Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
         let start = Instant::now();
         (0..CHANNELS_MAX).for_each(|n| channels.keep(n.to_string(), channel(), start));
         let soon = start + UNUSED / 2;
         channels.keep("one more".to_owned(), channel(), soon);
-        assert!(channels.get("one more", soon).is_none(), "there is no room");
+        assert!(channels.get("one more", soon).is_none(), "the cache is full");
         assert!(channels.get("0", soon).is_some());
         channels.keep("one more".to_owned(), channel(), start + UNUSED);
         assert_eq!(channels.0.keys().map(String::as_str).collect::<BTreeSet<_>>(), ["0", "one more"].into());

@@ -28,7 +28,9 @@ fn pod(replica: Value) -> Value {
 #[test]
 fn the_follower_connects_to_each_kind_of_source_with_mounted_credentials() {
     const OWN: &str = "--endpoints=https://east-b7xk2.shop.svc:2381 --secret-dir=/secrets/east-admin-tls";
-    let remote = json!({"endpoints": ["https://a:1", "https://b:1"], "tlsSecretRef": {"name": "tls"}, "credentialsSecretRef": {"name": "login"}});
+    let remote = json!({
+        "endpoints": ["https://a:1", "https://b:1"], "tlsSecretRef": {"name": "tls"}, "credentialsSecretRef": {"name": "login"},
+    });
     let repository = json!({"claimName": "backups", "encryptionSecretRef": {"name": "key"}});
     for (source, expected) in [
         (

@@ -124,15 +124,15 @@ pub struct ValidatedCluster {
     pub identity: ClusterIdentity,
     /// The desired number of voters, 0 to 9. With 0, all members are stopped.
     pub replicas: usize,
-    /// Once defaults are applied, this is set even if the spec omits it.
+    /// The members' image. Once defaults are applied, it is set even if the spec omits it.
     pub image: String,
     pub is_image_open: bool,
     /// The image of the operator that created the cluster, if known. Members run it unless the spec names an image.
     pub founding_image: Option<String>,
     pub image_pull_policy: Option<ImagePullPolicy>,
-    /// Names of Secrets.
+    /// The names of the Secrets with which the kubelet pulls the image.
     pub image_pull_secrets: Vec<String>,
-    /// The cluster version is not raised above this one.
+    /// The highest cluster version that members may enable.
     pub max_cluster_version: Option<String>,
     pub paused: bool,
     pub approval: Approval,
@@ -146,9 +146,9 @@ pub struct ValidatedCluster {
     pub replace_after_ms: Option<u64>,
     pub storage: StorageIntent,
     pub timing: TimingIntent,
-    /// Largest state in bytes; the members' own default when absent.
+    /// The maximum size of the state in bytes. None selects the members' default.
     pub quota_bytes: Option<u64>,
-    /// Largest request in bytes; the members' own default when absent.
+    /// The maximum size of a request in bytes. None selects the members' default.
     pub max_request_bytes: Option<u64>,
     pub options: Options,
     pub pods: PodTemplate,
@@ -202,7 +202,7 @@ impl LastKnown {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StorageIntent {
     pub size_bytes: u64,
-    /// As written in the spec.
+    /// `spec.storage.size`, as the user wrote it.
     pub size: String,
     /// The size of new claims. If volumes can only grow, defaults raise it to that of the largest existing volume.
     pub new_size: String,
@@ -210,7 +210,7 @@ pub struct StorageIntent {
     pub change: ChangePolicy,
     pub on_cluster_delete: ReclaimPolicy,
     pub removed_member: ReclaimPolicy,
-    /// Added to the operator's own metadata on new claims.
+    /// The labels and annotations that new claims get in addition to the operator's own.
     pub metadata: Metadata,
 }
 
@@ -266,7 +266,7 @@ pub struct ListenerIntent {
     /// The mode of a member that starts now, which may be an intermediate one.
     pub mode: TlsMode,
     pub source: CertificateSource,
-    /// Requested from cert-manager.
+    /// The key algorithm that the operator requests from cert-manager.
     pub key_algorithm: PrivateKeyAlgorithm,
     /// Further names in the members' certificates.
     pub extra_names: Vec<String>,

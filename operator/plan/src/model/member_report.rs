@@ -8,9 +8,9 @@ use super::replica::ReplicaReport;
 /// A member's response to the status request of this pass.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberReport {
-    /// The record whose pod answered.
+    /// The name of the member record whose pod answered.
     pub record: String,
-    /// UID of that pod.
+    /// The UID of the pod that answered.
     pub pod_uid: String,
     /// The age of the response when the observation ended.
     pub age_ms: u64,
@@ -25,7 +25,7 @@ pub struct MemberReport {
     /// None below cluster version 0.4.
     pub replica: Option<ReplicaReport>,
     pub version: String,
-    /// Empty if the members have not agreed on one.
+    /// Empty if the members have not agreed on a cluster version.
     pub cluster_version: String,
     pub role: Role,
     pub term: u64,
@@ -61,22 +61,22 @@ pub struct MemberReport {
     pub failover_count: u64,
     pub last_failover_ms: u64,
     pub activated: bool,
-    /// The result of its readiness check.
+    /// The result of the member's readiness check.
     pub ready: bool,
     pub not_ready_reason: String,
     /// Why the member must not take part in the cluster, such as corruption or a lost identity. Empty if there is no fault.
     pub fault: String,
-    /// Its disk is nearly full. If it leads, it refuses writes that add data.
+    /// The member's disk is nearly full. A leader in this state refuses writes that add data.
     pub disk_low: bool,
-    /// Damaged parts of its log that are not repaired.
+    /// The number of damaged parts of the member's log that are not repaired.
     pub rot_open: u64,
     /// Leader: whether the replication policy can be met.
     pub replication: Option<ReplicationHealth>,
-    /// The latest violation that its audits found while it led. Empty if there is none.
+    /// The latest violation that the member's audits found while it was the leader. Empty if they found none.
     pub consistency_violation: String,
-    /// Time since its last audit as the leader, or `u64::MAX` if there was none. None for members that do not report it.
+    /// The time since the member last audited as the leader, or `u64::MAX` if it never did. None for older members.
     pub audit_age_ms: Option<u64>,
-    /// The cluster settings that it has applied, without those at their default. None below cluster version 0.1.
+    /// The cluster settings that the member has applied, except settings at their default. None below cluster version 0.1.
     pub settings: Option<BTreeMap<String, String>>,
     /// None for members that do not report transactions.
     pub transactions: Option<TransactionsReport>,
@@ -133,15 +133,15 @@ pub struct PrefixSize {
 /// The unfinished cross-cluster transactions, as one member knows them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TransactionsReport {
-    /// Prepared here for another cluster, which has not sent the outcome yet.
+    /// The number of transactions that are prepared here and wait for another cluster to send the outcome.
     pub in_doubt: u64,
-    /// Since when the oldest of them is in doubt, in milliseconds since the Unix epoch.
+    /// When the oldest transaction in doubt was prepared, in milliseconds since the Unix epoch.
     pub in_doubt_since_ms: Option<u64>,
-    /// Coordinated here, and not yet finished in every cluster.
+    /// The number of transactions that this cluster coordinates and that have not finished in every cluster.
     pub open: u64,
-    /// When the oldest of them began.
+    /// When the oldest open transaction began.
     pub open_since_ms: Option<u64>,
-    /// When the newest of all these began or became in doubt.
+    /// When the newest unfinished transaction began or was prepared.
     pub newest_ms: Option<u64>,
     /// The participants that the unfinished transactions need.
     pub awaited: BTreeSet<String>,
@@ -199,7 +199,7 @@ pub struct ConfigMember {
     pub is_outgoing: bool,
 }
 
-/// What the leader knows of one member.
+/// The replication progress of one member, as the leader reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemberProgress {
     pub member_id: MemberId,
@@ -207,10 +207,10 @@ pub struct MemberProgress {
     pub matched: u64,
     /// The time since the member's last response, or `u64::MAX` if it has not responded in this term.
     pub last_ack_age_ms: u64,
-    /// It responded within the election timeout.
+    /// Whether the member responded within the election timeout.
     pub active: bool,
     pub snapshotting: bool,
-    /// The size of the log entries that it lacks, and the age of the oldest one. None if the leader does not report them.
+    /// The size of the log entries that the member lacks, and the age of the oldest such entry. None if the leader does not report them.
     pub behind_bytes: Option<u64>,
     pub behind_ms: Option<u64>,
 }
@@ -219,7 +219,7 @@ pub struct MemberProgress {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Probe {
     pub age_ms: u64,
-    /// The read index, or what went wrong.
+    /// The read index, or the error.
     pub outcome: Result<u64, String>,
 }
 

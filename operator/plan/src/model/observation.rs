@@ -14,14 +14,14 @@ use super::step::Step;
 /// One observation of a cluster. Objects are read before members' reports, so that a report is never older than its record.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Observation {
-    /// What could not be read, such as "member records: timeout". Unless this is empty, a missing object proves nothing.
+    /// The objects that could not be read, such as "member records: timeout". Unless this is empty, a missing object proves nothing.
     pub unread: Vec<String>,
     pub objects: SharedObjects,
     /// Every record carrying this cluster's UID and incarnation, in any order; the planner sorts by name.
     pub records: Vec<MemberRecord>,
     /// Every volume carrying this cluster's UID and incarnation, whether or not its record exists.
     pub volumes: Vec<Volume>,
-    /// At most one answer per record, of this pass. A member that did not answer is absent here.
+    /// The report of each member that answered in this pass.
     pub reports: Vec<MemberReport>,
     /// The linearizable read of this pass. None if no member answered.
     pub probe: Option<Probe>,
@@ -68,7 +68,7 @@ pub struct SharedObjects {
     pub applied_hash: Option<String>,
     /// The names of the records that lack the Service through which peers reach their member.
     pub unserved: Vec<String>,
-    /// Hash stamped on the NetworkPolicy; absent when there is none of ours.
+    /// The hash annotation of the NetworkPolicy. None if the cluster owns no policy.
     pub policy_hash: Option<String>,
     /// The defaults recorded on the peer Service or the NetworkPolicy. None if neither exists.
     pub defaults: Option<Defaults>,
@@ -78,7 +78,7 @@ pub struct SharedObjects {
     pub operator_image: String,
     /// The image of the operator that created the cluster, as recorded on the peer Service.
     pub founding_image: Option<String>,
-    /// The durable *bootstrapped* marker on an owned object (never only in status): the cluster's id.
+    /// The cluster ID from the bootstrap marker, which is stored on an owned object because the status can be lost.
     pub bootstrapped: Option<ClusterId>,
     /// `minAvailable` of the existing PodDisruptionBudget; absent when there is none.
     pub budget_min_available: Option<u32>,
@@ -95,21 +95,21 @@ pub enum Presence {
     Present,
 }
 
-/// What transactions need to know about another ConsistentCluster.
+/// Another ConsistentCluster, as a possible transaction participant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OtherCluster {
     pub key: ClusterKey,
     pub lineage: String,
     pub is_leaving: bool,
     pub transactions: TransactionsIntent,
-    /// None until the operator has reconciled it.
+    /// None until the operator has reconciled that cluster.
     pub access: Option<ClusterAccess>,
 }
 
 /// What the operator knows about all clusters that it manages.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Neighbours {
-    /// Of the cluster itself.
+    /// How to connect to the observed cluster itself.
     pub own: Option<ClusterAccess>,
     pub others: Vec<OtherCluster>,
 }
@@ -118,6 +118,6 @@ pub struct Neighbours {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterAccess {
     pub modes: TlsModes,
-    /// The CAs of their certificates, in PEM. None unless the operator issues the certificates.
+    /// The CAs of the members' certificates, in PEM. None unless the operator issues the certificates.
     pub authorities: Option<String>,
 }

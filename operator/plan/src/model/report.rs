@@ -17,7 +17,7 @@ pub struct Plan {
     pub report: Report,
 }
 
-/// `status.plan` holds no more than this, so that a status stays small.
+/// The maximum number of steps in `status.plan`, which keeps the status small.
 pub const UPCOMING_MAX: usize = 16;
 
 /// Outcome of planning. `Wait` and `Blocked` are not errors: both are shown as conditions.
@@ -26,7 +26,7 @@ pub enum Decision {
     /// The cluster matches its spec.
     Steady,
     Act(Step),
-    /// Resolves by itself.
+    /// The operator waits for a condition that normally resolves by itself.
     Wait(Waiting),
     /// Requires manual intervention.
     Blocked(Blocked),
@@ -38,7 +38,7 @@ impl Decision {
     }
 }
 
-/// One line of the plan that is shown.
+/// One entry of `status.plan`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlannedStep {
     pub step: StepName,
@@ -119,7 +119,7 @@ pub enum Waiting {
     MemberSilent { member: String, silent_ms: u64, replaced_after_ms: u64, reason: String },
     /// The learner is behind.
     LearnerBehind { member: String, entries_behind: u64, entries_max: u64 },
-    /// Too few voters are caught up to take one down.
+    /// Too few voters are caught up for the operator to stop a voter.
     NoMargin { member: String, caught_up: usize, needed: usize },
     /// A membership change would leave no live, caught-up majority.
     QuorumAtRisk { member: String, caught_up_after: usize, quorum_after: usize },
@@ -292,11 +292,11 @@ impl fmt::Display for Waiting {
 /// Why the operator needs manual intervention. The message names the remedy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Blocked {
-    /// The spec is refused as a whole, without effect.
+    /// The spec is invalid, so the operator applies no part of it.
     InvalidSpec { problems: Vec<String> },
     /// `spec.paused` is set, and there would be something to do.
     Paused { step: StepName },
-    /// Volumes of this incarnation exist, so a new cluster would hide what they hold.
+    /// Volumes of this incarnation exist, so bootstrapping a new cluster would hide their data.
     BootstrapRefused { volumes: usize },
     /// Too few voters have a disk left to ever elect a leader.
     QuorumLost { with_disk: usize, quorum: usize },

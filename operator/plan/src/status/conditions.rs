@@ -19,7 +19,7 @@ use crate::view::quorum;
 
 /// A prepared transaction that is younger than this is still in normal progress.
 const DOUBT_MS_MIN: u64 = 10_000;
-/// Audits run every few seconds. After this long without one, nothing is known about the data.
+/// Audits run every few seconds. After this long without an audit, the condition DataConsistent is Unknown.
 const AUDIT_AGE_MS_MAX: u64 = 300_000;
 
 /// The conditions of a cluster that is scaled to zero.
@@ -207,7 +207,7 @@ fn membership_stable(facts: &StatusFacts<'_>) -> ConditionText {
     }
 }
 
-/// No failure domain holds a majority.
+/// Whether the quorum survives the loss of any one failure domain.
 fn topology_satisfied(facts: &StatusFacts<'_>) -> ConditionText {
     let Some(leader) = facts.leader else {
         return unknown(Reason::NoLeader, "there is no leader, so the current voters are not known");

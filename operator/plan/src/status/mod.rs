@@ -1,6 +1,6 @@
 //! Builds the status from the observation on which the plan was made.
 //!
-//! Members are joined by ID. What could not be observed is `Unknown`, never healthy. An unknown value keeps its previous one only if
+//! Members are joined by ID. A state that could not be observed is `Unknown`, never healthy. A field keeps its old value only if
 //! it states a committed fact, such as the number of voters.
 
 mod availability;

@@ -1,6 +1,6 @@
 //! What the operator is doing, and whether it has made progress within `spec.progressDeadline`.
 //!
-//! Both clocks are carried from one status to the next, so they survive a restart of the operator.
+//! The start times of the current step and of a repair are carried from one status to the next, so they survive a restart of the operator.
 
 use quorate_api::{AwaitedVoterStatus, ConditionReason as Reason, OperationStatus, names, units};
 
@@ -66,7 +66,7 @@ pub(super) fn progressing(facts: &StatusFacts<'_>) -> ConditionText {
     }
 }
 
-/// What has taken longer than `spec.progressDeadline`.
+/// Describes the step or repair that has taken longer than `spec.progressDeadline`.
 fn overdue(facts: &StatusFacts<'_>) -> Option<String> {
     let Intent::Run(cluster) = facts.input.intent else { return None };
     let minutes_since = |since: &str| {

@@ -37,7 +37,7 @@ fn refused(reason: Reason, why: impl std::fmt::Display) -> ConditionText {
     no(reason, format!("writes are refused: {why}"))
 }
 
-/// A refusal that usually ends by itself. It gets its own reason only once it has lasted.
+/// Reports a refusal that is usually brief as `Interrupted`, and with `reason` only after `INTERRUPTION_MS_MAX`.
 fn interrupted(facts: &StatusFacts<'_>, reason: Reason, why: impl std::fmt::Display) -> ConditionText {
     let before = facts.input.previous.and_then(|status| status.condition(ConditionType::Writable.as_str()));
     let has_lasted = before.filter(|before| before.status == ConditionStatus::False).is_some_and(|before| {

@@ -33,8 +33,8 @@ Examples:
   kubectl quorate switchover orders-standby                            its source is in the same namespace
   kubectl quorate --context east switchover orders --from-context west    its source is at another site
 
-The command sets spec.replica.role on both clusters. No write is lost, and writes pause for a few seconds. If it is interrupted, run it again.
-If a GitOps tool manages the clusters, exchange the roles in the manifests instead.")]
+The command sets spec.replica.role on both clusters. No write is lost, and writes pause for a few seconds. If it is interrupted, run
+it again. If a GitOps tool manages the clusters, exchange the roles in the manifests instead.")]
 pub struct SwitchoverCommand {
     /// Name of the replica that becomes the primary
     cluster: String,
@@ -56,8 +56,8 @@ pub struct SwitchoverCommand {
 Example:
   kubectl quorate failover orders-standby
 
-The command shows which writes may be lost and asks for confirmation. Locks and leases end, and watchers must list again. Keep clients away from
-the old primary: it accepts writes when it comes back. While the primary responds, the operator does not fail over; use switchover instead.")]
+The command shows which writes may be lost and asks for confirmation. Locks and leases end, and watchers must list again. Keep clients
+away from the old primary, which accepts writes when it comes back. While the primary responds, use switchover instead.")]
 pub struct FailoverCommand {
     /// Name of the replica that becomes the primary
     cluster: String,

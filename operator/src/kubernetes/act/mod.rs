@@ -1,7 +1,7 @@
 //! Carries out one step against the API server, with the preconditions it was decided on.
 //!
 //! Records are changed by reading them live, comparing UID and resource version with the step's, and writing the whole object
-//! back under that version. Objects that only we write (Services, the budget) are applied server-side.
+//! back under that version. Objects that only the operator writes (Services, the budget) are applied server-side.
 
 pub(super) mod dry_run;
 pub(super) mod orphans;
@@ -138,7 +138,7 @@ impl Act<'_> {
         Api::namespaced(self.client.clone(), &self.identity.namespace)
     }
 
-    /// Steps that render something are planned from a valid spec only.
+    /// Returns the valid spec, which every step that renders an object needs.
     fn cluster(&self) -> Result<&ValidatedCluster, ActError> {
         match self.intent {
             Intent::Run(cluster) => Ok(cluster),
@@ -148,7 +148,7 @@ impl Act<'_> {
         }
     }
 
-    /// Members that may be asked for the configuration.
+    /// The members from which a joining member can fetch the configuration.
     fn others(&self) -> Vec<String> {
         let members = self.seen.observation.records.iter().filter(|r| r.member_id.is_some() && r.retirement.is_none());
         members.map(|r| r.name.clone()).collect()
@@ -230,7 +230,7 @@ impl Act<'_> {
         let what = format!("{kind} {name}");
         let Some(live) = timed(api.get_opt(name)).await.map_err(|e| verdict(&what, &e))? else { return Ok(None) };
         let owned = live.meta().owner_references.iter().flatten().any(|o| o.uid == owner);
-        // Its owner may have been deleted, in which case the label identifies it.
+        // If the object's owner was deleted, the label still identifies its cluster.
         let label = live.labels().get(names::LABEL_CLUSTER_UID);
         if owned || label == Some(&self.identity.lineage) {
             return Ok(Some(live));

@@ -22,7 +22,7 @@ pub(super) fn member_port(source: &BackupSource) -> i32 {
     if source.has_backup_api() { ADMIN_PORT } else { CLIENT_PORT }
 }
 
-/// Stores, verifies and prunes.
+/// The arguments that store and verify a backup, and then prune old backups.
 pub(super) fn backup(settings: &BackupSettings, sources: &[BackupSource], name: &str) -> Vec<String> {
     let mut args = if let [source] = sources {
         of_cluster("create", source, connection(source, true))

@@ -40,7 +40,7 @@ pub(in crate::kubernetes) fn outcome(pod: &Pod) -> Option<Result<BackupOutput, B
     }
 }
 
-/// What the scheduler or the kubelet reports in the status of a pod that cannot start.
+/// Why a pod cannot start, as the scheduler or the kubelet reports in its status.
 pub(in crate::kubernetes) fn obstacle(pod: &Pod) -> Option<BackupProblem> {
     let waiting = || container(pod)?.state.as_ref()?.waiting.as_ref()?.message.as_deref();
     unplaced(pod).and_then(|condition| condition.message.as_deref()).or_else(waiting).map(not_started)

@@ -50,7 +50,7 @@ struct BackupContext {
     undeclared: UndeclaredFields,
 }
 
-/// Runs until it is dropped. It idles while the CRDs are not installed.
+/// Runs the backup controllers until the future is dropped. They idle while the CRDs are not installed.
 pub(super) async fn run(client: &Client, args: &RunArgs, metrics: Arc<Metrics>) {
     let (backups, touched_backups) = cache::custom::<ConsistentBackup>(client, args);
     let (schedules, touched_schedules) = cache::custom::<ConsistentScheduledBackup>(client, args);
@@ -119,7 +119,7 @@ impl BackupScope<'_> {
         Ok(found)
     }
 
-    /// A refusal, such as that of a quota or an admission policy, belongs in the resource's status.
+    /// Returns a refusal, for example by a quota or an admission policy, as a problem for the resource's status.
     async fn create<K: NamespacedKind + Serialize>(&self, object: &K) -> Result<(), BackupProblem> {
         let params = kube::api::PostParams { field_manager: Some(MANAGER.to_owned()), dry_run: false };
         timed(self.api().create(&params, object)).await.map(drop).map_err(|error| refused(&K::kind(&()), &error))

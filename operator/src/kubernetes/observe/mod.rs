@@ -271,7 +271,7 @@ where
     Ok(timed(api.get_opt(name)).await?.map(Arc::new))
 }
 
-/// The object if the cluster owns it.
+/// Returns the object only if the cluster owns it.
 fn own<K: Resource>(object: Option<Arc<K>>, identity: &ClusterIdentity) -> Option<Arc<K>> {
     object.filter(|object| is_controlled_by(object.meta(), &identity.uid))
 }
@@ -458,7 +458,7 @@ fn ending(pod: &core::Pod) -> Option<TerminatingPod> {
     Some(TerminatingPod { name: meta.name.clone()?, uid: meta.uid.clone()? })
 }
 
-/// `kubectl rollout restart` puts a timestamp on the template. A pod created afterwards has the same one.
+/// `kubectl rollout restart` puts a timestamp on the template. A pod created afterwards has the same timestamp.
 fn is_restart_asked(set: &StatefulSet, pod: &core::Pod) -> bool {
     let template = set.spec.as_ref().and_then(|spec| spec.template.metadata.as_ref());
     let asked = template.and_then(|meta| annotation(meta, ANNOTATION_RESTARTED));

@@ -108,7 +108,7 @@ impl UserController {
     }
 }
 
-/// Never returns.
+/// Runs the ConsistentUser controller. It never returns.
 pub(super) async fn run(client: Client, args: &RunArgs, lifetimes: Lifetimes, targets: &UserTargets) {
     let (users, mut touched) = cache::custom::<ConsistentUser>(&client, args);
     let controller = &UserController { client, lifetimes, members: MemberClients::default(), warned: Mutex::default() };

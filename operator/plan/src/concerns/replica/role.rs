@@ -155,7 +155,8 @@ fn decide(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, verdict: RoleVerdict
         }
         RoleVerdict::Drain(count) => Decision::Wait(Waiting::RolePending {
             why: format!(
-                "this cluster accepts writes until {count} transactions with other clusters have ended; `kubectl quorate tx list` shows them"
+                "this cluster accepts writes until {count} transactions with other clusters have ended; \
+                 `kubectl quorate tx list` shows them"
             ),
         }),
         RoleVerdict::Wait(why) => Decision::Wait(Waiting::RolePending { why }),

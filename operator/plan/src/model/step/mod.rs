@@ -74,9 +74,9 @@ pub enum ObjectStep {
     /// Creates a record with `replicas: 0`. An existing record of that name is a conflict. `start` and the retirement mark stay empty,
     /// except that a returning member is marked `StartAs::Member`.
     CreateMember { name: String, template_hash: String, purpose: RecordFor },
-    /// Writes the id which the committed configuration gives to this record's member.
+    /// Stores on the record the ID that the committed configuration gives to its member.
     RecordMemberId { record: RecordRef, member_id: MemberId },
-    /// Renders the template with `start` and sets `replicas: 1`. For `Member` the id is known.
+    /// Renders the template with `start` and sets `replicas: 1`. With `StartAs::Member`, the member ID is known.
     StartMember { record: RecordRef, start: StartAs, member_id: Option<MemberId>, template_hash: String },
     /// Gives the seed a regular member's template, so that an empty disk never bootstraps a cluster again. It restarts nothing.
     SealSeed { record: RecordRef, member_id: MemberId, template_hash: String },
@@ -85,7 +85,7 @@ pub enum ObjectStep {
     /// Recreates the pod from the record's template. A running member is evicted, and a lasting refusal by the cluster's own budget
     /// is overruled because the planner has checked the quorum. A member that is down is deleted. Both use the pod's UID.
     RestartMember { record: RecordRef, pod_uid: String, evict: Eviction },
-    /// Writes the durable retirement mark, and takes the voter label away.
+    /// Marks the member for removal, and removes its voter label.
     MarkRetiring { record: RecordRef, member_id: Option<MemberId>, config_at: ConfigId, reason: RetireReason },
     /// Sets `replicas: 0`.
     StopMember { record: RecordRef },
@@ -240,7 +240,7 @@ impl From<ObjectStep> for Step {
 }
 
 impl Step {
-    /// The record the step is about, as shown in `status.plan`.
+    /// The name of the member that the step concerns, as shown in `status.plan`.
     pub fn member(&self) -> Option<&str> {
         match self {
             Step::Member(step) => step.member(),
@@ -264,7 +264,7 @@ impl Step {
         }
     }
 
-    /// Other steps may be taken while this one is refused: no other step relies on it.
+    /// Whether other steps may proceed while this step is refused, because none of them depends on it.
     pub fn may_be_put_off(&self) -> bool {
         match self {
             Step::Member(step) => matches!(
