@@ -1,7 +1,9 @@
 //! `backup list`, `verify`, `prune` and `delete`. They need no cluster.
 
 use anyhow::{Context, Result};
-use quorate_repository::{BackupName, HistoryId, HistoryWindow, Repository, RetentionPolicy, StoredBackup, Verifier};
+use quorate_repository::{
+    BackupName, HistoryId, HistoryWindow, Repository, RepositoryOptions, RetentionPolicy, StoredBackup, Verifier,
+};
 
 use super::job::{BackupJobArgs, progress, size};
 use super::report::{CommandReport, ReportedBackup};
@@ -61,41 +63,44 @@ pub struct DeleteBackupArgs {
 
 impl ListBackupsArgs {
     pub async fn list(&self) -> Result<CommandReport> {
-        let (repository, mut report) = (self.job.repository.open()?, CommandReport::default());
-        let mut points = repository.restore_points().await?;
-        report.warnings = repository.exclude_unreadable(&mut points, self.history).await?;
-        match points.history(self.history) {
-            Ok(Some(history)) => report.add_history(&points, history),
-            Err(error) if self.history.is_some() => return Err(error.into()),
-            other => {
-                report.warnings.extend(points.inventory.warnings().into_iter().chain(other.err().map(|e| e.message)))
-            }
-        }
-        let is_listed = |history| self.history.is_none_or(|chosen| chosen == history);
-        let reported = |backup: &StoredBackup| {
-            if points.inventory.is_complete(backup) || backup.health.is_failed() {
-                ReportedBackup::from(backup)
-            } else {
-                ReportedBackup { status: "damaged", verified_at: None, ..backup.into() }
-            }
-        };
-        let backups: Vec<_> = points.inventory.backups.iter().map(reported).filter(|b| is_listed(b.history)).collect();
-        let windows: Vec<_> = points.intact_windows().into_iter().filter(|window| is_listed(window.history)).collect();
-        report.text = if backups.is_empty() { "no backups".to_owned() } else { table(&backups) };
-        for HistoryWindow { history, from_revision, from_time, to_revision, to_time } in &windows {
-            report.add_line(&format!(
-                "log archive of {history}: revisions {from_revision} to {to_revision}, {from_time} to {to_time}"
-            ));
-        }
-        if self.history.is_none() {
-            report.unused_keys = repository.unused_keys(&points).await;
-            for position in report.unused_keys.clone() {
-                report.add_line(&format!("key {position} of the key file is no longer needed for this prefix"));
-            }
-        }
-        report.failure = points.inventory.access_failure().filter(|_| windows.is_empty());
-        Ok(CommandReport { backups: Some(backups), windows: Some(windows), ..report })
+        list_repository(&self.job.repository, self.history).await
     }
+}
+
+/// Lists the backups and restorable windows of the selected history, or of all histories.
+pub(crate) async fn list_repository(options: &RepositoryOptions, selected: Option<HistoryId>) -> Result<CommandReport> {
+    let (repository, mut report) = (options.open()?, CommandReport::default());
+    let mut points = repository.restore_points().await?;
+    report.warnings = repository.exclude_unreadable(&mut points, selected).await?;
+    match points.history(selected) {
+        Ok(Some(history)) => report.add_history(&points, history),
+        Err(error) if selected.is_some() => return Err(error.into()),
+        other => report.warnings.extend(points.inventory.warnings().into_iter().chain(other.err().map(|e| e.message))),
+    }
+    let is_listed = |history| selected.is_none_or(|chosen| chosen == history);
+    let reported = |backup: &StoredBackup| {
+        if points.inventory.is_complete(backup) || backup.health.is_failed() {
+            ReportedBackup::from(backup)
+        } else {
+            ReportedBackup { status: "damaged", verified_at: None, ..backup.into() }
+        }
+    };
+    let backups: Vec<_> = points.inventory.backups.iter().map(reported).filter(|b| is_listed(b.history)).collect();
+    let windows: Vec<_> = points.intact_windows().into_iter().filter(|window| is_listed(window.history)).collect();
+    report.text = if backups.is_empty() { "no backups".to_owned() } else { table(&backups) };
+    for HistoryWindow { history, from_revision, from_time, to_revision, to_time } in &windows {
+        report.add_line(&format!(
+            "log archive of {history}: revisions {from_revision} to {to_revision}, {from_time} to {to_time}"
+        ));
+    }
+    if selected.is_none() {
+        report.unused_keys = repository.unused_keys(&points).await;
+        for position in report.unused_keys.clone() {
+            report.add_line(&format!("key {position} of the key file is no longer needed for this prefix"));
+        }
+    }
+    report.failure = points.inventory.access_failure().filter(|_| windows.is_empty());
+    Ok(CommandReport { backups: Some(backups), windows: Some(windows), ..report })
 }
 
 fn table(backups: &[ReportedBackup]) -> String {

@@ -17,6 +17,7 @@ use clap::Subcommand;
 
 use crate::{ConnectionArgs, OutputFormat};
 
+pub(crate) use manage::list_repository;
 pub use restore::{RestoreOptions, Restored, restore};
 pub use save::save;
 

@@ -28,6 +28,8 @@ pub(super) struct Screen {
     endpoints: PathBuf,
     /// The client in the suggested command. Without it, the command uses curl.
     etcdctl: Option<PathBuf>,
+    /// The line with the console's current link, or empty if there is no console.
+    console: String,
     /// The number of lines that were last drawn.
     drawn_lines: usize,
     news: Vec<String>,
@@ -44,6 +46,7 @@ impl Screen {
             file,
             endpoints,
             etcdctl,
+            console: String::new(),
             drawn_lines: 0,
             news: Vec::new(),
             said: BTreeMap::new(),
@@ -53,6 +56,15 @@ impl Screen {
     pub fn say(&mut self, text: &str) {
         self.out.say(text);
         self.drawn_lines = 0;
+    }
+
+    /// Shows this link from now on. The link changes whenever a browser has used it.
+    pub fn set_console_link(&mut self, link: &str) {
+        let line = format!("Console: {link}\n");
+        if !self.is_terminal && line != self.console {
+            self.out.say(line.trim_end());
+        }
+        self.console = line;
     }
 
     /// Flushes pending output.
@@ -70,7 +82,7 @@ impl Screen {
             let extra = self.news.len().saturating_sub(NEWS_MAX);
             self.news.drain(..extra);
             let ready = self.ready_line(pass, endpoints).unwrap_or_default();
-            self.redraw(&table(pass, endpoints, &self.news, &ready));
+            self.redraw(&(table(pass, endpoints, &self.news, &ready) + &self.console));
         } else {
             self.plain(pass, endpoints, lines);
         }

@@ -1,0 +1,100 @@
+//! Sends the page's requests to a member. The browser supplies only the name of a listed method and one request message.
+
+use std::time::Duration;
+
+use axum::body::{Bytes, to_bytes};
+use axum::http::{Request, header};
+use futures::future::poll_fn;
+use tonic::body::Body;
+use tonic::codegen::Body as _;
+use tonic::{Code, Status};
+
+use crate::source::{ConsoleSource, MemberRequest, MemberResponse};
+
+/// The methods that the page may call. No request to any of them changes a cluster. `Txn` and `Alarm` are absent because some of their
+/// requests do.
+pub(crate) const READ_ONLY_METHODS: &[&str] = &[
+    "etcdserverpb.Cluster/MemberList",
+    "etcdserverpb.KV/Range",
+    "etcdserverpb.Lease/LeaseLeases",
+    "etcdserverpb.Lease/LeaseTimeToLive",
+    "etcdserverpb.Maintenance/Status",
+    "quorate.v1.History/Changes",
+    "quorate.v1.Quotas/List",
+    "quorate.v1.Replica/Status",
+    "quorate.v1.Transactions/List",
+    "quorate.v1.Usage/Sizes",
+    "quorate.v1.Usage/Top",
+];
+
+/// Longer than the default time for connecting to a member, so that a failed connection reports its own cause.
+const TIME_LIMIT: Duration = Duration::from_secs(6);
+const RESPONSE_BYTES_MAX: usize = 32 << 20;
+/// A gRPC message is preceded by a compression flag and its length.
+const PREFIX_BYTES: usize = 5;
+
+/// One member of a source.
+pub(crate) struct MemberRelay<'a> {
+    pub source: &'a dyn ConsoleSource,
+    pub cluster: &'a str,
+    pub endpoint: &'a str,
+}
+
+impl MemberRelay<'_> {
+    /// Returns the member's metrics in the Prometheus text format.
+    pub async fn metrics(&self) -> Result<Bytes, Status> {
+        let reading = async {
+            let response = self.send(Request::get("/metrics").body(Body::empty())).await?;
+            let body = axum::body::Body::new(response.into_body());
+            to_bytes(body, RESPONSE_BYTES_MAX).await.map_err(|error| Status::unavailable(error.to_string()))
+        };
+        tokio::time::timeout(TIME_LIMIT, reading).await.map_err(|_| timed_out())?
+    }
+
+    /// Makes a unary call with an encoded message, and returns the encoded response.
+    pub async fn call(&self, method: &str, message: &[u8]) -> Result<Bytes, Status> {
+        let Some(method) = READ_ONLY_METHODS.iter().find(|allowed| **allowed == method) else {
+            return Err(Status::permission_denied("the console is read-only and does not relay this method"));
+        };
+        let length = u32::try_from(message.len()).map_err(|_| Status::invalid_argument("the request is too large"))?;
+        let framed = axum::body::Body::from([&[0][..], &length.to_be_bytes(), message].concat());
+        let request = Request::post(format!("/{method}"))
+            .header(header::CONTENT_TYPE, "application/grpc")
+            .header(header::TE, "trailers")
+            .body(Body::new(framed));
+        let calling = async { read_message(self.send(request).await?).await };
+        tokio::time::timeout(TIME_LIMIT, calling).await.map_err(|_| timed_out())?
+    }
+
+    async fn send(&self, request: axum::http::Result<MemberRequest>) -> Result<MemberResponse, Status> {
+        let request = request.map_err(|error| Status::internal(error.to_string()))?;
+        let response = self.source.send(self.cluster, self.endpoint, request).await.map_err(Status::unavailable)?;
+        if !response.status().is_success() {
+            return Err(Status::unavailable(format!("the member responded with HTTP status {}", response.status())));
+        }
+        Ok(response)
+    }
+}
+
+fn timed_out() -> Status {
+    Status::deadline_exceeded(format!("no response within {} s", TIME_LIMIT.as_secs()))
+}
+
+/// Reads the single message of a response. Its status is in the trailers, or in the headers if the call was refused.
+async fn read_message(response: MemberResponse) -> Result<Bytes, Status> {
+    let (head, mut body) = response.into_parts();
+    let (mut status, mut framed) = (Status::from_header_map(&head.headers), Vec::new());
+    while let Some(frame) = poll_fn(|context| std::pin::Pin::new(&mut body).poll_frame(context)).await {
+        let frame = frame?;
+        framed.extend_from_slice(frame.data_ref().map_or(&[], |data| &data[..]));
+        if framed.len() > RESPONSE_BYTES_MAX {
+            return Err(Status::resource_exhausted(format!("the response exceeds {} MiB", RESPONSE_BYTES_MAX >> 20)));
+        }
+        status = frame.trailers_ref().and_then(Status::from_header_map).or(status);
+    }
+    match status {
+        Some(status) if status.code() != Code::Ok => Err(status),
+        Some(_) if framed.len() >= PREFIX_BYTES => Ok(Bytes::from(framed).slice(PREFIX_BYTES..)),
+        _ => Err(Status::unavailable("the member's response is incomplete")),
+    }
+}

@@ -1,0 +1,185 @@
+// Starts the programs and the browser for the tests and the screenshot. `cargo xtask` sets the environment variables.
+
+import { execFile, spawn } from "node:child_process";
+import { randomInt } from "node:crypto";
+import { once } from "node:events";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { promisify } from "node:util";
+
+import { chromium } from "playwright-core";
+
+/** Generous, because the machine may be busy. No test waits this long unless it fails. */
+export const PATIENCE_MS = 60_000;
+
+/** @param {string} name */
+export function setting(name) {
+  const value = process.env[name];
+  if (!value) throw new Error(`${name} is not set: run this through cargo xtask`);
+  return value;
+}
+
+const program = (/** @type {string} */ name) => join(setting("QUORATE_PROGRAMS"), name);
+/** The user's own connection settings must not reach the programs. */
+const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !/^(ETCD|QUORATE_)/.test(name)));
+
+export const scratch = mkdtempSync(join(tmpdir(), "quorate-console-"));
+/** @type {Set<Process>} */
+const running = new Set();
+
+/** Repeats `attempt` until it returns a truthy value without failing. @template T @param {string} what @param {() => T | Promise<T>} attempt */
+export async function eventually(what, attempt) {
+  const deadline = Date.now() + PATIENCE_MS;
+  for (let cause; ; await sleep(50)) {
+    const result = await (async () => attempt())().catch((error) => void (cause = error));
+    if (result) return result;
+    if (Date.now() > deadline) throw new Error(`timed out waiting for ${what}`, { cause });
+  }
+}
+
+export class Process {
+  output = "";
+
+  /** @param {string} name @param {string[]} args */
+  constructor(name, args) {
+    this.child = spawn(program(name), args, { env });
+    for (const stream of [this.child.stdout, this.child.stderr]) stream.on("data", (data) => (this.output += data));
+    this.exited = once(this.child, "exit").finally(() => running.delete(this));
+    running.add(this);
+  }
+
+  /** The newest console link that the program has printed, once it differs from `used`. */
+  link(used = "") {
+    return eventually("a console link", () => {
+      const link = this.output.match(/http:\S+#token=\w{32}/g)?.at(-1);
+      if (!link) throw new Error(this.output);
+      return link !== used ? link : "";
+    });
+  }
+
+  /** @param {NodeJS.Signals} signal */
+  async stop(signal = "SIGKILL") {
+    this.child.kill(signal);
+    await this.exited;
+  }
+}
+
+/** Stops every program. The operator needs SIGTERM to stop its members. */
+export async function cleanUp() {
+  await Promise.all(
+    [...running].map((one) => one.stop(one.child.spawnfile.endsWith("operator") ? "SIGTERM" : "SIGKILL")),
+  );
+  rmSync(scratch, { recursive: true, force: true });
+}
+
+/** @param {string[]} args */
+export const quoratectl = (...args) => promisify(execFile)(program("quoratectl"), args, { env });
+
+/** Calls the JSON gateway. @param {string} url @param {string} path @param {object} body @returns {Promise<Record<string, string>>} */
+export async function gateway(url, path, body) {
+  const response = await fetch(`${url}/v3/${path}`, { method: "POST", body: JSON.stringify(body) });
+  const result = await response.json();
+  if (!response.ok) throw new Error(`${path}: ${result.message}`);
+  return result;
+}
+
+/** @param {string | Buffer} data */
+export const base64 = (data) => Buffer.from(data).toString("base64");
+
+/** @param {string} url @param {string | Buffer} key @param {string | Buffer} value */
+export const put = (url, key, value) => gateway(url, "kv/put", { key: base64(key), value: base64(value) });
+
+/** A member without an operator. Each has a loopback address of its own, so that its ports are free. */
+export class Member {
+  /** @param {string} name @param {string} host @param {string[]} flags */
+  constructor(name, host, flags) {
+    this.name = name;
+    this.url = `http://${host}:12379`;
+    this.adminUrl = `http://${host}:12381`;
+    this.args = [
+      `--name=${name}`,
+      `--data-dir=${join(scratch, host)}`,
+      `--listen-client-urls=${this.url}`,
+      `--advertise-client-urls=${this.url}`,
+      `--listen-admin-urls=${this.adminUrl}`,
+      `--listen-peer-urls=http://${host}:12380`,
+      `--initial-advertise-peer-urls=http://${host}:12380`,
+      ...flags,
+    ];
+    this.process = new Process("quorate-node", this.args);
+  }
+
+  restart() {
+    this.process = new Process("quorate-node", this.args);
+  }
+}
+
+/** @param {string[]} names @param {string[]} flags */
+export async function startMembers(names, flags = []) {
+  const network = `127.${randomInt(1, 255)}.${randomInt(256)}`;
+  const peers = names.map((name, at) => `${name}=http://${network}.${at + 1}:12380`).join(",");
+  const members = names.map(
+    (name, at) => new Member(name, `${network}.${at + 1}`, [`--initial-cluster=${peers}`, ...flags]),
+  );
+  for (const { url } of members) {
+    await eventually(
+      "cluster version 0.4",
+      async () => (await (await fetch(`${url}/version`)).json()).quorateCluster >= "0.4",
+    );
+  }
+  return members;
+}
+
+/** Runs the operator as `cargo xtask up` does. @param {number} replicas */
+export function startLocalMode(replicas) {
+  const [file, dataDir] = [join(scratch, "orders.json"), join(scratch, "orders")];
+  const spec = { replicas, storage: { size: "1Gi" } };
+  writeFileSync(
+    file,
+    JSON.stringify({
+      apiVersion: "quorate.dev/v1alpha1",
+      kind: "ConsistentCluster",
+      metadata: { name: "orders" },
+      spec,
+    }),
+  );
+  const flags = [
+    `--file=${file}`,
+    `--data-dir=${dataDir}`,
+    `--node-bin=${program("quorate-node")}`,
+    "--console-port=0",
+  ];
+  return { operator: new Process("quorate-operator", ["local", ...flags]), dataDir };
+}
+
+export const startBrowser = () =>
+  chromium.launch({
+    executablePath: setting("QUORATE_BROWSER"),
+    args: ["--disable-gpu", "--disable-quic"],
+    timeout: PATIENCE_MS,
+  });
+
+/**
+ * Opens a link in a new browser profile. `errors` collects uncaught exceptions and violations of the content security policy.
+ * @param {import("playwright-core").Browser} browser
+ * @param {string} link
+ * @param {import("playwright-core").BrowserContextOptions} [options]
+ */
+export async function open(browser, link, options) {
+  const page = await browser.newPage(options);
+  page.setDefaultTimeout(PATIENCE_MS);
+  /** @type {string[]} */
+  const errors = [];
+  page.on("pageerror", (error) => errors.push(String(error.stack)));
+  page.on(
+    "console",
+    (message) => /Content Security Policy|Trusted/.test(message.text()) && errors.push(message.text()),
+  );
+  await page.goto(link);
+  return { page, errors };
+}
+
+/** Waits until the page shows this verdict on the cluster. @param {import("playwright-core").Page} page @param {string} label */
+export const verdict = (page, label) => page.getByRole("status").getByText(label, { exact: true }).waitFor();

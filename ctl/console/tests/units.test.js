@@ -1,0 +1,216 @@
+// Tests the page's logic without a browser.
+
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
+import { test } from "node:test";
+
+import { fromText, parseInput, prefixRange, toInput } from "../web/data/bytes.js";
+import { liveVerdicts, reportedVerdict } from "../web/data/health.js";
+import { latestChanges } from "../web/data/history.js";
+import { lockOf } from "../web/data/locks.js";
+import { assessMembers } from "../web/data/members.js";
+import { METHODS } from "../web/data/messages.js";
+import { parseSample } from "../web/data/metrics.js";
+import { decode, encode } from "../web/data/protobuf.js";
+import { loadBetween, mean, p99Bound } from "../web/data/rates.js";
+import { href, parseRoute } from "../web/ui/route.js";
+
+const NOW_MS = 1_000_000;
+
+test("the schemas match the .proto files", () => {
+  const Field = /** @type {const} */ ({
+    name: [1, "string"],
+    number: [3, "number"],
+    label: [4, "number"],
+    type: [5, "number"],
+    typeName: [6, "string"],
+  });
+  const Method = /** @type {const} */ ({ name: [1, "string"], input: [2, "string"], output: [3, "string"] });
+  const File = /** @type {const} */ ({
+    name: [2, "string"],
+    messages: [4, { name: [1, "string"], fields: [2, Field, "repeated"] }, "repeated"],
+    services: [6, { name: [1, "string"], methods: [2, Method, "repeated"] }, "repeated"],
+  });
+  const descriptors = readFileSync(
+    join(process.env.QUORATE_CHECKOUT ?? "../..", "common/proto/src/generated/descriptors.bin"),
+  );
+  const { files } = decode(/** @type {const} */ ({ files: [1, File, "repeated"] }), descriptors);
+  const messages = new Map(
+    files.flatMap((file) => file.messages.map(({ name, fields }) => [`.${file.name}.${name}`, fields])),
+  );
+  // The values of FieldDescriptorProto.Type for each scalar. A number is an int64, uint64, uint32 or enum.
+  const types = { bytes: [12], string: [9], bool: [8], number: [3, 4, 13, 14], id: [3, 4] };
+  const plain = (/** @type {string} */ name) => name.replaceAll("_", "").toLowerCase();
+  /** @param {import("../web/data/protobuf.js").Schema} schema @param {string} message */
+  const check = (schema, message) => {
+    for (const [name, [number, type, repeated]] of Object.entries(schema)) {
+      const field = messages.get(message)?.find((candidate) => plain(candidate.name) === plain(name));
+      assert.deepEqual([field?.number, field?.label === 3], [number, repeated !== undefined], `${message}.${name}`);
+      if (typeof type === "string") assert.ok(types[type].includes(field?.type ?? 0), `the type of ${message}.${name}`);
+      else check(type, field?.typeName ?? "");
+    }
+  };
+  const services = files.flatMap((file) =>
+    file.services.map((service) => ({ ...service, name: `${file.name}.${service.name}` })),
+  );
+  const methods = new Map(
+    services.flatMap((service) => service.methods.map((method) => [`${service.name}/${method.name}`, method])),
+  );
+  for (const { path, request, response } of Object.values(METHODS)) {
+    const method = methods.get(path);
+    assert.ok(method, path);
+    check(request, method.input);
+    check(response, method.output);
+  }
+});
+
+test("IDs keep all 64 bits, and a truncated message is refused", () => {
+  const { request } = METHODS.timeToLive;
+  const encoded = encode(request, { id: "ffffffffffffff01", keys: true });
+  assert.deepEqual(decode(request, encoded), { id: "ffffffffffffff01", keys: true });
+  assert.throws(() => decode(request, encoded.subarray(0, 5)));
+});
+
+test("any bytes survive a link and the prefix field, and invisible characters are escaped", () => {
+  const every = String.fromCharCode(...Array(256).keys()) + fromText("é日本\u202e\\x41 %41&a=b");
+  assert.equal(parseRoute(href("keys", { key: every })).params.key, every);
+  assert.equal(parseInput(toInput(every)), every);
+  assert.equal(
+    toInput(`${fromText("é \u200b\u00a0")}\xc0\xaf\xed\xa0\x80`),
+    "é \\xe2\\x80\\x8b\\xc2\\xa0\\xc0\\xaf\\xed\\xa0\\x80",
+  );
+  assert.deepEqual(
+    ["", "a\xff", "\xff"].map((prefix) => prefixRange(prefix).rangeEnd),
+    ["\0", "b", "\0"],
+  );
+});
+
+test("a lock's holders are the oldest keys within the lowest limit among them", () => {
+  const holders = (/** @type {string[]} */ ...suffixes) => {
+    const kv = { modRevision: 0, version: 1, value: "" };
+    const queue = suffixes.map((suffix, at) => ({
+      ...kv,
+      key: `l/${at + 1}${suffix}`,
+      lease: `${at + 1}`,
+      createRevision: at,
+    }));
+    return suffixes.length - lockOf("l", queue.reverse(), queue.length).waiters;
+  };
+  assert.equal(holders("", ""), 1);
+  assert.equal(holders(".shared", ".shared", "", ".shared"), 2);
+  assert.equal(holders(".max3", ".max2", ".max3"), 2);
+  assert.equal(holders(".other", ".shared"), 1);
+});
+
+/** @param {string} id @param {string} lines */
+const sampleOf = (id, lines) => parseSample(`etcd_server_id{server_id="${id}"} 1\n${lines}`);
+
+/**
+ * A member of the cluster a, b, c as it was read just now.
+ * @param {string} id
+ * @param {{ term: number, leader?: string, silence?: Record<string, number>, extra?: string }} state
+ * @param {Partial<import("../web/data/members.js").Probe>} [rest]
+ */
+function probe(id, { term, leader, silence = {}, extra = "" }, rest = {}) {
+  const lines = [
+    `quorate_term ${term}\nquorate_is_leader ${Number(leader === id)}\nquorate_has_leader ${Number(!!leader)}\n${extra}`,
+    ...["a", "b", "c"].map(
+      (one) =>
+        `quorate_member_info{member="${one}",member_id="${one}",role="${one === leader ? "leader" : "voter"}"} 1`,
+    ),
+    ...Object.entries(silence).map(
+      ([one, seconds]) => `quorate_replica_heartbeat_age_seconds{member="${one}"} ${seconds}`,
+    ),
+  ];
+  const endpoint = { id, memberId: null, acceptsCalls: true };
+  return { endpoint, sample: sampleOf(id, lines.join("\n")), timeMs: NOW_MS, roleSinceMs: 0, ...rest };
+}
+
+/** The states of a, b and c, and the verdict. @param {import("../web/data/members.js").Probe[]} probes */
+function assess(...probes) {
+  const members = assessMembers(probes, [], undefined, NOW_MS);
+  const [{ label }] = liveVerdicts({ members, alarms: [], failures: probes.flatMap(({ error }) => error ?? []) });
+  return `${members.map((member) => member.state).join(" ")}: ${label}`;
+}
+
+test("a former leader is never shown as the leader", () => {
+  const [old, elected] = [
+    { term: 2, leader: "a" },
+    { term: 3, leader: "b", silence: { a: 0.3 } },
+  ];
+  const killed = probe("a", old, { error: "refused", failingSinceMs: NOW_MS - 600 });
+  const successor = probe("b", elected, { roleSinceMs: NOW_MS - 100 });
+  assert.equal(assess(probe("a", old), successor, probe("c", elected)), "detached leader follower: Degraded");
+  assert.equal(assess(killed, successor, probe("c", elected)), "down leader follower: Degraded");
+  // The followers still name the killed leader, but have not heard from it since the console lost it.
+  const waiting = { ...old, extra: "quorate_heartbeat_age_seconds 0.7" };
+  assert.equal(assess(killed, probe("b", waiting), probe("c", waiting)), "down detached detached: No leader");
+});
+
+test("a member that only the console cannot reach is not shown as down", () => {
+  const state = { term: 2, leader: "a", silence: { b: 0.05, c: 0.05 } };
+  const unreachable = { error: "refused", failingSinceMs: NOW_MS - 5000 };
+  assert.equal(assess(probe("a", state), probe("b", state, unreachable)), "leader follower follower: Healthy");
+  assert.equal(
+    assess(probe("a", state, unreachable), probe("b", state), probe("c", state, unreachable)),
+    "leader follower unknown: Serving",
+  );
+});
+
+test("old samples and a leader without followers do not count as healthy", () => {
+  const state = { term: 2, leader: "a" };
+  const frozen = { timeMs: NOW_MS - 3000, pendingSinceMs: NOW_MS - 2500 };
+  assert.equal(assess(...["a", "b", "c"].map((id) => probe(id, state, frozen))), "down down down: Unreachable");
+  assert.equal(assess(probe("a", { ...state, silence: { b: 4, c: 4 } })), "leader down down: No quorum");
+});
+
+test("a status that the operator has stopped updating is out of date", () => {
+  const conditions = ["Ready", "Available"].map((type) => ({
+    type,
+    status: /** @type {const} */ ("True"),
+    reason: "",
+    message: "",
+    lastTransitionTime: "",
+  }));
+  const cluster = { id: "", name: "", statusTimeMs: NOW_MS, status: { replicas: 3, readyReplicas: 3, conditions } };
+  assert.deepEqual(
+    [NOW_MS, NOW_MS + 100_000].map((nowMs) => reportedVerdict(cluster, nowMs).label),
+    ["Healthy", "Out of date"],
+  );
+});
+
+test("rates come from differences, and a restart leaves a gap", () => {
+  const labels = 'grpc_method="Put",grpc_service="etcdserverpb.KV"';
+  const reading = (/** @type {number} */ timeMs, /** @type {number} */ fast, /** @type {number} */ all) => {
+    const lines = [
+      `quorate_term 1\ngrpc_server_handled_total{grpc_code="OK",${labels}} ${all}`,
+      `grpc_server_handling_seconds_sum{${labels}} ${all / 4}\ngrpc_server_handling_seconds_count{${labels}} ${all}`,
+      ...Object.entries({ 0.005: fast, 0.5: all, "+Inf": all }).map(
+        ([le, n]) => `grpc_server_handling_seconds_bucket{${labels},le="${le}"} ${n}`,
+      ),
+    ];
+    return { timeMs, sample: sampleOf("a", lines.join("\n")) };
+  };
+  const load = loadBetween(reading(0, 9000, 9000), reading(2000, 9090, 9100));
+  assert.deepEqual(load && [load.writes, mean(load.writeLatency), p99Bound(load.writeLatency)], [50, 0.25, 0.5]);
+  assert.equal(loadBetween(reading(0, 9000, 9000), reading(1000, 5, 5)), undefined);
+});
+
+test("the history of a key has its newest changes, however they are spread", async () => {
+  const newest = async (/** @type {number[]} */ all) => {
+    /** Returns pages of 100 changes. @param {string} _ @param {{ startRevision: number, endRevision: number }} request */
+    const call = async (_, { startRevision, endRevision }) => {
+      const found = all.filter((revision) => revision >= startRevision && revision <= endRevision);
+      return {
+        revisions: found.slice(0, 100).map((revision) => ({ revision })),
+        nextRevision: found[100] ?? endRevision + 1,
+        compactRevision: 0,
+      };
+    };
+    const { changes, hasOlder } = await latestChanges({ call: /** @type {never} */ (call) }, "key", all.at(-1) ?? 0);
+    return [changes[0]?.revision, changes.at(-1)?.revision, hasOlder];
+  };
+  assert.deepEqual(await newest([2, 70_000, 9_000_000]), [9_000_000, 2, false]);
+  assert.deepEqual(await newest([...Array(50_001).keys()]), [50_000, 49_981, true]);
+});

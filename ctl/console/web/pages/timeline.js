@@ -1,0 +1,92 @@
+// The roles of the members over time, and the events that the console and the operator have recorded.
+
+import { h } from "../ui/dom.js";
+import { clock } from "../ui/format.js";
+import { card, choice, chosen, empty, muted, notice, time } from "../ui/widgets.js";
+import { PERIODS } from "./overview_charts.js";
+import { STATES } from "./overview_members.js";
+
+/** @typedef {import("../app.js").PageContext} PageContext */
+
+const EVENTS_MAX = 200;
+const FILTERS = [
+  { value: "", label: "All" },
+  { value: "elections", label: "Elections" },
+  { value: "operator", label: "Operator" },
+  { value: "warnings", label: "Warnings" },
+];
+const ELECTIONS = ["Election", "LeaderChanged", "LeaderTransferred", "QuorumLost", "QuorumRestored"];
+
+/** The newest events. @param {PageContext} context @param {number} limit */
+export function eventList({ monitor, params }, limit) {
+  const events = [
+    ...monitor.changes.events.map((event) => ({ ...event, source: "console" })),
+    ...(monitor.events.value ?? []).map((event) => ({ ...event, source: "operator" })),
+  ].filter(({ reason, source, isWarning }) => {
+    if (params.show === "elections") return ELECTIONS.includes(reason);
+    return params.show === "operator" ? source === "operator" : params.show !== "warnings" || isWarning;
+  });
+  const items = events
+    .sort((a, b) => b.timeMs - a.timeMs)
+    .slice(0, limit)
+    .map(({ timeMs, reason, message, isWarning, source }) =>
+      h(
+        "li",
+        { class: isWarning ? "warn" : ELECTIONS.includes(reason) && "accent" },
+        time(timeMs),
+        h("div", {}, h("strong", {}, reason), muted(` · ${source}${isWarning ? " warning" : ""}`), h("p", {}, message)),
+      ),
+    );
+  return [
+    monitor.events.error && notice("warn", `The operator's events may be missing: ${monitor.events.error.message}`),
+    items.length > 0
+      ? h("ol.events", {}, items)
+      : empty("No events", "Elections and outages appear here while this page is open."),
+  ];
+}
+
+/** One lane for each member, colored by its role. @param {PageContext} context */
+function lanes(context) {
+  const { ms } = chosen(context, "period", PERIODS);
+  const toMs = context.monitor.points.at(-1)?.timeMs ?? Date.now();
+  const points = context.monitor.points.filter((point) => point.timeMs - 1000 >= toMs - ms);
+  const names = [...new Set(points.flatMap((point) => [...point.states.keys()]))].sort();
+  if (names.length === 0) return h("div.empty.loading", {}, "Collecting data…");
+  const lane = (/** @type {string} */ name) => {
+    /** @type {{ state: keyof typeof STATES, fromMs: number, toMs: number }[]} */
+    const spans = [];
+    for (const { timeMs, states } of points) {
+      const [state, last] = [states.get(name), spans.at(-1)];
+      const isAdjacent = last && timeMs - last.toMs < 2500;
+      if (isAdjacent && last.state === state) last.toMs = timeMs;
+      else if (state) spans.push({ state, fromMs: isAdjacent ? last.toMs : timeMs - 1000, toMs: timeMs });
+    }
+    const describe = (/** @type {(typeof spans)[number]} */ span) =>
+      `${STATES[span.state][1]} from ${clock(span.fromMs)}`;
+    const drawn = spans.map((span) => {
+      const style = `right:${((toMs - span.toMs) / ms) * 100}%;width:${((span.toMs - span.fromMs) / ms) * 100}%`;
+      return h(`span.${span.state}`, { style, title: describe(span) });
+    });
+    return [
+      h("span.name", {}, name),
+      h("div.lane", { role: "img", "aria-label": spans.map(describe).join(", ") }, drawn),
+    ];
+  };
+  const legend = Object.entries(STATES).map(([state, [, label]]) => h("span", {}, h(`i.${state}`), label));
+  return [
+    h(
+      "div.lanes",
+      {},
+      names.map(lane),
+      h("span"),
+      h("div.axis", {}, h("span", {}, clock(toMs - ms)), h("span", {}, "now")),
+    ),
+    h("p.swatches", {}, legend),
+  ];
+}
+
+/** @param {PageContext} context */
+export const timeline = (context) => [
+  card("Roles", choice(context, "Period", "period", PERIODS), lanes(context)),
+  card("Events", choice(context, "Show", "show", FILTERS), eventList(context, EVENTS_MAX)),
+];
