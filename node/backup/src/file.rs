@@ -150,7 +150,14 @@ impl BackupFile {
     /// # Errors
     /// The file cannot be read, is not a backup, is damaged, or was written by a newer release.
     pub fn open(path: &Path, skip_checksum: bool) -> Result<BackupFile, BackupError> {
-        let file = File::open(path)?;
+        BackupFile::from_file(File::open(path)?, skip_checksum)
+    }
+
+    /// Like [`BackupFile::open`], for a file that is already open.
+    ///
+    /// # Errors
+    /// See [`BackupFile::open`].
+    pub fn from_file(file: File, skip_checksum: bool) -> Result<BackupFile, BackupError> {
         let bytes = file.metadata()?.len();
         BackupFile::read(Box::new(file), bytes, skip_checksum)
     }
@@ -212,6 +219,11 @@ impl BackupFile {
     /// TTLs in seconds, by lease ID.
     pub fn leases(&self) -> &BTreeMap<i64, i64> {
         &self.leases
+    }
+
+    /// The revision of the last compaction that was started, or 0. Older versions may remain if it had not finished.
+    pub fn compact_revision(&self) -> i64 {
+        self.compact_revision
     }
 
     /// The Raft term of the last entry in the backup, or 0 if it is not recorded.

@@ -1,0 +1,136 @@
+//! `migrate sync` and `migrate back`.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use quorate_process::note;
+use quorate_proto::quorate::v1::replica_demote_request::Successor;
+use quorate_proto::quorate::v1::{ReplicaDemoteRequest, ReplicaFollowRequest};
+use tokio::time::{sleep, timeout};
+
+use super::check::{Relation, check};
+use super::guard::Guard;
+use super::recovery::{Step, Unfinished, open_etcd, settle_demotion};
+use super::renewals::RenewalMonitor;
+use super::store::Side;
+use super::switch::switch_clients;
+use super::sync::EtcdSync;
+use super::{Migration, ProgressNotes, Report, fence, is_transient};
+use crate::replica::{FollowError, FollowReason, ReplicaCall};
+
+/// Quorate is demoted only while etcd is at most this many revisions behind.
+const BACKLOG_MAX: i64 = 20;
+/// etcd executes one revision at a time, so it can be slower than Quorate.
+const BACKLOG_HIGH: i64 = 5_000;
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Adds the remedy if etcd can no longer be kept in step.
+fn with_remedy(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref() {
+        Some(FollowError { reason: FollowReason::LogGap | FollowReason::Diverged, message }) => {
+            anyhow::anyhow!(
+                "{message}. To go back, restore a snapshot of Quorate into a new etcd, and use that etcd as the source"
+            )
+        }
+        _ => error,
+    }
+}
+
+impl Migration {
+    /// Runs until a move back is committed, or until it fails.
+    pub async fn keep_in_step(&self, guard: &mut Guard, monitor: Option<RenewalMonitor>) -> Result<Report> {
+        match check(&self.clusters).await?.relation {
+            Relation::Promoted | Relation::Unrelated | Relation::MovingBack => {}
+            Relation::Empty | Relation::Following | Relation::Occupied => {
+                bail!("the Quorate cluster is empty or is not a primary, so etcd cannot follow it: run `migrate` first")
+            }
+        }
+        let mut sync = EtcdSync::start(self, monitor).await.map_err(with_remedy)?;
+        let mut notes = ProgressNotes::every(Duration::from_secs(30));
+        while step(&mut sync, guard, &mut notes).await?.is_some() {
+            sync.wait_for_changes().await;
+        }
+        guard.reduce_to(Unfinished::default()).await;
+        Ok(Report::new("etcd is the primary again, so it is no longer kept in step."))
+    }
+
+    pub async fn move_back(&self, guard: &mut Guard) -> Result<Report> {
+        let (clusters, quorate) = (&self.clusters, &self.clusters.quorate);
+        let checked = check(clusters).await?;
+        let has_moved = match checked.relation {
+            Relation::Promoted | Relation::Unrelated => false,
+            Relation::MovingBack => settle_demotion(clusters).await?.is_some(),
+            Relation::Following => true,
+            Relation::Empty | Relation::Occupied => {
+                bail!("the Quorate cluster is empty or is not a primary, so it cannot move back")
+            }
+        };
+        if has_moved {
+            fence::cancel_cutovers(clusters).await?;
+            open_etcd(clusters).await?;
+            switch_clients(self.switch_command.as_deref(), Side::Etcd).await?;
+            return Ok(Report::new("etcd is already the primary."));
+        }
+        let mut sync = EtcdSync::start(self, None).await.map_err(with_remedy)?;
+        guard.start().await?;
+        let mut notes = ProgressNotes::every(Duration::from_secs(2));
+        loop {
+            let backlog =
+                step(&mut sync, guard, &mut notes).await?.context("another command has moved back to etcd")?;
+            let is_ready = backlog <= BACKLOG_MAX && sync.has_current_users().await?;
+            if is_ready && fence::fences(clusters).await?.is_empty() {
+                break;
+            }
+            sync.wait_for_changes().await;
+        }
+
+        guard.announce(Step::Demoting).await?;
+        let paused_at = Instant::now();
+        let demote =
+            ReplicaDemoteRequest { successor: Some(Successor::Etcd(true)), leave_registers: self.leave_registers };
+        let drain = async {
+            let revision = quorate.send(ReplicaCall::Demote(demote)).await?.revision;
+            sync.finish(revision).await.map(|()| revision)
+        };
+        let revision = timeout(self.max_pause, drain).await.map_err(|_| self.pause_exceeded())?.map_err(with_remedy)?;
+        let attach = ReplicaFollowRequest {
+            source: Some(clusters.etcd.as_source()),
+            source_name: clusters.etcd.name.clone(),
+            etcd_revision: revision,
+            ..ReplicaFollowRequest::default()
+        };
+        let attached = quorate.send(ReplicaCall::Follow(attach)).await;
+        // The status decides, because the call may have taken effect in spite of an error.
+        let has_moved = settle_demotion(clusters).await?.is_some();
+        ensure!(
+            has_moved,
+            "Quorate was not attached to etcd: {}",
+            attached.err().map(|error| error.message).unwrap_or_default()
+        );
+        // The clients renew their own leases from here on.
+        drop(sync);
+        self.complete(guard, Side::Etcd, revision, paused_at).await
+    }
+}
+
+/// Takes one step, and retries after transient errors. Returns how many revisions etcd lacks, or `None` if etcd is the primary.
+async fn step(sync: &mut EtcdSync<'_>, guard: &mut Guard, notes: &mut ProgressNotes) -> Result<Option<i64>> {
+    loop {
+        match Box::pin(sync.step(guard)).await {
+            Ok(None) => return Ok(None),
+            Ok(Some(latest)) => {
+                let (revision, backlog) = (sync.revision(), (latest - sync.revision()).max(0));
+                let remedy = if backlog > BACKLOG_HIGH {
+                    ". If this number does not fall, reduce the rate of writes"
+                } else {
+                    ""
+                };
+                notes.note(|| format!("etcd is at revision {revision}, {backlog} behind Quorate{remedy}"));
+                return Ok(Some(backlog));
+            }
+            Err(error) if is_transient(&error) => note(&format!("retrying: {error}")),
+            Err(error) => return Err(with_remedy(error)),
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}

@@ -1,0 +1,70 @@
+//! `quoratectl replica follow` with an etcd source.
+
+use std::time::{Duration, Instant};
+
+use quorate_client::{Client, ClientConfig};
+use quorate_proto::quorate::v1::replica_status::Role;
+
+use super::check::{Relation, check, ensure_can_replace, not_empty};
+use super::compare::Comparison;
+use super::fence::{self, EtcdFence};
+use super::follower::EtcdFollower;
+use super::store::{Clusters, Result, Store};
+use crate::replica::{FollowReason, Progress};
+
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(3_600);
+/// A fence that is up for this long while the cluster is still a replica belongs to a migration whose machine has failed.
+const FENCE_AGE_MAX: Duration = Duration::from_secs(30);
+
+/// Follows etcd until an error occurs. Returns at once if the cluster has taken over from this etcd.
+pub(crate) async fn follow_etcd(
+    source: &ClientConfig,
+    replica: &Client,
+    reseed: bool,
+    progress: &Progress,
+) -> Result<()> {
+    let clusters = Clusters { etcd: Store::etcd(source).await?, quorate: Store::quorate(replica.clone()).await? };
+    let checked = check(&clusters).await?;
+    match checked.relation {
+        Relation::Promoted | Relation::MovingBack => return Ok(()),
+        Relation::Unrelated => return Err(not_empty()),
+        Relation::Occupied if !reseed => {
+            return Err(FollowReason::SourceChanged
+                .error("the cluster follows another source: pass --reseed to replace its data"));
+        }
+        Relation::Empty => ensure_can_replace(&clusters, &checked.status).await?,
+        Relation::Following | Relation::Occupied => {}
+    }
+    let result = Box::pin(follow(&clusters, reseed, progress)).await;
+    // A promotion ends the follower's work, whatever error it caused.
+    match clusters.quorate.status().await {
+        Ok(status) if status.role() != Role::Replica && !status.is_empty => Ok(()),
+        _ => result,
+    }
+}
+
+async fn follow(clusters: &Clusters, reseed: bool, progress: &Progress) -> Result<()> {
+    let mut follower = EtcdFollower::start(clusters, reseed, progress).await?;
+    // The first comparison detects an etcd that was restored while no follower ran.
+    let (mut comparison, mut compared_at) = (Comparison::new(), Instant::now());
+    let (mut seen, mut seen_at) = (Vec::<EtcdFence>::new(), Instant::now());
+    loop {
+        follower.step().await?;
+        if !comparison.is_done() {
+            follower.compare_page(&mut comparison).await?;
+            compared_at = Instant::now();
+            continue;
+        }
+        if compared_at.elapsed() >= COMPARISON_INTERVAL {
+            comparison = Comparison::new();
+        }
+        if seen_at.elapsed() >= FENCE_AGE_MAX {
+            let fences = fence::fences(clusters).await?;
+            if fences.iter().any(|fence| seen.contains(fence)) && fence::cancel_cutovers(clusters).await? {
+                quorate_process::note("lifted the fence that an unfinished migration had left on etcd");
+            }
+            (seen, seen_at) = (fences, Instant::now());
+        }
+        follower.wait_for_changes().await;
+    }
+}

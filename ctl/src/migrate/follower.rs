@@ -1,0 +1,286 @@
+//! Keeps a replica in step with etcd.
+//!
+//! A watch conveys only keys. Leases, users and compactions are polled. The replica holds all state, so a follower can stop at any
+//! moment, and several can run at once.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::{Duration, Instant, SystemTime};
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use quorate_proto::mvccpb::event::EventType;
+use quorate_proto::quorate::v1::replica_status::{Halt, Role};
+use quorate_proto::quorate::v1::{EtcdChange, EtcdUsers, ReplicaApplyRequest, ReplicaFollowRequest, ReplicaStatus};
+
+use super::compare::{Comparison, compare_keys};
+use super::feed::{ChangeFeed, Revision};
+use super::snapshot;
+use super::store::{Clusters, Result, Side};
+use crate::replica::{FollowError, FollowReason, Progress, ReplicaCall, upload_seed};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+/// Limits the rate of reads on etcd while changes keep arriving.
+const STEP_INTERVAL: Duration = Duration::from_millis(10);
+/// A revision must fit into one log entry of the replica.
+const REVISION_BYTES_MAX: usize = 14 << 20;
+/// The TTL for a lease that a key names, but that has already ended. The deletion of the key follows in the watch.
+pub(super) const ENDED_LEASE_TTL: i64 = 60;
+
+#[derive(Debug)]
+pub(super) struct EtcdFollower<'a> {
+    clusters: &'a Clusters,
+    progress: &'a Progress,
+    feed: ChangeFeed,
+    status: ReplicaStatus,
+    /// The TTLs of the leases that the replica has.
+    leases: BTreeMap<i64, i64>,
+    source_revision: i64,
+    polled_at: Option<Instant>,
+    /// The keys that were written since they were last compared, if they are being recorded.
+    written: Option<BTreeSet<Bytes>>,
+}
+
+impl<'a> EtcdFollower<'a> {
+    /// Attaches the replica, and copies etcd's data if the replica has none. With `reseed`, it also replaces the data of a replica
+    /// that cannot continue.
+    pub async fn start(clusters: &'a Clusters, reseed: bool, progress: &'a Progress) -> Result<EtcdFollower<'a>> {
+        let Clusters { etcd, quorate } = clusters;
+        let (source, before) = (etcd.as_source(), quorate.status().await?);
+        let replaces_source = reseed && before.role() == Role::Replica && before.source != Some(source);
+        let follow = ReplicaFollowRequest {
+            source: Some(source),
+            source_name: etcd.name.clone(),
+            discard_revision: replaces_source.then_some(before.revision),
+            ..ReplicaFollowRequest::default()
+        };
+        let mut status = quorate.send(ReplicaCall::Follow(follow)).await?;
+        let mut early_feed = None;
+        if status.position.is_none() || (reseed && status.halt() != Halt::None) {
+            progress.seeding();
+            early_feed = Some(ChangeFeed::open(etcd, etcd.revision().await?));
+            let chunks = stream::iter(snapshot::checkpoint(etcd).await?.map(Ok)).boxed();
+            upload_seed(&quorate.client, source, status.position.is_some(), chunks).await?;
+        }
+        let leases;
+        (status, leases) = quorate.status_with_leases().await?;
+        let feed = early_feed.filter(|feed| feed.position() <= status.revision);
+        let feed = feed.unwrap_or_else(|| ChangeFeed::open(etcd, status.revision));
+        Ok(EtcdFollower {
+            clusters,
+            progress,
+            feed,
+            status,
+            leases,
+            source_revision: 0,
+            polled_at: None,
+            written: None,
+        })
+    }
+
+    /// The last revision of etcd that this follower has seen in the replica.
+    pub fn revision(&self) -> i64 {
+        self.feed.position()
+    }
+
+    /// The version of etcd's users that the replica has.
+    pub fn auth_version(&self) -> u64 {
+        self.status.auth_revision
+    }
+
+    /// Applies everything that etcd has acknowledged so far, and polls the rest of its state if that is due.
+    pub async fn step(&mut self) -> Result<()> {
+        let is_due = self.polled_at.is_none_or(|at| at.elapsed() >= POLL_INTERVAL);
+        let result = if is_due { self.poll(false).await } else { self.catch_up().await };
+        self.record_halt(result).await
+    }
+
+    /// Like [`EtcdFollower::step`], but also reads the TTL of every lease again, because an ID may have been reused between two polls.
+    pub async fn refresh(&mut self) -> Result<()> {
+        let result = self.poll(true).await;
+        self.record_halt(result).await
+    }
+
+    pub async fn wait_for_changes(&mut self) {
+        tokio::time::sleep(STEP_INTERVAL).await;
+        self.feed.wait(IDLE_INTERVAL).await;
+    }
+
+    pub async fn compare_page(&mut self, comparison: &mut Comparison) -> Result<()> {
+        match comparison.next_page(self.clusters, self.revision()).await {
+            // A compaction has passed the revision. The next call reads the same page at a later one.
+            Err(error) if error.reason == FollowReason::LogGap => Ok(()),
+            result => self.record_halt(result).await,
+        }
+    }
+
+    /// Starts to record the keys for [`EtcdFollower::compare_written`].
+    pub fn record_written(&mut self) {
+        self.written = Some(BTreeSet::new());
+    }
+
+    /// Compares the keys that were written since the last call, and returns their number.
+    pub async fn compare_written(&mut self) -> Result<usize> {
+        let keys: Vec<Bytes> = self.written.iter().flatten().cloned().collect();
+        let count = keys.len();
+        let result = match compare_keys(self.clusters, self.revision(), keys).await {
+            Err(error) if error.reason == FollowReason::LogGap => {
+                Err(Side::Etcd.unavailable("a compaction interrupted the comparison"))
+            }
+            result => result,
+        };
+        self.record_halt(result).await?;
+        self.record_written();
+        Ok(count)
+    }
+
+    /// Copies the last changes of a fenced etcd, and verifies that the replica has everything. Returns the final revision.
+    pub async fn finish(&mut self) -> Result<i64> {
+        let Clusters { etcd, quorate } = self.clusters;
+        (self.status, self.leases) = quorate.status_with_leases().await?;
+        self.poll(false).await?;
+        self.compare_written().await?;
+        // A lease that still has keys is kept, so the replica's own list is the proof.
+        let (etcd_leases, (_, leases)) = tokio::try_join!(etcd.lease_ids(), quorate.status_with_leases())?;
+        match etcd_leases.iter().find(|id| !leases.contains_key(id)) {
+            Some(id) => Err(Side::Quorate.unavailable(format_args!("lease {id:x} has not been copied"))),
+            None => Ok(self.revision()),
+        }
+    }
+
+    async fn catch_up(&mut self) -> Result<()> {
+        let (asked_at, asked_time) = (Instant::now(), SystemTime::now());
+        let target = self.clusters.etcd.revision().await?;
+        self.source_revision = target;
+        if target < self.status.revision {
+            return Err(FollowReason::Diverged.error(format!(
+                "etcd is at revision {target}, below the replica's revision {}: it was restored or re-created",
+                self.status.revision
+            )));
+        }
+        let since_epoch = asked_time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        loop {
+            let batch = if self.feed.position() < target { self.feed.next_batch(target).await? } else { Vec::new() };
+            let is_last = self.feed.position() >= target;
+            let complete_us = if is_last { u64::try_from(since_epoch.as_micros()).unwrap_or(0) } else { 0 };
+            self.copy(batch, complete_us).await?;
+            self.progress.following(self.status.revision, target, is_last.then_some(asked_at));
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn copy(&mut self, mut batch: Vec<Revision>, complete_us: u64) -> Result<()> {
+        let puts = |batch: &[Revision]| {
+            let events =
+                batch.iter().flat_map(|revision| &revision.events).filter(|event| event.r#type() == EventType::Put);
+            events.filter_map(|event| event.kv.as_ref()).map(|kv| (kv.key.clone(), kv.lease)).collect::<Vec<_>>()
+        };
+        if let Some(written) = &mut self.written {
+            // Copy the keys, because a slice would keep its whole response in memory.
+            written.extend(puts(&batch).iter().map(|(key, _)| Bytes::copy_from_slice(key)));
+        }
+        loop {
+            // Another follower may have applied some of the revisions.
+            batch.retain(|revision| revision.number > self.status.revision);
+            if batch.first().is_some_and(|first| first.number != self.status.revision + 1) {
+                return Err(Side::Quorate.unavailable("another follower has replaced the replica's data"));
+            }
+            if let Some(large) = batch.iter().find(|revision| revision.size_bytes() > REVISION_BYTES_MAX) {
+                let problem = format!("revision {} of etcd changes too many keys to be copied by itself", large.number);
+                return Err(FollowReason::LogGap.error(problem));
+            }
+            let named = puts(&batch).into_iter().map(|(_, lease)| lease);
+            let new: BTreeSet<i64> = named.filter(|id| *id != 0 && !self.leases.contains_key(id)).collect();
+            let found = self.clusters.etcd.leases(new.iter().copied().collect()).await?;
+            let ttl = |id| found.get(&id).map_or(ENDED_LEASE_TTL, |lease| lease.granted_ttl);
+            let granted: HashMap<i64, i64> = new.into_iter().map(|id| (id, ttl(id))).collect();
+            let change = |revision: &Revision| EtcdChange { events: revision.events.clone(), ..EtcdChange::default() };
+            let mut changes: Vec<EtcdChange> = batch.iter().map(change).collect();
+            if let Some(first) = changes.first_mut() {
+                first.granted_leases.clone_from(&granted);
+            }
+            if self.apply(changes, complete_us).await? {
+                self.leases.extend(granted);
+                return Ok(());
+            }
+        }
+    }
+
+    /// Catches up, then copies what the watch does not convey.
+    async fn poll(&mut self, rereads_ttls: bool) -> Result<()> {
+        let etcd = &self.clusters.etcd;
+        // etcd lists leases locally. This call passes through its log, and so brings the member up to date first.
+        let auth_revision = etcd.auth_version().await?;
+        let listed = etcd.lease_ids().await?;
+        let ended_leases: Vec<i64> = self.leases.keys().filter(|id| !listed.contains(id)).copied().collect();
+        // The deletions of the ended leases' keys precede the revision that is read here.
+        self.catch_up().await?;
+        let unread = listed.into_iter().filter(|id| rereads_ttls || !self.leases.contains_key(id));
+        let ttls = etcd.leases(unread.collect()).await?.into_iter().map(|(id, lease)| (id, lease.granted_ttl));
+        let granted_leases: HashMap<i64, i64> = ttls.filter(|(id, ttl)| self.leases.get(id) != Some(ttl)).collect();
+        let compacted = etcd.compact_revision(self.status.compact_revision, self.revision()).await?;
+        let compact_revision = if compacted > self.status.compact_revision { compacted } else { 0 };
+        let mut change = EtcdChange { granted_leases, ended_leases, compact_revision, ..EtcdChange::default() };
+        if auth_revision > self.status.auth_revision {
+            change.users = Some(EtcdUsers { image: snapshot::users(etcd).await?.encode().into(), auth_revision });
+        }
+        if change != EtcdChange::default() {
+            while !self.apply(vec![change.clone()], 0).await? {}
+            self.leases.extend(change.granted_leases);
+            for id in &change.ended_leases {
+                self.leases.remove(id);
+            }
+        }
+        self.polled_at = Some(Instant::now());
+        Ok(())
+    }
+
+    fn request(&self) -> ReplicaApplyRequest {
+        ReplicaApplyRequest {
+            source: Some(self.clusters.etcd.as_source()),
+            after: self.status.position,
+            source_revision: self.source_revision,
+            ..ReplicaApplyRequest::default()
+        }
+    }
+
+    /// Returns false if the replica was at another position, so that the caller must build the changes again.
+    async fn apply(&mut self, changes: Vec<EtcdChange>, complete_us: u64) -> Result<bool> {
+        let (quorate, request) =
+            (&self.clusters.quorate, ReplicaApplyRequest { changes, complete_us, ..self.request() });
+        let after = request.after;
+        let response = quorate.check(ReplicaCall::Apply(request).send(&quorate.client).await)?;
+        self.status = response.status.unwrap_or_default();
+        if response.accepted {
+            return Ok(true);
+        }
+        refusal(&self.status, self.status.position != after).map_or(Ok(false), Err)
+    }
+
+    /// Stores a gap or a divergence in the replica's status, where it outlasts this process.
+    async fn record_halt(&self, result: Result<()>) -> Result<()> {
+        let Err(error) = result else { return Ok(()) };
+        let halt = match error.reason {
+            FollowReason::LogGap => Halt::Gap,
+            FollowReason::Diverged => Halt::Diverged,
+            _ => return Err(error),
+        };
+        let request = ReplicaApplyRequest { halt: halt.into(), problem: error.message.clone(), ..self.request() };
+        // The cause matters more to the caller than a failure to record it.
+        let _ = self.clusters.quorate.send(ReplicaCall::Apply(request)).await;
+        Err(error)
+    }
+}
+
+/// Explains why a replica did not accept changes. Returns `None` if another follower was merely faster.
+fn refusal(status: &ReplicaStatus, has_moved: bool) -> Option<FollowError> {
+    match (status.role(), status.halt()) {
+        (Role::Primary | Role::Fenced, _) => Some(Side::Quorate.unavailable("the cluster is no longer a replica")),
+        (_, Halt::Diverged) => Some(FollowReason::Diverged.error(&status.problem)),
+        _ if has_moved && status.position.is_some() => None,
+        (_, Halt::Gap) => Some(FollowReason::LogGap.error(&status.problem)),
+        _ => Some(Side::Quorate.unavailable(format_args!("the replica refused the changes. {}", status.problem))),
+    }
+}

@@ -1,0 +1,126 @@
+//! A second process that recovers if the migration is killed.
+//!
+//! The migration starts its own command line again as the guard, and announces each step on the guard's standard input before it takes
+//! the step. If the input ends while a step is unfinished, the guard recovers. The same command line gives the guard the same
+//! connections, including the port forwards of the kubectl plugin.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use quorate_process::note;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::process::{Child, ChildStdin, Command};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{sleep, timeout};
+
+use super::recovery::{Recovered, Step, Unfinished, settle_demotion, settle_promotion};
+use super::store::Clusters;
+use super::switch::{GUARD_VARIABLE, SwitchFailed};
+
+const READY: &str = "ready";
+const START_LIMIT: Duration = Duration::from_secs(60);
+/// How long a paused migration may overrun `--max-pause` before the guard takes it for frozen.
+const OVERRUN: Duration = Duration::from_secs(5);
+const ATTEMPTS: usize = 20;
+
+pub(super) fn is_guard() -> bool {
+    std::env::var_os(GUARD_VARIABLE).is_some()
+}
+
+/// The migration's end of the guard. Dropping it while a step is unfinished makes the guard recover.
+#[derive(Default, Debug)]
+pub(super) struct Guard {
+    process: Option<(Child, ChildStdin)>,
+    pub unfinished: Unfinished,
+    /// This process has committed a move.
+    pub has_moved: bool,
+}
+
+impl Guard {
+    /// Starts the process unless it is running, and waits until it has connected to both clusters.
+    pub async fn start(&mut self) -> Result<()> {
+        if let Some((child, _)) = &mut self.process
+            && child.try_wait()?.is_none()
+        {
+            return Ok(());
+        }
+        let started = async {
+            let mut command = Command::new(std::env::current_exe()?);
+            command.args(std::env::args_os().skip(1)).env(GUARD_VARIABLE, "1");
+            // In a group of its own, the guard survives a signal to the migration's whole group.
+            let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0).spawn()?;
+            let (input, output) = child.stdin.take().zip(child.stdout.take()).context("it has no pipes")?;
+            let line = timeout(START_LIMIT, BufReader::new(output).lines().next_line()).await??;
+            ensure!(line.as_deref() == Some(READY), "it exited");
+            Ok((child, input))
+        };
+        self.process = Some(started.await.context("cannot start the guard process")?);
+        Ok(())
+    }
+
+    pub async fn announce(&mut self, step: Step) -> Result<()> {
+        self.send(Unfinished { step, ..self.unfinished }).await
+    }
+
+    pub async fn announce_replay(&mut self) -> Result<()> {
+        self.send(Unfinished { is_replaying: true, ..self.unfinished }).await
+    }
+
+    /// Tells the guard that less is left to recover.
+    pub async fn reduce_to(&mut self, unfinished: Unfinished) {
+        // A guard that has died cannot repeat a recovery, so it need not be told.
+        let _ = self.send(unfinished).await;
+        self.unfinished = unfinished;
+    }
+
+    /// If the guard has died, the step is not recorded, and the caller must not take it.
+    async fn send(&mut self, unfinished: Unfinished) -> Result<()> {
+        let (_, input) = self.process.as_mut().context("the guard process has not been started")?;
+        let line = format!("{}\n", serde_json::to_string(&unfinished)?);
+        input.write_all(line.as_bytes()).await.context("the guard process has exited")?;
+        self.unfinished = unfinished;
+        Ok(())
+    }
+}
+
+/// The guard process.
+pub(super) async fn serve(clusters: &Clusters, switch_command: Option<&str>, max_pause: Duration) -> Result<()> {
+    // A service manager signals both processes at once. The guard ends only with its input.
+    let _ignored = [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?, signal(SignalKind::hangup())?];
+    crate::OutputFormat::Simple.print(READY, &serde_json::Value::Null)?;
+    let (mut lines, mut unfinished) = (BufReader::new(tokio::io::stdin()).lines(), Unfinished::default());
+    loop {
+        match timeout(max_pause + OVERRUN, lines.next_line()).await {
+            Ok(Ok(Some(line))) => unfinished = serde_json::from_str(&line)?,
+            Ok(_) => break,
+            // The migration may wake up, so only actions that Quorate's log orders against its commit are safe.
+            Err(_) => match unfinished.step {
+                Step::Idle => {}
+                Step::Fencing(cutover) | Step::Promoting(cutover) => drop(settle_promotion(clusters, cutover).await),
+                Step::Demoting => drop(settle_demotion(clusters).await),
+            },
+        }
+    }
+    if unfinished != Unfinished::default() && recover(unfinished, clusters, switch_command).await? == Recovered::Undone
+    {
+        unfinished.undo_late_request(clusters).await?;
+    }
+    Ok(())
+}
+
+async fn recover(unfinished: Unfinished, clusters: &Clusters, switch_command: Option<&str>) -> Result<Recovered> {
+    let mut attempt = 1;
+    loop {
+        match unfinished.recover(clusters, switch_command).await {
+            Ok(recovered) => {
+                note(&format!("guard: the migration has stopped. {}", unfinished.describe(recovered)));
+                return Ok(recovered);
+            }
+            Err(error) if attempt == ATTEMPTS || error.is::<SwitchFailed>() => return Err(error),
+            Err(error) => note(&format!("guard: the migration has stopped, and recovery will be retried: {error:#}")),
+        }
+        attempt += 1;
+        sleep(Duration::from_secs(1)).await;
+    }
+}

@@ -1,0 +1,65 @@
+//! Revives leases that ran out while etcd was fenced.
+//!
+//! etcd cannot renew such a lease, and would revoke it as soon as the fence is lifted. The deletion of its keys would use up a revision
+//! that belongs to Quorate's history. Only a change of leader gives every lease its full TTL again.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use quorate_client::ClientConfig;
+use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
+use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::etcdserverpb::{MemberListRequest, MoveLeaderRequest};
+
+use super::store::{Store, call};
+
+/// A renewal of an expired lease never returns.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) async fn revive_leases(etcd: &Store, config: &ClientConfig) -> Result<()> {
+    if lapsed_lease(etcd).await?.is_none() {
+        return Ok(());
+    }
+    for url in config.urls()? {
+        // A member that is down is not the leader.
+        if let Ok(member) = Store::etcd(&ClientConfig { endpoints: vec![url], ..config.clone() }).await
+            && member.cluster_id == etcd.cluster_id
+            && resign(&member).await?
+        {
+            quorate_process::note("moved etcd's leadership, to revive the leases that expired under the fence");
+            break;
+        }
+    }
+    let Some(id) = lapsed_lease(etcd).await? else { return Ok(()) };
+    bail!(
+        "lease {id:x} expired while etcd was fenced, and only a change of leader can revive it. List every member in --source-endpoints, \
+         or restart etcd's leader and run this command again before the lease expires. etcd is still fenced"
+    )
+}
+
+/// Returns a lease that has keys and can no longer be renewed.
+async fn lapsed_lease(etcd: &Store) -> Result<Option<i64>> {
+    let leases = etcd.leases(etcd.lease_ids().await?.into_iter().collect()).await?;
+    for (id, _) in leases.into_iter().filter(|(_, lease)| lease.ttl <= 0) {
+        let has_keys = etcd.lease(id, true).await?.is_some_and(|lease| !lease.keys.is_empty());
+        if has_keys && etcd.with_timeout(RENEWAL_TIMEOUT).renew(&[id]).await.is_err() {
+            return Ok(Some(id));
+        }
+    }
+    Ok(None)
+}
+
+/// If this member is the leader and there is another voter, transfers the leadership and returns true.
+async fn resign(member: &Store) -> Result<bool> {
+    let status = member.member_status().await?;
+    if status.header.unwrap_or_default().member_id != status.leader {
+        return Ok(false);
+    }
+    let members = member.check(call!(member, ClusterClient::member_list, MemberListRequest::default()))?.members;
+    for other in members.iter().filter(|other| other.id != status.leader && !other.is_learner) {
+        if call!(member, MaintenanceClient::move_leader, MoveLeaderRequest { target_id: other.id }).is_ok() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

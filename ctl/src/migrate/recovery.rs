@@ -1,0 +1,212 @@
+//! What must happen if a migration stops in the middle of a step.
+//!
+//! Each direction has one commit point in Quorate's log: the promotion, or the attachment to etcd. Recovery undoes a move that has not
+//! reached it, and completes a move that has. Every action is safe to repeat, also beside a process that is still running.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use quorate_proto::etcdserverpb::LeaseRevokeRequest;
+use quorate_proto::etcdserverpb::lease_client::LeaseClient;
+use quorate_proto::quorate::v1::{ReplicaResumeRequest, ReplicaStatus};
+use serde::{Deserialize, Serialize};
+
+use super::check::{Relation, relation};
+use super::fence::{self, CorruptAlarms, EtcdFence};
+use super::store::{Clusters, Side, Store, call};
+use super::switch::switch_clients;
+use crate::replica::ReplicaCall;
+
+/// A lease without keys on etcd. Its holder is the only process that replays revisions there. The ID is "QUORATE" in ASCII.
+pub(super) const REPLAY_LEASE: i64 = 0x51_55_4F_52_41_54_45;
+
+/// A request whose sender has stopped may still take effect during this time.
+const IN_FLIGHT: Duration = Duration::from_secs(2);
+
+/// The step that a process has announced. The step may or may not have taken effect.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(super) enum Step {
+    #[default]
+    Idle,
+    /// Fencing etcd for this cutover. No promotion has been requested.
+    Fencing(u64),
+    Promoting(u64),
+    /// Demoting Quorate and moving back to etcd.
+    Demoting,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(super) struct Unfinished {
+    pub step: Step,
+    /// The process keeps etcd in step, so etcd is not fenced.
+    pub is_replaying: bool,
+}
+
+/// The cluster that accepts writes after a recovery.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Recovered {
+    /// The clients' cluster serves as before.
+    Undone,
+    /// The move had been committed, and the clients have been switched to this side.
+    Completed(Side),
+}
+
+impl Unfinished {
+    /// Call this only if the process that announced the step can no longer continue it.
+    pub async fn recover(self, clusters: &Clusters, switch_command: Option<&str>) -> Result<Recovered> {
+        let Clusters { etcd, quorate } = clusters;
+        let primary = match self.step {
+            Step::Idle => None,
+            // Quorate is not needed here, so its failure cannot keep etcd fenced.
+            Step::Fencing(cutover) => EtcdFence::new(quorate.cluster_id, cutover).lift(etcd).await.map(|()| None)?,
+            Step::Promoting(cutover) => settle_promotion(clusters, cutover).await?,
+            Step::Demoting => settle_demotion(clusters).await?,
+        };
+        if self.is_replaying && primary != Some(Side::Etcd) {
+            stop_replaying(clusters).await?;
+        }
+        let Some(side) = primary else { return Ok(Recovered::Undone) };
+        switch_clients(switch_command, side).await?;
+        Ok(Recovered::Completed(side))
+    }
+
+    /// Undoes the step again after a while, because its fence or demotion may have been in flight during the first recovery.
+    pub async fn undo_late_request(self, clusters: &Clusters) -> Result<()> {
+        let fence = match self.step {
+            Step::Idle | Step::Promoting(_) => return Ok(()),
+            Step::Fencing(cutover) => Some(EtcdFence::new(clusters.quorate.cluster_id, cutover)),
+            Step::Demoting => None,
+        };
+        tokio::time::sleep(IN_FLIGHT).await;
+        match fence {
+            Some(fence) => Ok(fence.lift(&clusters.etcd).await?),
+            None => settle_demotion(clusters).await.map(drop),
+        }
+    }
+
+    pub fn describe(self, recovered: Recovered) -> &'static str {
+        match (recovered, self.step) {
+            (Recovered::Completed(Side::Etcd), _) => "etcd is the primary.",
+            (Recovered::Completed(Side::Quorate), _) => {
+                "Quorate is the primary, and etcd is fenced. Run the command again to check for clients that are left on etcd."
+            }
+            (Recovered::Undone, Step::Fencing(_) | Step::Promoting(_)) => {
+                "The fence is lifted, and etcd serves as before."
+            }
+            (Recovered::Undone, _) if self.is_replaying => {
+                "Quorate is the primary. etcd is fenced and no longer kept in step."
+            }
+            (Recovered::Undone, _) => "Quorate is the primary.",
+        }
+    }
+}
+
+/// Returns the new primary if the promotion took effect. Otherwise makes sure that it never will, and lifts the fence.
+pub(super) async fn settle_promotion(clusters: &Clusters, cutover: u64) -> Result<Option<Side>> {
+    let Clusters { etcd, quorate } = clusters;
+    let mut status = quorate.status().await?;
+    if relation(&status, etcd.cluster_id) == Relation::Following && status.cutover == cutover {
+        // This call fails if the promotion comes first. The status tells which of the two took effect.
+        let cancelled = fence::new_cutover(quorate).await;
+        status = quorate.status().await?;
+        if relation(&status, etcd.cluster_id) == Relation::Following {
+            cancelled?;
+        }
+    }
+    match relation(&status, etcd.cluster_id) {
+        Relation::Promoted => Ok(Some(Side::Quorate)),
+        Relation::Following => Ok(EtcdFence::new(quorate.cluster_id, cutover).lift(etcd).await.map(|()| None)?),
+        _ => bail!("another command has changed the role of the Quorate cluster to {:?}", status.role()),
+    }
+}
+
+/// Returns the new primary if Quorate has been attached to etcd. Otherwise makes Quorate the primary again.
+pub(super) async fn settle_demotion(clusters: &Clusters) -> Result<Option<Side>> {
+    let Clusters { etcd, quorate } = clusters;
+    let related = |status: &ReplicaStatus| relation(status, etcd.cluster_id);
+    let mut status = quorate.status().await?;
+    if related(&status) == Relation::MovingBack {
+        let resume = ReplicaResumeRequest { token: status.token.clone(), ..ReplicaResumeRequest::default() };
+        let resumed = quorate.send(ReplicaCall::Resume(resume)).await;
+        status = quorate.status().await?;
+        if related(&status) == Relation::MovingBack {
+            resumed?;
+        }
+    }
+    if related(&status) != Relation::Following {
+        return Ok(None);
+    }
+    open_etcd(clusters).await?;
+    Ok(Some(Side::Etcd))
+}
+
+pub(super) async fn release_replay_lease(etcd: &Store) -> super::store::Result<()> {
+    match call!(etcd, LeaseClient::lease_revoke, LeaseRevokeRequest { id: REPLAY_LEASE }) {
+        Err(error) if error.reason() == quorate_client::Reason::LeaseNotFound => Ok(()),
+        result => etcd.check(result).map(drop),
+    }
+}
+
+/// Prepares etcd for clients after the move back. Once the replay lease is gone, [`stop_replaying`] leaves no fence behind.
+pub(super) async fn open_etcd(clusters: &Clusters) -> Result<()> {
+    if release_replay_lease(&clusters.etcd).await.is_err() {
+        fence::cancel_cutovers(clusters).await?;
+        release_replay_lease(&clusters.etcd).await?;
+    }
+    Ok(())
+}
+
+/// Fences etcd, so that no lease expires and no client writes there until the replay resumes.
+async fn stop_replaying(clusters: &Clusters) -> Result<()> {
+    let etcd = &clusters.etcd;
+    let fence = EtcdFence::new(clusters.quorate.cluster_id, 0);
+    let fenced = async {
+        // Without the lease, a move back may have given etcd to the clients.
+        if etcd.lease(REPLAY_LEASE, false).await?.is_some() {
+            fence.raise(etcd).await?;
+            if etcd.lease(REPLAY_LEASE, false).await?.is_none() {
+                fence.lift(etcd).await?;
+            }
+        }
+        Ok::<_, anyhow::Error>(())
+    };
+    fenced.await.context("cannot fence etcd again")
+}
+
+/// `migrate abort`. Returns what it did.
+pub(super) async fn abort(clusters: &Clusters) -> Result<&'static str> {
+    let status = clusters.quorate.status().await?;
+    match relation(&status, clusters.etcd.cluster_id) {
+        Relation::Following => {
+            let was_fenced = fence::cancel_cutovers(clusters).await?;
+            if status.position.is_none() {
+                clusters.quorate.send(ReplicaCall::Resume(ReplicaResumeRequest::default())).await?;
+                return Ok("etcd is the primary. The Quorate cluster is empty and accepts writes again.");
+            }
+            Ok(if was_fenced {
+                "Lifted the fence: etcd is the primary. The Quorate cluster keeps its copy as a read-only replica."
+            } else {
+                "etcd is the primary and is not fenced. The Quorate cluster keeps its copy as a read-only replica."
+            })
+        }
+        Relation::MovingBack => match settle_demotion(clusters).await? {
+            None => Ok("Cancelled the move back: Quorate is the primary again."),
+            Some(_) => bail!("the move back has been committed: run `migrate back` again to switch the clients"),
+        },
+        Relation::Promoted => bail!("Quorate has been promoted, so the move cannot be aborted: use `migrate back`"),
+        Relation::Empty | Relation::Unrelated | Relation::Occupied => {
+            bail!("no migration from this etcd to this Quorate cluster is in progress")
+        }
+    }
+}
+
+/// `migrate abort --force`, for a Quorate cluster that is lost.
+pub(super) async fn force_open(etcd: &Store) -> Result<String> {
+    let fences = CorruptAlarms::read(etcd).await?.fences();
+    fence::lift_all(etcd, &fences).await?;
+    let (revision, done) =
+        (etcd.revision().await?, if fences.is_empty() { "No migration had fenced etcd" } else { "Lifted the fence" });
+    Ok(format!(
+        "{done}. etcd is at revision {revision} and lacks any later write to Quorate. Keep all clients away from Quorate."
+    ))
+}

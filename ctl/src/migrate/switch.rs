@@ -1,0 +1,45 @@
+//! Runs the user's command that points the clients' address at the new primary.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use super::store::Side;
+
+/// Set for the guard process. A switch command that calls `quoratectl` must not inherit it.
+pub(super) const GUARD_VARIABLE: &str = "QUORATE_MIGRATE_GUARD";
+const TIME_LIMIT: Duration = Duration::from_secs(120);
+
+/// The move is committed, but the clients may still be on the old cluster.
+#[derive(thiserror::Error, Debug)]
+#[error(
+    "{to} is the primary, but --switch-command failed: {cause:#}. Point the clients at {to}, or run the command again"
+)]
+pub(super) struct SwitchFailed {
+    to: Side,
+    cause: anyhow::Error,
+}
+
+/// Without a command, asks the user to switch the clients.
+pub(super) async fn switch_clients(command: Option<&str>, to: Side) -> Result<(), SwitchFailed> {
+    let Some(command) = command else {
+        quorate_process::note(&format!(
+            "Point the clients at {to} now, and close their connections to the other cluster."
+        ));
+        return Ok(());
+    };
+    let run = async {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", command]).env("QUORATE_MIGRATE_TO", to.to_string().to_lowercase()).env_remove(GUARD_VARIABLE);
+        // Standard output is reserved for the result.
+        let status = shell.stdin(Stdio::null()).stdout(std::io::stderr()).kill_on_drop(true).status();
+        let status =
+            timeout(TIME_LIMIT, status).await.with_context(|| format!("it did not finish within {TIME_LIMIT:?}"))??;
+        ensure!(status.success(), "it ended with {status}");
+        Ok(())
+    };
+    run.await.map_err(|cause| SwitchFailed { to, cause })
+}
