@@ -1,7 +1,8 @@
 //! The data structures that hold the state. They do not apply commands.
 
 pub mod catalog;
+mod key_usage;
 pub(crate) mod leases;
 pub(crate) mod state;
 pub mod store;
-mod tree;
+pub(crate) mod tree;

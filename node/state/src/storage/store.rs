@@ -13,6 +13,7 @@ use super::tree::{Builder, KeyTree, KeyVersions};
 use crate::model::kv::{FROM_KEY, KeyRange};
 use crate::model::version::KeyValue;
 
+pub use super::key_usage::KeyUsage;
 pub use crate::model::version::ChangePosition;
 
 /// A multi-version key store. Cloning takes O(1), and later changes do not affect the clone.
@@ -29,6 +30,15 @@ pub trait Store: Clone + Default + Send + Sync {
     /// The number of versions that [`Store::scan`] returns.
     fn count(&self, range: &KeyRange, revision: i64) -> usize {
         self.scan(range, revision).count()
+    }
+
+    /// The keys and bytes that `range` holds now. [`TreeStore`] computes them in O(log n).
+    fn usage(&self, range: &KeyRange) -> KeyUsage {
+        let usage_of = |version: &Arc<KeyValue>| match self.latest(&version.key) {
+            Some(newest) if newest.at() == version.at() => KeyUsage::of_newest(version),
+            _ => KeyUsage::of_history(version.size_bytes()),
+        };
+        self.versions(None).filter(|version| range.contains(&version.key)).map(usage_of).sum()
     }
 
     /// Every retained version after `after`, in ascending order of (key, revision).
@@ -76,7 +86,7 @@ impl RemovedVersions {
     }
 }
 
-/// The production store: a B+ tree of keys with subtree counts, and a log of changes. Both are persistent data structures.
+/// The production store: a B+ tree of keys with subtree sums, and a log of changes. Both are persistent data structures.
 ///
 /// # Invariants
 /// - `keys` holds every retained version. A key is removed when its final tombstone is compacted.
@@ -109,6 +119,10 @@ impl TreeStore {
     /// The newest version of each key in `range`, tombstones included: the entries that a scan visits at any revision.
     pub(crate) fn newest<'a>(&'a self, range: &KeyRange) -> impl Iterator<Item = &'a Arc<KeyValue>> {
         self.keys.range(Bound::Included(&range.key), end_of(range)).map(|entry| &entry.newest)
+    }
+
+    pub(crate) fn tree(&self) -> &KeyTree {
+        &self.keys
     }
 
     /// The first unpruned change.
@@ -159,6 +173,13 @@ impl Store for TreeStore {
         } else {
             self.scan(range, revision).count()
         }
+    }
+
+    fn usage(&self, range: &KeyRange) -> KeyUsage {
+        if range.is_empty() {
+            return KeyUsage::default();
+        }
+        self.keys.usage_before(end_of(range)) - self.keys.usage_before(Bound::Excluded(&range.key))
     }
 
     fn versions<'a>(&'a self, after: Option<(&'a [u8], i64)>) -> impl Iterator<Item = &'a Arc<KeyValue>> {

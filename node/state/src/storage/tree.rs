@@ -1,10 +1,10 @@
-//! A persistent B+ tree that maps keys to their versions and counts live keys.
+//! A persistent B+ tree that maps keys to their versions, and sums their number and size.
 //!
 //! A clone shares every node, and a change copies only the shared nodes on its path. It differs from a standard ordered map in
 //! two ways:
 //!
-//! - Each branch stores the number of live keys below it, so counting a range takes O(log n). Every page of a paginated list
-//!   needs that count.
+//! - Each branch stores the number of live keys and the bytes below each child, so measuring a range takes O(log n). Every page
+//!   of a paginated list needs the count, and usage reports and prefix quotas need the bytes.
 //! - Each node stores, for each key, the eight bytes after the node's common prefix. A search compares these integers and
 //!   dereferences only one or two keys, each of which costs a cache miss.
 //!
@@ -17,6 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imbl::Vector;
 
+use super::key_usage::KeyUsage;
 use crate::model::version::KeyValue;
 
 /// Maximum entries per leaf. Changing a shared leaf copies all of them.
@@ -45,17 +46,20 @@ pub(crate) struct KeyVersions {
 /// The replaced versions of a key, oldest first.
 ///
 /// # Invariants
-/// - `long_ago` is `None` rather than empty, and everything in it is older than what is in `recent`.
+/// - `long_ago` is `None` rather than empty, and its versions are older than those in `recent`.
+/// - `bytes` is the size of all these versions.
 #[derive(Clone, Default, Debug)]
 struct OlderVersions {
     long_ago: Option<Arc<Vector<Arc<KeyValue>>>>,
     recent: Vec<Arc<KeyValue>>,
+    bytes: u64,
 }
 
 impl OlderVersions {
     fn of(mut versions: Vec<Arc<KeyValue>>) -> OlderVersions {
+        let bytes = versions.iter().map(|version| version.size_bytes()).sum();
         let recent = versions.split_off(versions.len().saturating_sub(RECENT_MAX));
-        OlderVersions { long_ago: (!versions.is_empty()).then(|| Arc::new(versions.into())), recent }
+        OlderVersions { long_ago: (!versions.is_empty()).then(|| Arc::new(versions.into())), recent, bytes }
     }
 
     fn long_ago_len(&self) -> usize {
@@ -81,15 +85,17 @@ impl OlderVersions {
         if self.recent.len() == RECENT_MAX {
             Arc::make_mut(self.long_ago.get_or_insert_default()).extend(self.recent.drain(..));
         }
+        self.bytes += version.size_bytes();
         self.recent.push(version);
     }
 
-    fn pop_oldest(&mut self) {
-        let Some(long_ago) = &mut self.long_ago else { return drop(self.recent.remove(0)) };
-        Arc::make_mut(long_ago).pop_front();
-        if long_ago.is_empty() {
-            self.long_ago = None;
-        }
+    /// Returns the size of the removed version.
+    fn pop_oldest(&mut self) -> u64 {
+        let from_long_ago = self.long_ago.as_mut().and_then(|versions| Arc::make_mut(versions).pop_front());
+        let freed = from_long_ago.unwrap_or_else(|| self.recent.remove(0)).size_bytes();
+        self.long_ago.take_if(|versions| versions.is_empty());
+        self.bytes -= freed;
+        freed
     }
 }
 
@@ -99,8 +105,8 @@ impl KeyVersions {
         KeyVersions { newest, older: (!older.is_empty()).then(|| Arc::new(OlderVersions::of(older))) }
     }
 
-    fn living(&self) -> usize {
-        usize::from(!self.newest.is_tombstone())
+    fn usage(&self) -> KeyUsage {
+        KeyUsage::of_newest(&self.newest) + KeyUsage::of_history(self.older.as_ref().map_or(0, |older| older.bytes))
     }
 
     /// The newest version at or before `revision`.
@@ -136,12 +142,14 @@ impl KeyVersions {
         }
     }
 
-    fn forget_oldest(&mut self) {
-        let older = self.older.as_mut().expect("there is a version to forget");
-        Arc::make_mut(older).pop_oldest();
+    /// Returns the size of the removed version.
+    fn forget_oldest(&mut self) -> u64 {
+        let older = self.older.as_mut().expect("the key has a replaced version");
+        let freed = Arc::make_mut(older).pop_oldest();
         if older.len() == 0 {
             self.older = None;
         }
+        freed
     }
 }
 
@@ -164,12 +172,12 @@ struct Leaf {
 
 /// # Invariants
 /// - `lowest[i]` is at or below every key of child `i` and above every key of child `i - 1`.
-/// - `living[i]` is the number of live keys in child `i`.
+/// - `sums[i]` is the usage of all keys in child `i`.
 #[derive(Clone, Debug)]
 struct Branch {
     lowest: Arc<Lowest>,
     children: Vec<Arc<TreeNode>>,
-    living: Vec<usize>,
+    sums: Vec<KeyUsage>,
 }
 
 /// The lower bounds of a branch's children. Copies of the branch share them, because most changes do not move them.
@@ -183,7 +191,7 @@ struct Lowest {
 ///
 /// # Invariants
 /// - All keys begin with the same `shared` bytes.
-/// - `heads[i]` is [`head`] of key `i` after those.
+/// - `heads[i]` is [`head`] of key `i` without those shared bytes.
 #[derive(Clone, Default, Debug)]
 struct Heads {
     shared: usize,
@@ -290,8 +298,8 @@ impl Leaf {
 }
 
 impl Branch {
-    fn of(keys: Vec<Bytes>, children: Vec<Arc<TreeNode>>, living: Vec<usize>) -> Branch {
-        Branch { lowest: Arc::new(Lowest::of(keys)), children, living }
+    fn of(keys: Vec<Bytes>, children: Vec<Arc<TreeNode>>, sums: Vec<KeyUsage>) -> Branch {
+        Branch { lowest: Arc::new(Lowest::of(keys)), children, sums }
     }
 
     /// The index of the child that has `key` or would receive it.
@@ -311,7 +319,7 @@ impl Branch {
 
     fn drop_child(&mut self, at: usize) {
         self.children.remove(at);
-        self.living.remove(at);
+        self.sums.remove(at);
         self.edit_lowest(|keys| drop(keys.remove(at)));
     }
 
@@ -327,7 +335,7 @@ impl Branch {
             return;
         }
         let merged = TreeNode::merge(a, b);
-        self.living[left] += self.living[left + 1];
+        self.sums[left] = self.sums[left] + self.sums[left + 1];
         self.children[left] = Arc::new(merged);
         self.drop_child(left + 1);
     }
@@ -342,9 +350,9 @@ impl Lowest {
 /// The effect of an insertion on a subtree.
 struct Inserted {
     replaced: bool,
-    /// 1 if the key was live before the insertion, otherwise 0. `living_after` is the same afterwards.
-    living_before: usize,
-    living_after: usize,
+    /// The usage of the key before and after the insertion.
+    before: KeyUsage,
+    after: KeyUsage,
     /// The upper part, if the node had to split.
     split: Option<(Bytes, Arc<TreeNode>)>,
 }
@@ -364,10 +372,10 @@ impl TreeNode {
         }
     }
 
-    fn living(&self) -> usize {
+    fn usage(&self) -> KeyUsage {
         match self {
-            TreeNode::Leaf(leaf) => leaf.entries.iter().map(KeyVersions::living).sum(),
-            TreeNode::Branch(branch) => branch.living.iter().sum(),
+            TreeNode::Leaf(leaf) => leaf.entries.iter().map(KeyVersions::usage).sum(),
+            TreeNode::Branch(branch) => branch.sums.iter().copied().sum(),
         }
     }
 
@@ -380,7 +388,7 @@ impl TreeNode {
             (TreeNode::Branch(a), TreeNode::Branch(b)) => {
                 let keys = [&a.lowest.keys[..], &b.lowest.keys[..]].concat();
                 let children = [&a.children[..], &b.children[..]].concat();
-                TreeNode::Branch(Branch::of(keys, children, [&a.living[..], &b.living[..]].concat()))
+                TreeNode::Branch(Branch::of(keys, children, [&a.sums[..], &b.sums[..]].concat()))
             }
             (TreeNode::Leaf(_), TreeNode::Branch(_)) | (TreeNode::Branch(_), TreeNode::Leaf(_)) => {
                 unreachable!("neighbours are equally deep")
@@ -401,7 +409,8 @@ impl TreeNode {
             TreeNode::Branch(branch) => {
                 let at = branch.child_of(key);
                 let removed = branch.children[at].remove(key)?;
-                assert_eq!(removed.living(), 0, "a removed key ends with a tombstone");
+                assert!(removed.newest.is_tombstone(), "a removed key ends with a tombstone");
+                branch.sums[at] -= removed.usage();
                 if branch.children[at].len() == 0 {
                     branch.drop_child(at);
                 } else {
@@ -412,15 +421,18 @@ impl TreeNode {
         }
     }
 
-    fn forget_oldest(self: &mut Arc<TreeNode>, key: &[u8]) {
+    /// Returns the size of the removed version.
+    fn forget_oldest(self: &mut Arc<TreeNode>, key: &[u8]) -> u64 {
         match Arc::make_mut(self) {
             TreeNode::Leaf(leaf) => {
                 let at = leaf.search(key).expect("the key has an entry");
-                leaf.entries[at].forget_oldest();
+                leaf.entries[at].forget_oldest()
             }
             TreeNode::Branch(branch) => {
                 let at = branch.child_of(key);
-                branch.children[at].forget_oldest(key);
+                let freed = branch.children[at].forget_oldest(key);
+                branch.sums[at].history_bytes -= freed;
+                freed
             }
         }
     }
@@ -428,22 +440,22 @@ impl TreeNode {
 
 impl Leaf {
     fn insert_version(&mut self, version: Arc<KeyValue>) -> Inserted {
-        let living_after = usize::from(!version.is_tombstone());
         let at = match self.search(&version.key) {
             Ok(at) => {
-                let living_before = self.entries[at].living();
+                let before = self.entries[at].usage();
                 self.entries[at].push(version);
-                return Inserted { replaced: true, living_before, living_after, split: None };
+                return Inserted { replaced: true, before, after: self.entries[at].usage(), split: None };
             }
             Err(at) => at,
         };
+        let after = KeyUsage::of_newest(&version);
         self.insert(at, KeyVersions { newest: version, older: None });
         let split = (self.entries.len() > LEAF_MAX).then(|| {
             let upper = self.entries.split_off(split_point(self.entries.len(), at));
             self.heads = Heads::of(self.entries.len(), |at| &self.entries[at].newest.key);
             (upper[0].newest.key.clone(), Arc::new(TreeNode::Leaf(Leaf::of(upper))))
         });
-        Inserted { replaced: false, living_before: 0, living_after, split }
+        Inserted { replaced: false, before: KeyUsage::default(), after, split }
     }
 }
 
@@ -455,11 +467,11 @@ impl Branch {
             self.edit_lowest(|keys| keys[at] = lowest);
         }
         let mut inserted = self.children[at].insert(version);
-        self.living[at] = self.living[at] + inserted.living_after - inserted.living_before;
+        self.sums[at] = self.sums[at] + inserted.after - inserted.before;
         if let Some((lowest, upper)) = inserted.split.take() {
-            let moved = upper.living();
-            self.living[at] -= moved;
-            self.living.insert(at + 1, moved);
+            let moved = upper.usage();
+            self.sums[at] -= moved;
+            self.sums.insert(at + 1, moved);
             self.children.insert(at + 1, upper);
             self.edit_lowest(|keys| keys.insert(at + 1, lowest));
             inserted.split = (self.children.len() > BRANCH_MAX).then(|| self.split(at + 1));
@@ -470,10 +482,10 @@ impl Branch {
     fn split(&mut self, grew_at: usize) -> (Bytes, Arc<TreeNode>) {
         let point = split_point(self.children.len(), grew_at);
         let upper = self.children.split_off(point);
-        let living = self.living.split_off(point);
+        let sums = self.sums.split_off(point);
         let mut upper_keys = Vec::new();
         self.edit_lowest(|keys| upper_keys = keys.split_off(point));
-        (upper_keys[0].clone(), Arc::new(TreeNode::Branch(Branch::of(upper_keys, upper, living))))
+        (upper_keys[0].clone(), Arc::new(TreeNode::Branch(Branch::of(upper_keys, upper, sums))))
     }
 }
 
@@ -490,11 +502,11 @@ pub(crate) struct Builder {
     leaves: TreeLevel,
 }
 
-/// The nodes at one depth, each with its lowest key and its number of live keys.
-type TreeLevel = Vec<(Bytes, Arc<TreeNode>, usize)>;
+/// The nodes at one depth, each with its lowest key and its usage.
+type TreeLevel = Vec<(Bytes, Arc<TreeNode>, KeyUsage)>;
 
 impl Builder {
-    /// Adds an entry whose key is above all before it.
+    /// Adds an entry. Its key must be above those of all earlier entries.
     pub fn push(&mut self, entry: KeyVersions) {
         if self.entries.capacity() == 0 {
             self.entries.reserve_exact(LEAF_BUILT);
@@ -507,8 +519,8 @@ impl Builder {
 
     fn end_leaf(&mut self) {
         let entries = std::mem::take(&mut self.entries);
-        let (lowest, living) = (entries[0].newest.key.clone(), entries.iter().map(KeyVersions::living).sum());
-        self.leaves.push((lowest, Arc::new(TreeNode::Leaf(Leaf::of(entries))), living));
+        let (lowest, usage) = (entries[0].newest.key.clone(), entries.iter().map(KeyVersions::usage).sum());
+        self.leaves.push((lowest, Arc::new(TreeNode::Leaf(Leaf::of(entries))), usage));
     }
 
     pub fn finish(mut self) -> KeyTree {
@@ -522,14 +534,14 @@ impl Builder {
             let mut nodes = level.into_iter();
             let mut above = TreeLevel::with_capacity(branches);
             while nodes.len() > 0 {
-                let (mut keys, mut children, mut living) = (Vec::new(), Vec::new(), Vec::new());
-                for (key, node, count) in nodes.by_ref().take(each) {
+                let (mut keys, mut children, mut sums) = (Vec::new(), Vec::new(), Vec::new());
+                for (key, node, usage) in nodes.by_ref().take(each) {
                     keys.push(key);
                     children.push(node);
-                    living.push(count);
+                    sums.push(usage);
                 }
-                let (lowest, count) = (keys[0].clone(), living.iter().sum());
-                above.push((lowest, Arc::new(TreeNode::Branch(Branch::of(keys, children, living))), count));
+                let (lowest, usage) = (keys[0].clone(), sums.iter().copied().sum());
+                above.push((lowest, Arc::new(TreeNode::Branch(Branch::of(keys, children, sums))), usage));
             }
             level = above;
         }
@@ -562,8 +574,8 @@ impl KeyTree {
         let inserted = self.root.insert(version);
         if let Some((lowest, upper)) = inserted.split {
             let keys = vec![Bytes::new(), lowest];
-            let living = vec![self.root.living(), upper.living()];
-            self.root = Arc::new(TreeNode::Branch(Branch::of(keys, vec![self.root.clone(), upper], living)));
+            let sums = vec![self.root.usage(), upper.usage()];
+            self.root = Arc::new(TreeNode::Branch(Branch::of(keys, vec![self.root.clone(), upper], sums)));
         }
         inserted.replaced
     }
@@ -588,26 +600,72 @@ impl KeyTree {
     /// The number of live keys from `from` (inclusive) to `end`.
     pub fn count_living(&self, from: &[u8], end: Bound<&[u8]>) -> usize {
         let before_end = match end {
-            Bound::Unbounded => self.root.living(),
+            Bound::Unbounded => self.root.usage().keys,
             Bound::Excluded(end) => self.living_below(end),
             Bound::Included(end) => {
-                self.living_below(end) + self.get(end).map_or(0, |entry| usize::from(!entry.newest.is_tombstone()))
+                self.living_below(end) + self.get(end).map_or(0, |entry| u64::from(!entry.newest.is_tombstone()))
             }
         };
-        before_end.saturating_sub(self.living_below(from))
+        usize::try_from(before_end.saturating_sub(self.living_below(from))).expect("the keys are in memory")
     }
 
-    fn living_below(&self, key: &[u8]) -> usize {
-        let (mut node, mut below) = (&self.root, 0);
+    /// Unlike [`KeyTree::usage_before`], does not load the history of the keys in the leaf.
+    fn living_below(&self, key: &[u8]) -> u64 {
+        let (leaves, entries) = self.split_before(key);
+        leaves.keys + entries.iter().filter(|entry| !entry.newest.is_tombstone()).count() as u64
+    }
+
+    /// The usage of all keys up to `end`.
+    pub fn usage_before(&self, end: Bound<&[u8]>) -> KeyUsage {
+        match end {
+            Bound::Unbounded => self.root.usage(),
+            Bound::Excluded(key) => {
+                let (leaves, entries) = self.split_before(key);
+                leaves + entries.iter().map(KeyVersions::usage).sum::<KeyUsage>()
+            }
+            Bound::Included(key) => self.usage_before(Bound::Excluded(key)) + self.usage_of(key),
+        }
+    }
+
+    pub fn usage_of(&self, key: &[u8]) -> KeyUsage {
+        self.get(key).map(KeyVersions::usage).unwrap_or_default()
+    }
+
+    /// The first key at which the running sum of `measure` exceeds `offset`. `measure` must be additive.
+    pub fn key_at_offset(&self, measure: fn(KeyUsage) -> u64, mut offset: u64) -> Option<&Bytes> {
+        let mut contains_offset = |usage: KeyUsage| match offset.checked_sub(measure(usage)) {
+            Some(rest) => {
+                offset = rest;
+                false
+            }
+            None => true,
+        };
+        let mut node = &self.root;
+        loop {
+            match &**node {
+                TreeNode::Leaf(leaf) => {
+                    let found = leaf.entries.iter().find(|entry| contains_offset(entry.usage()));
+                    return found.map(|entry| &entry.newest.key);
+                }
+                TreeNode::Branch(branch) => {
+                    node = &branch.children[branch.sums.iter().position(|sum| contains_offset(*sum))?];
+                }
+            }
+        }
+    }
+
+    /// The usage of the leaves before the leaf of `key`, and the entries below `key` in that leaf.
+    fn split_before(&self, key: &[u8]) -> (KeyUsage, &[KeyVersions]) {
+        let (mut node, mut below) = (&self.root, KeyUsage::default());
         loop {
             match &**node {
                 TreeNode::Leaf(leaf) => {
                     let at = leaf.search(key).unwrap_or_else(|at| at);
-                    return below + leaf.entries[..at].iter().map(KeyVersions::living).sum::<usize>();
+                    return (below, &leaf.entries[..at]);
                 }
                 TreeNode::Branch(branch) => {
                     let at = branch.child_of(key);
-                    below += branch.living[..at].iter().sum::<usize>();
+                    below += branch.sums[..at].iter().copied().sum::<KeyUsage>();
                     node = &branch.children[at];
                 }
             }
@@ -696,8 +754,8 @@ impl<'a> Iterator for Entries<'a> {
 mod tests {
     use super::*;
 
-    /// Checks the invariants of a subtree and returns its number of live keys.
-    fn check(node: &TreeNode, from: &[u8], end: Option<&[u8]>) -> usize {
+    /// Checks the invariants of a subtree and returns its usage.
+    fn check(node: &TreeNode, from: &[u8], end: Option<&[u8]>) -> KeyUsage {
         match node {
             TreeNode::Leaf(leaf) => {
                 let keys: Vec<&[u8]> = leaf.entries.iter().map(|entry| &entry.newest.key[..]).collect();
@@ -707,15 +765,15 @@ mod tests {
             TreeNode::Branch(branch) => {
                 let keys = &branch.lowest.keys;
                 assert!(keys.is_sorted(), "lower bounds ascend: {keys:?}");
-                assert_eq!((keys.len(), branch.living.len()), (branch.children.len(), branch.children.len()));
+                assert_eq!((keys.len(), branch.sums.len()), (branch.children.len(), branch.children.len()));
                 for (at, child) in branch.children.iter().enumerate() {
                     let from = if at == 0 { from } else { &keys[at] };
                     let end = keys.get(at + 1).map_or(end, |key| Some(&key[..]));
-                    assert_eq!(check(child, from, end), branch.living[at]);
+                    assert_eq!(check(child, from, end), branch.sums[at]);
                 }
             }
         }
-        node.living()
+        node.usage()
     }
 
     fn version(n: u64, main: i64, version: i64) -> Arc<KeyValue> {

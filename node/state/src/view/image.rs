@@ -22,13 +22,17 @@ impl View {
         (View::of(state), discarded)
     }
 
-    /// The settings, transactions, users and roles of the cluster with this ID.
+    /// The settings, quotas, transactions, users and roles of the cluster with this ID.
     pub fn catalog_image(&self, cluster: u64) -> RestoreImage {
         let catalog = self.catalog();
         let settings = catalog.settings("").filter(|(name, _)| is_portable_setting(name));
+        let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));
         let own = ClusterHistory { cluster, incarnation: catalog.incarnation() };
         RestoreImage {
-            settings: settings.map(|(name, value)| (name.to_owned().into(), value.to_owned().into())).collect(),
+            settings: settings
+                .chain(catalog.quota_settings())
+                .map(|(name, value)| (name.into(), value.into()))
+                .collect(),
             transactions: catalog.export_transactions(own).to_vec(),
             auth: catalog.auth().image().encode(),
             ..RestoreImage::default()

@@ -2,6 +2,7 @@
 
 pub(crate) mod cost;
 mod image;
+pub mod usage;
 
 use std::sync::Arc;
 
@@ -76,7 +77,7 @@ impl<S> View<S> {
         self.state.applied_term
     }
 
-    /// The newest main revision. 1 when nothing was ever written.
+    /// The newest main revision, which is 1 before the first write.
     pub fn revision(&self) -> i64 {
         self.state.revision
     }
@@ -138,7 +139,7 @@ impl<S: Store> View<S> {
     }
 
     /// # Errors
-    /// [`StateError::Compacted`], [`StateError::FutureRevision`], and what [`Range::validate`] refuses.
+    /// [`StateError::Compacted`], [`StateError::FutureRevision`], and the errors of [`Range::validate`].
     pub fn range(&self, range: &Range) -> Result<RangeResult, StateError> {
         self.range_counted(range, None)
     }
@@ -150,7 +151,7 @@ impl<S: Store> View<S> {
         Ok(self.state.read_counted(range, self.state.revision, count))
     }
 
-    /// The number of keys in `range` at `revision` (0: now). Logarithmic for the current revision, linear for older ones.
+    /// The number of keys in `range` at `revision` (0 for the current one). Logarithmic for the current revision, linear for older ones.
     ///
     /// # Errors
     /// [`StateError::Compacted`], [`StateError::FutureRevision`].
@@ -242,7 +243,7 @@ impl<S: Store> View<S> {
         Some(Events { events, next_revision: last + 1 })
     }
 
-    /// Hash of everything that is visible from the compact revision up to `revision` (0: now). O(versions kept).
+    /// Hashes every version that is visible from the compact revision up to `revision` (0 for the current one). Visits all versions.
     ///
     /// # Errors
     /// [`StateError::Compacted`], [`StateError::FutureRevision`].

@@ -34,6 +34,15 @@ impl KeyIntervals {
         KeyIntervals(intervals)
     }
 
+    pub fn everything() -> KeyIntervals {
+        KeyIntervals(vec![(Bytes::new(), IntervalEnd::Unbounded)])
+    }
+
+    /// The start and end of each interval, ascending.
+    pub fn iter(&self) -> impl Iterator<Item = &(Bytes, IntervalEnd)> {
+        self.0.iter()
+    }
+
     /// The end of the interval that contains `key`.
     pub fn end_after(&self, key: &[u8]) -> Option<&IntervalEnd> {
         let (_, end) = &self.0[self.0.partition_point(|(start, _)| &start[..] <= key).checked_sub(1)?];

@@ -1,0 +1,110 @@
+//! Finds the children of a prefix, and the largest of them, in a bounded number of tree searches.
+
+use bytes::Bytes;
+
+use super::readable::{KeySpan, Measure, ReadableKeys};
+
+/// How the keys under a prefix are divided into children. The keys of each child are consecutive.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ChildRule<'a> {
+    /// A child ends with the next separator. A separator directly after the prefix does not count.
+    Separator(&'a [u8]),
+    NextByte,
+    /// A child is a Kubernetes resource.
+    Resource,
+    /// A child is a Kubernetes resource in one namespace.
+    NamespacedResource,
+}
+
+impl ChildRule<'_> {
+    /// How much of `rest`, the key without the parent's prefix, belongs to the child's prefix. `None` if the key is its own child.
+    fn prefix_len(self, rest: &[u8]) -> Option<usize> {
+        match self {
+            ChildRule::Separator(separator) => {
+                segment_end(rest, if rest.starts_with(separator) { separator.len() } else { 0 }, separator)
+            }
+            ChildRule::NextByte => (!rest.is_empty()).then_some(1),
+            ChildRule::Resource => {
+                let first = segment_end(rest, 0, b"/")?;
+                // Custom resources are stored under their API group, and Services and Endpoints under `services/`.
+                let is_group = rest[..first].contains(&b'.') || &rest[..first] == b"services/";
+                if is_group { segment_end(rest, first, b"/") } else { Some(first) }
+            }
+            ChildRule::NamespacedResource => segment_end(rest, ChildRule::Resource.prefix_len(rest)?, b"/"),
+        }
+    }
+}
+
+/// The position after the first separator at or after `from`.
+fn segment_end(key: &[u8], from: usize, separator: &[u8]) -> Option<usize> {
+    let position = key[from..].windows(separator.len()).position(|window| window == separator)?;
+    Some(from + position + separator.len())
+}
+
+/// A prefix or a single key.
+#[derive(Clone, Debug)]
+pub(super) struct KeyGroup {
+    pub name: Bytes,
+    pub is_prefix: bool,
+    pub span: KeySpan,
+}
+
+/// The children that a search has found, in key order.
+#[derive(Debug)]
+pub(super) struct FoundChildren {
+    pub children: Vec<KeyGroup>,
+    /// No missing child has a larger measure.
+    pub missing_max: u64,
+    /// Whether no child is missing, not even a child whose measure is 0.
+    pub is_complete: bool,
+}
+
+/// An iterator over the children of one prefix, in key order.
+#[derive(Debug)]
+pub(super) struct Children<'a> {
+    pub keys: &'a ReadableKeys<'a>,
+    pub rule: ChildRule<'a>,
+    pub parent_len: usize,
+    /// The keys that have not been returned yet.
+    pub rest: KeySpan,
+}
+
+impl Children<'_> {
+    fn child_with(&self, key: &Bytes) -> KeyGroup {
+        match self.rule.prefix_len(&key[self.parent_len..]) {
+            Some(len) => {
+                let name = key.slice(..self.parent_len + len);
+                KeyGroup { span: self.keys.span_of_prefix(&name), name, is_prefix: true }
+            }
+            None => KeyGroup { span: self.keys.span_of_key(key), name: key.clone(), is_prefix: false },
+        }
+    }
+
+    /// Returns the first `steps` children. If there are more, also returns those at `steps` evenly spaced points of the running sum of
+    /// `measure`. A child that is at least as large as the distance between two points always contains one of the points.
+    pub fn search(mut self, measure: Measure, steps: usize) -> FoundChildren {
+        let mut children: Vec<KeyGroup> = self.by_ref().take(steps).collect();
+        let (mut offset, end) = (measure(self.rest.start), measure(self.rest.end));
+        let distance = (end - offset).div_ceil(steps as u64);
+        let mut found_bytes = 0;
+        let rest_bytes = self.rest.usage().total_bytes();
+        while offset < end {
+            let child = self.child_with(self.keys.key_at(measure, offset));
+            found_bytes += child.span.usage().total_bytes();
+            offset += (measure(child.span.end) - offset).next_multiple_of(distance);
+            children.push(child);
+        }
+        let is_complete = found_bytes == rest_bytes;
+        FoundChildren { children, missing_max: if is_complete { 0 } else { distance.saturating_sub(1) }, is_complete }
+    }
+}
+
+impl Iterator for Children<'_> {
+    type Item = KeyGroup;
+
+    fn next(&mut self) -> Option<KeyGroup> {
+        let child = self.child_with(self.keys.first_key(self.rest)?);
+        self.rest.start = child.span.end;
+        Some(child)
+    }
+}
