@@ -1,7 +1,6 @@
-//! What goes over the wire: the etcd v3 API, the gRPC health protocol and the admin service, as generated types,
-//! clients and servers.
+//! Generated types, clients and servers for the etcd v3 API, the gRPC health protocol and Quorate's own services.
 //!
-//! The texts under `proto/` are our own; names and numbers agree with etcd 3.7, so that its clients understand us.
+//! The files under `proto/` were written for this project. Their names and field numbers match etcd 3.7, so that etcd's clients work.
 //! The code in `generated/` is committed, so that no build needs a protobuf compiler. `cargo xtask generate` rewrites it.
 
 mod redacted;
@@ -21,7 +20,7 @@ macro_rules! package {
     };
 }
 
-/// A `google.protobuf.FileDescriptorSet` of all of it.
+/// A `google.protobuf.FileDescriptorSet` of all these packages.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");
 
 package!(mvccpb, "mvccpb");
@@ -35,12 +34,14 @@ pub mod health {
     package!(v1, "grpc.health.v1");
 }
 
-/// `quorate.admin.v1`.
-pub mod admin {
-    package!(v1, "quorate.admin.v1");
-}
-
-/// `quorate.v1`: what etcd has no calls for.
+/// `quorate.v1`: the services that etcd does not have.
 pub mod quorate {
     package!(v1, "quorate.v1");
+
+    /// `quorate.admin.v1`.
+    pub mod admin {
+        package!(v1, "quorate.admin.v1");
+    }
 }
+
+pub use quorate::admin;

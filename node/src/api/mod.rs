@@ -12,7 +12,6 @@ mod reflection;
 mod request;
 mod response;
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,13 +28,15 @@ use quorate_proto::health::v1::health_server::HealthServer;
 use quorate_proto::quorate::v1::archive_server::ArchiveServer;
 use quorate_proto::quorate::v1::history_server::HistoryServer;
 use quorate_proto::quorate::v1::participant_server::ParticipantServer;
+use quorate_proto::quorate::v1::quotas_server::QuotasServer;
 use quorate_proto::quorate::v1::register_server::RegisterServer;
+use quorate_proto::quorate::v1::replica_server::ReplicaServer;
 use quorate_proto::quorate::v1::restore_server::RestoreServer;
 use quorate_proto::quorate::v1::transactions_server::TransactionsServer;
+use quorate_proto::quorate::v1::usage_server::UsageServer;
 use quorate_proto::v3electionpb::election_server::ElectionServer;
 use quorate_proto::v3lockpb::lock_server::LockServer;
 use quorate_state::{Caller, Feature, Limits, Overview};
-use tokio::net::{TcpListener, TcpStream};
 use tonic::Status;
 use tonic::codec::CompressionEncoding;
 use tonic::metadata::MetadataMap;
@@ -45,12 +46,14 @@ use crate::Args;
 use crate::auth::Authenticator;
 pub use crate::config::args::ETCD_VERSION;
 use crate::features::leases::LeaseService;
+use crate::features::load::LoadService;
 use crate::features::registers::Registers;
+use crate::features::tenants::Tenants;
 use crate::features::transactions::{Transactions, VoteHoldService};
 use crate::features::watch::Hub;
 use crate::replica::handle::{Handle, NodeStatus};
 use crate::system::connections::Connections;
-use crate::tls::{self, AcceptGate, Mode, Tls};
+use crate::tls::{self, AcceptGate, Listener, Mode, Tls};
 
 use etcd::cluster;
 use etcd::kv::scans::Scans;
@@ -61,7 +64,9 @@ use middleware::gateway::GatewayOptions;
 use middleware::server::serve_on;
 use monitoring::health::{self, Readiness};
 use monitoring::http;
+pub(crate) use monitoring::request_log::RequestLogs;
 pub(crate) use quorate::fault_admin::FaultAdmin;
+use request::record::{OpenRecord, Recorder};
 use request::status;
 
 /// The etcd cluster and storage version that the member reports.
@@ -87,9 +92,9 @@ const VERSION_POLL: Duration = Duration::from_millis(100);
 /// The bound sockets of the client, admin and metrics ports.
 #[derive(Debug)]
 pub struct Listeners {
-    pub client: Vec<(TcpListener, Mode)>,
-    pub admin: Vec<(TcpListener, Mode)>,
-    pub metrics: Vec<(TcpListener, Mode)>,
+    pub client: Vec<(Listener, Mode)>,
+    pub admin: Vec<(Listener, Mode)>,
+    pub metrics: Vec<(Listener, Mode)>,
     pub(crate) connections: Connections,
 }
 
@@ -111,11 +116,13 @@ pub struct Options {
     pub authenticator: Arc<Authenticator>,
     /// Whether the member was started as the operator starts it: in a pod, and awaiting activation or with URLs to join.
     pub has_operator: bool,
+    pub(crate) request_logs: RequestLogs,
 }
 
 impl Options {
-    pub fn from_args(args: &Args) -> Result<Options> {
+    pub(crate) fn from_args(args: &Args, request_logs: RequestLogs) -> Result<Options> {
         Ok(Options {
+            request_logs,
             data_dir: args.data_dir.clone(),
             max_request_bytes: args.max_request_bytes,
             allowed_origins: args.cors.clone(),
@@ -131,9 +138,18 @@ impl Options {
     }
 }
 
+/// The features that startup creates, because they exchange messages with peers.
+#[derive(Debug)]
+pub struct Services {
+    pub leases: LeaseService,
+    pub registers: Registers,
+    pub holds: VoteHoldService,
+    pub load: Arc<LoadService>,
+}
+
 /// The services, acting for one caller. Each RPC gets its own copy, so its streams and tasks keep the caller. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Api(Arc<Inner>, Caller);
+pub(crate) struct Api(Arc<Inner>, Caller, Option<Arc<OpenRecord>>);
 
 #[derive(Debug)]
 struct Inner {
@@ -144,8 +160,10 @@ struct Inner {
     leases: LeaseService,
     transactions: Arc<Transactions>,
     registers: Registers,
+    load: Arc<LoadService>,
     readiness: Readiness,
     scans: Scans,
+    tenants: Arc<Tenants>,
     /// The metrics of the calls on the client port.
     calls: Arc<CallCounts>,
     connections: Connections,
@@ -159,15 +177,8 @@ enum ForLearner {
 }
 
 impl Api {
-    fn new(
-        handle: Handle,
-        leases: LeaseService,
-        registers: Registers,
-        holds: VoteHoldService,
-        options: Options,
-        tls: Tls,
-        connections: Connections,
-    ) -> Api {
+    fn new(handle: Handle, services: Services, options: Options, tls: Tls, connections: Connections) -> Api {
+        let Services { leases, registers, holds, load } = services;
         let hub = Hub::start(handle.clone());
         let (readiness, calls) = (Readiness::default(), Arc::default());
         let transactions = Transactions::new(handle.clone(), tls.clone(), holds);
@@ -179,12 +190,14 @@ impl Api {
             leases,
             registers,
             transactions,
+            load,
             readiness,
             scans: Scans::default(),
+            tenants: Arc::default(),
             calls,
             connections,
         };
-        Api(Arc::new(inner), Caller::Anonymous)
+        Api(Arc::new(inner), Caller::Anonymous, None)
     }
 
     fn caller(&self) -> &Caller {
@@ -192,7 +205,7 @@ impl Api {
     }
 
     fn acting_as(&self, caller: Caller) -> Api {
-        Api(self.0.clone(), caller)
+        Api(self.0.clone(), caller, self.2.clone())
     }
 
     fn connections(&self) -> &Connections {
@@ -225,6 +238,14 @@ impl Api {
 
     fn registers(&self) -> &Registers {
         &self.0.registers
+    }
+
+    fn load(&self) -> &Arc<LoadService> {
+        &self.0.load
+    }
+
+    fn tenants(&self) -> &Arc<Tenants> {
+        &self.0.tenants
     }
 
     fn readiness(&self) -> &Readiness {
@@ -273,6 +294,7 @@ impl Api {
     }
 
     fn header(&self, revision: i64) -> ResponseHeader {
+        self.note(|record| record.revision = revision);
         let identity = self.handle().identity();
         ResponseHeader {
             cluster_id: identity.cluster_id,
@@ -292,18 +314,10 @@ fn is_learner(status: &NodeStatus) -> bool {
 }
 
 /// Serves until a listener fails, or until the last client has left a stopping member.
-pub async fn serve(
-    handle: Handle,
-    leases: LeaseService,
-    registers: Registers,
-    holds: VoteHoldService,
-    options: Options,
-    tls: Tls,
-    listeners: Listeners,
-) -> Result<()> {
+pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tls, listeners: Listeners) -> Result<()> {
     let shared = handle.shared.clone();
     let connections = listeners.connections;
-    let api = Api::new(handle, leases, registers, holds, options, tls.clone(), connections.clone());
+    let api = Api::new(handle, services, options, tls.clone(), connections.clone());
     let probing = tokio::spawn(health::probe(api.clone()));
     let (handle, door) = AcceptGate::closed();
     tokio::spawn(open(api.clone(), handle));
@@ -313,6 +327,7 @@ pub async fn serve(
     // Base64 encodes three bytes as four.
     let json_bytes_max = api.options().max_request_bytes / 3 * 4 + REQUEST_OVERHEAD_BYTES;
     let gateway = Arc::new(GatewayOptions { json_bytes_max, allowed_origins: api.options().allowed_origins.clone() });
+    let recorder = Arc::new(Recorder { logs: api.options().request_logs.clone(), load: api.load().clone() });
     let client = client_routes(&api);
     let admin = admin_port::routes(&api, &listeners.admin, &listeners.client)?;
     let metrics = with_http(Routes::default(), &api);
@@ -323,18 +338,19 @@ pub async fn serve(
         ("metrics", metrics, &tls.client, listeners.metrics),
     ] {
         for (socket, mode) in sockets {
-            tracing::info!(address = %socket.local_addr()?, tls = mode.name(), "serving {what}; {VERSION}, as etcd {ETCD_VERSION}");
+            tracing::info!(address = %socket, tls = mode.name(), "serving {what}; {VERSION}, as etcd {ETCD_VERSION}");
             let (routes, shared) = (routes.clone(), shared.clone());
             let is_for_clients = what == "clients";
             // Only client calls count in the metrics.
             let calls = if is_for_clients { api.calls().clone() } else { Arc::default() };
-            let routes = Gated { routes, calls, shared: shared.clone(), gateway: gateway.clone() };
+            let (gateway, recorder, is_admin_port) = (gateway.clone(), recorder.clone(), what == "admin");
+            let routes = Gated { routes, calls, shared: shared.clone(), gateway, recorder, is_admin_port };
             let (door, seats) = if is_for_clients {
                 (door.clone(), &connections.clients)
             } else {
                 (AcceptGate::open(), &connections.others)
             };
-            let incoming = tls::incoming(socket, (plane.clone(), mode), tune, door, seats.clone());
+            let incoming = tls::incoming(socket, (plane.clone(), mode), KEEPALIVE_EVERY, door, seats.clone());
             if is_for_clients {
                 clients.push(tokio::spawn(serve_on(
                     incoming,
@@ -382,7 +398,11 @@ async fn open(api: Api, door: tokio::sync::watch::Sender<bool>) {
 fn client_routes(api: &Api) -> Routes {
     let decode_max = api.options().max_request_bytes + REQUEST_OVERHEAD_BYTES;
     macro_rules! server {
-        ($server:ident, $api:expr) => {{
+        ($server:ident, $api:expr) => {
+            server!($server, $api, decode_max)
+        };
+        ($server:ident, $api:expr, $decode_max:expr) => {{
+            let decode_max = $decode_max;
             let service = move |api: Api| {
                 $server::new(api)
                     .max_decoding_message_size(decode_max)
@@ -406,19 +426,16 @@ fn client_routes(api: &Api) -> Routes {
         .add_service(server!(TransactionsServer, api.clone()))
         .add_service(server!(ParticipantServer, api.clone()))
         .add_service(server!(RegisterServer, api.clone()))
+        .add_service(server!(QuotasServer, api.clone()))
         .add_service(server!(ArchiveServer, api.clone()))
         .add_service(server!(HistoryServer, api.clone()))
         .add_service(server!(RestoreServer, api.clone()))
+        .add_service(server!(ReplicaServer, api.clone(), decode_max.max(quorate::replica::REQUEST_BYTES_MAX)))
+        .add_service(server!(UsageServer, api.clone()))
         .add_service(server!(HealthServer, api.clone()));
     with_http(reflection::add_to(routes, api), api)
 }
 
 fn with_http(routes: Routes, api: &Api) -> Routes {
     Routes::from(routes.into_axum_router().merge(http::router(api.clone())).fallback(http::nothing_there)).prepare()
-}
-
-/// Disables Nagle's algorithm and enables TCP keepalive.
-fn tune(stream: &TcpStream) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    socket2::SockRef::from(stream).set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(KEEPALIVE_EVERY))
 }

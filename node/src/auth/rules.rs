@@ -35,7 +35,12 @@ const RULES: &[(&str, AccessRule, &[&str])] = &[
     // The handler checks `Install`, because a successful restore invalidates the credentials with which the call is retried.
     ("quorate.v1.Restore", InHandler, &["Install"]),
     ("quorate.v1.Archive", Root, &["Snapshot", "ReadLog", "ReadRegisters"]),
+    ("quorate.v1.Replica", Root, &["Status", "Follow", "Seed", "Apply", "Demote", "Promote", "Decline", "Resume"]),
+    ("quorate.v1.Quotas", User, &["List"]),
+    ("quorate.v1.Quotas", Root, &["Set", "Delete", "Holders"]),
     ("quorate.v1.History", User, &["Changes"]),
+    // The handlers limit their results to what the caller may read.
+    ("quorate.v1.Usage", User, &["Sizes", "Top"]),
     ("quorate.admin.v1.Admin", AdminPort, &["Status", "Probe", "Activate", "Configure", "TransferLeader"]),
     ("quorate.admin.v1.Admin", AdminPort, &["AddLearner", "Promote", "Demote", "Remove", "Swap"]),
     ("grpc.health.v1.Health", Open, &["Check", "Watch"]),

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::OnceLock;
 
 use anyhow::{Context, Result};
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use quorate_register::{Asked, Reply};
 use quorate_state::request::holds::HoldUpdate;
@@ -17,6 +18,8 @@ pub(crate) struct PeerHandlers {
     pub registers: PeerHandler<Asked, Option<Reply>>,
     pub audits: PeerHandler<AuditQuestion, AuditAnswer>,
     pub holds: PeerHandler<HoldUpdate, ()>,
+    /// Takes a window in seconds, and returns an encoded load summary.
+    pub load: PeerHandler<u32, Bytes>,
 }
 
 type Callback<Q, A> = Box<dyn Fn(Q) -> BoxFuture<'static, A> + Send + Sync>;

@@ -16,7 +16,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::frame::{ConnectionPurpose, FRAME_HEADER_BYTES, Frame, Hello, IdentityMessage};
 use super::link::{read_frame, tune, write_frame};
-use super::{Local, NO_TOKEN, Refused, audits, holds, leases, registers, repairs, snapshots};
+use super::{Local, NO_TOKEN, Refused, audits, holds, leases, load, registers, repairs, snapshots};
 use crate::mailbox::channels::{DriverInput, PeerInput};
 use crate::system::connections::Seats;
 use crate::tls::{Stream, is_silence};
@@ -99,6 +99,7 @@ async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>) 
         ConnectionPurpose::Registers => registers::answer(stream, local, hello.member).await,
         ConnectionPurpose::Audit => audits::answer(&mut stream, local).await,
         ConnectionPurpose::VoteHolds => holds::answer(stream, local).await,
+        ConnectionPurpose::Load => load::answer(stream, local).await,
         ConnectionPurpose::Snapshot => {
             let mut stream = local.traffic.of(hello.member).counted(stream);
             snapshots::receive(&mut stream, &local.snapshots, &local.inbox, hello.member).await

@@ -15,6 +15,7 @@ mod identities;
 mod leases;
 mod link;
 mod listener;
+mod load;
 mod peer_restarts;
 mod questions;
 mod registers;
@@ -50,6 +51,7 @@ pub(crate) use identities::{Identities, reread_identities};
 pub(crate) use leases::LeaderLink;
 pub(crate) use link::{addresses, ask_members, read_frame};
 pub(crate) use listener::serve;
+pub(crate) use load::LoadLinks;
 pub(crate) use peer_restarts::PeerRestarts;
 pub(crate) use registers::RegisterLinks;
 pub(crate) use repairs::{ANSWER_BYTES_MAX, ask_entries};
@@ -401,7 +403,7 @@ mod tests {
                 let Ok(Frame::Hello(hello)) = read_frame(&mut stream).await else { return };
                 link::write_frame(&mut stream, &Frame::Welcome { refusal: None })
                     .await
-                    .expect("it waits for a welcome");
+                    .expect("the caller waits for the welcome frame");
                 let number = (hello.purpose == purpose).then(|| count.fetch_add(1, Ordering::Relaxed));
                 number.map(|number| seen.send(ConnectionTurn::Began(number)));
                 while read_frame(&mut stream).await.is_ok() {}
@@ -412,7 +414,7 @@ mod tests {
 
     async fn next(seen: &mut mpsc::UnboundedReceiver<ConnectionTurn>) -> ConnectionTurn {
         let within = tokio::time::timeout(Duration::from_secs(30), seen.recv()).await;
-        within.expect("a connection starts or ends within the timeout").expect("the peer goes on")
+        within.expect("a connection starts or ends within the timeout").expect("the peer is still running")
     }
 
     const TO: MemberId = MemberId(2);
@@ -456,7 +458,7 @@ mod tests {
         peers.send(TO, append());
         let unsent = peers.flush();
         assert!(matches!(unsent[..], [MemberInput::Dropped { to: TO }]), "there is no connection yet: {unsent:?}");
-        assert!(peers.flush().is_empty(), "told once");
+        assert!(peers.flush().is_empty(), "a dropped append is reported once");
         assert_eq!(next(&mut told).await, ConnectionTurn::Began(0));
         let sent = async {
             loop {
@@ -491,9 +493,9 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(30), connected).await.expect("there is a connection");
+        tokio::time::timeout(Duration::from_secs(30), connected).await.expect("the connection is established");
         let refused = forwards(&mut peers, 100);
-        assert!((1..100).contains(&refused), "{refused} of 100 were refused, and a queue takes about 64");
+        assert!((1..100).contains(&refused), "{refused} of 100 were refused, and the queue holds about 64");
     }
 
     #[tokio::test]
@@ -511,6 +513,6 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(30), ended).await.expect("whoever dialled has ended");
+        tokio::time::timeout(Duration::from_secs(30), ended).await.expect("the dialing tasks have ended");
     }
 }

@@ -186,6 +186,9 @@ pub struct StatusResponse {
     /// absent if the cluster was never restored at cluster version 0.4 or later
     #[prost(message, optional, tag = "73")]
     pub last_restore: ::core::option::Option<LastRestore>,
+    /// as far as this member has applied; absent below cluster version 0.4
+    #[prost(message, optional, tag = "80")]
+    pub replica: ::core::option::Option<super::super::v1::ReplicaStatus>,
 }
 /// The latest restore or forced recovery. Times are Unix microseconds.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

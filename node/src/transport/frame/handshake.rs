@@ -32,6 +32,8 @@ pub enum ConnectionPurpose {
     Audit,
     /// Places and releases the vote holds of reads.
     VoteHolds,
+    /// Requests the counts of the member's recent client requests.
+    Load,
 }
 
 /// The first frame of each connection, sent by the member that connects.
@@ -86,6 +88,7 @@ pub(super) fn put_hello(hello: &Hello, out: &mut BytesMut) {
         ConnectionPurpose::Registers => 6,
         ConnectionPurpose::Audit => 8,
         ConnectionPurpose::VoteHolds => 9,
+        ConnectionPurpose::Load => 10,
     });
     let words = [
         hello.cluster_id,
@@ -122,6 +125,7 @@ pub(super) fn hello(body: &mut Bytes) -> Result<Hello, PeerFrameError> {
         6 => ConnectionPurpose::Registers,
         8 => ConnectionPurpose::Audit,
         9 => ConnectionPurpose::VoteHolds,
+        10 => ConnectionPurpose::Load,
         other => return Err(PeerFrameError::Kind(other)),
     };
     Ok(Hello {

@@ -84,6 +84,15 @@ pub enum Frame {
     HoldReceived {
         number: u64,
     },
+    LoadRequest {
+        number: u64,
+        window_seconds: u32,
+    },
+    /// `summary` is an encoded `quorate.v1.TopResponse` with all of the member's rows.
+    LoadResponse {
+        number: u64,
+        summary: Bytes,
+    },
     SnapshotBegin {
         term: Term,
         meta: SnapshotMeta,
@@ -161,6 +170,7 @@ impl Frame {
             Frame::RegisterAsked { asked, .. } => SMALL + asked.size_bytes(),
             Frame::RegisterReply { reply, .. } => SMALL + reply.size_bytes(),
             Frame::HoldSent { update, .. } => SMALL + update.size_bytes(),
+            Frame::LoadResponse { summary, .. } => SMALL + summary.len(),
             _ => SMALL,
         }
     }
@@ -253,6 +263,16 @@ impl Frame {
                 out.put_u8(41);
                 out.put_u64_le(*number);
             }
+            Frame::LoadRequest { number, window_seconds } => {
+                out.put_u8(60);
+                out.put_u64_le(*number);
+                out.put_u32_le(*window_seconds);
+            }
+            Frame::LoadResponse { number, summary } => {
+                out.put_u8(61);
+                out.put_u64_le(*number);
+                out.put_slice(summary);
+            }
             Frame::LeaseAsked { number, question } => {
                 out.put_u8(17);
                 out.put_u64_le(*number);
@@ -317,6 +337,11 @@ impl Frame {
             45 => Frame::Identity(identity::message(&mut body)?),
             40 => Frame::HoldSent { number: u64_of(&mut body)?, update: hold::update(&mut body)? },
             41 => Frame::HoldReceived { number: u64_of(&mut body)? },
+            60 => Frame::LoadRequest {
+                number: u64_of(&mut body)?,
+                window_seconds: body.try_get_u32_le().map_err(|_| PeerFrameError::Short)?,
+            },
+            61 => Frame::LoadResponse { number: u64_of(&mut body)?, summary: std::mem::take(&mut body) },
             kind => Frame::Peer(member::message(kind, &mut body)?),
         };
         if body.has_remaining() { Err(PeerFrameError::Short) } else { Ok(frame) }
@@ -345,7 +370,7 @@ mod tests {
             let mut out = BytesMut::new();
             frame.encode(&mut out);
             let body = out.freeze().slice(FRAME_HEADER_BYTES..);
-            assert_eq!(Frame::decode(body).expect("decodes"), frame);
+            assert_eq!(Frame::decode(body).expect("the frame decodes"), frame);
         }
     }
 
@@ -364,7 +389,7 @@ mod tests {
         let mut sent = Vec::new();
         for frame in frames {
             let bytes = frame.size_bytes();
-            let Frame::Msgs(msgs) = frame else { panic!("messages") };
+            let Frame::Msgs(msgs) = frame else { panic!("expected a frame of messages") };
             assert!(bytes <= MSGS_BYTES || msgs.len() == 1, "{bytes} bytes in {} messages", msgs.len());
             sent.push(msgs);
         }
@@ -380,7 +405,7 @@ mod tests {
         let mut body = out.split_off(FRAME_HEADER_BYTES);
         // The protocol version follows the frame kind and the magic number.
         body[5..7].copy_from_slice(&1u16.to_le_bytes());
-        let why = Frame::decode(body.freeze()).expect_err("another release").to_string();
+        let why = Frame::decode(body.freeze()).expect_err("the other version is refused").to_string();
         assert!(why.contains("version 1") && why.contains("supports 3"), "{why}");
     }
 

@@ -119,6 +119,8 @@ pub(crate) fn samples() -> Vec<Frame> {
         },
         Frame::HoldSent { number: 2, update: HoldUpdate { read: 7, ranges: Vec::new() } },
         Frame::HoldReceived { number: 2 },
+        Frame::LoadRequest { number: 1, window_seconds: 60 },
+        Frame::LoadResponse { number: 1, summary: Bytes::from_static(b"rows") },
         Frame::SnapshotEnd,
         Frame::SnapshotTaken,
         Frame::Members { cluster_id: 1, incarnation: 1, at, config: Membership::default(), started: vec![MemberId(3)] },

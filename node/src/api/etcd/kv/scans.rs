@@ -60,7 +60,9 @@ impl Api {
             return view.range(range).map_err(status::of_state);
         }
         let count = self.0.scans.pages.count(view, &range.range, range.revision).map_err(status::of_state)?;
-        responder.reserve(range.cost(count).memory_bytes)?;
+        let cost = range.cost(count);
+        responder.reserve(cost.memory_bytes)?;
+        self.note(|record| record.keys_visited += cost.scanned_keys as u64);
         view.range_counted(range, Some(count)).map_err(status::of_state)
     }
 
@@ -75,8 +77,8 @@ impl Api {
         // Authorize first, because a size error would reveal information about the keys.
         self.authorize(&view, |rights| rights.txn(&txn)).await?;
         let is_brief = is_brief(&view, &txn);
-        let admit = move |_: &Api| {
-            reserve_txn(&view, &txn, &responder)?;
+        let admit = move |api: &Api| {
+            reserve_txn(api, &view, &txn, &responder)?;
             if view.txn_range_bytes(&txn) > responder.bytes_max() {
                 return Err(responder.too_large());
             }
@@ -117,12 +119,14 @@ pub(super) fn is_brief(view: &View, txn: &Txn) -> bool {
             && txn.success.iter().chain(&txn.failure).all(is_brief))
 }
 
-pub(super) fn reserve_txn(view: &View, txn: &Txn, responder: &KvResponder) -> Result<(), Status> {
+pub(super) fn reserve_txn(api: &Api, view: &View, txn: &Txn, responder: &KvResponder) -> Result<(), Status> {
     let cost = view.txn_cost(txn, TXN_SCANNED_KEYS_MAX);
     if cost.scanned_keys > TXN_SCANNED_KEYS_MAX {
         return Err(Status::resource_exhausted(format!(
             "etcdserver: the transaction would visit more than {TXN_SCANNED_KEYS_MAX} keys: use fewer or narrower ranges"
         )));
     }
-    responder.reserve(cost.memory_bytes)
+    responder.reserve(cost.memory_bytes)?;
+    api.note(|record| record.keys_visited += cost.scanned_keys as u64);
+    Ok(())
 }

@@ -1,0 +1,105 @@
+//! Counts the requests that this member serves by prefix, key, user and client address, and collects the counts of all members.
+
+mod report;
+mod table;
+mod tables;
+#[cfg(test)]
+mod tests;
+mod window;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use prost::Message;
+use quorate_proto::quorate::v1::TopResponse;
+use quorate_raft::types::MemberId;
+use quorate_state::ClusterVersion;
+use tokio::sync::Semaphore;
+
+use crate::replica::handle::Handle;
+use crate::system::clock;
+use crate::transport::{LoadLinks, Local};
+
+use report::MemberLoad;
+pub(crate) use report::TopQuery;
+pub(crate) use tables::LoadSample;
+use window::LoadWindow;
+pub(crate) use window::WINDOW_SECONDS_MAX;
+
+#[derive(Debug)]
+pub struct LoadService {
+    handle: Handle,
+    local: Arc<Local>,
+    peers: LoadLinks,
+    own: OwnLoad,
+}
+
+#[derive(Clone, Debug)]
+struct OwnLoad {
+    /// `None` if accounting is disabled.
+    window: Option<Arc<LoadWindow>>,
+    /// Limits summaries to one thread, however many callers ask for them.
+    summarizing: Arc<Semaphore>,
+}
+
+impl OwnLoad {
+    /// The summary has a window of 0 if accounting is disabled.
+    async fn summary(self, window_seconds: u32) -> TopResponse {
+        let Some(window) = self.window else { return TopResponse::default() };
+        let permit = self.summarizing.acquire_owned().await;
+        let summarizing = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            window.summary(window_seconds, clock::now().0)
+        });
+        summarizing.await.unwrap_or_default()
+    }
+}
+
+impl LoadService {
+    pub(crate) fn start(handle: Handle, local: Arc<Local>, is_enabled: bool) -> Arc<LoadService> {
+        let window = is_enabled.then(|| Arc::new(LoadWindow::new(clock::now().0)));
+        let own = OwnLoad { window, summarizing: Arc::new(Semaphore::new(1)) };
+        local.handlers.load.set(own.clone(), |own, window_seconds| async move {
+            Bytes::from(own.summary(window_seconds).await.encode_to_vec())
+        });
+        Arc::new(LoadService { handle, peers: LoadLinks::new(local.clone()), local, own })
+    }
+
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.own.window.is_some()
+    }
+
+    pub(crate) fn record(&self, sample: &LoadSample<'_>) {
+        if let Some(window) = &self.own.window {
+            window.record(sample, clock::now().0);
+        }
+    }
+
+    /// Asks every member for its load. This needs no leader.
+    pub(crate) async fn collect(&self, window_seconds: u32) -> Vec<MemberLoad> {
+        let (status, identity) = (self.handle.status(), self.handle.identity());
+        let members = status.raft.committed_config.config.members.iter().map(|(id, info)| (*id, info.name.clone()));
+        let mut members: Vec<(MemberId, String)> = members.filter(|(id, _)| *id != identity.member_id).collect();
+        members.push((identity.member_id, identity.name.clone()));
+        members.sort_by(|a, b| a.1.cmp(&b.1));
+        let mut loads = Vec::new();
+        for (id, name) in members {
+            loads.push(async move { MemberLoad { id: id.0, name, summary: self.ask(id, window_seconds).await } });
+        }
+        join_all(loads).await
+    }
+
+    async fn ask(&self, member: MemberId, window_seconds: u32) -> Result<TopResponse, &'static str> {
+        let summary = if member == self.handle.identity().member_id {
+            self.own.clone().summary(window_seconds).await
+        } else {
+            if self.local.versions.of(member).ok_or("it is not connected")? < ClusterVersion::V0_4 {
+                return Err("it runs a release before 0.4");
+            }
+            let encoded = self.peers.ask(member, window_seconds).await.ok_or("it did not respond")?;
+            TopResponse::decode(encoded).map_err(|_| "its response is invalid")?
+        };
+        if summary.window_ms == 0 { Err("it runs with --disable-load-accounting") } else { Ok(summary) }
+    }
+}

@@ -1,0 +1,84 @@
+//! Counts load by name in bounded memory, with the Space-Saving algorithm applied in batches and to three measures at once.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+
+/// Requests, bytes and keys visited.
+pub(super) type Counts = [u64; 3];
+
+pub(super) fn add_counts(sum: &mut Counts, more: Counts) {
+    for (sum, more) in sum.iter_mut().zip(more) {
+        *sum = sum.saturating_add(more);
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Counted {
+    /// The load since the name entered the table. It never exceeds the true load.
+    seen: Counts,
+    /// An upper bound on the true load. Eviction uses it, so that a busy name that arrives late can displace older names.
+    at_most: Counts,
+}
+
+#[derive(Clone, Default, Debug)]
+pub(super) struct LoadTable {
+    entries: HashMap<Box<[u8]>, Counted>,
+    /// An upper bound on the load of each name that is not in the table.
+    evicted_max: Counts,
+    /// Whether any load has been lost by eviction, here or in a table that was merged into this table.
+    pub is_approximate: bool,
+}
+
+impl LoadTable {
+    pub fn add(&mut self, name: &[u8], counts: Counts) {
+        if let Some(counted) = self.entries.get_mut(name) {
+            add_counts(&mut counted.seen, counts);
+            add_counts(&mut counted.at_most, counts);
+            return;
+        }
+        let mut at_most = self.evicted_max;
+        add_counts(&mut at_most, counts);
+        self.entries.insert(name.into(), Counted { seen: counts, at_most });
+    }
+
+    pub fn merge(&mut self, other: &LoadTable) {
+        self.is_approximate |= other.is_approximate;
+        other.iter().for_each(|(name, counts)| self.add(name, counts));
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], Counts)> {
+        self.entries.iter().map(|(name, counted)| (&name[..], counted.seen))
+    }
+
+    pub fn size(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Keeps `count` names, taking them in turn from the top of each measure.
+    pub fn keep_busiest(&mut self, count: usize) {
+        if self.entries.len() <= count {
+            return;
+        }
+        let entries: Vec<(Box<[u8]>, Counted)> = std::mem::take(&mut self.entries).into_iter().collect();
+        let rankings = [0, 1, 2].map(|measure| {
+            let mut ranking: Vec<usize> = (0..entries.len()).collect();
+            ranking.sort_unstable_by_key(|at| Reverse((entries[*at].1.at_most[measure], entries[*at].1.seen[measure])));
+            ranking
+        });
+        let (mut is_kept, mut kept) = (vec![false; entries.len()], 0);
+        for at in (0..count).flat_map(|rank| rankings.iter().map(move |ranking| ranking[rank])) {
+            if kept < count && !std::mem::replace(&mut is_kept[at], true) {
+                kept += 1;
+            }
+        }
+        self.entries.reserve(count);
+        for ((name, counted), is_kept) in entries.into_iter().zip(is_kept) {
+            if is_kept {
+                self.entries.insert(name, counted);
+            } else {
+                self.evicted_max = [0, 1, 2].map(|measure| self.evicted_max[measure].max(counted.at_most[measure]));
+            }
+        }
+        self.is_approximate = true;
+    }
+}
