@@ -27,14 +27,14 @@ pub use system::ids::hash;
 use system::ids::random;
 
 /// Runs a member until it is asked to stop or a fatal error occurs.
-pub fn run(args: Args) -> Result<()> {
+pub(crate) fn run(args: Args, request_logs: api::RequestLogs) -> Result<()> {
     args.validate()?;
     #[cfg(feature = "jemalloc")]
     system::memory::give_back_early();
     let services = runtime("services", service_threads(std::thread::available_parallelism().map_or(1, usize::from)))?;
     // Peer traffic has its own thread, so that heartbeats never queue behind client requests.
     let peers = runtime("peers", 1)?;
-    let result = services.block_on(startup::member(args, peers.handle().clone()));
+    let result = services.block_on(startup::member(args, request_logs, peers.handle().clone()));
     // The member has stopped, so do not wait for the remaining tasks.
     peers.shutdown_background();
     services.shutdown_background();

@@ -8,14 +8,19 @@ use std::os::fd::AsFd;
 use std::panic::PanicHookInfo;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
+use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::time::Duration;
 
 use tracing_subscriber::fmt::MakeWriter;
 
-/// Limits on the number and total size of queued lines.
-const LINES_MAX: usize = 8192;
-const BYTES_MAX: usize = 4 << 20;
+/// The capacity of the queue for the process's own messages.
+const MESSAGE_BYTES_MAX: usize = 4 << 20;
+/// Every line counts as at least this many bytes, which also limits the number of queued lines.
+const LINE_BYTES_MIN: usize = 512;
+/// Queued lines are joined into writes of about this size.
+const BATCH_BYTES: usize = 64 << 10;
+/// How long the writer thread lets records accumulate. Waking it for each record would cost more than producing the record.
+const BATCH_PAUSE: Duration = Duration::from_millis(10);
 /// How long an exiting process waits for queued lines to be written.
 const LAST_LINES: Duration = Duration::from_secs(1);
 /// The delay before retrying a write to a full non-blocking stream.
@@ -23,29 +28,57 @@ const FULL_PAUSE: Duration = Duration::from_millis(10);
 
 static LOST: AtomicU64 = AtomicU64::new(0);
 
-/// The number of log lines dropped since the process started.
+/// The number of the process's own messages that were dropped since it started.
 pub fn lost_lines() -> u64 {
     LOST.load(Ordering::Relaxed)
 }
 
 enum LogItem {
-    Line(Vec<u8>),
+    Line(Vec<u8>, Arc<LineQueue>),
     /// Acknowledged once all earlier lines are written.
     Flush(SyncSender<()>),
 }
 
-/// A handle for queuing log lines. Cheap to clone.
-#[derive(Clone, Debug)]
-pub struct Log {
-    items: SyncSender<LogItem>,
-    waiting_bytes: Arc<AtomicUsize>,
+/// The capacity and counters of one kind of line on one output. The queues of an output share a channel, which keeps lines in order.
+#[derive(Debug)]
+struct LineQueue {
+    bytes_max: usize,
+    /// Whether the queue is from [`Log::for_records`].
+    has_records: bool,
+    waiting_bytes: AtomicUsize,
+    lost: AtomicU64,
 }
 
-/// Creates the process's log on standard error and routes panics through it, because the default panic hook could block.
+impl LineQueue {
+    fn new(bytes_max: usize, has_records: bool) -> Arc<LineQueue> {
+        Arc::new(LineQueue { bytes_max, has_records, waiting_bytes: AtomicUsize::new(0), lost: AtomicU64::new(0) })
+    }
+
+    /// Reserves space for a line, and returns whether it fits. Either way, [`LineQueue::release`] must follow.
+    fn reserve(&self, line_bytes: usize) -> bool {
+        let bytes = line_bytes.max(LINE_BYTES_MIN);
+        self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes <= self.bytes_max
+    }
+
+    fn release(&self, line_bytes: usize, is_written: bool) {
+        self.waiting_bytes.fetch_sub(line_bytes.max(LINE_BYTES_MIN), Ordering::Relaxed);
+        if !is_written {
+            self.lost.fetch_add(1, Ordering::Relaxed);
+            LOST.fetch_add(u64::from(!self.has_records), Ordering::Relaxed);
+        }
+    }
+}
+
+/// A handle for queuing lines for one or more outputs. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Log {
+    outputs: Arc<[(Sender<LogItem>, Arc<LineQueue>)]>,
+}
+
+/// Creates the process's log on standard error and routes panics through it.
 pub fn log() -> Log {
     let log = Log::on(io::stderr());
-    let of_panics = log.clone();
-    std::panic::set_hook(Box::new(move |panic| of_panics.tell(panic)));
+    log.report_panics();
     log
 }
 
@@ -60,30 +93,54 @@ impl Log {
 
     /// Logs to `out` from a dedicated thread.
     pub fn to(out: impl Write + Send + 'static) -> Log {
-        let (items, taken) = sync_channel(LINES_MAX);
-        let log = Log { items, waiting_bytes: Arc::default() };
-        let waiting_bytes = log.waiting_bytes.clone();
-        let thread = std::thread::Builder::new().name("log-lines".to_owned());
+        let ((items, taken), messages) = (channel(), LineQueue::new(MESSAGE_BYTES_MAX, false));
+        let writer = LineWriter { out: Box::new(out), messages: messages.clone(), reported: 0, is_inside_line: false };
         // If the thread cannot start, every line is counted as dropped.
-        let _ = thread.spawn(move || Pen { out, waiting_bytes, told: lost_lines(), has_reader: true }.write(&taken));
-        log
+        let _ = std::thread::Builder::new().name("log-lines".to_owned()).spawn(move || writer.run(&taken));
+        Log { outputs: Arc::new([(items, messages)]) }
     }
 
-    /// Waits until the queued lines are written, for at most `LAST_LINES`.
-    pub fn finish(&self) {
-        let (done, is_done) = sync_channel(1);
-        if self.items.try_send(LogItem::Flush(done)).is_ok() {
-            // A blocked reader must not prevent the process from exiting.
-            let _ = is_done.recv_timeout(LAST_LINES);
+    /// Logs to the outputs of all `logs`. A blocked output does not delay the others.
+    pub fn join(logs: &[Log]) -> Log {
+        Log { outputs: logs.iter().flat_map(|log| log.outputs.iter().cloned()).collect() }
+    }
+
+    /// Logs to the same outputs through a separate queue of `bytes_max`, so that other lines cannot displace the lines of the new handle.
+    /// The lines are written in batches.
+    pub fn for_records(&self, bytes_max: usize) -> Log {
+        Log {
+            outputs: self.outputs.iter().map(|(items, _)| (items.clone(), LineQueue::new(bytes_max, true))).collect(),
         }
     }
 
-    fn take(&self, line: &[u8]) {
-        let waiting = self.waiting_bytes.fetch_add(line.len(), Ordering::Relaxed);
-        let is_taken = waiting + line.len() <= BYTES_MAX && self.items.try_send(LogItem::Line(line.to_vec())).is_ok();
-        if !is_taken {
-            self.waiting_bytes.fetch_sub(line.len(), Ordering::Relaxed);
-            LOST.fetch_add(1, Ordering::Relaxed);
+    /// The number of lines that this handle's queue has dropped. A line counts once for each output that lacks it.
+    pub fn dropped(&self) -> u64 {
+        self.outputs.iter().map(|(_, queue)| queue.lost.load(Ordering::Relaxed)).sum()
+    }
+
+    /// Routes panics through this log, because the default panic hook could block.
+    pub fn report_panics(&self) {
+        let log = self.clone();
+        std::panic::set_hook(Box::new(move |panic| log.report_panic(panic)));
+    }
+
+    /// Waits until the queued lines are written, for at most `LAST_LINES` per blocked output.
+    pub fn finish(&self) {
+        for (items, _) in self.outputs.iter() {
+            let (done, is_done) = sync_channel(1);
+            if items.send(LogItem::Flush(done)).is_ok() {
+                // A blocked reader must not prevent the process from exiting.
+                let _ = is_done.recv_timeout(LAST_LINES);
+            }
+        }
+    }
+
+    /// Queues whole lines verbatim.
+    pub fn write_bytes(&self, line: &[u8]) {
+        for (items, queue) in self.outputs.iter() {
+            if !queue.reserve(line.len()) || items.send(LogItem::Line(line.to_vec(), queue.clone())).is_err() {
+                queue.release(line.len(), false);
+            }
         }
     }
 
@@ -103,10 +160,10 @@ impl Log {
 
     /// Writes text verbatim, without appending a newline.
     pub fn write_text(&self, text: &str) {
-        self.take(text.as_bytes());
+        self.write_bytes(text.as_bytes());
     }
 
-    fn tell(&self, panic: &PanicHookInfo<'_>) {
+    fn report_panic(&self, panic: &PanicHookInfo<'_>) {
         let thread = std::thread::current();
         let trace = Backtrace::capture();
         let trace = if trace.status() == BacktraceStatus::Captured { format!("\n{trace}") } else { String::new() };
@@ -119,7 +176,7 @@ impl Log {
 
 impl Write for Log {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.take(line);
+        self.write_bytes(line);
         Ok(line.len())
     }
     fn flush(&mut self) -> io::Result<()> {
@@ -135,105 +192,154 @@ impl<'a> MakeWriter<'a> for Log {
 }
 
 /// The state of the writer thread, the only thread that blocks on the output.
-struct Pen<W> {
-    out: W,
-    waiting_bytes: Arc<AtomicUsize>,
-    /// The number of dropped lines that have already been reported.
-    told: u64,
-    /// Whether the last write succeeded.
-    has_reader: bool,
+struct LineWriter {
+    out: Box<dyn Write + Send>,
+    /// The queue of the process's own messages.
+    messages: Arc<LineQueue>,
+    /// The number of dropped messages that have already been reported.
+    reported: u64,
+    /// Whether a failed write has left an incomplete line in the output.
+    is_inside_line: bool,
 }
 
-impl<W: Write> Pen<W> {
-    fn write(mut self, items: &Receiver<LogItem>) {
-        loop {
-            let item = match items.try_recv() {
-                Ok(item) => item,
-                Err(TryRecvError::Disconnected) => return,
-                Err(TryRecvError::Empty) => {
-                    self.tell_of_lost();
-                    let Ok(item) = items.recv() else { return };
-                    item
+impl LineWriter {
+    fn run(mut self, items: &Receiver<LogItem>) {
+        while let Ok(first) = items.recv() {
+            let mut batch = if self.is_inside_line { vec![b'\n'] } else { Vec::new() };
+            let (mut lines, mut flush) = (Vec::new(), None);
+            for item in std::iter::once(first).chain(items.try_iter()) {
+                match item {
+                    LogItem::Line(line, queue) => {
+                        batch.extend_from_slice(&line);
+                        lines.push((line.len(), batch.len(), queue));
+                    }
+                    LogItem::Flush(done) => flush = Some(done),
                 }
-            };
-            match item {
-                LogItem::Line(line) => {
-                    self.has_reader = self.write_whole(&line).is_ok();
-                    LOST.fetch_add(u64::from(!self.has_reader), Ordering::Relaxed);
-                    self.waiting_bytes.fetch_sub(line.len(), Ordering::Relaxed);
+                if flush.is_some() || batch.len() >= BATCH_BYTES {
+                    break;
                 }
+            }
+            let written = self.write(&batch);
+            for (line_bytes, end, queue) in &lines {
+                queue.release(*line_bytes, *end <= written);
+            }
+            if let Some(done) = flush {
                 // The caller may have stopped waiting.
-                LogItem::Flush(done) => drop(done.try_send(())),
+                let _ = done.try_send(());
+            } else if batch.len() < BATCH_BYTES {
+                if written == batch.len() {
+                    self.report_dropped();
+                }
+                if lines.iter().any(|(_, _, queue)| queue.has_records) {
+                    std::thread::sleep(BATCH_PAUSE);
+                }
             }
         }
     }
 
-    /// Logs the number of newly dropped lines, once writes succeed again.
-    fn tell_of_lost(&mut self) {
-        let lost = lost_lines();
-        if self.has_reader && lost > self.told {
-            tracing::warn!("dropped {} log lines: the output was blocked or full", lost - self.told);
-            self.told = lost;
+    /// Logs the number of newly dropped messages.
+    fn report_dropped(&mut self) {
+        let lost = self.messages.lost.load(Ordering::Relaxed);
+        if lost > self.reported {
+            tracing::warn!("dropped {} log lines: the output was blocked or full", lost - self.reported);
+            self.reported = lost;
         }
     }
 
-    fn write_whole(&mut self, mut line: &[u8]) -> io::Result<()> {
-        while !line.is_empty() {
-            match self.out.write(line) {
-                Ok(0) => return Err(ErrorKind::WriteZero.into()),
-                Ok(written) => line = &line[written..],
+    /// Returns the number of bytes that were written before the first error.
+    fn write(&mut self, batch: &[u8]) -> usize {
+        let mut written = 0;
+        while written < batch.len() {
+            match self.out.write(&batch[written..]) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => std::thread::sleep(FULL_PAUSE),
-                Err(error) => return Err(error),
+                Ok(0) | Err(_) => break,
+                Ok(bytes) => written += bytes,
             }
         }
-        Ok(())
+        if written > 0 {
+            self.is_inside_line = written < batch.len() && batch[written - 1] != b'\n';
+        }
+        written
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc::Sender;
-
     use super::*;
 
-    /// An output whose writes block until the test supplies their result, and which passes written lines to the test.
-    struct Reader {
-        answers: Receiver<io::Result<()>>,
-        taken: Sender<String>,
+    const LINES_MAX: usize = MESSAGE_BYTES_MAX / LINE_BYTES_MIN;
+
+    /// An output that passes its text to the test. Each write waits for the number of bytes that it may accept, or for an error. Once
+    /// the test has dropped its sender, all writes succeed.
+    struct ScriptedOutput {
+        results: Receiver<io::Result<usize>>,
+        text: Sender<String>,
     }
 
-    impl Write for Reader {
-        fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-            self.answers.recv().map_err(|_| io::Error::from(ErrorKind::BrokenPipe))??;
-            let _ = self.taken.send(String::from_utf8_lossy(line).into_owned());
-            Ok(line.len())
+    impl Write for ScriptedOutput {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            let length = self.results.recv().unwrap_or(Ok(bytes.len()))?;
+            let _ = self.text.send(String::from_utf8_lossy(&bytes[..length]).into_owned());
+            Ok(length)
         }
         fn flush(&mut self) -> io::Result<()> {
             Ok(())
         }
     }
 
+    fn blocked_log() -> (Log, Sender<io::Result<usize>>, Receiver<String>) {
+        let ((script, results), (text, written)) = (channel(), channel());
+        (Log::to(ScriptedOutput { results, text }), script, written)
+    }
+
+    fn read_until(written: &Receiver<String>, last: &str) -> String {
+        let mut text = String::new();
+        while !text.contains(last) {
+            text += &written.recv().expect("the writer thread is running");
+        }
+        text
+    }
+
     #[test]
     fn logging_never_blocks_and_dropped_lines_are_reported() {
-        let (answer, answers) = std::sync::mpsc::channel();
-        let (sender, taken) = std::sync::mpsc::channel();
-        let log = Log::to(Reader { answers, taken: sender });
+        let (log, script, written) = blocked_log();
         let subscriber = tracing_subscriber::fmt().with_writer(log.clone()).finish();
         tracing::subscriber::set_global_default(subscriber).expect("no other test sets a subscriber");
         // The output is blocked, so the test would hang if logging waited for it.
         for n in 0..2 * LINES_MAX {
             tracing::info!("line {n}");
         }
-        assert!(lost_lines() >= LINES_MAX as u64 - 1, "only {} lines were dropped", lost_lines());
-        log.finish();
-        // The first write fails. The remaining lines are written, followed by the count of dropped lines.
-        answer.send(Err(ErrorKind::StorageFull.into())).expect("the writer thread is running");
-        for _ in 0..LINES_MAX + 1 {
-            answer.send(Ok(())).expect("the writer thread is running");
+        assert_eq!((log.dropped(), lost_lines()), (LINES_MAX as u64, LINES_MAX as u64));
+        drop(script);
+        let text = read_until(&written, "log lines: the output was blocked");
+        assert_eq!(text.matches("line ").count(), LINES_MAX);
+    }
+
+    #[test]
+    fn a_full_queue_does_not_displace_the_lines_of_another_queue_or_output() {
+        let ((blocked, script, written), (free, _, also_written)) = (blocked_log(), blocked_log());
+        let (flooded, quiet) =
+            (blocked.for_records(2 * LINE_BYTES_MIN), Log::join(&[blocked, free]).for_records(1 << 10));
+        (0..10).for_each(|_| flooded.say("data"));
+        quiet.say("admin");
+        assert_eq!((flooded.dropped(), quiet.dropped()), (8, 0));
+        assert_eq!(read_until(&also_written, "admin"), "admin\n");
+        drop(script);
+        assert_eq!(read_until(&written, "admin"), "data\ndata\nadmin\n");
+    }
+
+    #[test]
+    fn a_partly_written_line_counts_as_dropped_and_does_not_corrupt_the_next_line() {
+        let (log, script, written) = blocked_log();
+        let log = log.for_records(1 << 10);
+        log.say("first");
+        for result in [Ok(3), Err(ErrorKind::StorageFull.into())] {
+            script.send(result).expect("the writer thread is running");
         }
-        let lines: Vec<String> = taken.iter().take_while(|line| !line.contains("dropped")).collect();
-        assert!(lines.len() >= LINES_MAX - 1, "only {} lines were written", lines.len());
-        assert!(lines[0].contains("line 1"), "{}", lines[0]);
+        drop(script);
+        let begun = read_until(&written, "fir");
+        log.say("second");
+        assert_eq!((begun + &read_until(&written, "second"), log.dropped()), ("fir\nsecond\n".to_owned(), 1));
     }
 }

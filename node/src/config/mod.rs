@@ -4,6 +4,7 @@ pub mod args;
 pub mod auth;
 pub mod compaction;
 pub(crate) mod consistency;
+pub mod logging;
 pub(crate) mod settings;
 pub(crate) mod synchronous;
 pub(crate) mod urls;

@@ -1,9 +1,10 @@
-//! The operating system: clock, threads, and memory and file descriptor limits.
+//! The operating system: clock, threads, log files, and memory and file descriptor limits.
 
 pub(crate) mod clock;
 pub(crate) mod connections;
 pub(crate) mod durations;
 pub(crate) mod ids;
+pub(crate) mod log_file;
 pub mod memory;
 pub(crate) mod notify;
 pub(crate) mod threads;
