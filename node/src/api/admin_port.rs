@@ -7,19 +7,18 @@ use std::io;
 
 use quorate_proto::admin::v1::admin_server::AdminServer;
 use quorate_state::Caller;
-use tokio::net::TcpListener;
 use tonic::service::Routes;
 
 use super::{Api, client_routes, with_http};
-use crate::tls::{Mode, Plane};
+use crate::tls::{Listener, Mode, Plane};
 
 const REMEDY: &str = "require certificates with --admin-trusted-ca-file, or listen on loopback";
 
 /// Whether other hosts can connect to any of the sockets without a certificate.
-fn is_exposed(plane: &Plane, sockets: &[(TcpListener, Mode)]) -> io::Result<bool> {
+fn is_exposed(plane: &Plane, sockets: &[(Listener, Mode)]) -> io::Result<bool> {
     for (socket, mode) in sockets {
         let needs_certificate = *mode == Mode::Required && plane.verifies_callers();
-        if !needs_certificate && !socket.local_addr()?.ip().to_canonical().is_loopback() {
+        if !needs_certificate && !socket.is_local()? {
             return Ok(true);
         }
     }
@@ -63,7 +62,7 @@ impl DataAccess {
     }
 }
 
-pub(super) fn routes(api: &Api, admin: &[(TcpListener, Mode)], client: &[(TcpListener, Mode)]) -> io::Result<Routes> {
+pub(super) fn routes(api: &Api, admin: &[(Listener, Mode)], client: &[(Listener, Mode)]) -> io::Result<Routes> {
     let (is_admin_exposed, is_client_exposed) =
         (is_exposed(&api.tls().admin, admin)?, is_exposed(&api.tls().client, client)?);
     let access = DataAccess::of(is_admin_exposed, is_client_exposed, api.options().has_operator);

@@ -21,6 +21,11 @@ pub(crate) fn authority(url: &str) -> Result<String> {
     Ok(format!("{host}:{port}"))
 }
 
+/// Returns the file that a `unix://` or `unixs://` URL names. As in etcd, `unix://localhost:2379` is a file in the working directory.
+pub(crate) fn socket_path(url: &str) -> Option<&str> {
+    url.strip_prefix("unix://").or_else(|| url.strip_prefix("unixs://")).filter(|path| !path.is_empty())
+}
+
 /// Parses comma-separated NAME=URL pairs. A name may be repeated to give several URLs.
 pub(crate) fn parse_cluster(text: &str) -> Result<BTreeMap<String, Vec<String>>> {
     let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();

@@ -2,13 +2,15 @@
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow};
-use tokio::net::{TcpListener, TcpSocket, lookup_host};
+use anyhow::{Context, Result, anyhow, ensure};
+use tokio::net::{TcpListener, TcpSocket, UnixListener, UnixStream, lookup_host};
 
-use crate::config::urls::authority;
-use crate::tls::{self, Mode};
+use crate::config::urls::{authority, socket_path};
+use crate::tls::{self, Listener, Mode};
 
 /// Connections that the kernel holds until they are accepted.
 const BACKLOG: u32 = 1024;
@@ -17,8 +19,59 @@ const NAME_COMES_WITHIN: Duration = Duration::from_secs(30);
 const ADDRESS_COMES_WITHIN: Duration = Duration::from_secs(3);
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Listens on every URL of a flag. For a host name, binds each of its addresses that is local.
-pub(crate) async fn bind(flag: &str, urls: &[String], mode: Option<Mode>) -> Result<Vec<(TcpListener, Mode)>> {
+/// Listens on every URL of a flag. The files of Unix sockets are added to `files`.
+pub(crate) async fn bind(
+    flag: &str,
+    urls: &[String],
+    mode: Option<Mode>,
+    files: &mut Vec<SocketFile>,
+) -> Result<Vec<(Listener, Mode)>> {
+    let tcp: Vec<String> = urls.iter().filter(|url| socket_path(url).is_none()).cloned().collect();
+    let tcp = bind_tcp(flag, &tcp, mode).await?;
+    let mut sockets: Vec<_> = tcp.into_iter().map(|(socket, mode)| (Listener::Tcp(socket), mode)).collect();
+    for url in urls {
+        let Some(path) = socket_path(url) else { continue };
+        let (socket, file) = bind_unix(path).await.with_context(|| format!("{flag}: cannot listen on {url}"))?;
+        sockets.push((Listener::Unix(socket), tls::mode_of(mode, url)));
+        files.push(file);
+    }
+    Ok(sockets)
+}
+
+/// The file of a Unix socket. Dropping this value deletes the file, unless another process has replaced it.
+pub(crate) struct SocketFile {
+    path: PathBuf,
+    inode: u64,
+}
+
+impl Drop for SocketFile {
+    fn drop(&mut self) {
+        if std::fs::symlink_metadata(&self.path).is_ok_and(|found| found.ino() == self.inode) {
+            let _ = std::fs::remove_file(&self.path);
+        }
+    }
+}
+
+/// Replaces a socket file that a killed process has left behind, but no other file.
+async fn bind_unix(path: &str) -> Result<(UnixListener, SocketFile)> {
+    if let Ok(found) = std::fs::symlink_metadata(path) {
+        ensure!(
+            found.file_type().is_socket(),
+            "the file exists and is not a socket: remove it, or choose another path"
+        );
+        ensure!(
+            UnixStream::connect(path).await.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused),
+            "another process, or another URL of this one, listens there: stop it, or choose another path"
+        );
+        std::fs::remove_file(path).context("cannot remove the old socket file")?;
+    }
+    let socket = UnixListener::bind(path)
+        .map_err(|error| anyhow!("{error}; choose a path of at most 100 bytes in an existing, writable directory"))?;
+    Ok((socket, SocketFile { path: path.into(), inode: std::fs::symlink_metadata(path)?.ino() }))
+}
+
+/// Listens on TCP URLs. For a host name, binds each of its addresses that is local.
+pub(crate) async fn bind_tcp(flag: &str, urls: &[String], mode: Option<Mode>) -> Result<Vec<(TcpListener, Mode)>> {
     let mut sockets = Vec::new();
     for url in urls {
         bind_url(flag, url, tls::mode_of(mode, url), &mut sockets).await?;
@@ -181,7 +234,7 @@ mod tests {
     use super::*;
 
     async fn bound(url: &str) -> Result<Vec<SocketAddr>> {
-        let listeners = bind("--listen-client-urls", &[url.to_owned()], None).await?;
+        let listeners = bind_tcp("--listen-client-urls", &[url.to_owned()], None).await?;
         Ok(listeners.iter().map(|(socket, _)| socket.local_addr().expect("bound")).collect())
     }
 
@@ -210,7 +263,7 @@ mod tests {
         let port = free_port().await;
         for (others, mode) in [(["http"; 2], Mode::Disabled), (["https"; 2], Mode::Preferred)] {
             let urls = ["http", others[0], others[1]].map(|scheme| format!("{scheme}://127.0.0.1:{port}"));
-            let sockets = bind("--listen-client-urls", &urls, None).await.expect("free");
+            let sockets = bind_tcp("--listen-client-urls", &urls, None).await.expect("free");
             assert_eq!(sockets.iter().map(|(_, mode)| *mode).collect::<Vec<_>>(), [mode], "{urls:?}");
         }
     }
@@ -225,6 +278,19 @@ mod tests {
         for (text, words) in [(in_use, [url.as_str(), "another process"]), (absent, ["192.0.2.1:2379", "0.0.0.0"])] {
             assert!(text.contains("--listen-client-urls") && words.iter().all(|word| text.contains(word)), "{text}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_unix_socket_replaces_only_a_stale_socket_file() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("client.sock").display().to_string();
+        let error = async || bind_unix(&path).await.err().expect("the path is taken").to_string();
+        drop(std::os::unix::net::UnixListener::bind(&path).expect("the path is free"));
+        let bound = bind_unix(&path).await.expect("the stale file is replaced");
+        assert!(error().await.contains("another process"));
+        drop(bound);
+        std::fs::File::create_new(&path).expect("the socket file was deleted");
+        assert!(error().await.contains("not a socket"));
     }
 
     #[tokio::test]

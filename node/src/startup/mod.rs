@@ -7,6 +7,7 @@ pub(crate) mod bootstrap;
 pub mod cli;
 mod initialization;
 pub(crate) mod listen;
+mod logging;
 mod restore;
 pub(crate) mod threads;
 
@@ -31,6 +32,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::args::{Args, CATCHUP_ENTRIES_DEFAULT};
 use crate::features::leases::LeaseService;
+use crate::features::load::LoadService;
 use crate::features::publish::publish;
 use crate::features::registers::{DeskFiles, RegisterDesk, Registers};
 use crate::features::transactions::VoteHoldService;
@@ -63,8 +65,8 @@ const STOPS_WITHIN: Duration = Duration::from_secs(2);
 /// Bounds the log tail in memory. A member with a raised `--snapshot-catchup-entries` gets the core's larger bound.
 const CATCHUP_BYTES_DEFAULT: usize = 32 << 20;
 
-pub(crate) async fn member(args: Args, peers_runtime: Runtime) -> Result<()> {
-    let options = api::Options::from_args(&args)?;
+pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_runtime: Runtime) -> Result<()> {
+    let options = api::Options::from_args(&args, request_logs)?;
     let mut interrupts = take_directory(&args)?;
     let _lock = restore::lock_and_resume(&args)?;
     restore::restore(&args)?;
@@ -105,6 +107,7 @@ pub(crate) async fn member(args: Args, peers_runtime: Runtime) -> Result<()> {
     let desk = RegisterDesk::start(DeskFiles::of(&args.data_dir), owner, handle.memory().bounds().memory_bytes)?;
     let registers = Registers::new(handle.clone(), local.clone(), desk);
     let holds = VoteHoldService::new(handle.clone(), local.clone())?;
+    let load = LoadService::start(handle.clone(), local.clone(), !args.disable_load_accounting);
 
     // The first input: the core must know the checkpoint's position before any peer message.
     if has_checkpoint {
@@ -120,7 +123,8 @@ pub(crate) async fn member(args: Args, peers_runtime: Runtime) -> Result<()> {
     let identity = handle.identity();
     tracing::info!(member = %identity.member_id, cluster_id = format!("{:x}", identity.cluster_id), generation = identity.generation, "started");
     let served = async {
-        api::serve(handle, leases, registers, holds, options, tls, listeners.api).await.context("serving ended")?;
+        let services = api::Services { leases, registers, holds, load };
+        api::serve(handle, services, options, tls, listeners.api).await.context("serving ended")?;
         inbox.tell(MemberInput::ClientsGone);
         std::future::pending::<Result<()>>().await
     };
@@ -484,21 +488,23 @@ async fn end_in_any_case(mut interrupts: Interrupts, within: Duration) {
 struct AllListeners {
     peer: Vec<TcpListener>,
     api: api::Listeners,
+    _socket_files: Vec<listen::SocketFile>,
 }
 
 impl AllListeners {
     async fn bind(args: &Args) -> Result<AllListeners> {
         let connections = Connections::within(quorate_process::open_files_max())?;
-        let peer = listen::bind("--listen-peer-urls", &args.listen_peer_urls, args.tls.peer_tls_mode).await?;
+        let peer = listen::bind_tcp("--listen-peer-urls", &args.listen_peer_urls, args.tls.peer_tls_mode).await?;
+        let (tls, mut files) = (&args.tls, Vec::new());
+        let client =
+            listen::bind("--listen-client-urls", &args.listen_client_urls, tls.client_tls_mode, &mut files).await?;
+        let admin =
+            listen::bind("--listen-admin-urls", &args.listen_admin_urls, tls.admin_tls_mode, &mut files).await?;
+        let metrics = listen::bind("--listen-metrics-urls", &args.listen_metrics_urls, None, &mut files).await?;
         Ok(AllListeners {
             peer: peer.into_iter().map(|(socket, _)| socket).collect(),
-            api: api::Listeners {
-                client: listen::bind("--listen-client-urls", &args.listen_client_urls, args.tls.client_tls_mode)
-                    .await?,
-                admin: listen::bind("--listen-admin-urls", &args.listen_admin_urls, args.tls.admin_tls_mode).await?,
-                metrics: listen::bind("--listen-metrics-urls", &args.listen_metrics_urls, None).await?,
-                connections,
-            },
+            api: api::Listeners { client, admin, metrics, connections },
+            _socket_files: files,
         })
     }
 }

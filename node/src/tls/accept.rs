@@ -1,18 +1,17 @@
 //! Accepts connections and detects TLS from their first bytes. Handshakes are limited in duration and in number.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use rustls::{CertificateError, OtherError, PeerIncompatible};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{Mode, Plane, Served, Stream};
+use super::{ClientAddress, Listener, Mode, Plane, Served, Stream};
 use crate::system::connections::{Seat, Seats};
 
 /// The time limit for a whole handshake.
@@ -63,7 +62,7 @@ impl Plane {
                 (Mode::Preferred | Mode::Required, true) => {
                     let secured =
                         TlsAcceptor::from(self.loaded()?.server.clone()).accept(stream).await.map_err(plainly)?;
-                    Ok(Stream::Tls(Box::new(secured.into())))
+                    Ok(Stream::secured(secured.into(), self.revocations.as_ref())?)
                 }
             }
         };
@@ -173,9 +172,9 @@ pub(crate) type AcceptedConnections = ReceiverStream<io::Result<Served>>;
 /// Accepts connections until the returned stream is dropped. Connections over the limit are closed, except health
 /// probes, so that an overloaded member is not mistaken for a dead one.
 pub(crate) fn incoming(
-    socket: TcpListener,
+    socket: Listener,
     (plane, mode): (Arc<Plane>, Mode),
-    tune: impl Fn(&TcpStream) -> io::Result<()> + Send + 'static,
+    keepalive: Duration,
     door: AcceptGate,
     seats: Arc<Seats>,
 ) -> AcceptedConnections {
@@ -186,18 +185,17 @@ pub(crate) fn incoming(
         loop {
             let permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
             let accepted = tokio::select! {
-                accepted = socket.accept() => accepted,
+                accepted = socket.accept(keepalive) => accepted,
                 () = ready.closed() => return,
             };
-            let (stream, address) =
-                match accepted.and_then(|(stream, address)| tune(&stream).map(|()| (stream, address))) {
-                    Ok(accepted) => accepted,
-                    Err(error) => {
-                        seats.tell(&format!("cannot accept a connection: {error}"));
-                        tokio::time::sleep(ACCEPT_PAUSE).await;
-                        continue;
-                    }
-                };
+            let (stream, address) = match accepted {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    seats.tell(&format!("cannot accept a connection: {error}"));
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    continue;
+                }
+            };
             let (seat, is_beyond) = match seats.take() {
                 Some(seat) => (Some(seat), false),
                 None => (beyond.clone().try_acquire_owned().ok(), true),
@@ -228,10 +226,10 @@ pub(crate) fn incoming(
     ReceiverStream::new(taken)
 }
 
-async fn admit(plane: &Plane, stream: TcpStream, mode: Mode, address: SocketAddr, seat: Seat) -> Option<Served> {
+async fn admit(plane: &Plane, stream: TcpStream, mode: Mode, address: ClientAddress, seat: Seat) -> Option<Served> {
     let accepted = plane.accepted(stream, mode).await;
     match accepted.and_then(|stream| plane.caller(&stream).map(|caller| (stream, caller))) {
-        Ok((stream, caller)) => Some(Served::new(stream, seat, caller)),
+        Ok((stream, caller)) => Some(Served::new(stream, address, seat, caller)),
         Err(error) if is_silence(&error) => None,
         Err(error) => {
             plane.complain(address, &format!("{error:#}"));
@@ -244,6 +242,7 @@ async fn admit(plane: &Plane, stream: TcpStream, mode: Mode, address: SocketAddr
 mod tests {
     use super::*;
     use tokio::io::AsyncWriteExt;
+    use tokio::net::TcpListener;
 
     async fn pair() -> (TcpStream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -286,7 +285,7 @@ mod tests {
         let address = socket.local_addr().expect("bound");
         let plane = Arc::new(Plane::plain(super::super::Role::Client));
         let seats = Arc::new(Seats::new(8));
-        let mut served = incoming(socket, (plane, Mode::Disabled), |_| Ok(()), door, seats);
+        let mut served = incoming(Listener::Tcp(socket), (plane, Mode::Disabled), HANDSHAKE_TIMEOUT, door, seats);
         let said = async |bytes: &[u8]| {
             let mut dialled = TcpStream::connect(address).await.expect("connects");
             dialled.write_all(bytes).await.expect("writes");
@@ -295,16 +294,11 @@ mod tests {
         let client = said(b"PRI * HTTP/2.0\r\n").await;
         let silent = said(b"").await;
         let probe = said(b"GET /livez HTTP/1.1\r\n").await;
-        let mut next = async || {
-            let Some(Ok(Served { stream: Stream::Plain(stream), .. })) = served.next().await else {
-                panic!("a plain connection")
-            };
-            stream.peer_addr().expect("connected")
-        };
-        assert_eq!(next().await, probe.local_addr().expect("connected"));
+        let mut next = async || served.next().await.expect("served").expect("a connection").origin.address;
+        assert_eq!(next().await, ClientAddress::Tcp(probe.local_addr().expect("connected")));
         drop(silent);
         handle.send_replace(true);
-        assert_eq!(next().await, client.local_addr().expect("connected"));
+        assert_eq!(next().await, ClientAddress::Tcp(client.local_addr().expect("connected")));
     }
 
     #[tokio::test]
@@ -314,7 +308,13 @@ mod tests {
         let socket = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = socket.local_addr().expect("bound");
         let (plane, seats) = (Arc::new(Plane::plain(super::super::Role::Client)), Arc::new(Seats::new(2)));
-        let mut served = incoming(socket, (plane, Mode::Disabled), |_| Ok(()), AcceptGate::open(), seats.clone());
+        let mut served = incoming(
+            Listener::Tcp(socket),
+            (plane, Mode::Disabled),
+            HANDSHAKE_TIMEOUT,
+            AcceptGate::open(),
+            seats.clone(),
+        );
         let said = async |bytes: &[u8]| {
             let mut dialled = TcpStream::connect(address).await.expect("connects");
             dialled.write_all(bytes).await.expect("writes");

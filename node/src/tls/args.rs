@@ -25,6 +25,9 @@ pub struct TlsArgs {
     /// Common names of client certificates that are accepted [default: all]
     #[arg(long, value_delimiter = ',')]
     pub client_cert_allowed_cn: Vec<String>,
+    /// Certificate revocation lists, in PEM or DER format. Clients with a listed certificate are refused and disconnected
+    #[arg(long)]
+    pub client_crl_file: Option<PathBuf>,
     /// Without --cert-file, serve clients with a self-signed certificate, which is stored in --data-dir
     #[arg(long)]
     pub auto_tls: bool,
@@ -58,6 +61,9 @@ pub struct TlsArgs {
     /// Common names of member certificates that are accepted [default: all]
     #[arg(long, value_delimiter = ',')]
     pub peer_cert_allowed_cn: Vec<String>,
+    /// Certificate revocation lists for connections between members
+    #[arg(long)]
+    pub peer_crl_file: Option<PathBuf>,
     /// Certificate that this member presents to the operator
     #[arg(long)]
     pub admin_cert_file: Option<PathBuf>,
@@ -70,6 +76,9 @@ pub struct TlsArgs {
     /// Common names that are accepted on the admin port, instead of certificates with the URI quorate://CLUSTER/admin
     #[arg(long, value_delimiter = ',')]
     pub admin_cert_allowed_cn: Vec<String>,
+    /// Certificate revocation lists for the admin port
+    #[arg(long)]
+    pub admin_crl_file: Option<PathBuf>,
     /// Accept only certificates with a URI for this cluster: quorate://NAME/client on the client port, quorate://NAME/peer on the peer
     /// port, quorate://NAME/admin on the admin port. Without this flag, the name in the URI does not matter, and a certificate without
     /// such a URI is accepted on the client and peer ports

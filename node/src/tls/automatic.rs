@@ -23,7 +23,10 @@ const RENEW_BEFORE: Duration = Duration::days(30);
 /// Returns the certificate in `dir`. Issues a new one if it is missing, expires soon, or lacks a host of `urls`.
 pub(super) fn provide(dir: &Path, prefix: &'static str, urls: &[&String], years: u16) -> Result<Paths> {
     let paths = Paths { prefix, cert: dir.join("cert.pem"), key: dir.join("key.pem"), trusted: None };
-    let host = |url: &&String| Some(url.parse::<http::Uri>().ok()?.host()?.trim_matches(['[', ']']).to_owned());
+    let host = |url: &&String| match url.parse::<http::Uri>() {
+        _ if url.starts_with("unixs:///") => Some("localhost".to_owned()),
+        uri => Some(uri.ok()?.host()?.trim_matches(['[', ']']).to_owned()),
+    };
     let hosts: BTreeSet<String> = urls.iter().filter_map(host).collect();
     if paths.key.exists() && check(&paths.cert, &hosts).is_ok() {
         return Ok(paths);

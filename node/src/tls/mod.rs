@@ -8,7 +8,9 @@ mod accept;
 mod args;
 mod automatic;
 mod files;
+mod listener;
 mod participants;
+mod revocation;
 mod roles;
 mod served;
 mod speech;
@@ -31,9 +33,12 @@ use tokio_rustls::TlsConnector;
 pub(crate) use accept::{AcceptGate, AcceptedConnections, incoming, is_silence};
 pub use args::TlsArgs;
 use files::{Content, Loaded, Paths};
+pub(crate) use listener::ClientAddress;
+pub use listener::Listener;
 pub(crate) use participants::{CallRights, Participants, check_participant};
+use revocation::RevocationList;
 pub use roles::{Facts, Role, Rule, Wrong};
-pub(crate) use served::Served;
+pub(crate) use served::{ConnectionOrigin, Served};
 use speech::Speech;
 pub use speech::Version;
 pub(crate) use stream::Stream;
@@ -66,7 +71,7 @@ impl Mode {
 
     /// Returns the mode that a listen URL's scheme implies. A mode flag overrides it.
     fn of_url(url: &str) -> Mode {
-        if url.starts_with("https://") { Mode::Required } else { Mode::Disabled }
+        if url.starts_with("https://") || url.starts_with("unixs://") { Mode::Required } else { Mode::Disabled }
     }
 }
 
@@ -77,6 +82,7 @@ pub struct Plane {
     pub mode: Mode,
     source: Option<CertificateFiles>,
     loaded: ArcSwapOption<Loaded>,
+    revocations: Option<Arc<RevocationList>>,
     /// The numbers of successful and failed certificate reloads.
     pub reloads: AtomicU64,
     pub reload_failures: AtomicU64,
@@ -124,6 +130,7 @@ impl Plane {
             mode: Mode::Disabled,
             source: None,
             loaded: ArcSwapOption::empty(),
+            revocations: None,
             reloads: AtomicU64::new(0),
             reload_failures: AtomicU64::new(0),
             refused: AtomicU64::new(0),
@@ -146,6 +153,28 @@ impl Plane {
         Ok(plane)
     }
 
+    /// Loads the revocation list that `--ROLE-crl-file` names.
+    fn with_revocations(mut self, path: Option<&Path>) -> Result<Plane> {
+        let Some(path) = path else { return Ok(self) };
+        let flag = format!("--{}-crl-file", self.role.name());
+        if self.verifies_callers() {
+            self.revocations = Some(RevocationList::open(&flag, path)?);
+        } else {
+            tracing::warn!("{flag} has no effect: the {} port does not ask for certificates", self.role.name());
+        }
+        Ok(self)
+    }
+
+    fn reload_revocations(&self) {
+        match self.revocations.as_ref().map_or(Ok(false), |list| list.reload()) {
+            Ok(has_changed) => _ = self.reloads.fetch_add(u64::from(has_changed), Ordering::Relaxed),
+            Err(error) => {
+                self.reload_failures.fetch_add(1, Ordering::Relaxed);
+                tracing::warn!(plane = self.role.name(), "keeping the revocation list in use: {error:#}");
+            }
+        }
+    }
+
     pub fn told(&self) -> Option<Told> {
         let loaded = self.loaded.load();
         let loaded = loaded.as_ref()?;
@@ -159,6 +188,7 @@ impl Plane {
 
     /// Reloads the files if they have changed and are valid. Otherwise keeps the current certificate.
     fn look(&self) {
+        self.reload_revocations();
         let Some(source) = &self.source else { return };
         let mut seen = source.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let content = match Content::read(&source.paths) {
@@ -249,8 +279,7 @@ impl Plane {
         if callers.rule.participants.is_none() {
             return Ok(CallRights::All);
         }
-        let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let (leaf, chain) = shown.split_first().context("the caller presented no certificate")?;
+        let (leaf, chain) = stream.peer_certificates().split_first().context("the caller presented no certificate")?;
         Ok(callers.caller(leaf, chain, UnixTime::now())?)
     }
 
@@ -270,7 +299,7 @@ impl Plane {
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
             .with_context(|| format!("{host:?} is not a valid TLS server name"))?;
         let secured = TlsConnector::from(client).connect(name, stream).await;
-        Ok(secured.map(|stream| Stream::Tls(Box::new(stream.into()))))
+        Ok(secured.and_then(|stream| Stream::secured(stream.into(), self.revocations.as_ref())))
     }
 }
 
@@ -333,7 +362,7 @@ impl Flags<'_> {
         let speaks_tls = self.urls.iter().any(|url| mode_of(self.mode, url) != Mode::Disabled);
         let first = self.urls.first().map_or(Mode::Disabled, |url| mode_of(self.mode, url));
         if self.mode == Some(Mode::Disabled)
-            && let Some(url) = self.urls.iter().find(|url| url.starts_with("https://"))
+            && let Some(url) = self.urls.iter().find(|url| Mode::of_url(url) == Mode::Required)
         {
             bail!(
                 "the {} URL {url:?} requires TLS, but --{prefix}tls-mode disables it: change one of them",
@@ -432,9 +461,9 @@ impl Tls {
         };
         let participants = Arc::default();
         Ok(Tls {
-            client: Arc::new(client.open(cluster, &participants)?),
-            peer: Arc::new(peer.open(cluster, &participants)?),
-            admin: Arc::new(admin.open(cluster, &participants)?),
+            client: Arc::new(client.open(cluster, &participants)?.with_revocations(tls.client_crl_file.as_deref())?),
+            peer: Arc::new(peer.open(cluster, &participants)?.with_revocations(tls.peer_crl_file.as_deref())?),
+            admin: Arc::new(admin.open(cluster, &participants)?.with_revocations(tls.admin_crl_file.as_deref())?),
             participants,
         })
     }

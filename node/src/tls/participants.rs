@@ -172,5 +172,5 @@ async fn secured(servers: Arc<Called>, own: &Plane, stream: TcpStream, host: &st
     config.resumption = Resumption::disabled();
     config.alpn_protocols = speech.alpn.iter().map(|protocol| protocol.to_vec()).collect();
     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(io::Error::other)?;
-    Ok(Stream::Tls(Box::new(TlsConnector::from(Arc::new(config)).connect(name, stream).await?.into())))
+    Stream::secured(TlsConnector::from(Arc::new(config)).connect(name, stream).await?.into(), None)
 }

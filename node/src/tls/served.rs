@@ -2,22 +2,33 @@
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 use tonic::transport::server::Connected;
 
-use super::{CallRights, Stream};
+use super::{CallRights, ClientAddress, Facts, Stream};
 use crate::system::connections::Seat;
 
 /// The idle timeout. A live client answers keepalive pings, so it sends data at least once a minute.
 const SILENCE_MAX: Duration = Duration::from_secs(150);
 
+/// Where a connection comes from.
+#[derive(Debug)]
+pub(crate) struct ConnectionOrigin {
+    pub address: ClientAddress,
+    /// The common name of the verified client certificate.
+    pub certificate: Option<Bytes>,
+}
+
 #[derive(Debug)]
 pub(crate) struct Served {
-    pub(super) stream: Stream,
+    stream: Stream,
+    pub origin: Arc<ConnectionOrigin>,
     _seat: Seat,
     caller: CallRights,
     heard: Instant,
@@ -26,13 +37,20 @@ pub(crate) struct Served {
 }
 
 impl Served {
-    pub(super) fn new(stream: Stream, seat: Seat, caller: CallRights) -> Served {
-        Served { caller, ..Served::within(SILENCE_MAX, stream, seat) }
+    pub(super) fn new(stream: Stream, address: ClientAddress, seat: Seat, caller: CallRights) -> Served {
+        Served { caller, ..Served::within(SILENCE_MAX, stream, address, seat) }
     }
 
-    fn within(silence_max: Duration, stream: Stream, seat: Seat) -> Served {
+    fn within(silence_max: Duration, stream: Stream, address: ClientAddress, seat: Seat) -> Served {
+        let leaf = match &stream {
+            Stream::Plain(_) => None,
+            Stream::Tls(connection) => connection.peer_certificates().first(),
+        };
+        let name = leaf.and_then(|leaf| Facts::of(leaf).ok()).map(|facts| facts.common_name);
+        let certificate = name.filter(|name| !name.is_empty()).map(Bytes::from);
+        let origin = Arc::new(ConnectionOrigin { address, certificate });
         let look = Box::pin(tokio::time::sleep(silence_max));
-        Served { stream, _seat: seat, caller: CallRights::All, heard: Instant::now(), silence_max, look }
+        Served { stream, origin, _seat: seat, caller: CallRights::All, heard: Instant::now(), silence_max, look }
     }
 
     /// Completes when nothing has been received for the idle timeout.
@@ -103,8 +121,9 @@ mod tests {
         let mut dialled = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connects");
         let seats = Seats::new(1);
         let seat = seats.take().expect("free");
-        let stream = Stream::Plain(listener.accept().await.expect("accepts").0);
-        let mut served = Served::within(Duration::from_millis(50), stream, seat);
+        let (stream, address) = listener.accept().await.expect("accepts");
+        let mut served =
+            Served::within(Duration::from_millis(50), Stream::Plain(stream), ClientAddress::Tcp(address), seat);
         dialled.write_all(b"PRI").await.expect("writes");
         let mut said = [0; 4];
         let ended = served.read_exact(&mut said).await.expect_err("the fourth byte never comes");

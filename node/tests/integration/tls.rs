@@ -68,6 +68,30 @@ impl Authority {
     }
 }
 
+impl Authority {
+    /// A revocation list in PEM format.
+    fn revoke(&self, pairs: &[&Pair]) -> String {
+        let revoked = |pair: &&Pair| {
+            let (_, pem) = x509_parser::pem::parse_x509_pem(pair.cert.as_bytes()).expect("PEM");
+            rcgen::RevokedCertParams {
+                serial_number: pem.parse_x509().expect("a certificate").raw_serial().to_vec().into(),
+                revocation_time: date_time_ymd(2019, 1, 1),
+                reason_code: None,
+                invalidity_date: None,
+            }
+        };
+        let list = rcgen::CertificateRevocationListParams {
+            this_update: date_time_ymd(2019, 1, 1),
+            next_update: date_time_ymd(EXPIRED, 1, 1),
+            crl_number: 1_u64.into(),
+            issuing_distribution_point: None,
+            revoked_certs: pairs.iter().map(revoked).collect(),
+            key_identifier_method: rcgen::KeyIdMethod::Sha256,
+        };
+        list.signed_by(&self.0).expect("a list").pem().expect("PEM")
+    }
+}
+
 // ---- callers ---------------------------------------------------------------------------------------------------
 
 /// Opens a new connection. Without `pair` it presents no certificate, and without `ca` it uses plain text.
@@ -153,6 +177,9 @@ impl Cluster {
             }
             flags.extend(["client", "peer", "admin"].map(|plane| format!("--{plane}-tls-mode={mode}")));
             flags.push(format!("--tls-cluster={CLUSTER}"));
+            if self.file(at, "ca.crl").exists() {
+                flags.extend(["client", "peer"].map(|plane| format!("--{plane}-crl-file={}", file("ca.crl"))));
+            }
         }
         let initial = initial_cluster(&self.0.members);
         let member = &mut self.0.members[at];
@@ -433,4 +460,68 @@ async fn enabling_and_disabling_tls_member_by_member_causes_no_failed_requests()
         let log = cluster.log(at);
         assert!(log.contains("serving clients"), "{log}");
     }
+}
+
+#[tokio::test]
+async fn a_revoked_certificate_is_refused_and_loses_its_open_connections() {
+    let authority = Authority::new("ca");
+    let (ca, mut cluster) = (authority.pem(), Cluster::new(2, &authority));
+    let [good, early, late, admin] = ["client", "client", "client", "admin"].map(|role| authority.issue(role, VALID));
+    for at in 0..2 {
+        std::fs::write(cluster.file(at, "ca.crl"), authority.revoke(&[&early])).expect("writable");
+        cluster.run(at, "required");
+    }
+    cluster.await_ready(0, Some(&ca), &admin).await;
+    let (port, list) = (cluster.0.members[0].ports.client, cluster.file(0, "ca.crl"));
+    let logged = async |words: &str| until(words, || async { cluster.log(0).contains(words).then_some(()) }).await;
+    put(port, Some(&ca), Some(&early)).await.expect_err("the certificate is revoked");
+    logged("is revoked by --client-crl-file").await;
+
+    let mut open = KvClient::new(channel(port, Some(&ca), Some(&late)).await.expect("the certificate is valid"));
+    let request =
+        quorate_proto::etcdserverpb::RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
+    open.range(request.clone()).await.expect("the certificate is valid");
+    std::fs::write(&list, authority.revoke(&[&early]) + &authority.revoke(&[&late])).expect("writable");
+    until("the open connection is closed", || async { open.clone().range(request.clone()).await.err() }).await;
+
+    std::fs::write(&list, "").expect("writable");
+    logged("keeping the revocation list in use").await;
+    put(port, Some(&ca), Some(&late)).await.expect_err("an empty file does not lift a revocation");
+    until("another certificate is served", || async { put(port, Some(&ca), Some(&good)).await.ok() }).await;
+
+    let peer =
+        Pair { cert: std::fs::read_to_string(cluster.file(1, "peer.crt")).expect("readable"), ..Pair::default() };
+    std::fs::write(&list, authority.revoke(&[&peer])).expect("writable");
+    logged("is revoked by --peer-crl-file").await;
+}
+
+#[tokio::test]
+async fn clients_connect_to_unix_sockets_with_and_without_tls() {
+    use quorate_client::{Client, ClientConfig, Pem};
+    let authority = Authority::new("ca");
+    let mut cluster = Cluster::new(1, &authority);
+    let [plain, secured, ca, cert, key] =
+        ["plain.sock", "tls.sock", "ca.crt", "server.crt", "server.key"].map(|name| cluster.file(0, name));
+    let urls = [format!("unix://{}", plain.display()), format!("unixs://{}", secured.display())];
+    let flags = [
+        format!("--listen-client-urls={}", urls.join(",")),
+        format!("--cert-file={}", cert.display()),
+        format!("--key-file={}", key.display()),
+        "--audit-log-level=writes".to_owned(),
+    ];
+    let initial = initial_cluster(&cluster.0.members);
+    cluster.0.members[0].set_flags(&initial, flags);
+    cluster.0.members[0].start();
+    for url in urls {
+        let mut config = ClientConfig::new([url]);
+        (config.ca, config.server_name) = (Some(Pem::File(ca.clone())), Some("127.0.0.1".to_owned()));
+        until("a put succeeds", || async { Client::connect(config.clone()).await.ok()?.put("k", "v").await.ok() })
+            .await;
+    }
+    cluster.stop(0).await;
+    assert!(!plain.exists() && !secured.exists(), "the member deletes its socket files");
+    assert!(
+        cluster.log(0).contains(&format!("pid={}\"", std::process::id())),
+        "the audit log names the client process"
+    );
 }

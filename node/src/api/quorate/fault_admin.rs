@@ -2,13 +2,11 @@
 //!
 //! Without it, a member that is blocked by a fault would look like one that is starting slowly.
 
-use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use quorate_proto::admin::v1 as pb;
 use quorate_proto::admin::v1::admin_server::{Admin, AdminServer};
-use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
@@ -16,7 +14,7 @@ use tonic::{Request, Response, Status};
 use crate::api::VERSION;
 use crate::api::quorate::admin::NEVER_MS;
 use crate::system::connections::Seats;
-use crate::tls::{self, Mode, Plane};
+use crate::tls::{self, Listener, Mode, Plane};
 
 /// Maximum connections per address: enough for the operator and a few administrators.
 const CONNECTIONS_MAX: usize = 32;
@@ -32,12 +30,12 @@ impl FaultAdmin {
     pub(crate) fn serve(
         name: &str,
         told: &watch::Receiver<String>,
-        sockets: &[(TcpListener, Mode)],
+        sockets: &[(Listener, Mode)],
         plane: &Arc<Plane>,
     ) -> Result<FaultAdmin> {
         let mut ends = Vec::new();
         for (socket, mode) in sockets {
-            let copy = std::net::TcpListener::from(socket.as_fd().try_clone_to_owned().context("the admin socket")?);
+            let copy = socket.try_clone().context("the admin socket")?;
             let (until, ended) = oneshot::channel();
             let fault = FaultAnswerer { name: name.to_owned(), told: told.clone() };
             tokio::spawn(answer(fault, copy, (plane.clone(), *mode), ended));
@@ -49,7 +47,7 @@ impl FaultAdmin {
 
 async fn answer(
     mut fault: FaultAnswerer,
-    socket: std::net::TcpListener,
+    socket: Listener,
     (plane, mode): (Arc<Plane>, Mode),
     mut ended: oneshot::Receiver<()>,
 ) {
@@ -60,8 +58,8 @@ async fn answer(
     }
     let served = async {
         let seats = Arc::new(Seats::new(CONNECTIONS_MAX));
-        let socket = TcpListener::from_std(socket)?;
-        let incoming = tls::incoming(socket, (plane, mode), crate::api::tune, tls::AcceptGate::open(), seats);
+        let incoming =
+            tls::incoming(socket, (plane, mode), crate::api::KEEPALIVE_EVERY, tls::AcceptGate::open(), seats);
         let server = Server::builder().add_service(AdminServer::new(fault));
         server.serve_with_incoming_shutdown(incoming, async { drop(ended.await) }).await?;
         anyhow::Ok(())

@@ -52,7 +52,7 @@ const HASHES: &str = "data from disks and peers is always verified by checksums"
 const AUDITS: &str = "members compare their data every --audit-interval";
 const ONE_CERTIFICATE: &str =
     "--peer-cert-file is used in both directions: issue it for server and client authentication";
-const NO_REVOCATION: &str = "revocation lists are not supported: issue short-lived certificates, or rotate the CA";
+const REVOCATION: &str = "PEM or DER; also closes open connections";
 
 /// In the order of `etcd --help`.
 pub(super) const FLAGS: &[Flag] = &[
@@ -64,8 +64,8 @@ pub(super) const FLAGS: &[Flag] = &[
     same("heartbeat-interval", "50 when not given"),
     same("election-timeout", "150 when not given, or 3 heartbeats if that is more"),
     switch(moot("initial-election-tick-advance", "true", "the first election is not delayed unnecessarily")),
-    same("listen-peer-urls", ""),
-    same("listen-client-urls", "there are no Unix sockets"),
+    same("listen-peer-urls", "Unix sockets are refused"),
+    same("listen-client-urls", ""),
     same("listen-client-http-urls", "health and metrics are on --listen-client-urls as well"),
     moot("max-snapshots", "0|5", "obsolete files are deleted automatically"),
     moot("max-wals", "0|5", "obsolete files are deleted automatically"),
@@ -123,7 +123,7 @@ pub(super) const FLAGS: &[Flag] = &[
     switch(same("client-cert-auth", "--trusted-ca-file already requires client certificates")),
     moot("client-cert-file", "", "a member does not connect to its own client port"),
     moot("client-key-file", "", "a member does not connect to its own client port"),
-    refused("client-crl-file", "", NO_REVOCATION),
+    same("client-crl-file", REVOCATION),
     refused("client-cert-allowed-hostname", "", "restrict callers with --client-cert-allowed-cn"),
     same("trusted-ca-file", ""),
     switch(same("auto-tls", "refused together with flags that verify client certificates")),
@@ -138,7 +138,7 @@ pub(super) const FLAGS: &[Flag] = &[
     refused("peer-client-key-file", "", ONE_CERTIFICATE),
     switch(moot("peer-skip-client-san-verification", "false", "the addresses in a caller's certificate do not matter")),
     same("self-signed-cert-validity", ""),
-    refused("peer-crl-file", "", NO_REVOCATION),
+    same("peer-crl-file", REVOCATION),
     same("cipher-suites", "applies to TLS 1.2 only"),
     same("cors", "no origin is allowed when not given; also applies to WebSocket"),
     refused("host-whitelist", "*", "the Host header is not checked: require client certificates"),
@@ -151,11 +151,11 @@ pub(super) const FLAGS: &[Flag] = &[
     moot("metrics", "basic|extensive", "all metrics are always exported"),
     same("listen-metrics-urls", ""),
     moot("logger", "zap|default", "logs are text, or JSON with --log-format"),
-    moot("log-outputs", "default|stderr", "the log goes to standard error: redirect that"),
+    same("log-outputs", "`systemd/journal` means standard error"),
     same("log-level", ""),
     same("log-format", "text (console) when not given"),
-    switch(moot("enable-log-rotation", "false", "the log goes to standard error: rotate it externally")),
-    moot("log-rotation-config-json", "", "the log goes to standard error: rotate it externally"),
+    switch(same("enable-log-rotation", "applies to every log file")),
+    same("log-rotation-config-json", "the names of rotated files always use UTC"),
     switch(moot("enable-distributed-tracing", "false", NO_TRACING)),
     moot("distributed-tracing-address", "localhost:4317", NO_TRACING),
     moot("distributed-tracing-service-name", "etcd", NO_TRACING),
@@ -183,8 +183,8 @@ pub(super) const FLAGS: &[Flag] = &[
     same("watch-progress-notify-interval", ""),
     moot("downgrade-check-time", "5s", "there are no downgrades yet"),
     switch(moot("memory-mlock", "false", "memory is not locked: give the member enough, and no swap")),
-    moot("warning-apply-duration", "100ms", "metrics report request latency"),
-    moot("warning-unary-request-duration", "300ms", "metrics report request latency"),
+    moot("warning-apply-duration", "100ms", "--warning-unary-request-duration logs slow requests"),
+    same("warning-unary-request-duration", "0 turns the slow-request log off"),
     switch(moot("txn-mode-write-with-shared-buffer", "true|false", NO_BBOLT)),
     moot("bootstrap-defrag-threshold-megabytes", "0", "there is nothing to defragment"),
     switch(moot("stop-grpc-service-on-defrag", "true|false", "there is nothing to defragment")),

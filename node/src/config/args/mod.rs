@@ -19,7 +19,8 @@ use quorate_state::ClusterVersion;
 
 use crate::config::auth::AuthArgs;
 use crate::config::compaction::CompactionArgs;
-use crate::config::urls::{authority, parse_cluster};
+use crate::config::logging::LoggingArgs;
+use crate::config::urls::{authority, parse_cluster, socket_path};
 pub use crate::tls::TlsArgs;
 use crate::tls::{ListenUrls, Tls};
 use given::Around;
@@ -64,7 +65,8 @@ pub struct Args {
     /// URLs on which this member listens for other members
     #[arg(long, value_delimiter = ',', default_value = "http://localhost:2380")]
     pub listen_peer_urls: Vec<String>,
-    /// URLs on which this member listens for clients: gRPC, and HTTP for health and metrics
+    /// URLs on which this member listens for clients: gRPC, and HTTP for health and metrics. unix://PATH and
+    /// unixs://PATH are Unix sockets without and with TLS
     #[arg(long, value_delimiter = ',', default_value = "http://localhost:2379")]
     pub listen_client_urls: Vec<String>,
     /// URLs on which this member listens for the operator and for settings of the cluster: quorate.admin.v1, every gRPC
@@ -179,12 +181,17 @@ pub struct Args {
     /// Largest number of learners that clients may add with `member add --learner`
     #[arg(long, default_value_t = 1)]
     pub max_learners: usize,
+    /// Do not count requests by key, user and address. `quoratectl top` then shows nothing for this member
+    #[arg(long)]
+    pub disable_load_accounting: bool,
     /// Least severe messages that are logged: trace, debug, info, warn or error; or a filter such as `info,quorate_node=debug`
     #[arg(long, default_value = "info", value_parser = units::log_filter)]
     pub log_level: String,
     /// Format of log lines
     #[arg(long, value_enum, default_value = "text")]
     pub log_format: LogFormat,
+    #[command(flatten)]
+    pub logging: LoggingArgs,
     #[command(flatten)]
     pub tls: TlsArgs,
     #[command(flatten)]
@@ -275,21 +282,7 @@ impl Args {
                 format!("--max-request-bytes={asked} is lowered to {REQUEST_BYTES_MAX}: larger requests are refused");
             self.remarks.push(remark);
         }
-        for (flag, urls) in [
-            ("--listen-client-urls", &mut self.listen_client_urls),
-            ("--listen-metrics-urls", &mut self.listen_metrics_urls),
-            ("--listen-client-http-urls", &mut self.listen_client_http_urls),
-            ("--advertise-client-urls", &mut self.advertise_client_urls),
-        ] {
-            let is_file = |url: &String| url.starts_with("unix://") || url.starts_with("unixs://");
-            // If all URLs are Unix sockets, `validate` rejects them later.
-            if urls.iter().all(is_file) {
-                continue;
-            }
-            let left_out = urls.iter().filter(|url| is_file(url));
-            self.remarks.extend(left_out.map(|url| format!("{flag}: {url} has no effect: there are no Unix sockets")));
-            urls.retain(|url| !is_file(url));
-        }
+        self.remarks.extend(self.logging.remarks());
     }
 
     /// Computes the defaults that depend on other flags.
@@ -317,6 +310,10 @@ impl Args {
         }
         if !is_given("advertise_client_urls") {
             self.advertise_client_urls = reachable(&self.listen_client_urls);
+            // Clients on other machines cannot use a Unix socket.
+            if self.advertise_client_urls.iter().any(|url| socket_path(url).is_none()) {
+                self.advertise_client_urls.retain(|url| socket_path(url).is_none());
+            }
         }
         self.listen_metrics_urls.append(&mut self.listen_client_http_urls);
     }
@@ -389,14 +386,15 @@ impl Args {
         if self.max_txn_ops == 0 {
             bail!("--max-txn-ops is 0: give at least 1");
         }
+        let (tcp, tcp_or_unix) = (false, true);
         let flags = [
-            ("--listen-peer-urls", &self.listen_peer_urls),
-            ("--listen-client-urls", &self.listen_client_urls),
-            ("--listen-admin-urls", &self.listen_admin_urls),
-            ("--listen-metrics-urls", &self.listen_metrics_urls),
-            ("--initial-advertise-peer-urls", &self.initial_advertise_peer_urls),
-            ("--advertise-client-urls", &self.advertise_client_urls),
-            ("--join-urls", &self.join_urls),
+            ("--listen-peer-urls", &self.listen_peer_urls, tcp),
+            ("--listen-client-urls", &self.listen_client_urls, tcp_or_unix),
+            ("--listen-admin-urls", &self.listen_admin_urls, tcp_or_unix),
+            ("--listen-metrics-urls", &self.listen_metrics_urls, tcp_or_unix),
+            ("--initial-advertise-peer-urls", &self.initial_advertise_peer_urls, tcp),
+            ("--advertise-client-urls", &self.advertise_client_urls, tcp_or_unix),
+            ("--join-urls", &self.join_urls, tcp),
         ];
         let speaks_tls = |url: &String| url.starts_with("https://");
         if self.tls.peer_tls_mode.is_none()
@@ -408,8 +406,15 @@ impl Args {
                 self.listen_peer_urls.join(",")
             );
         }
-        for (flag, urls) in flags {
+        for (flag, urls, allows_unix) in flags {
             for url in urls {
+                match socket_path(url) {
+                    Some(_) if allows_unix => continue,
+                    Some(_) => {
+                        bail!("{flag}: {url} is a Unix socket, but members connect over TCP: write https://HOST:PORT")
+                    }
+                    None => {}
+                }
                 if let Err(error) = authority(url) {
                     bail!("{flag}: {error:#}");
                 }

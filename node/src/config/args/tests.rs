@@ -126,7 +126,7 @@ fn flags_from_common_installers_are_accepted() {
         "--unsafe-no-fsync",
     ]);
     let told: Vec<&str> = odd.remarks.iter().filter_map(|remark| remark.split('=').next()).collect();
-    assert_eq!(told, ["--enable-v2", "--log-outputs", "--unsafe-no-fsync"]);
+    assert_eq!(told, ["--enable-v2", "--unsafe-no-fsync"]);
 }
 
 #[test]
@@ -179,9 +179,8 @@ fn nonessential_unsupported_values_only_cause_warnings() {
         "--key-file=k.pem",
         "--auto-tls",
     ]);
-    assert_eq!((args.max_request_bytes, args.remarks.len()), (8 << 20, 3), "{:?}", args.remarks);
-    assert_eq!(args.listen_client_urls, ["https://10.0.0.1:2379"]);
-    assert_eq!(args.advertise_client_urls, args.listen_client_urls);
+    assert_eq!((args.max_request_bytes, args.remarks.len()), (8 << 20, 2), "{:?}", args.remarks);
+    assert_eq!(args.advertise_client_urls, ["https://10.0.0.1:2379"], "a Unix socket is not advertised");
 }
 
 #[test]
@@ -193,16 +192,14 @@ fn errors_name_the_flag_the_value_and_a_remedy() {
         (&["--client-cert-auth=yes"][..], &["--client-cert-auth", "\"yes\"", "true"][..]),
         (&["--log-level=inf"], &["--log-level", "\"inf\"", "warn"]),
         (&["--wal-dir=/fast"], &["--wal-dir=/fast is refused", "--data-dir"]),
-        (&["--client-crl-file=x"], &["--client-crl-file=x", "short-lived"]),
+        (&["--audit-log-level=reads"], &["--audit-log-level", "reads", "writes"]),
+        (&["--log-outputs=udp://h:1"], &["--log-outputs", "udp://h:1", "stderr"]),
         (&["--discovery=https://d/1"], &["--discovery=https://d/1", "--initial-cluster"]),
         (&["--listen-client-url=http://h:1"], &["--listen-client-url", "--listen-client-urls"]),
         (&["--quota-backend-bytes=2Gi"], &["--quota-backend-bytes", "2Gi"]),
         (&["--watch-progress-notify-interval=5"], &["--watch-progress-notify-interval", "1.5s"]),
         (&["--name=a,b"], &["--name", "a,b"]),
-        (
-            &["--listen-client-urls=unix:///run/etcd"],
-            &["--listen-client-urls", "unix:///run/etcd", "https://HOST:PORT"],
-        ),
+        (&["--listen-peer-urls=unix:///run/etcd"], &["--listen-peer-urls", "unix:///run/etcd", "https://HOST:PORT"]),
         (&["--config-file=none.yaml"], &["--config-file", "none.yaml"]),
     ] {
         let error = refused(words, &[], "");

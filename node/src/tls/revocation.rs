@@ -1,0 +1,110 @@
+//! Certificate revocation lists.
+//!
+//! A list is configuration, like the file of trusted CAs, so its signature and expiry are not checked: an outdated list must not make
+//! revoked certificates valid again, or lock out all other clients.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use anyhow::{Context, Result, ensure};
+use arc_swap::ArcSwap;
+use quorate_trust::normalize_pem;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
+
+/// An issuer's name and a serial number in hexadecimal. Serial numbers are unique only within one issuer.
+type CertificateId = (String, String);
+
+#[derive(Debug)]
+pub(super) struct RevocationList {
+    /// The flag and its value, for messages.
+    source: String,
+    path: PathBuf,
+    revoked: ArcSwap<BTreeSet<CertificateId>>,
+    /// Rises after each change of `revoked`.
+    generation: AtomicU64,
+    /// The content at the last poll, or `None` if the file was unreadable. Each change is reported once.
+    last_content: Mutex<Option<Vec<u8>>>,
+}
+
+impl RevocationList {
+    pub(super) fn open(flag: &str, path: &Path) -> Result<Arc<RevocationList>> {
+        let source = format!("{flag} {}", path.display());
+        let content = std::fs::read(path).with_context(|| format!("cannot read {source}"))?;
+        Ok(Arc::new(RevocationList {
+            revoked: ArcSwap::from_pointee(parse(&content).with_context(|| source.clone())?),
+            source,
+            path: path.to_owned(),
+            generation: AtomicU64::new(0),
+            last_content: Mutex::new(Some(content)),
+        }))
+    }
+
+    /// Reads the file again, and returns whether it has changed. After an error, the previous list stays in effect.
+    pub(super) fn reload(&self) -> Result<bool> {
+        let content = std::fs::read(&self.path);
+        let mut last = self.last_content.lock().unwrap_or_else(PoisonError::into_inner);
+        if last.as_ref() == content.as_ref().ok() {
+            return Ok(false);
+        }
+        *last = content.as_ref().ok().cloned();
+        let content = content.with_context(|| format!("cannot read {}", self.source))?;
+        let revoked = parse(&content).with_context(|| self.source.clone())?;
+        tracing::info!(certificates = revoked.len(), "reloaded {}", self.source);
+        self.revoked.store(Arc::new(revoked));
+        self.generation.fetch_add(1, Ordering::Release);
+        Ok(true)
+    }
+}
+
+fn parse(content: &[u8]) -> Result<BTreeSet<CertificateId>> {
+    const INVALID: &str = "the file is not a certificate revocation list: use DER, or PEM with BEGIN X509 CRL blocks";
+    let blocks: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&normalize_pem(content)).collect();
+    let from_pem: Vec<u8> = blocks.context(INVALID)?.iter().flat_map(|block| block.iter().copied()).collect();
+    let mut rest = if from_pem.is_empty() { content } else { &from_pem[..] };
+    // An empty file is most likely being rewritten, and must not lift the revocations.
+    ensure!(!rest.is_empty(), INVALID);
+    let mut revoked = BTreeSet::new();
+    while !rest.is_empty() {
+        let (after, list) = CertificateRevocationList::from_der(rest).ok().context(INVALID)?;
+        let issuer = list.issuer().to_string();
+        revoked.extend(list.iter_revoked_certificates().map(|entry| (issuer.clone(), entry.serial().to_str_radix(16))));
+        rest = after;
+    }
+    Ok(revoked)
+}
+
+/// Checks the certificates of one connection against a list, again after each change of the list.
+#[derive(Debug)]
+pub(super) struct RevocationCheck {
+    list: Arc<RevocationList>,
+    chain: Vec<CertificateId>,
+    passed_generation: Option<u64>,
+}
+
+impl RevocationCheck {
+    pub(super) fn new(list: Arc<RevocationList>, chain: &[CertificateDer<'_>]) -> RevocationCheck {
+        let parsed = chain.iter().filter_map(|certificate| X509Certificate::from_der(certificate).ok());
+        let chain = parsed.map(|(_, parsed)| (parsed.issuer().to_string(), parsed.serial.to_str_radix(16))).collect();
+        RevocationCheck { list, chain, passed_generation: None }
+    }
+
+    pub(super) fn check(&mut self) -> io::Result<()> {
+        let generation = Some(self.list.generation.load(Ordering::Acquire));
+        if self.passed_generation != generation {
+            let revoked = self.list.revoked.load();
+            if let Some((issuer, serial)) = self.chain.iter().find(|id| revoked.contains(*id)) {
+                let source = &self.list.source;
+                let message =
+                    format!("the certificate with serial number {serial} from {issuer:?} is revoked by {source}");
+                return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
+            }
+            self.passed_generation = generation;
+        }
+        Ok(())
+    }
+}
