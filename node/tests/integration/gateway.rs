@@ -51,6 +51,31 @@ async fn errors_name_the_field_the_value_and_the_expected_form() {
 }
 
 #[tokio::test]
+async fn refusing_a_request_takes_little_memory_whatever_its_shape() {
+    const BODY_BYTES: usize = 600_000;
+    let cluster = ready().await;
+    let member = &cluster.members[0];
+    let peak_bytes = || -> usize {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", member.pid().unwrap())).unwrap();
+        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+        peak.trim().trim_end_matches(" kB").parse::<usize>().unwrap() << 10
+    };
+    let before = peak_bytes();
+    for (route, start, item, words) in [
+        ("kv/txn", r#"{"success":["#, "{}", "too many operations"),
+        ("kv/put", r#"{"unknown":["#, r#"{"a":0}"#, "key is not provided"),
+        ("kv/put", r#"{"key":["#, "[[]]", "expected a base64"),
+        ("transactions/execute", r#"{"shares":["#, "{}", "too many operations"),
+    ] {
+        let json = format!("{start}{}]}}", vec![item; BODY_BYTES / (item.len() + 1)].join(","));
+        let response = post(member, route, &[], &json).await;
+        assert!(response.body()["message"].as_str().unwrap().contains(words), "{start}: {response:?}");
+        let growth = peak_bytes() - before;
+        assert!(growth < 25 * BODY_BYTES, "{start}{item}: the member's peak memory grew by {growth} bytes");
+    }
+}
+
+#[tokio::test]
 async fn enum_names_are_accepted_in_any_case() {
     let cluster = ready().await;
     for (result, holds) in [("not_equal", false), ("NotEqual", false), ("3", false), ("equal", true)] {

@@ -196,7 +196,8 @@ async fn a_request_that_would_expand_is_refused_before_it_is_decoded() {
     let large = txn([put("a", 3 * MB)]);
     assert_exhausted(member.kv().send_compressed(CompressionEncoding::Gzip).txn(large).await, "larger than max");
     let json = format!(r#"{{"success":[{}{{}}]}}"#, r#"{"a":0},"#.repeat(300_000));
-    assert_eq!(crate::gateway::post(member, "kv/txn", &[], &json).await.status(), 429);
+    let refused = crate::gateway::post(member, "kv/txn", &[], &json).await;
+    assert_eq!(refused.body()["message"], "etcdserver: too many operations in txn request");
     member.put("a", "b").await.unwrap();
 }
 

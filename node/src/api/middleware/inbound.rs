@@ -11,7 +11,9 @@ use tonic::body::Body;
 
 use super::compression::MessageEncoding;
 use super::outbound::CallMemory;
+use super::oversized::RequestLimits;
 use super::schema;
+use crate::api::request::record::OpenRecord;
 use crate::api::response::wire::{PREFIX_BYTES, prefix};
 
 pub(super) struct MessageReader {
@@ -23,6 +25,8 @@ pub(super) struct MessageReader {
     /// The request type, if [`schema::can_expand`] holds for it.
     pub expanding: Option<&'static MessageDescriptor>,
     pub bytes_max: usize,
+    pub limits: RequestLimits,
+    pub record: Option<Arc<OpenRecord>>,
 }
 
 impl MessageReader {
@@ -65,6 +69,12 @@ impl MessageReader {
         let payload = &message[PREFIX_BYTES..];
         let decoded = self.expanding.map_or(Ok(0), |kind| schema::decoded_bytes(kind, payload))?;
         self.call.hold_request(payload.len() + decoded)?;
+        if let Some(kind) = self.expanding {
+            self.limits.check(kind.name(), payload, decoded)?;
+        }
+        if let Some(record) = &self.record {
+            record.lock().add_request(message.slice(PREFIX_BYTES..));
+        }
         Ok(Some(message))
     }
 

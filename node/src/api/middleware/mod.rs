@@ -11,6 +11,7 @@ pub(crate) mod gateway;
 mod inbound;
 pub(crate) mod leader_loss;
 mod outbound;
+mod oversized;
 pub(crate) mod quarantine;
 pub(crate) mod schema;
 pub(crate) mod server;

@@ -1,69 +1,102 @@
-//! Decodes parsed JSON as a protobuf message, with errors that name the field, its value and the expected form.
+//! Converts JSON text to an encoded protobuf message, with errors that name the field, its value and the expected form.
+//!
+//! Only one scalar is parsed at a time, and unknown fields are skipped, as in etcd. The memory therefore stays within a few times the size
+//! of the text. A parsed document could take a hundred times as much.
 
-use prost_reflect::{DeserializeOptions, DynamicMessage, EnumDescriptor, FieldDescriptor, Kind, MessageDescriptor};
-use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
+use prost_reflect::{DynamicMessage, EnumDescriptor, FieldDescriptor, Kind, MessageDescriptor};
+use serde_json::{Map, Value};
+
+use super::tokens::JsonCursor;
 
 /// The most characters of a value that an error quotes.
 const QUOTED_CHARS_MAX: usize = 60;
 
 /// Errors have the form `.path.to[0].field: problem`.
 type FieldResult<T> = Result<T, String>;
-type ScalarVisitor = fn(&FieldDescriptor, &mut Value) -> FieldResult<()>;
 
-pub(super) fn decode(kind: &MessageDescriptor, mut value: Value) -> FieldResult<DynamicMessage> {
-    visit(kind, &mut value, normalize)?;
-    deserialize(kind, &value).or_else(|error| {
-        visit(kind, &mut value, diagnose)?;
-        Err(format!(": {error}"))
-    })
-}
-
-/// Unknown fields are ignored, as in etcd.
-fn deserialize(kind: &MessageDescriptor, value: &Value) -> serde_json::Result<DynamicMessage> {
-    DynamicMessage::deserialize_with_options(kind.clone(), value, &DeserializeOptions::new().deny_unknown_fields(false))
-}
-
-/// Checks the structure of a message and calls `visitor` for each scalar in a known field.
-fn visit(kind: &MessageDescriptor, value: &mut Value, visitor: ScalarVisitor) -> FieldResult<()> {
-    let Value::Object(fields) = value else { return Err(invalid(value, "an object")) };
-    let mut alternative = None;
-    for (name, value) in fields.iter_mut().filter(|(_, value)| !value.is_null()) {
-        let Some(field) = kind.get_field_by_name(name).or_else(|| kind.get_field_by_json_name(name)) else { continue };
-        if let Some(oneof) = field.containing_oneof()
-            && let Some((_, other)) = alternative.replace((oneof.clone(), name)).filter(|(other, _)| *other == oneof)
-        {
-            return Err(format!(": {other} and {name} exclude each other: set only one"));
+/// Encodes the object at the cursor. Fields are ordered by number, and the last occurrence of a field counts.
+pub(super) fn encode(kind: &MessageDescriptor, json: &mut JsonCursor<'_>) -> FieldResult<Vec<u8>> {
+    if !json.enter(b'{') {
+        return Err(invalid(json.value(), "an object"));
+    }
+    let mut fields = BTreeMap::new();
+    while json.has_item() {
+        let name: String =
+            serde_json::from_slice(json.value()).map_err(|error| format!(": invalid field name: {error}"))?;
+        match kind.get_field_by_name(&name).or_else(|| kind.get_field_by_json_name(&name)) {
+            Some(field) if json.peek() != b'n' => {
+                let encoded = encode_field(&field, json).map_err(|error| format!(".{name}{error}"))?;
+                fields.insert(field.number(), (field, name, encoded));
+            }
+            unknown_or_null => {
+                json.value();
+                unknown_or_null.and_then(|field| fields.remove(&field.number()));
+            }
         }
-        let visit_one = |value: &mut Value| match field.kind() {
-            Kind::Message(nested) => visit(&nested, value, visitor),
-            _ => visitor(&field, value),
-        };
-        let visited = match value {
-            _ if !field.is_list() => visit_one(value),
-            Value::Array(items) => items
-                .iter_mut()
-                .enumerate()
-                .try_for_each(|(at, item)| visit_one(item).map_err(|error| format!("[{at}]{error}"))),
-            _ => Err(invalid(value, "an array")),
-        };
-        visited.map_err(|error| format!(".{name}{error}"))?;
     }
+    let (mut message, mut alternatives) = (Vec::new(), Vec::new());
+    for (field, name, encoded) in fields.into_values() {
+        if let Some(oneof) = field.containing_oneof() {
+            if let Some((_, other)) = alternatives.iter().find(|(known, _)| *known == oneof) {
+                return Err(format!(": {name} and {other} exclude each other: set only one"));
+            }
+            alternatives.push((oneof, name));
+        }
+        message.extend_from_slice(&encoded);
+    }
+    Ok(message)
+}
+
+fn encode_field(field: &FieldDescriptor, json: &mut JsonCursor<'_>) -> FieldResult<Vec<u8>> {
+    let (mut encoded, mut at) = (Vec::new(), 0);
+    if !field.is_list() {
+        return encode_item(field, json, &mut encoded).map(|()| encoded);
+    }
+    if !json.enter(b'[') {
+        return Err(invalid(json.value(), "an array"));
+    }
+    while json.has_item() {
+        encode_item(field, json, &mut encoded).map_err(|error| format!("[{at}]{error}"))?;
+        at += 1;
+    }
+    Ok(encoded)
+}
+
+/// Appends one value of a field, with its tag. A list is encoded by repeating the field.
+fn encode_item(field: &FieldDescriptor, json: &mut JsonCursor<'_>, out: &mut Vec<u8>) -> FieldResult<()> {
+    if let Kind::Message(nested) = field.kind() {
+        let nested = encode(&nested, json)?;
+        encode_key(field.number(), WireType::LengthDelimited, out);
+        encode_varint(nested.len() as u64, out);
+        out.extend_from_slice(&nested);
+        return Ok(());
+    }
+    let (is_container, text) = (matches!(json.peek(), b'{' | b'['), json.value());
+    let alone = if is_container { None } else { message_with(field, text) };
+    alone.ok_or_else(|| invalid(text, &expected(field)))?.encode_raw(out);
     Ok(())
 }
 
-fn normalize(field: &FieldDescriptor, value: &mut Value) -> FieldResult<()> {
-    let Value::String(text) = value else { return Ok(()) };
-    // Some encoders break Base64 into lines. Text, such as a password, must stay as it is.
-    if field.kind() != Kind::String && text.contains(['\r', '\n']) {
-        text.retain(|letter| !matches!(letter, '\r' | '\n'));
+/// A message that has only this scalar.
+fn message_with(field: &FieldDescriptor, text: &[u8]) -> Option<DynamicMessage> {
+    let mut value: Value = serde_json::from_slice(text).ok()?;
+    if let Value::String(text) = &mut value {
+        // Some encoders break Base64 into lines. Text, such as a password, must stay as it is.
+        if field.kind() != Kind::String && text.contains(['\r', '\n']) {
+            text.retain(|letter| !matches!(letter, '\r' | '\n'));
+        }
+        // The deserializer would treat an unknown name as the default, which can invert a comparison.
+        if let Kind::Enum(values) = field.kind() {
+            value = if text.is_empty() { values.default_value().number() } else { enum_number(&values, text)? }.into();
+        }
     }
-    // The deserializer would treat an unknown name as the default, which can invert a comparison.
-    if let Kind::Enum(values) = field.kind()
-        && !text.is_empty()
-    {
-        *value = enum_number(&values, text).ok_or_else(|| invalid(value, &expected(field)))?.into();
-    }
-    Ok(())
+    let value = if field.is_list() { Value::Array(vec![value]) } else { value };
+    let alone = Value::Object(Map::from_iter([(field.name().to_owned(), value)]));
+    DynamicMessage::deserialize(field.parent_message().clone(), &alone).ok()
 }
 
 /// Accepts a number, or a name in any case and with any word separator.
@@ -74,11 +107,6 @@ fn enum_number(values: &EnumDescriptor, text: &str) -> Option<i32> {
         .values()
         .find(|value| fold(value.name()) == name || Some(value.number()) == number)
         .map(|value| value.number())
-}
-
-fn diagnose(field: &FieldDescriptor, value: &mut Value) -> FieldResult<()> {
-    let alone = if field.is_list() { json!({ field.name(): [value] }) } else { json!({ field.name(): value }) };
-    deserialize(field.parent_message(), &alone).map(drop).map_err(|_| invalid(value, &expected(field)))
 }
 
 fn expected(field: &FieldDescriptor) -> String {
@@ -97,8 +125,9 @@ fn expected(field: &FieldDescriptor) -> String {
     .to_owned()
 }
 
-fn invalid(value: &Value, expected: &str) -> String {
-    let mut text = value.to_string();
+fn invalid(value: &[u8], expected: &str) -> String {
+    // A character has at most four bytes.
+    let mut text = String::from_utf8_lossy(&value[..value.len().min(4 * (QUOTED_CHARS_MAX + 1))]).into_owned();
     if let Some((end, _)) = text.char_indices().nth(QUOTED_CHARS_MAX) {
         text.replace_range(end.., "...");
     }

@@ -6,12 +6,13 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures::stream::{self, Stream, StreamExt};
 use http_body::Frame;
 use http_body_util::BodyExt;
-use prost::Message;
-use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor};
+use prost_reflect::{MessageDescriptor, MethodDescriptor};
+use serde::de::IgnoredAny;
 use tonic::Status;
 use tonic::body::Body;
 
 use super::fields;
+use super::tokens::JsonCursor;
 use crate::api::middleware::schema::too_deep;
 use crate::api::response::wire::PREFIX_BYTES;
 use crate::system::memory::budget::{BudgetKind, ClientAccount, Reservation};
@@ -19,11 +20,10 @@ use crate::system::memory::budget::{BudgetKind, ClientAccount, Reservation};
 const WATCH: &str = "etcdserverpb.Watch.Watch";
 /// The largest message of a client stream.
 const PART_BYTES_MAX: usize = 64 << 10;
-/// The recursion limit of the JSON parser. Each transaction level takes three JSON levels.
+/// Limits the recursion of the conversion. Each transaction level takes three JSON levels.
 const DEPTH_MAX: usize = 127;
-/// Memory for one parsed object or array, and for each further element.
-const CONTAINER_BYTES: usize = 1_536;
-const ELEMENT_BYTES: usize = 128;
+/// The memory that the conversion takes for each byte of JSON, at most.
+const CONVERSION_FACTOR: usize = 4;
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 type GrpcFrame = Result<Frame<Bytes>, Status>;
@@ -38,7 +38,7 @@ pub(crate) async fn asked(
 ) -> Result<impl Stream<Item = GrpcFrame> + Send + use<>, Status> {
     let (kind, is_single) = (method.input(), !method.is_client_streaming());
     let mut objects = JsonObjects::new(body, message_bytes_max(method, json_bytes_max), account);
-    let first = objects.next_message(&kind).await?.unwrap_or_else(|| grpc_frame(&DynamicMessage::new(kind.clone())));
+    let first = objects.next_message(&kind).await?.unwrap_or_else(|| grpc_frame(&[]));
     // A watch outlives its request body, because clients such as curl send everything and then wait for events. A
     // malformed later message does not cancel existing watches either.
     let stays_open = method.full_name() == WATCH;
@@ -74,8 +74,6 @@ struct JsonPlace {
     depth: usize,
     in_text: bool,
     is_escaped: bool,
-    /// The memory that the structure of the current object will take when it is parsed.
-    parsed_bytes: usize,
 }
 
 impl JsonPlace {
@@ -88,11 +86,7 @@ impl JsonPlace {
         }
         match byte {
             b'"' => self.in_text = true,
-            b'{' | b'[' => {
-                self.depth += 1;
-                self.parsed_bytes += CONTAINER_BYTES;
-            }
-            b',' => self.parsed_bytes += ELEMENT_BYTES,
+            b'{' | b'[' => self.depth += 1,
             b'}' | b']' => self.depth = self.depth.saturating_sub(1),
             _ => {}
         }
@@ -137,25 +131,25 @@ impl JsonObjects {
 
     /// Takes the scanned text if the memory budget allows parsing it. Parsing does not yield, so it needs no reservation.
     fn take(&mut self) -> Result<Bytes, Status> {
-        self.memory.account().reserve(BudgetKind::Requests, std::mem::take(&mut self.place).parsed_bytes)?;
+        self.memory.account().reserve(BudgetKind::Requests, self.looked_at * CONVERSION_FACTOR)?;
+        self.place = JsonPlace::default();
         Ok(self.read.split_to(std::mem::take(&mut self.looked_at)).freeze())
     }
 }
 
 fn message(kind: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
-    let value = serde_json::from_slice(json.strip_prefix(BYTE_ORDER_MARK).unwrap_or(json));
-    let value = value.map_err(|error| Status::invalid_argument(format!("invalid JSON: {error}")))?;
-    let message =
-        fields::decode(kind, value).map_err(|error| Status::invalid_argument(format!("{}{error}", kind.name())))?;
-    Ok(grpc_frame(&message))
+    let json = json.strip_prefix(BYTE_ORDER_MARK).unwrap_or(json);
+    serde_json::from_slice::<IgnoredAny>(json)
+        .map_err(|error| Status::invalid_argument(format!("invalid JSON: {error}")))?;
+    let message = fields::encode(kind, &mut JsonCursor(json));
+    Ok(grpc_frame(&message.map_err(|error| Status::invalid_argument(format!("{}{error}", kind.name())))?))
 }
 
-fn grpc_frame(message: &DynamicMessage) -> Bytes {
-    let length = message.encoded_len();
-    let mut frame = BytesMut::with_capacity(PREFIX_BYTES + length);
+fn grpc_frame(message: &[u8]) -> Bytes {
+    let mut frame = BytesMut::with_capacity(PREFIX_BYTES + message.len());
     frame.put_u8(0);
-    frame.put_u32(u32::try_from(length).expect("a message is smaller than 4 GiB"));
-    message.encode(&mut frame).expect("the buffer grows as needed");
+    frame.put_u32(u32::try_from(message.len()).expect("a message is smaller than 4 GiB"));
+    frame.put_slice(message);
     frame.freeze()
 }
 
@@ -171,5 +165,13 @@ mod tests {
         };
         assert_eq!(ends(r#" {"a": "}\\\"{"} {"b":[{}]}"#), [15, 26]);
         assert_eq!(ends(r#"{"a"#), [0; 0]);
+    }
+
+    #[test]
+    fn unknown_fields_are_skipped_and_the_last_occurrence_of_a_field_counts() {
+        let kind = crate::api::middleware::gateway::described("etcdserverpb.KV/Put").unwrap().input();
+        let encode = |json: &str| message(&kind, json.as_bytes()).unwrap().slice(PREFIX_BYTES..);
+        let odd = r#"{ "lease" : 5 , "x":[{"key":"}\"\\"},-1e3,true], "key":"Yg==", "k\u0065y":"YQ==", "prevKv":true,"prev_kv":null }"#;
+        assert_eq!(encode(odd), &b"\x0a\x01a\x18\x05"[..]);
     }
 }

@@ -1,0 +1,49 @@
+//! Walks through JSON text without allocating. The text must already be known to be valid JSON.
+
+#[derive(Clone, Copy)]
+pub(super) struct JsonCursor<'a>(pub &'a [u8]);
+
+impl<'a> JsonCursor<'a> {
+    /// The first byte of the next value or bracket. Skips white space, commas and colons.
+    pub(super) fn peek(&mut self) -> u8 {
+        let start = self.0.iter().position(|byte| !byte.is_ascii_whitespace() && !b",:".contains(byte));
+        self.0 = &self.0[start.unwrap_or(self.0.len())..];
+        // Valid JSON does not end inside a container, but no loop may depend on that to end.
+        self.0.first().copied().unwrap_or(b'}')
+    }
+
+    /// Enters the next value if it begins with `bracket`.
+    pub(super) fn enter(&mut self, bracket: u8) -> bool {
+        let is_there = self.peek() == bracket;
+        self.0 = &self.0[usize::from(is_there)..];
+        is_there
+    }
+
+    /// Whether the current object or array has another item. If it has none, the cursor leaves it.
+    pub(super) fn has_item(&mut self) -> bool {
+        let is_end = matches!(self.peek(), b'}' | b']');
+        self.0 = self.0.get(usize::from(is_end)..).unwrap_or_default();
+        !is_end
+    }
+
+    /// Returns the text of the next value, including everything that it contains.
+    pub(super) fn value(&mut self) -> &'a [u8] {
+        let is_delimited = matches!(self.peek(), b'"' | b'{' | b'[');
+        let (mut depth, mut is_in_text, mut is_escaped) = (0_usize, false, false);
+        let end = self.0.iter().position(|&byte| {
+            match byte {
+                _ if !is_delimited => return byte.is_ascii_whitespace() || b",]}".contains(&byte),
+                _ if is_escaped => is_escaped = false,
+                b'\\' => is_escaped = true,
+                b'"' => is_in_text = !is_in_text,
+                b'{' | b'[' if !is_in_text => depth += 1,
+                b'}' | b']' if !is_in_text => depth -= 1,
+                _ => {}
+            }
+            depth == 0 && !is_in_text
+        });
+        let (value, rest) = self.0.split_at(end.map_or(self.0.len(), |end| end + usize::from(is_delimited)));
+        self.0 = rest;
+        value
+    }
+}
