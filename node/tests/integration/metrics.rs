@@ -25,6 +25,15 @@ async fn every_metric_is_exported_before_its_first_event() {
         http(member.client_address(), path).expect("a response");
     }
     assert_eq!(metrics(member), first);
+    let (_, page) = http(member.client_address(), "/metrics").expect("a response");
+    for line in [
+        r#"etcd_server_healthcheck{name="serializable_read",type="livez"} 1"#,
+        r#"etcd_server_healthchecks_total{name="serializable_read",status="success",type="livez"} 1"#,
+        r#"etcd_server_healthchecks_total{name="data_corruption",status="error",type="readyz"} 0"#,
+        "etcd_server_health_success 1",
+    ] {
+        assert!(page.lines().any(|found| found == line), "{line} is missing");
+    }
 }
 
 #[tokio::test]

@@ -13,6 +13,7 @@ use quorate_proto::health::v1::{HealthCheckRequest, HealthCheckResponse};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
+use super::http::ProbeCounts;
 use crate::api::middleware::quarantine;
 use crate::api::{Api, is_learner};
 use crate::replica::handle::NodeStatus;
@@ -26,22 +27,25 @@ const PROBE_LIMIT: Duration = Duration::from_secs(1);
 
 /// The result of the last readiness probe: `None` if the member is ready, otherwise the reason.
 #[derive(Debug)]
-pub(crate) struct Readiness(watch::Sender<Option<Arc<str>>>);
+pub(crate) struct Readiness {
+    reason: watch::Sender<Option<Arc<str>>>,
+    pub(super) probes: ProbeCounts,
+}
 
 impl Default for Readiness {
     fn default() -> Readiness {
-        Readiness(watch::Sender::new(Some(Arc::from("not probed yet"))))
+        Readiness { reason: watch::Sender::new(Some(Arc::from("not probed yet"))), probes: ProbeCounts::default() }
     }
 }
 
 impl Readiness {
     /// Why this member is not ready; `None` when it is.
     pub(crate) fn reason(&self) -> Option<Arc<str>> {
-        self.0.borrow().clone()
+        self.reason.borrow().clone()
     }
 
     fn set(&self, found: Option<Arc<str>>) {
-        self.0.send_if_modified(|last| {
+        self.reason.send_if_modified(|last| {
             let is_new = *last != found;
             *last = found;
             is_new
@@ -121,7 +125,7 @@ impl Health for Api {
             // The health protocol requires the stream to stay open, because the service may be registered later.
             return Ok(Response::new(Box::pin(futures::StreamExt::chain(once, futures::stream::pending()))));
         }
-        let mut changes = self.readiness().0.subscribe();
+        let mut changes = self.readiness().reason.subscribe();
         changes.mark_changed();
         let stream = futures::stream::unfold(changes, |mut changes| async move {
             changes.changed().await.ok()?;

@@ -1,6 +1,8 @@
 //! The plain HTTP endpoints: health probes, version and metrics.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::sync::{Mutex, PoisonError};
 
 use axum::Json;
 use axum::Router;
@@ -12,6 +14,7 @@ use quorate_proto::etcdserverpb::AlarmType;
 use serde_json::{Value, json};
 
 use crate::api::middleware::{gate, gateway};
+use crate::api::monitoring::page::Page;
 use crate::api::monitoring::{health, metrics};
 use crate::api::{Api, ETCD_CLUSTER_VERSION, ETCD_VERSION, VERSION};
 use crate::system::clock;
@@ -39,6 +42,42 @@ pub(crate) fn router(api: Api) -> Router {
 /// The name of a check, and the reason if it fails.
 type Check = (&'static str, Option<String>);
 
+/// The number of successes and failures, by endpoint and check.
+#[derive(Debug, Default)]
+pub(super) struct ProbeCounts(Mutex<BTreeMap<(&'static str, &'static str), [u64; 2]>>);
+
+impl ProbeCounts {
+    fn add(&self, endpoint: &'static str, (name, reason): &Check) {
+        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        counts.entry((endpoint, name)).or_default()[usize::from(reason.is_some())] += 1;
+    }
+}
+
+/// Adds etcd's health metrics. Unlike in etcd, the gauges show the state at the scrape, so they do not depend on probes.
+pub(super) fn add_health_metrics(page: &mut Page, api: &Api) {
+    let counts = api.readiness().probes.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let count = |endpoint, name| counts.get(&(endpoint, name)).copied().unwrap_or_default();
+    let [successes, failures] = count("health", "");
+    page.counter(&["etcd_server_health_success"], "Requests to /health that succeeded.", successes);
+    page.counter(&["etcd_server_health_failures"], "Requests to /health that failed.", failures);
+    let endpoints = [("livez", livez_checks(api)), ("readyz", all_readyz_checks(api))];
+    let family = page.gauges("etcd_server_healthcheck", "Whether a check of /livez or /readyz passes.");
+    for (endpoint, checks) in &endpoints {
+        for (name, reason) in checks {
+            family.add(&[("name", name), ("type", endpoint)], u8::from(reason.is_none()));
+        }
+    }
+    let family =
+        page.counters("etcd_server_healthchecks_total", "Results of the checks in requests to /livez and /readyz.");
+    for (endpoint, checks) in &endpoints {
+        for (name, _) in checks {
+            for (status, count) in ["success", "error"].into_iter().zip(count(*endpoint, *name)) {
+                family.add(&[("name", name), ("status", status), ("type", endpoint)], count);
+            }
+        }
+    }
+}
+
 /// Handles unknown paths. They must fail: otherwise a probe with a mistyped path would always report a healthy member.
 pub(crate) async fn nothing_there(uri: Uri, headers: HeaderMap) -> Response {
     if gate::is_grpc(&headers) {
@@ -56,8 +95,9 @@ fn has(parameters: &Parameters, name: &str, value: &str) -> bool {
     parameters.iter().any(|(given, to)| given == name && to == value)
 }
 
-fn answer(what: &str, parameters: &Parameters, checks: &[Check]) -> Response {
+fn answer(api: &Api, what: &'static str, parameters: &Parameters, checks: &[Check]) -> Response {
     let checks: Vec<&Check> = checks.iter().filter(|(name, _)| !has(parameters, "exclude", name)).collect();
+    checks.iter().for_each(|check| api.readiness().probes.add(what, check));
     let failed = checks.iter().any(|(_, reason)| reason.is_some());
     let code = if failed { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
     if !failed && !parameters.iter().any(|(name, _)| name == "verbose") {
@@ -94,27 +134,31 @@ fn readyz_checks(api: &Api) -> Vec<Check> {
 }
 
 async fn livez(State(api): State<Api>, parameters: Parameters) -> Response {
-    answer("livez", &parameters, &livez_checks(&api))
+    answer(&api, "livez", &parameters, &livez_checks(&api))
 }
 
 async fn readyz(State(api): State<Api>, parameters: Parameters) -> Response {
-    answer("readyz", &parameters, &readyz_checks(&api))
+    answer(&api, "readyz", &parameters, &readyz_checks(&api))
 }
 
 async fn one_of_livez(State(api): State<Api>, Path(name): Path<String>, parameters: Parameters) -> Response {
-    one_of("livez", &name, livez_checks(&api), &parameters)
+    one_of(&api, "livez", &name, livez_checks(&api), &parameters)
 }
 
-/// Serves a single readiness check. `data_corruption` is available only here and is not part of `/readyz`, because
-/// damage that peers can repair should not make a member unready.
 async fn one_of_readyz(State(api): State<Api>, Path(name): Path<String>, parameters: Parameters) -> Response {
-    let rot = api.handle().disk().rot_open();
-    let rot = (rot > 0).then(|| format!("{rot} files of the log are damaged and not repaired yet"));
-    let rot = rot.or_else(|| api.is_corrupt().then(|| "alarm activated: CORRUPT".to_owned()));
-    one_of("readyz", &name, [readyz_checks(&api), vec![("data_corruption", rot)]].concat(), &parameters)
+    one_of(&api, "readyz", &name, all_readyz_checks(&api), &parameters)
 }
 
-fn one_of(what: &str, name: &str, mut checks: Vec<Check>, parameters: &Parameters) -> Response {
+/// Adds `data_corruption`, which can be requested by name. It is not part of `/readyz`, because damage that peers can repair should not
+/// make a member unready.
+fn all_readyz_checks(api: &Api) -> Vec<Check> {
+    let damaged = api.handle().disk().rot_open();
+    let reason = (damaged > 0).then(|| format!("{damaged} files of the log are damaged and not repaired yet"));
+    let reason = reason.or_else(|| api.is_corrupt().then(|| "alarm activated: CORRUPT".to_owned()));
+    [readyz_checks(api), vec![("data_corruption", reason)]].concat()
+}
+
+fn one_of(api: &Api, what: &'static str, name: &str, mut checks: Vec<Check>, parameters: &Parameters) -> Response {
     let names: Vec<&str> = checks.iter().map(|(name, _)| *name).collect();
     let names = names.join(", ");
     checks.retain(|(check, _)| *check == name);
@@ -122,7 +166,7 @@ fn one_of(what: &str, name: &str, mut checks: Vec<Check>, parameters: &Parameter
         return (StatusCode::NOT_FOUND, format!("404: {what} has no check {name:?}; its checks are {names}\n"))
             .into_response();
     }
-    answer(what, parameters, &checks)
+    answer(api, what, parameters, &checks)
 }
 
 /// etcd's `/health`: requires no active alarm and, unless `serializable=true`, a successful linearizable read.
@@ -138,6 +182,7 @@ async fn health(State(api): State<Api>, parameters: Parameters) -> Response {
     } else {
         api.handle().linearizable_overview().await.err().map(|error| format!("RANGE ERROR:{error}"))
     };
+    api.readiness().probes.add("health", &("", reason.clone()));
     let code = if reason.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let health = if reason.is_none() { "true" } else { "false" };
     (code, Json(json!({ "health": health, "reason": reason.unwrap_or_default() }))).into_response()

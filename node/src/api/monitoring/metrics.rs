@@ -6,9 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_member::BATCH_SIZE_BUCKETS;
 use quorate_member::monitoring::LAG_LIMITS_US;
+use quorate_member::replication::FAILURE_DOMAIN;
 use quorate_patterns::TransactionId;
 use quorate_raft::RoleName;
 use quorate_raft::types::{MemberId, MemberInfo};
+use quorate_state::Catalog;
 
 use crate::api::monitoring::health;
 use crate::api::monitoring::page::{Page, PageFamily};
@@ -55,8 +57,16 @@ pub(crate) fn text(api: &Api) -> String {
         "Entries not committed yet.",
         raft.last_index.saturating_sub(raft.commit),
     );
-    page.gauge(&["quorate_uncommitted_bytes"], "Bytes not committed yet, of a leader.", raft.uncommitted_bytes);
-    page.gauge(&["quorate_is_leader", "etcd_server_is_leader"], "Whether this member leads.", u8::from(is_leader));
+    page.gauge(
+        &["quorate_uncommitted_bytes"],
+        "Bytes of this leader's entries that are not committed yet.",
+        raft.uncommitted_bytes,
+    );
+    page.gauge(
+        &["quorate_is_leader", "etcd_server_is_leader"],
+        "Whether this member is the leader.",
+        u8::from(is_leader),
+    );
     page.gauge(
         &["quorate_has_leader", "etcd_server_has_leader"],
         "Whether this member knows a leader.",
@@ -64,7 +74,7 @@ pub(crate) fn text(api: &Api) -> String {
     );
     page.gauge(
         &["quorate_is_learner", "etcd_server_is_learner"],
-        "Whether this member has no vote.",
+        "Whether this member is a learner, which does not vote.",
         u8::from(is_learner(&status)),
     );
     page.counter(
@@ -73,6 +83,9 @@ pub(crate) fn text(api: &Api) -> String {
         status.leader_changes,
     );
     replicas(&mut page, &status, now_us);
+    super::quotas::add(&mut page, api, &view);
+    super::role::add(&mut page, &view);
+    membership(&mut page, &status, view.catalog());
     page.counter(
         &["quorate_failovers_total"],
         "Times this member took over after a leader was lost.",
@@ -83,7 +96,11 @@ pub(crate) fn text(api: &Api) -> String {
         "How long the last takeover by this member took.",
         seconds(status.last_failover_ms * 1_000),
     );
-    page.gauge(&["quorate_heartbeat_age_seconds"], "Since the last word of a leader.", seconds(contact_us));
+    page.gauge(
+        &["quorate_heartbeat_age_seconds"],
+        "Time since the last message from a leader; 0 on the leader.",
+        seconds(contact_us),
+    );
     page.gauge(
         &["quorate_members"],
         "Members of the committed configuration.",
@@ -92,53 +109,61 @@ pub(crate) fn text(api: &Api) -> String {
     let is_degraded = api.standing().is_some_and(|standing| !standing.satisfied);
     page.gauge(
         &["quorate_replication_degraded"],
-        "Whether this leader misses replicas that the cluster's policy asks for: writes wait for them or do without.",
+        "Whether this leader lacks replicas that the replication policy requires.",
         u8::from(is_degraded),
     );
-    page.gauge(&["quorate_activated"], "Whether clients are served.", u8::from(status.is_activated));
+    page.gauge(
+        &["quorate_activated"],
+        "Whether this member has been activated and may serve clients.",
+        u8::from(status.is_activated),
+    );
     let is_ready = api.readiness().reason().is_none();
     page.gauge(&["quorate_ready"], "Whether the last linearizable read succeeded.", u8::from(is_ready));
     let is_live = health::why_not_live(&status, now_us).is_none();
-    page.gauge(&["quorate_live"], "Whether the driver moves.", u8::from(is_live));
-    page.counter(&["quorate_driver_inputs_total"], "Inputs the driver has handled.", status.inputs);
-    page.gauge(&["quorate_disk_stalled"], "Whether a flush takes too long.", u8::from(raft.is_stalled));
+    page.gauge(&["quorate_live"], "Whether this member's Raft event loop is running.", u8::from(is_live));
+    page.counter(&["quorate_driver_inputs_total"], "Inputs that the Raft event loop has handled.", status.inputs);
+    page.gauge(&["quorate_disk_stalled"], "Whether a flush of the Raft log has stalled.", u8::from(raft.is_stalled));
     page.gauge(
         &["quorate_db_size_bytes", "etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"],
-        "Bytes that the versions kept occupy.",
+        "Size of the stored data, including history.",
         view.size_bytes(),
     );
     page.gauge(
         &["quorate_quota_bytes", "etcd_server_quota_backend_bytes"],
-        "Bytes the state may occupy.",
+        "Maximum size of the stored data.",
         api.handle().memory().quota_bytes(),
     );
     page.gauge(
         &["quorate_memory_limit_bytes"],
-        "Memory this process may take: the tightest limit around it.",
+        "Memory available to this process: the lowest limit that applies to it.",
         api.handle().memory().bounds().memory_bytes,
     );
     page.gauge(
         &["quorate_out_of_space"],
-        "Whether puts are refused for want of quota, memory or disk.",
+        "Whether puts are refused because the quota, the memory or the disk is full.",
         u8::from(api.handle().fullness().is_here() || api.handle().fullness().is_at_leader()),
     );
     page.gauge(&["quorate_revision", "etcd_debugging_mvcc_current_revision"], "The newest revision.", view.revision());
     page.gauge(
         &["quorate_compact_revision", "etcd_debugging_mvcc_compact_revision"],
-        "Revisions below are gone.",
+        "The compaction revision. Earlier revisions cannot be read.",
         view.compact_revision().max(0),
     );
-    page.gauge(&["quorate_changes_kept"], "Changes that are kept.", view.change_count());
-    page.gauge(&["quorate_leases"], "Leases that have not ended.", view.leases().len());
+    page.gauge(
+        &["quorate_history_changes", "quorate_changes_kept"],
+        "Key changes that are retained in history.",
+        view.change_count(),
+    );
+    page.gauge(&["quorate_leases"], "Active leases.", view.leases().len());
     let catalog = view.catalog();
     page.gauge(
         &["quorate_transactions_open"],
-        "Transactions across clusters that this one coordinates.",
+        "Unfinished cross-cluster transactions that this cluster coordinates.",
         catalog.open_transaction_count(),
     );
     page.gauge(
         &["quorate_transactions_in_doubt"],
-        "Transactions that were prepared here and not decided yet, as far as this cluster knows.",
+        "Transactions that are prepared in this cluster and whose outcome it does not know yet.",
         catalog.in_doubt_count(),
     );
     // Only the leader reports this, because a partitioned member does not learn the outcomes.
@@ -147,11 +172,11 @@ pub(crate) fn text(api: &Api) -> String {
     let oldest = in_doubt.map(|(_, prepared)| prepared.since_ms).min();
     page.gauge(
         &["quorate_transaction_doubt_age_seconds"],
-        "How long the oldest of them is in doubt, as the leader knows it; 0 on others.",
+        "Age of the oldest transaction in doubt; 0 on members other than the leader.",
         seconds(oldest.map_or(0, |since| unix_ms().saturating_sub(since) * 1_000)),
     );
     let (watchers, behind) = api.hub().counts();
-    page.gauge(&["quorate_watchers", "etcd_debugging_mvcc_watcher_total"], "Watchers.", watchers);
+    page.gauge(&["quorate_watchers", "etcd_debugging_mvcc_watcher_total"], "Active watchers on this member.", watchers);
     page.gauge(
         &["quorate_watchers_behind", "etcd_debugging_mvcc_slow_watcher_total"],
         "Watchers that read history to catch up.",
@@ -167,16 +192,20 @@ pub(crate) fn text(api: &Api) -> String {
         "etcd_disk_wal_fsync_duration_seconds",
         "etcd_disk_backend_commit_duration_seconds",
     ] {
-        page.histograms(name, "Seconds that a flush of the log took.", 6)
+        page.histograms(name, "Duration of flushes of the Raft log.", 6)
             .add_sample(&[], api.handle().flushes().sample());
     }
     peers(&mut page, &api.handle().traffic().all());
     let clients = &api.connections().clients;
-    page.gauge(&["quorate_client_connections"], "Connections of clients.", clients.taken());
-    page.gauge(&["quorate_client_connections_max"], "As many as the limit on open files allows.", clients.most);
+    page.gauge(&["quorate_client_connections"], "Open client connections.", clients.taken());
+    page.gauge(
+        &["quorate_client_connections_max"],
+        "Maximum number of client connections, derived from the limit on open files.",
+        clients.most,
+    );
     page.counter(
         &["quorate_client_connections_refused_total"],
-        "Connections of clients refused beyond that.",
+        "Client connections that were refused at the connection limit.",
         clients.refused(),
     );
     disk(&mut page, api.handle().disk());
@@ -184,15 +213,23 @@ pub(crate) fn text(api: &Api) -> String {
     let calls = api.calls();
     calls.collect(&mut page);
     let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
-    page.counter(&["etcd_network_client_grpc_received_bytes_total"], "From clients.", of(&calls.received_bytes));
-    page.counter(&["etcd_network_client_grpc_sent_bytes_total"], "To clients.", of(&calls.sent_bytes));
+    page.counter(
+        &["etcd_network_client_grpc_received_bytes_total"],
+        "Bytes received from clients.",
+        of(&calls.received_bytes),
+    );
+    page.counter(&["etcd_network_client_grpc_sent_bytes_total"], "Bytes sent to clients.", of(&calls.sent_bytes));
     let changes = api.handle().key_changes();
-    page.counter(&["etcd_mvcc_put_total"], "Keys put, on every member.", of(&changes.puts));
-    page.counter(&["etcd_mvcc_delete_total"], "Keys deleted, on every member.", of(&changes.deletes));
-    page.counter(&["etcd_mvcc_range_total"], "Ranges that clients asked this member for.", calls.begun("Range"));
-    page.counter(&["etcd_mvcc_txn_total"], "Transactions that clients gave to this member.", calls.begun("Txn"));
+    page.counter(&["etcd_mvcc_put_total"], "Key writes that this member has applied.", of(&changes.puts));
+    page.counter(&["etcd_mvcc_delete_total"], "Key deletions that this member has applied.", of(&changes.deletes));
+    page.counter(&["etcd_mvcc_range_total"], "Range requests that this member has received.", calls.begun("Range"));
+    page.counter(&["etcd_mvcc_txn_total"], "Txn requests that this member has received.", calls.begun("Txn"));
     let failed = calls.failed_proposals();
-    page.counter(&["etcd_server_proposals_failed_total"], "Writes of clients that were not confirmed.", failed);
+    page.counter(
+        &["etcd_server_proposals_failed_total"],
+        "Client writes that failed without a leader or with an unknown outcome.",
+        failed,
+    );
     let identity = api.handle().identity();
     for (name, label, value) in [
         ("etcd_server_version", "server_version", ETCD_VERSION.to_owned()),
@@ -201,6 +238,8 @@ pub(crate) fn text(api: &Api) -> String {
     ] {
         page.gauges(name, "Identity of this member, in the form that etcd reports.").add(&[(label, &value)], 1);
     }
+    super::http::add_health_metrics(&mut page, api);
+    api.options().request_logs.collect(&mut page);
     client_memory(&mut page, api);
     tls(&mut page, api);
     process(&mut page);
@@ -210,7 +249,11 @@ pub(crate) fn text(api: &Api) -> String {
 /// Election counters, and each replica's lag as seen by the leader.
 fn replicas(page: &mut Page, status: &NodeStatus, now_us: u64) {
     let (monitored, peers) = (&status.monitored, &status.raft.progress);
-    page.counter(&["quorate_elections_total"], "Elections seen, also those that nobody won.", monitored.elections);
+    page.counter(
+        &["quorate_elections_total"],
+        "Elections that this member has seen, including elections without a winner.",
+        monitored.elections,
+    );
     page.counter(
         &["quorate_election_storm_total"],
         "Times there were more than five elections in a minute.",
@@ -242,6 +285,19 @@ fn replicas(page: &mut Page, status: &NodeStatus, now_us: u64) {
     }
 }
 
+/// The committed membership. The web console reads it here, because metrics need neither a login nor a quorum.
+fn membership(page: &mut Page, status: &NodeStatus, catalog: &Catalog) {
+    let config = &status.raft.committed_config.config;
+    let family = page.gauges("quorate_member_info", "1 for each member of the cluster, as this member knows it.");
+    for &id in config.members.keys() {
+        let voter = if status.raft.leader == Some(id) { "leader" } else { "voter" };
+        let role = if config.learners.contains(&id) { "learner" } else { voter };
+        let domain = catalog.setting(&format!("{FAILURE_DOMAIN}{id}")).unwrap_or_default();
+        let (name, id) = (replica_name(&config.members, id), format!("{:x}", id.0));
+        family.add(&[("failure_domain", domain), ("member", &name), ("member_id", &id), ("role", role)], 1);
+    }
+}
+
 /// The label for a replica: its name, or its ID if the name is empty or ambiguous. Duplicate labels would invalidate the scrape.
 fn replica_name(members: &BTreeMap<MemberId, MemberInfo>, id: MemberId) -> String {
     let name = members.get(&id).map_or("", |member| &member.name);
@@ -261,9 +317,13 @@ fn peers(page: &mut Page, traffic: &[(MemberId, Arc<PeerTraffic>)]) {
             family.add(&[(label, &format!("{:x}", id.0))], of(peer).load(Ordering::Relaxed));
         }
     };
-    count("etcd_network_peer_sent_bytes_total", "To", "To another member.", |peer| &peer.sent_bytes);
-    count("etcd_network_peer_received_bytes_total", "From", "From another member.", |peer| &peer.received_bytes);
-    count("etcd_network_peer_sent_failures_total", "To", "Messages that were dropped.", |peer| &peer.unsent);
+    count("etcd_network_peer_sent_bytes_total", "To", "Bytes sent to another member.", |peer| &peer.sent_bytes);
+    count("etcd_network_peer_received_bytes_total", "From", "Bytes received from another member.", |peer| {
+        &peer.received_bytes
+    });
+    count("etcd_network_peer_sent_failures_total", "To", "Messages to another member that were dropped.", |peer| {
+        &peer.unsent
+    });
     let name = "etcd_network_peer_round_trip_time_seconds";
     let family = page.histograms(name, "Round-trip time of this leader's heartbeats.", 6);
     for (id, peer) in traffic {
@@ -296,10 +356,12 @@ fn tls(page: &mut Page, api: &Api) {
     let family =
         page.gauges("quorate_tls_certificate_not_after_seconds", "Expiry of the certificate in use, in Unix time.");
     of_each(family, &|plane| plane.told().map(|told| told.not_after));
-    let family = page.counters("quorate_tls_reloads_total", "Certificate reloads.");
+    let family = page.counters("quorate_tls_reloads_total", "Reloads of certificates and revocation lists.");
     of_each(family, &|plane| count(&plane.reloads));
-    let family =
-        page.counters("quorate_tls_reload_failures_total", "Failed reloads; the previous certificate stays in use.");
+    let family = page.counters(
+        "quorate_tls_reload_failures_total",
+        "Failed reloads; the previous certificate or revocation list stays in use.",
+    );
     of_each(family, &|plane| count(&plane.reload_failures));
     let family =
         page.counters("quorate_tls_refused_connections_total", "Connections refused by TLS or certificate checks.");
@@ -308,50 +370,79 @@ fn tls(page: &mut Page, api: &Api) {
 
 fn audits(page: &mut Page, findings: &AuditFindings) {
     let checks = findings.checks.load(Ordering::Relaxed);
-    page.counter(&["quorate_consistency_checks_total"], "Audits this member has made as the leader.", checks);
+    page.counter(
+        &["quorate_consistency_checks_total"],
+        "Consistency checks that this member has run as the leader.",
+        checks,
+    );
     let name = "quorate_consistency_violations_total";
-    let family = page.counters(name, "Consistency violations found by audits.");
+    let family = page.counters(name, "Violations that consistency checks have found.");
     for kind in ViolationKind::ALL {
         family.add(&[("type", kind.name())], findings.violations(kind));
     }
 }
 
 fn disk(page: &mut Page, disk: &DiskHealth) {
-    page.gauge(&["quorate_disk_free_bytes"], "Free on the volume of the log.", disk.free_bytes());
-    page.gauge(&["quorate_disk_reserved_bytes"], "Set aside for votes and for what makes room.", disk.reserved_bytes());
+    page.gauge(&["quorate_disk_free_bytes"], "Free space on the volume of the Raft log.", disk.free_bytes());
+    page.gauge(
+        &["quorate_disk_reserved_bytes"],
+        "Disk space reserved for elections and for writes that free space.",
+        disk.reserved_bytes(),
+    );
     page.gauge(&["quorate_disk_low"], "Whether the volume is nearly full.", u8::from(disk.is_low()));
     page.gauge(
-        &["quorate_growth_refused"],
-        "Whether this leader refuses puts for want of room, here or on too many voters.",
+        &["quorate_puts_blocked_by_space", "quorate_growth_refused"],
+        "Whether this leader refuses puts because it, or too many voters, lack space.",
         u8::from(disk.is_growth_refused()),
     );
     let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
-    page.counter(&["quorate_scrub_passes_total"], "Passes over all finished segments.", of(&disk.scrub_passes));
-    page.counter(&["quorate_scrub_bytes_total"], "Bytes the scrub has read.", of(&disk.scrub_bytes));
-    page.counter(&["quorate_rot_found_total"], "Damaged segments found by the scrub.", of(&disk.rot_found));
-    page.gauge(&["quorate_rot_open"], "Damaged segments that are not repaired.", disk.rot_open());
+    page.counter(
+        &["quorate_scrub_passes_total"],
+        "Completed checks of all full log segments for damage.",
+        of(&disk.scrub_passes),
+    );
+    page.counter(&["quorate_scrub_bytes_total"], "Bytes read to check log segments for damage.", of(&disk.scrub_bytes));
+    page.counter(
+        &["quorate_log_segments_damaged_total", "quorate_rot_found_total"],
+        "Damaged log segments that were found.",
+        of(&disk.rot_found),
+    );
+    page.gauge(
+        &["quorate_log_segments_unrepaired", "quorate_rot_open"],
+        "Damaged log segments that are not repaired yet.",
+        disk.rot_open(),
+    );
 }
 
 fn registers(page: &mut Page, registers: &Registers) {
     let (desk, counts) = (registers.desk(), registers.counts());
     let epoch = desk.epoch();
     page.gauge(&["quorate_registers"], "Registers on this member.", desk.count());
-    page.gauge(&["quorate_registers_size_bytes"], "Bytes they take here.", desk.size_bytes());
-    page.gauge(&["quorate_registers_size_bytes_max"], "Bytes they may take here.", desk.bytes_max());
-    page.gauge(&["quorate_registers_epoch"], "The epoch of the registers that this member knows.", epoch.number);
+    page.gauge(&["quorate_registers_size_bytes"], "Size of the registers on this member.", desk.size_bytes());
     page.gauge(
-        &["quorate_registers_moving"],
-        "Whether registers are on their way to other members.",
+        &["quorate_registers_size_bytes_max"],
+        "Maximum size of the registers on this member.",
+        desk.bytes_max(),
+    );
+    page.gauge(&["quorate_registers_epoch"], "The newest register epoch that this member knows.", epoch.number);
+    page.gauge(
+        &["quorate_registers_handover_in_progress", "quorate_registers_moving"],
+        "Whether registers are being handed over after a membership change.",
         u8::from(epoch.is_moving()),
     );
     page.gauge(
-        &["quorate_registers_silent"],
-        "Whether this member lost its registers and answers for none.",
+        &["quorate_registers_lost", "quorate_registers_silent"],
+        "Whether this member has lost its registers and does not answer register requests.",
         u8::from(desk.why_silent().is_some()),
     );
     let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
-    page.counter(&["quorate_register_handovers_total"], "Moves to other members done here.", of(&counts.handovers));
-    let family = page.counters("quorate_register_calls_failed_total", "Calls without a quorum, or refused.");
+    page.counter(
+        &["quorate_register_handovers_total"],
+        "Register handovers that this member has completed.",
+        of(&counts.handovers),
+    );
+    let family =
+        page.counters("quorate_register_calls_failed_total", "Register calls that reached no quorum or were refused.");
     for (call, failed) in [("read", &counts.reads_failed), ("write", &counts.writes_failed)] {
         family.add(&[("call", call)], of(failed));
     }
@@ -360,8 +451,8 @@ fn registers(page: &mut Page, registers: &Registers) {
 /// Process metrics, as far as the kernel provides them.
 fn process(page: &mut Page) {
     page.counter(
-        &["quorate_stderr_lines_lost_total"],
-        "Lines of this process's own log that nobody read in time.",
+        &["quorate_log_lines_dropped_total", "quorate_stderr_lines_lost_total"],
+        "Log messages that were dropped because a log output was blocked or full.",
         quorate_process::lost_lines(),
     );
     let Ok(status) = std::fs::read_to_string("/proc/self/status") else { return };
@@ -382,14 +473,14 @@ fn process(page: &mut Page) {
         page.gauge(&["process_open_fds"], "Open files.", files.count());
     }
     if let Some(most) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
-        page.gauge(&["process_max_fds"], "Most files that may be open.", most);
+        page.gauge(&["process_max_fds"], "Maximum number of open files.", most);
     }
     if let Some(started_us) = started_us() {
-        page.gauge(&["process_start_time_seconds"], "When this process started, since 1970.", seconds(started_us));
+        page.gauge(&["process_start_time_seconds"], "Start time of this process, in Unix time.", seconds(started_us));
     }
     let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     let used = used.tv_sec as f64 + used.tv_nsec as f64 / 1e9;
-    page.counter(&["process_cpu_seconds_total"], "Time of processors that was used.", used);
+    page.counter(&["process_cpu_seconds_total"], "User and system CPU time.", used);
 }
 
 /// The process start time in Unix microseconds. The kernel reports it in hundredths of a second since boot on every architecture.

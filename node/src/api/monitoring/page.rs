@@ -31,7 +31,7 @@ pub(crate) struct PageFamily {
 }
 
 impl Page {
-    /// A gauge without labels. Further names are aliases for dashboards made for etcd.
+    /// A gauge without labels. Further names are aliases: etcd's name, or the name in earlier releases.
     pub(crate) fn gauge(&mut self, names: &[&str], help: &str, value: impl SampleValue) {
         names.iter().for_each(|name| self.gauges(name, help).add(&[], value));
     }
