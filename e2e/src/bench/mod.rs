@@ -9,12 +9,16 @@ mod cluster;
 mod contention;
 mod control_plane;
 mod costs;
+mod du;
 pub mod load;
 mod measure;
 pub mod prepare;
 mod programs;
 pub mod put_load;
+mod quota;
 pub mod relay;
+mod replica;
+mod request_records;
 mod transactions;
 
 use std::path::{Path, PathBuf};
@@ -65,6 +69,14 @@ enum Subject {
     Contention(contention::ContentionOptions),
     /// Large lists, sorted scans, many watchers and memory per key, compared with etcd
     ControlPlane(control_plane::ControlPlaneOptions),
+    /// The duration of `quoratectl du` on stores with a million keys
+    Du(du::DuBenchOptions),
+    /// The put rate with load accounting and limits, and with every write in the audit log, compared with the rate without
+    RequestRecords(request_records::RecordBenchOptions),
+    /// The cost of quotas, and the latency of one user while another exceeds its limits tenfold
+    Quota(quota::QuotaBenchOptions),
+    /// The lag of a replica behind a slow link, its cost to the primary, and the pause of a switchover
+    Replica(replica::ReplicaBenchOptions),
     /// The latency of range reads while transactions across clusters write to their keys
     Transactions(transactions::TransactionBenchOptions),
 }
@@ -97,6 +109,10 @@ pub fn run(args: &BenchmarkArgs) -> Result<()> {
         Some(Subject::Clients(options)) => clients::run(options, programs),
         Some(Subject::Contention(options)) => contention::run(options, programs),
         Some(Subject::ControlPlane(options)) => control_plane::run(options, programs),
+        Some(Subject::Du(options)) => du::run(options, programs),
+        Some(Subject::RequestRecords(options)) => request_records::run(options, programs),
+        Some(Subject::Quota(options)) => quota::run(options, programs),
+        Some(Subject::Replica(options)) => replica::run(options, programs),
         Some(Subject::Transactions(options)) => transactions::run(options, programs),
         None if args.costs.redraw => costs::redraw(&args.costs),
         None if args.costs.policies || args.costs.levels => {

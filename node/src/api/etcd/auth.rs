@@ -39,8 +39,7 @@ impl Api {
                 overview.cluster_version(),
             ));
         }
-        let revision = self.propose(&Command::Auth(command.clone())).await?.revision();
-        tracing::info!(caller = ?self.caller(), change = ?command, "changed users or roles");
+        let revision = self.propose(&Command::Auth(command)).await?.revision();
         Ok(Some(self.header(revision)))
     }
 

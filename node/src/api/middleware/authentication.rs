@@ -8,6 +8,7 @@ use ring::digest::{SHA256, digest};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
+use super::budgeted::ClientContext;
 use crate::api::request::status;
 use crate::api::{Api, ForLearner};
 use crate::auth::Authenticator;
@@ -22,7 +23,10 @@ const BEARER: &[u8] = b"Bearer ";
 /// Marks a request that arrived as JSON or WebSocket. As in etcd, its client certificate does not identify a user: browsers and
 /// proxies present certificates on behalf of others.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PlainHttp;
+pub(crate) struct PlainHttp {
+    /// `json` or `websocket`, for the audit log.
+    pub protocol: &'static str,
+}
 
 fn token(headers: &HeaderMap) -> Option<&[u8]> {
     let value = headers.get(&TOKEN).or_else(|| headers.get(header::AUTHORIZATION))?.as_bytes();
@@ -92,6 +96,20 @@ impl Api {
         }
     }
 
+    /// Attaches the record of an admitted call, and notes the caller in it.
+    pub(super) fn with_record_of(self, rule: AccessRule, request: &Parts) -> Api {
+        let api = self.recording(request.extensions.get::<ClientContext>().and_then(|client| client.record.clone()));
+        api.note(|record| {
+            record.set_caller(api.caller());
+            record.is_privileged =
+                matches!(rule, AccessRule::Root | AccessRule::LocalRoot) || *api.caller() == Caller::System;
+            if rule == AccessRule::Participant {
+                record.cluster = calling_cluster(&api.handle().overview(), &request.headers, &request.extensions);
+            }
+        });
+        api
+    }
+
     pub(super) async fn admit_caller(&self, rule: AccessRule, request: &Parts) -> Result<Api, Status> {
         if *self.caller() == Caller::System {
             return Err(Status::unimplemented(
@@ -108,7 +126,14 @@ impl Api {
             match self.admission(rule, request, &state, freshness) {
                 CallAdmission::Admit(caller) => return Ok(self.acting_as(caller)),
                 CallAdmission::Refresh(needed) => freshness = needed,
-                CallAdmission::Deny(denied) => return Err(status::of_auth(denied)),
+                CallAdmission::Deny(denied) => {
+                    let credentials = RequestCredentials { authenticator: &self.options().authenticator, request };
+                    let record = request.extensions.get::<ClientContext>().and_then(|client| client.record.as_ref());
+                    if let (Some(record), Ok(caller)) = (record, credentials.caller(&state)) {
+                        record.lock().set_caller(&caller);
+                    }
+                    return Err(status::of_auth(denied));
+                }
                 CallAdmission::UnknownCluster => return Err(unknown_cluster()),
             }
         }

@@ -287,8 +287,9 @@ impl Connected for Tolerant {
     type ConnectInfo = ClientContext;
 
     fn connect_info(&self) -> Self::ConnectInfo {
-        let (rights, account) = (self.stream.stream().connect_info(), self.memory.account().clone());
-        ClientContext { rights, account, response_encoding: None, wants_json: false }
+        let (served, account) = (self.stream.stream(), self.memory.account().clone());
+        let (rights, origin) = (served.connect_info(), served.origin.clone());
+        ClientContext { rights, origin, account, response_encoding: None, wants_json: false, record: None }
     }
 }
 

@@ -19,17 +19,20 @@ use super::compression::{ENCODING, MessageEncoding};
 use super::direct::{self, DirectMethod, ResponseFuture};
 use super::inbound::MessageReader;
 use super::outbound::{CallMemory, OverBudget};
+use super::oversized::RequestLimits;
 use super::schema::{TYPES, can_expand};
 use crate::api::Api;
+use crate::api::request::record::OpenRecord;
 use crate::api::response::StreamedResponse;
 use crate::auth::rules::{AccessRule, rule_of};
 use crate::system::memory::budget::{BudgetKind, ClientAccount};
-use crate::tls::CallRights;
+use crate::tls::{CallRights, ConnectionOrigin};
 
 /// Unary methods that can wait indefinitely. They count as streams.
 const WAITING: [&str; 2] = ["Lock", "Campaign"];
 /// Unary methods that change nothing and that can have a large response encoded by tonic.
-const READING: [&str; 6] = ["LeaseLeases", "LeaseTimeToLive", "Leader", "Get", "List", "Read"];
+const READING: [&str; 9] =
+    ["LeaseLeases", "LeaseTimeToLive", "Leader", "Get", "List", "Read", "Sizes", "Top", "Holders"];
 /// Methods that hold a view of the whole store and a thread. Each call takes a fixed share of the response budget.
 const WHOLE_STORE: [&str; 3] = ["Snapshot", "Hash", "HashKV"];
 const WHOLE_STORE_MEMORY_PART: usize = 64;
@@ -38,10 +41,12 @@ const WHOLE_STORE_MEMORY_PART: usize = 64;
 #[derive(Clone, Debug)]
 pub(crate) struct ClientContext {
     pub rights: CallRights,
+    pub origin: Arc<ConnectionOrigin>,
     pub account: Arc<ClientAccount>,
     pub response_encoding: Option<MessageEncoding>,
     /// Whether the call came through the JSON gateway, which consumes a [`StreamedResponse`] directly.
     pub wants_json: bool,
+    pub record: Option<Arc<OpenRecord>>,
 }
 
 impl ClientContext {
@@ -58,9 +63,12 @@ pub(crate) fn expose_rights(mut request: Request<Body>) -> Request<Body> {
     request
 }
 
+pub(crate) fn is_open_ended(method: &MethodDescriptor) -> bool {
+    method.is_server_streaming() || WAITING.contains(&method.name())
+}
+
 pub(super) fn budget_of(method: &MethodDescriptor) -> BudgetKind {
-    let is_open_ended = method.is_server_streaming() || WAITING.contains(&method.name());
-    if is_open_ended { BudgetKind::Streams } else { BudgetKind::Requests }
+    if is_open_ended(method) { BudgetKind::Streams } else { BudgetKind::Requests }
 }
 
 struct MethodBudget {
@@ -132,11 +140,17 @@ where
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let (mut parts, body) = request.into_parts();
         let refuse = |status: Status| Box::pin(std::future::ready(Ok(status.into_http())));
-        let (Some(method), Some(client)) = (METHODS.get(parts.uri.path()), parts.extensions.get_mut::<ClientContext>())
-        else {
+        let method = METHODS.get(parts.uri.path());
+        let admitted = method.and_then(|method| {
+            Some(self.api.admit_caller_now(method.rule, &parts)?.with_record_of(method.rule, &parts))
+        });
+        let (Some(method), Some(client)) = (method, parts.extensions.get_mut::<ClientContext>()) else {
             // The gate adds the name of the unknown method to the error.
             return refuse(Status::unimplemented(""));
         };
+        if let Some(account) = admitted.as_ref().and_then(|api| api.user_account(&client.account)) {
+            client.account = account;
+        }
         let call = match method.admit(&client.account, &parts.headers) {
             Ok(call) => call,
             Err(refused) => return refuse(refused),
@@ -152,6 +166,8 @@ where
             encoding,
             expanding: method.expanding.as_ref(),
             bytes_max: self.message_bytes_max,
+            limits: RequestLimits::of(self.api.options()),
+            record: client.record.clone(),
         };
         let service = self.service.clone();
         let serve = move |api: Api, parts: Parts| -> ResponseFuture {
@@ -175,13 +191,13 @@ where
                 Ok(response.map(|_| call.meter_chunks(chunks)))
             })
         };
-        if let Some(api) = self.api.admit_caller_now(method.rule, &parts) {
+        if let Some(api) = admitted {
             return serve(api, parts);
         }
         let api = self.api.clone();
         Box::pin(async move {
             match api.admit_caller(method.rule, &parts).await {
-                Ok(api) => serve(api, parts).await,
+                Ok(api) => serve(api.with_record_of(method.rule, &parts), parts).await,
                 Err(refused) => Ok(refused.into_http()),
             }
         })

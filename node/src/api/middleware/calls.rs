@@ -10,66 +10,18 @@ use std::time::Instant;
 use axum::http::HeaderMap;
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
+use quorate_proto::admin::v1::admin_server;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use super::schema::TYPES;
 use crate::api::monitoring::page::Page;
+use crate::api::request::record::RecordGuard;
 use crate::system::durations::seconds;
 
 const UNARY: &str = "unary";
 const FROM_SERVER: &str = "server_stream";
 const BOTH_WAYS: &str = "bidi_stream";
-
-/// Only these methods are counted, because labels taken from requests would have unbounded cardinality.
-const METHODS: [(&str, &[&str], &str); 21] = [
-    ("etcdserverpb.KV", &["Range", "Put", "DeleteRange", "Txn", "Compact"], UNARY),
-    ("etcdserverpb.KV", &["RangeStream"], FROM_SERVER),
-    ("etcdserverpb.Watch", &["Watch"], BOTH_WAYS),
-    ("etcdserverpb.Lease", &["LeaseGrant", "LeaseRevoke", "LeaseTimeToLive", "LeaseLeases"], UNARY),
-    ("etcdserverpb.Lease", &["LeaseKeepAlive"], BOTH_WAYS),
-    ("etcdserverpb.Cluster", &["MemberAdd", "MemberRemove", "MemberUpdate", "MemberList", "MemberPromote"], UNARY),
-    (
-        "etcdserverpb.Maintenance",
-        &["Alarm", "Status", "Defragment", "Hash", "HashKV", "MoveLeader", "Downgrade"],
-        UNARY,
-    ),
-    ("etcdserverpb.Maintenance", &["Snapshot"], FROM_SERVER),
-    (
-        "etcdserverpb.Auth",
-        &[
-            "AuthEnable",
-            "AuthDisable",
-            "AuthStatus",
-            "Authenticate",
-            "UserAdd",
-            "UserGet",
-            "UserList",
-            "UserDelete",
-            "UserChangePassword",
-            "UserGrantRole",
-            "UserRevokeRole",
-            "RoleAdd",
-            "RoleGet",
-            "RoleList",
-            "RoleDelete",
-            "RoleGrantPermission",
-            "RoleRevokePermission",
-        ],
-        UNARY,
-    ),
-    ("v3lockpb.Lock", &["Lock", "Unlock"], UNARY),
-    ("v3electionpb.Election", &["Campaign", "Proclaim", "Leader", "Resign"], UNARY),
-    ("v3electionpb.Election", &["Observe"], FROM_SERVER),
-    ("quorate.v1.Transactions", &["Execute", "Get", "List", "Resolve"], UNARY),
-    ("quorate.v1.Transactions", &["Watch"], FROM_SERVER),
-    ("quorate.v1.Participant", &["Identify", "Prepare", "Agree", "Decide", "GiveWay", "Fate", "Inspect"], UNARY),
-    ("quorate.v1.Register", &["Read", "Write"], UNARY),
-    ("quorate.v1.Archive", &["Snapshot", "ReadLog", "ReadRegisters"], FROM_SERVER),
-    ("quorate.v1.Restore", &["BumpRevision", "Stage", "Install", "WriteRegister"], UNARY),
-    ("quorate.v1.History", &["Changes"], UNARY),
-    ("grpc.health.v1.Health", &["Check"], UNARY),
-    ("grpc.health.v1.Health", &["Watch"], FROM_SERVER),
-];
 
 /// gRPC status codes by number, spelled as in metric labels.
 const CODES: [&str; 17] = [
@@ -92,13 +44,17 @@ const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
+pub(crate) fn code_name(code: Code) -> &'static str {
+    CODES[code as usize]
+}
+
 /// Upper bounds in milliseconds. They match the buckets that common gRPC dashboards expect.
 const BUCKETS_MS: [u64; 11] = [5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000];
 
 #[derive(Debug)]
 struct Method {
-    service: &'static str,
-    name: &'static str,
+    service: String,
+    name: String,
     kind: &'static str,
     began: AtomicU64,
     ended: [AtomicU64; CODES.len()],
@@ -115,26 +71,35 @@ pub(crate) struct CallCounts {
 }
 
 impl Default for CallCounts {
+    /// Only the methods of the client port are counted, because labels taken from requests would have unbounded cardinality.
     fn default() -> CallCounts {
-        let each =
-            METHODS.iter().flat_map(|(service, names, kind)| names.iter().map(move |name| (*service, *name, *kind)));
-        let methods = each.map(|(service, name, kind)| {
-            let method = Method {
-                service,
-                name,
-                kind,
-                began: AtomicU64::default(),
-                ended: Default::default(),
-                took: Default::default(),
-                took_us: AtomicU64::default(),
-            };
-            (format!("/{service}/{name}"), Arc::new(method))
-        });
-        CallCounts {
-            methods: methods.collect(),
-            received_bytes: AtomicU64::default(),
-            sent_bytes: AtomicU64::default(),
+        let is_counted = |name: &str| name != admin_server::SERVICE_NAME && !name.starts_with("grpc.reflection.");
+        let mut methods = BTreeMap::new();
+        for service in TYPES.services().filter(|service| is_counted(service.full_name())) {
+            for described in service.methods() {
+                let method = Method {
+                    service: service.full_name().to_owned(),
+                    name: described.name().to_owned(),
+                    kind: match (described.is_client_streaming(), described.is_server_streaming()) {
+                        (true, _) => BOTH_WAYS,
+                        (false, true) => FROM_SERVER,
+                        (false, false) => UNARY,
+                    },
+                    began: AtomicU64::default(),
+                    ended: Default::default(),
+                    took: Default::default(),
+                    took_us: AtomicU64::default(),
+                };
+                methods.insert(format!("/{}/{}", method.service, method.name), Arc::new(method));
+            }
         }
+        CallCounts { methods, received_bytes: AtomicU64::default(), sent_bytes: AtomicU64::default() }
+    }
+}
+
+impl Method {
+    fn labels(&self) -> [(&str, &str); 3] {
+        [("grpc_method", &self.name), ("grpc_service", &self.service), ("grpc_type", self.kind)]
     }
 }
 
@@ -147,19 +112,16 @@ impl CallCounts {
 
     pub(crate) fn collect(&self, page: &mut Page) {
         let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
-        let labels = |method: &Method| {
-            [("grpc_method", method.name), ("grpc_service", method.service), ("grpc_type", method.kind)]
-        };
         let started = page.counters("grpc_server_started_total", "RPCs started.");
         for method in self.methods.values() {
-            started.add(&labels(method), of(&method.began));
+            started.add(&method.labels(), of(&method.began));
         }
         let handled = page.counters("grpc_server_handled_total", "RPCs completed, by status code.");
         for method in self.methods.values() {
             for (code, ended) in CODES.into_iter().zip(&method.ended) {
                 // OK is always exported, so that an error ratio has a denominator.
                 if code == CODES[0] || of(ended) > 0 {
-                    handled.add(&[&[("grpc_code", code)], &labels(method)[..]].concat(), of(ended));
+                    handled.add(&[&[("grpc_code", code)], &method.labels()[..]].concat(), of(ended));
                 }
             }
         }
@@ -167,7 +129,7 @@ impl CallCounts {
         for method in self.methods.values().filter(|method| method.kind == UNARY && of(&method.began) > 0) {
             let buckets = BUCKETS_MS.iter().zip(&method.took).map(|(ms, count)| (seconds(ms * 1_000), of(count)));
             latency.add_buckets(
-                &labels(method),
+                &method.labels(),
                 buckets,
                 seconds(of(&method.took_us)),
                 method.ended.iter().map(of).sum(),
@@ -191,7 +153,7 @@ impl CallCounts {
     }
 
     pub(crate) fn knows_service(&self, service: &str) -> bool {
-        METHODS.iter().any(|(known, ..)| *known == service)
+        self.methods.values().any(|method| method.service == service)
     }
 }
 
@@ -232,10 +194,27 @@ pub(crate) fn code_in(headers: &HeaderMap) -> Option<Code> {
     headers.get(Status::GRPC_STATUS).map(|code| Code::from_bytes(code.as_bytes()))
 }
 
-/// A response body that records the call's status code when its trailers are sent.
+/// The metrics and the record of a call in progress.
+pub(crate) struct ObservedCall {
+    pub counted: Option<CountedCall>,
+    pub record: Option<RecordGuard>,
+}
+
+impl ObservedCall {
+    pub(crate) fn end(&mut self, code: Code, trailers: &HeaderMap) {
+        if let Some(counted) = &mut self.counted {
+            counted.end(code);
+        }
+        if let Some(record) = &mut self.record {
+            record.end(code, trailers);
+        }
+    }
+}
+
+/// A response body that records its size, and the call's status when its trailers are sent.
 pub(crate) struct CountedAnswer {
     pub body: Body,
-    pub call: CountedCall,
+    pub call: ObservedCall,
     /// Extra entries to append to the trailers.
     pub trailers: HeaderMap,
 }
@@ -251,10 +230,19 @@ impl http_body::Body for CountedAnswer {
         {
             trailers.extend(std::mem::take(&mut self.trailers));
         }
-        if let Poll::Ready(Some(Ok(frame))) = &polled
-            && let Some(code) = frame.trailers_ref().and_then(code_in)
-        {
-            self.call.end(code);
+        match &polled {
+            Poll::Ready(Some(Ok(frame))) => {
+                if let (Some(data), Some(record)) = (frame.data_ref(), &self.call.record) {
+                    record.add_response_bytes(data.len());
+                }
+                if let Some(trailers) = frame.trailers_ref()
+                    && let Some(code) = code_in(trailers)
+                {
+                    self.call.end(code, trailers);
+                }
+            }
+            Poll::Ready(Some(Err(status))) => self.call.end(status.code(), status.metadata().as_ref()),
+            Poll::Ready(None) | Poll::Pending => {}
         }
         polled
     }

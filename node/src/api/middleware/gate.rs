@@ -1,16 +1,17 @@
-//! The first layer of every service. It admits only well-formed gRPC calls, and counts them.
+//! The first layer of every service. It admits only well-formed gRPC calls, and counts and records them.
 //!
 //! A proxy that forwards a call as HTTP/1.1 cannot return its status, so the client would see a failure after a success
 //! and retry. Such a call is refused before it has any effect.
 
 use std::convert::Infallible;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
 use axum::response::IntoResponse;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
+use http_body::Frame;
+use http_body_util::{BodyExt, Limited, StreamBody};
 use quorate_member::SessionToken;
 use quorate_proto::admin::v1::admin_server;
 use tonic::body::Body;
@@ -19,10 +20,14 @@ use tonic::service::Routes;
 use tonic::{Code, Status};
 
 use crate::api::middleware::authentication::PlainHttp;
-use crate::api::middleware::calls::{CallCounts, CountedAnswer, code_in};
+use crate::api::middleware::budgeted::ClientContext;
+use crate::api::middleware::calls::{CallCounts, CountedAnswer, ObservedCall, code_in};
+use crate::api::middleware::direct::ResponseFuture;
 use crate::api::middleware::leader_loss::LeaderLoss;
 use crate::api::middleware::{gateway, quarantine};
 use crate::api::request::headers;
+use crate::api::request::record::{RecordGuard, RecordedMethod, Recorder, RequestRecord};
+use crate::api::response::wire::PREFIX_BYTES;
 use crate::replica::handle::Shared;
 use crate::tls::CallRights;
 
@@ -30,6 +35,8 @@ use crate::tls::CallRights;
 /// writes.
 const SEEN: [&str; 5] =
     ["/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/v3lockpb.Lock/", "/v3electionpb.Election/", headers::EXECUTE];
+/// The size limit of a request to the admin service, which is that of its decoder.
+const ADMIN_REQUEST_BYTES_MAX: usize = (4 << 20) + PREFIX_BYTES;
 const ENCODING: &str = "grpc-encoding";
 const ENCODINGS_TAKEN: &str = "grpc-accept-encoding";
 
@@ -59,15 +66,15 @@ fn judge<B>(request: &Request<B>) -> GateVerdict {
         (false, false) => GateVerdict::Plain,
         _ if request.version() != Version::HTTP_2 => GateVerdict::Refused(
             StatusCode::NOT_FOUND,
-            "gRPC needs HTTP/2, and this came as HTTP/1: nothing was done. A proxy in between must speak HTTP/2 to this member, as \
-             nginx does by grpc_pass.\n",
+            "gRPC needs HTTP/2, but this request used HTTP/1 and was not executed. A proxy must use HTTP/2 to connect to this member, \
+             as nginx does with grpc_pass.\n",
         ),
         (false, true) => GateVerdict::Refused(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
             "This is a gRPC method, but the content type is not application/grpc. The request was not executed.\n",
         ),
         (true, _) if request.method() != Method::POST => {
-            GateVerdict::Refused(StatusCode::METHOD_NOT_ALLOWED, "gRPC methods are called by POST: nothing was done.\n")
+            GateVerdict::Refused(StatusCode::METHOD_NOT_ALLOWED, "gRPC requires POST. The request was not executed.\n")
         }
         (true, _) => GateVerdict::Call,
     }
@@ -80,6 +87,55 @@ pub(crate) struct Gated {
     pub calls: Arc<CallCounts>,
     pub shared: Arc<Shared>,
     pub gateway: Arc<gateway::GatewayOptions>,
+    pub recorder: Arc<Recorder>,
+    pub is_admin_port: bool,
+}
+
+impl Gated {
+    /// Opens the record of a call to `method`, and makes it available to the layers above.
+    fn open_record(&self, method: Option<&'static RecordedMethod>, request: &mut Request<Body>) -> Option<RecordGuard> {
+        let (method, extensions) = (method?, request.extensions_mut());
+        let protocol = extensions.get::<PlainHttp>().map_or("grpc", |plain| plain.protocol);
+        let client = extensions.get_mut::<ClientContext>()?;
+        let mut record = RequestRecord::new(method, client.origin.clone());
+        (record.protocol, record.is_admin_port) = (protocol, self.is_admin_port);
+        if let CallRights::Participant(name) = &client.rights {
+            record.cluster = name.upgrade().map(|name| name.to_string());
+        }
+        let guard = self.recorder.open(record);
+        client.record = Some(guard.open.clone());
+        Some(guard)
+    }
+
+    /// Records a call that is refused before it reaches its service.
+    pub(super) fn record_refusal(&self, request: &mut Request<Body>, refusal: &Status) {
+        let method = RecordedMethod::at(gateway::method(request.uri()).unwrap_or(request.uri().path()));
+        if let Some(record) = self.open_record(method, request) {
+            record.refuse(refusal);
+        }
+    }
+}
+
+/// The admin service is exempt from the memory budgets, and so from the layer that records the request of every other service.
+fn with_recorded_admin_request(request: Request<Body>, record: &RecordGuard) -> Request<Body> {
+    let open = record.open.clone();
+    {
+        let mut record = open.lock();
+        record.set_caller(&quorate_state::Caller::System);
+        record.is_privileged = true;
+    }
+    request.map(|body| {
+        let reading = async move {
+            let collected = Limited::new(body, ADMIN_REQUEST_BYTES_MAX).collect().await.map_err(Status::from_error)?;
+            let whole = collected.to_bytes();
+            let length = whole.get(1..PREFIX_BYTES).map_or(usize::MAX, |mut length| length.get_u32() as usize);
+            if let Some(message) = whole.get(PREFIX_BYTES..).and_then(|rest| rest.get(..length)) {
+                open.lock().add_request(whole.slice_ref(message));
+            }
+            Ok::<_, Status>(Frame::data(whole))
+        };
+        Body::new(StreamBody::new(futures::stream::once(reading)))
+    })
 }
 
 /// A token that covers any response sent now, because the state is published before it is used for responses.
@@ -97,7 +153,7 @@ fn session_token(shared: &Shared, sent: Option<SessionToken>) -> Option<HeaderVa
 impl Service<Request<Body>> for Gated {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Service::<Request<Body>>::poll_ready(&mut self.routes, context)
@@ -105,11 +161,12 @@ impl Service<Request<Body>> for Gated {
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         if !is_grpc(request.headers()) {
-            request.extensions_mut().insert(PlainHttp);
+            request.extensions_mut().insert(PlainHttp { protocol: "json" });
         }
         let caller = request.extensions().get::<CallRights>();
         if caller.is_some_and(|caller| !caller.may_call(request.uri().path())) {
             let refusal = Status::permission_denied("members of other clusters may only take part in transactions");
+            self.record_refusal(&mut request, &refusal);
             let is_json = gateway::method(request.uri()).is_some();
             let refusal = if is_json { gateway::refusal(&refusal) } else { refusal.into_http() };
             return Box::pin(std::future::ready(Ok(refusal)));
@@ -127,19 +184,32 @@ impl Service<Request<Body>> for Gated {
             }
             GateVerdict::Call => {}
         }
-        if let Some(refusal) = headers::refusal(request.uri().path(), request.headers()) {
+        let path = request.uri().path();
+        if let Some(refusal) =
+            headers::refusal(path, request.headers()).or_else(|| quarantine::refusal(&self.shared, path))
+        {
+            self.record_refusal(&mut request, &refusal);
             return Box::pin(std::future::ready(Ok(refusal.into_http())));
         }
-        if let Some(refusal) = quarantine::refusal(&self.shared, request.uri().path()) {
-            return Box::pin(std::future::ready(Ok(refusal.into_http())));
-        }
+        self.serve_call(request)
+    }
+}
+
+impl Gated {
+    fn serve_call(&mut self, mut request: Request<Body>) -> ResponseFuture {
         // As in etcd, responses are compressed only if the request is. Most libraries advertise every encoding that
         // they support.
         if !request.headers().contains_key(ENCODING) {
             request.headers_mut().remove(ENCODINGS_TAKEN);
         }
         let (uri, calls, shared) = (request.uri().clone(), self.calls.clone(), self.shared.clone());
-        let call = calls.begin(uri.path());
+        let record = self.open_record(RecordedMethod::at(uri.path()), &mut request);
+        if let Some(record) =
+            record.as_ref().filter(|_| self.is_admin_port && uri.path().starts_with("/quorate.admin."))
+        {
+            request = with_recorded_admin_request(request, record);
+        }
+        let mut call = ObservedCall { counted: calls.begin(uri.path()), record };
         let sent = request.headers().get(headers::SESSION).and_then(|token| token.to_str().ok()?.parse().ok());
         let leader_loss = LeaderLoss::of(uri.path(), request.headers(), shared.election_timeout);
         let answering = self.routes.call(request);
@@ -157,18 +227,15 @@ impl Service<Request<Body>> for Gated {
                 answer.headers_mut().insert(headers::SESSION, token);
             }
             answer = quarantine::guard_stream(shared, uri.path(), answer);
-            let code = code_in(answer.headers());
-            Ok(match (call, code) {
-                (None, _) => answer,
-                (Some(mut call), Some(code)) => {
-                    call.end(code);
-                    answer
-                }
-                (Some(call), None) => {
-                    let trailers = headers::take_ours(answer.headers_mut());
-                    answer.map(|body| Body::new(CountedAnswer { body, call, trailers }))
-                }
-            })
+            if let Some(code) = code_in(answer.headers()) {
+                call.end(code, answer.headers());
+                return Ok(answer);
+            }
+            if let Some(record) = &call.record {
+                record.begin_response();
+            }
+            let trailers = headers::take_ours(answer.headers_mut());
+            Ok(answer.map(|body| Body::new(CountedAnswer { body, call, trailers })))
         })
     }
 }

@@ -64,6 +64,16 @@ pub(crate) fn version_count(result: &StoreResult) -> usize {
     }
 }
 
+/// The number of keys that a request returned or changed.
+fn key_count(result: &StoreResult) -> u64 {
+    match result {
+        StoreResult::Txn(txn) => txn.responses.iter().map(key_count).sum(),
+        StoreResult::Put(_) => 1,
+        StoreResult::DeleteRange(delete) => delete.deleted.unsigned_abs(),
+        other => versions(other).len() as u64,
+    }
+}
+
 /// Returns the number of bytes of `room` that remain after encoding `result`, or `None` if the result does not fit.
 fn fit(room: usize, result: &StoreResult) -> Option<usize> {
     let room = room.checked_sub(FRAMING_BYTES)?;
@@ -140,7 +150,19 @@ impl KvResponder {
     }
 
     fn respond<T: KvMessage>(self, header: pb::ResponseHeader, result: StoreResult) -> Result<Response<T>, Status> {
-        if fit(SMALL_BYTES, &result).is_some() {
+        let is_small = fit(SMALL_BYTES, &result).is_some();
+        if let Some(open) = &self.client.record {
+            let mut record = open.lock();
+            record.keys_in_result = key_count(&result);
+            if let StoreResult::Txn(txn) = &result {
+                record.succeeded = Some(txn.succeeded);
+            }
+            // A large JSON response bypasses the layer that counts bytes.
+            if !is_small && self.client.wants_json {
+                record.add_response_bytes(usize::MAX - fit(usize::MAX, &result).unwrap_or(usize::MAX));
+            }
+        }
+        if is_small {
             return T::of(header, &result).map(Response::new).ok_or_else(mismatch);
         }
         self.memory.force((version_count(&result) * size_of::<Arc<KeyValue>>()).saturating_sub(self.memory.bytes()));

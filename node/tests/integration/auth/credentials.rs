@@ -38,7 +38,7 @@ async fn bad_credentials_change_nothing_and_no_secret_is_logged() {
     app.ok("KV/Put", key("no/k")).await;
 
     let log = quorate_testbed::wait_for("the log", || {
-        Some(bed.members[0].log()).filter(|log| log.contains("change=Disable"))
+        Some(bed.members[0].log()).filter(|log| log.contains("Auth/AuthDisable"))
     });
     let shown =
         [log, refused, admin.ok("Admin/Status", json!({})).await.to_string(), bed.members[0].get("/metrics").unwrap()]

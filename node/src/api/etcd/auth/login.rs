@@ -35,16 +35,16 @@ impl Api {
     async fn check_password(&self, name: &str, password: &str) -> Result<String, Status> {
         let store = self.handle().overview().catalog().auth().clone();
         let hash = store.user(name.as_bytes()).map(|user| user.password.clone().ok_or(AuthError::NoPasswordUser));
-        let hash = hash.transpose().map_err(status::of_auth)?;
         // An unknown name is neither kept nor logged: it may be a password in the wrong field.
-        let user = if hash.is_some() { name.to_owned() } else { String::new() };
+        let user = if hash.is_some() { Bytes::from(name.to_owned()) } else { Bytes::new() };
+        self.note(|record| record.user = user.clone());
+        let hash = hash.transpose().map_err(status::of_auth)?;
         let (authenticator, password) = (self.options().authenticator.clone(), significant_part(password));
         let checking = self.options().authenticator.passwords.run_login(name, move |checker| {
             if !checker.matches(&password, hash.as_ref()) {
-                tracing::info!(?user, "login failed");
                 return Err(status::of_auth(AuthError::LoginFailed));
             }
-            authenticator.issue(&store, Bytes::from(user), unix_ms())
+            authenticator.issue(&store, user, unix_ms())
         });
         checking.await
     }

@@ -39,7 +39,10 @@ impl Session {
         let overview = self.api.latest_overview().await?;
         match self.may_read(&overview, &watched_range(&request)) {
             Ok(()) => self.create(*request),
-            Err(denied) => self.refuse(&cancel_reason(denied)),
+            Err(denied) => {
+                self.api.record_watcher(&watched_range(&request), Err(&status::of_auth(denied)));
+                self.refuse(&cancel_reason(denied));
+            }
         }
         Ok(())
     }
@@ -57,6 +60,7 @@ impl Session {
             .iter()
             .filter_map(|(key, watcher)| Some((*key, watcher.id, self.may_read(&overview, &watcher.range).err()?)));
         for (key, id, denied) in denials.collect::<Vec<_>>() {
+            self.api.record_watcher(&self.watchers[&key].range, Err(&status::of_auth(denied)));
             self.forget(key);
             let response = pb::WatchResponse {
                 canceled: true,

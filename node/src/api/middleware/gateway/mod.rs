@@ -7,6 +7,7 @@ mod fields;
 pub(crate) mod from_json;
 mod origin;
 pub(crate) mod to_json;
+mod tokens;
 mod websocket;
 
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::{Code, Status};
 
+use crate::api::middleware::authentication::PlainHttp;
 use crate::api::middleware::budgeted::{ClientContext, budget_of};
 use crate::api::middleware::gate::Gated;
 use crate::api::middleware::outbound::{CallMemory, OverBudget};
@@ -112,15 +114,21 @@ pub(crate) struct GatewayOptions {
 }
 
 /// Executes a call and answers it in JSON.
-pub(crate) async fn carry(gated: Gated, method: &'static str, request: Request<Body>) -> Response<Body> {
+pub(crate) async fn carry(gated: Gated, method: &'static str, mut request: Request<Body>) -> Response<Body> {
     let is_websocket = websocket::is_requested(request.headers());
     let trust = match origin::check(&gated.gateway.allowed_origins, request.headers(), is_websocket) {
         Ok(trust) => trust,
-        Err(refused) => return refusal(&refused),
+        Err(refused) => {
+            gated.record_refusal(&mut request, &refused);
+            return refusal(&refused);
+        }
     };
     let cors = origin::response_headers(request.headers());
     let response = match *request.method() {
-        _ if is_websocket => websocket::upgrade(gated, method, request, trust),
+        _ if is_websocket => {
+            request.extensions_mut().insert(PlainHttp { protocol: "websocket" });
+            websocket::upgrade(gated, method, request, trust)
+        }
         Method::POST => post(gated, method, request).await,
         Method::OPTIONS if !cors.is_empty() => Ok(Response::default()),
         _ => Ok(answer_with(StatusCode::METHOD_NOT_ALLOWED, refused_json(&Status::unimplemented("call it by POST")))),
@@ -250,7 +258,7 @@ pub(crate) fn described(method: &str) -> Result<MethodDescriptor, Status> {
     let found = method
         .split_once('/')
         .and_then(|(service, name)| TYPES.get_service_by_name(service)?.methods().find(|method| method.name() == name));
-    found.ok_or_else(|| Status::unimplemented(format!("{method} is not there")))
+    found.ok_or_else(|| Status::unimplemented(format!("unknown method {method}")))
 }
 
 /// Selects the headers to forward as gRPC metadata: authorization, the timeout, Quorate's headers and prefixed ones.

@@ -1,0 +1,206 @@
+//! The audit log and the slow-request log: which requests they record, and in which queue each record waits.
+//!
+//! These logs are unrelated to the auditor, which compares the data of members.
+
+mod line;
+mod parameters;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use bytes::Bytes;
+use quorate_process::Log;
+use tonic::Code;
+
+use super::page::Page;
+use crate::api::request::record::{RequestClass, RequestRecord};
+use crate::config::logging::{AuditLogLevel, LoggingArgs};
+use line::LineContext;
+
+/// Each kind of record has its own queue, so that a flood of one kind cannot displace another.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum RecordQueue {
+    Admin,
+    Login,
+    Denial,
+    Quota,
+    Data,
+    Slow,
+}
+
+/// The name and capacity in bytes of each queue, in the order of [`RecordQueue`].
+const QUEUES: [(&str, usize); 6] = [
+    ("admin", 4 << 20),
+    ("login", 1 << 20),
+    ("denial", 2 << 20),
+    ("quota", 1 << 20),
+    ("data", 8 << 20),
+    ("slow", 1 << 20),
+];
+const LOGIN_RESULTS: [&str; 3] = ["success", "failure", "error"];
+
+/// Archivers and followers call this administrative method many times a second.
+const POLLED_METHOD: &str = "quorate.v1.Archive/ReadLog";
+const POLL_RECORDED_EVERY: Duration = Duration::from_secs(60);
+
+/// When a call of [`POLLED_METHOD`] was last recorded, by user and address.
+#[derive(Debug, Default)]
+struct RecordedPolls(Mutex<BTreeMap<(Bytes, Option<IpAddr>), Instant>>);
+
+impl RecordedPolls {
+    /// Whether the record is left out because a recent record already shows that this caller reads the log. Errors are never left out.
+    fn covers(&self, record: &RequestRecord, now: impl FnOnce() -> Instant) -> bool {
+        if record.method.operation != POLLED_METHOD || !matches!(record.code, Code::Ok | Code::Cancelled) {
+            return false;
+        }
+        let (mut recorded, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), now());
+        recorded.retain(|_, time| now.saturating_duration_since(*time) < POLL_RECORDED_EVERY);
+        let caller = (record.user.clone(), record.origin.address.ip());
+        let is_covered = recorded.contains_key(&caller);
+        recorded.entry(caller).or_insert(now);
+        is_covered
+    }
+}
+
+/// Decides which requests are recorded.
+#[derive(Debug)]
+struct RequestLogPolicy {
+    level: AuditLogLevel,
+    prefixes: Vec<String>,
+    /// Zero turns the slow-request log off.
+    slow_after: Duration,
+}
+
+fn is_denied(record: &RequestRecord) -> bool {
+    // etcd reports missing credentials and wrong passwords with the code `InvalidArgument`.
+    matches!(record.code, Code::PermissionDenied | Code::Unauthenticated) || record.has_reason("UNAUTHENTICATED")
+}
+
+impl RequestLogPolicy {
+    /// The queue for the request's audit record, or `None` if the request is not recorded.
+    fn audit_queue(&self, record: &RequestRecord) -> Option<RecordQueue> {
+        if is_denied(record) {
+            return Some(RecordQueue::Denial);
+        }
+        if record.has_reason("QUOTA_EXCEEDED") || record.has_reason("TOO_MANY_SESSIONS") {
+            return Some(RecordQueue::Quota);
+        }
+        let is_data = matches!(record.method.class, RequestClass::Write | RequestClass::Read);
+        if is_data && self.level == AuditLogLevel::Admin && !record.is_admin_port {
+            return None;
+        }
+        let level = match record.class() {
+            RequestClass::Admin if record.code == Code::Ok || record.is_privileged => return Some(RecordQueue::Admin),
+            RequestClass::Login if record.code == Code::Ok => return Some(RecordQueue::Login),
+            // Any client can make such a call fail, so these records must stay out of the queues above.
+            RequestClass::Admin | RequestClass::Login => return Some(RecordQueue::Denial),
+            // The admin port needs no login, so its writes are administrative actions.
+            RequestClass::Write if record.is_admin_port => return Some(RecordQueue::Data),
+            RequestClass::Write => AuditLogLevel::Writes,
+            RequestClass::Read | RequestClass::Status => AuditLogLevel::All,
+        };
+        (self.level >= level && self.matches_prefixes(record)).then_some(RecordQueue::Data)
+    }
+
+    /// A write without keys always matches, because it can affect any key: revoking a lease deletes its keys.
+    fn matches_prefixes(&self, record: &RequestRecord) -> bool {
+        if self.prefixes.is_empty() {
+            return true;
+        }
+        let (mut has_keys, mut overlaps) = (false, false);
+        record.visit_keys(&mut |used| {
+            has_keys = true;
+            overlaps |= self.prefixes.iter().any(|prefix| used.overlaps(prefix.as_bytes()));
+        });
+        overlaps || (!has_keys && record.method.class == RequestClass::Write)
+    }
+
+    fn is_slow(&self, record: &RequestRecord) -> bool {
+        !self.slow_after.is_zero() && record.duration >= self.slow_after && !record.method.is_open_ended
+    }
+}
+
+/// Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct RequestLogs(Arc<RequestLogState>);
+
+#[derive(Debug)]
+struct RequestLogState {
+    member: String,
+    policy: RequestLogPolicy,
+    polls: RecordedPolls,
+    /// Each queue, with the number of records that it was given.
+    queues: [(Log, AtomicU64); QUEUES.len()],
+    logins: [AtomicU64; LOGIN_RESULTS.len()],
+}
+
+impl RequestLogs {
+    pub(crate) fn new(member: &str, flags: &LoggingArgs, audit: &Log, slow: &Log) -> RequestLogs {
+        let queue = |(name, bytes_max): (&str, usize)| {
+            let outputs = if name == "slow" { slow } else { audit };
+            (outputs.for_records(bytes_max), AtomicU64::new(0))
+        };
+        RequestLogs(Arc::new(RequestLogState {
+            member: member.to_owned(),
+            policy: RequestLogPolicy {
+                level: flags.audit_log_level,
+                prefixes: flags.audit_log_prefixes.clone(),
+                slow_after: flags.warning_unary_request_duration,
+            },
+            polls: RecordedPolls::default(),
+            queues: QUEUES.map(queue),
+            logins: Default::default(),
+        }))
+    }
+
+    /// Logs a request if the flags ask for it. Never waits for an output.
+    pub(crate) fn write(&self, record: &RequestRecord) {
+        if record.method.class == RequestClass::Login {
+            let result = if record.code == Code::Ok { 0 } else { 2 - usize::from(is_denied(record)) };
+            self.0.logins[result].fetch_add(1, Ordering::Relaxed);
+        }
+        if let Some(queue) = self.0.policy.audit_queue(record)
+            && !self.0.polls.covers(record, Instant::now)
+        {
+            self.enqueue(queue, record);
+        }
+        if self.0.policy.is_slow(record) {
+            self.enqueue(RecordQueue::Slow, record);
+        }
+    }
+
+    fn enqueue(&self, queue: RecordQueue, record: &RequestRecord) {
+        let is_slow_log = queue == RecordQueue::Slow;
+        let (audit, slow) = self.0.queues.split_at(RecordQueue::Slow as usize);
+        let context = LineContext {
+            time: SystemTime::now(),
+            member: &self.0.member,
+            is_slow_log,
+            is_denial: is_denied(record) || queue == RecordQueue::Quota,
+            dropped: if is_slow_log { slow } else { audit }.iter().map(|(log, _)| log.dropped()).sum(),
+        };
+        let (log, records) = &self.0.queues[queue as usize];
+        records.fetch_add(1, Ordering::Relaxed);
+        log.write_bytes(&line::format(record, &context));
+    }
+
+    pub(super) fn collect(&self, page: &mut Page) {
+        let queues = || QUEUES.iter().map(|(name, _)| [("queue", *name)]).zip(&self.0.queues);
+        let help = "Records produced for the audit log and the slow-request log, including dropped records.";
+        let family = page.counters("quorate_request_log_records_total", help);
+        queues().for_each(|(labels, (_, records))| family.add(&labels, records.load(Ordering::Relaxed)));
+        let help = "Records that were dropped because a log output was blocked, full or too slow.";
+        let family = page.counters("quorate_request_log_dropped_total", help);
+        queues().for_each(|(labels, (log, _))| family.add(&labels, log.dropped()));
+        let help = "Password logins on this member. The result is failure for wrong credentials, and error for any other cause.";
+        let family = page.counters("quorate_logins_total", help);
+        for (result, count) in LOGIN_RESULTS.into_iter().zip(&self.0.logins) {
+            family.add(&[("result", result)], count.load(Ordering::Relaxed));
+        }
+    }
+}

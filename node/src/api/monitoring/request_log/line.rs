@@ -1,0 +1,186 @@
+//! Formats the record of a request as one line of JSON. `docs/operate/audit-logging.md` lists the fields.
+//!
+//! Error messages are left out, because they can quote values.
+
+use std::fmt::Display;
+use std::io::Write;
+use std::time::{Duration, SystemTime};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use tonic::Code;
+
+use super::parameters;
+use crate::api::middleware::calls::code_name;
+use crate::api::request::record::{KeyUse, RequestClass, RequestRecord};
+use crate::system::clock::utc_text;
+
+/// Longer keys and names are cut, so that a single request cannot fill a queue.
+pub(super) const TEXT_BYTES_MAX: usize = 1_024;
+/// A line lists no more keys of a transaction once it has this size. The size is lower for a denial, which any client can repeat.
+const LISTED_BYTES_MAX: usize = 256 << 10;
+const DENIED_LISTED_BYTES_MAX: usize = 2 << 10;
+
+pub(super) struct LineContext<'a> {
+    pub time: SystemTime,
+    pub member: &'a str,
+    pub is_slow_log: bool,
+    pub is_denial: bool,
+    /// The number of records that this log has dropped since the member started.
+    pub dropped: u64,
+}
+
+/// JSON text under construction. Writing to a vector cannot fail, so the results of writes are ignored.
+struct JsonLine(Vec<u8>);
+
+impl JsonLine {
+    fn field(&mut self, name: &str) -> &mut Vec<u8> {
+        let opening: &[u8] = if self.0.last() == Some(&b'{') { b"\"" } else { b",\"" };
+        for part in [opening, name.as_bytes(), &b"\":"[..]] {
+            self.0.extend_from_slice(part);
+        }
+        &mut self.0
+    }
+
+    /// Adds a number, a Boolean or other valid JSON.
+    fn raw(&mut self, name: &str, value: &dyn Display) {
+        let _ = write!(self.field(name), "{value}");
+    }
+
+    fn text(&mut self, name: &str, text: &str) {
+        let _ = serde_json::to_writer(self.field(name), text);
+    }
+
+    /// Adds nothing for empty bytes. Bytes that are not UTF-8 go into the field `NAME_base64`.
+    fn bytes(&mut self, name: &str, bytes: &[u8]) {
+        match std::str::from_utf8(bytes) {
+            Ok("") => {}
+            Ok(text) => self.text(name, &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]),
+            Err(_) => self.text(&format!("{name}_base64"), &STANDARD.encode(&bytes[..bytes.len().min(TEXT_BYTES_MAX)])),
+        }
+        if bytes.len() > TEXT_BYTES_MAX {
+            self.raw(&format!("{name}_length"), &bytes.len());
+        }
+    }
+
+    fn millis(&mut self, name: &str, duration: Duration) {
+        self.raw(name, &format_args!("{}.{:03}", duration.as_millis(), duration.subsec_micros() % 1_000));
+    }
+
+    fn range(&mut self, used: &KeyUse<'_>) {
+        self.bytes("key", used.key);
+        self.bytes("range_end", used.range_end);
+    }
+
+    /// Lists the writes first, so that reads and skipped operations cannot crowd them out.
+    fn transaction_keys(&mut self, record: &RequestRecord, bytes_max: usize) {
+        self.field("keys").push(b'[');
+        let mut omitted = 0;
+        for writes in [true, false] {
+            record.visit_keys(&mut |used| {
+                if record.may_write(&used) != writes {
+                    return;
+                }
+                if self.0.len() >= bytes_max {
+                    omitted += 1;
+                    return;
+                }
+                let opening: &[u8] = if self.0.last() == Some(&b'[') { b"{" } else { b",{" };
+                self.0.extend_from_slice(opening);
+                self.text("action", used.action.name());
+                self.range(&used);
+                self.bytes("branch", used.branch.as_bytes());
+                self.bytes("participant", used.participant);
+                self.0.push(b'}');
+            });
+        }
+        self.0.push(b']');
+        if omitted > 0 {
+            self.raw("keys_omitted", &omitted);
+        }
+    }
+
+    fn caller(&mut self, record: &RequestRecord) {
+        if record.user.is_empty() {
+            self.raw("user", &"null");
+        }
+        self.bytes("user", &record.user);
+        self.bytes("certificate", record.origin.certificate.as_deref().unwrap_or_default());
+        self.bytes("cluster", record.cluster.as_deref().unwrap_or_default().as_bytes());
+        self.raw("address", &format_args!("\"{}\"", record.origin.address));
+        self.text("port", if record.is_admin_port { "admin" } else { "client" });
+        self.text("protocol", record.protocol);
+    }
+
+    fn result(&mut self, record: &RequestRecord, class: RequestClass) {
+        self.text("result", code_name(record.code));
+        if let Some(reason) = &record.reason {
+            self.bytes("reason", reason.as_bytes());
+        }
+        match &record.outcome {
+            Some(outcome) => self.bytes("outcome", outcome.as_bytes()),
+            // A change that was proposed is still applied after its call is canceled.
+            None if record.code == Code::Cancelled && matches!(class, RequestClass::Admin | RequestClass::Write) => {
+                self.text("outcome", "UNKNOWN");
+            }
+            None => {}
+        }
+        if let Some(succeeded) = record.succeeded {
+            self.raw("succeeded", &succeeded);
+        }
+        if record.revision > 0 {
+            self.raw("revision", &record.revision);
+        }
+        if record.keys_in_result > 0 {
+            self.raw("count", &record.keys_in_result);
+        }
+        self.millis("duration_ms", record.duration);
+    }
+}
+
+pub(super) fn format(record: &RequestRecord, context: &LineContext<'_>) -> Vec<u8> {
+    let (mut line, class) = (JsonLine(Vec::with_capacity(512)), record.class());
+    line.0.push(b'{');
+    line.text("timestamp", &utc_text(context.time));
+    line.text("log", if context.is_slow_log { "slow" } else { "audit" });
+    line.text("member", context.member);
+    let class_name = match class {
+        RequestClass::Login => "login",
+        _ if context.is_denial => "denial",
+        RequestClass::Admin => "admin",
+        RequestClass::Write => "write",
+        RequestClass::Read => "read",
+        RequestClass::Status => "status",
+    };
+    line.text("class", class_name);
+    line.caller(record);
+    line.text("operation", &record.method.operation);
+    if record.method.is_stream {
+        line.text("stage", if record.is_start { "started" } else { "ended" });
+    }
+    if let Some(main) = record.main_key() {
+        line.range(&main);
+        if record.method.keys.has_many() {
+            line.transaction_keys(record, if context.is_denial { DENIED_LISTED_BYTES_MAX } else { LISTED_BYTES_MAX });
+        }
+    }
+    if let Some(parameters) = parameters::of(record) {
+        line.raw("parameters", &parameters);
+    }
+    line.result(record, class);
+    if !record.throttled.is_zero() {
+        line.millis("throttled_ms", record.throttled);
+    }
+    if context.is_slow_log || (record.method.is_stream && !record.is_start) {
+        line.raw("request_bytes", &record.request_bytes);
+        line.raw("response_bytes", &record.response_bytes);
+    }
+    if context.is_slow_log {
+        line.raw("keys_visited", &record.keys_visited.max(record.keys_in_result));
+    }
+    if context.dropped > 0 {
+        line.raw("dropped_total", &context.dropped);
+    }
+    line.0.extend_from_slice(b"}\n");
+    line.0
+}

@@ -1,0 +1,316 @@
+//! The record of one request, which feeds the audit log, the slow-request log and load accounting.
+//!
+//! The gate opens a record for each call, the layers and the handler add what they learn, and the record ends with the response or with
+//! the cancellation of the call. It keeps the encoded request, and its keys are found only when a consumer needs them.
+
+mod keys;
+mod methods;
+
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue};
+use prost::Message;
+use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_state::{Caller, Event, KeyRange};
+use tonic::{Code, Status};
+
+use super::wire_fields::{WireValue, fields};
+use crate::api::response::wire::event_bytes;
+use crate::api::{Api, RequestLogs};
+use crate::features::load::{LoadSample, LoadService};
+use crate::tls::ConnectionOrigin;
+pub(crate) use keys::{KeyLayout, KeyUse};
+pub(crate) use methods::{RecordedMethod, RequestClass};
+
+/// Does not implement `Debug`, because the message can contain values and passwords.
+#[derive(Clone)]
+pub(crate) struct RequestRecord {
+    pub method: &'static RecordedMethod,
+    pub origin: Arc<ConnectionOrigin>,
+    /// `grpc`, `json` or `websocket`.
+    pub protocol: &'static str,
+    pub is_admin_port: bool,
+    /// Empty if the caller has no valid credentials.
+    pub user: Bytes,
+    /// The participant name of the cluster that made the call.
+    pub cluster: Option<String>,
+    /// Whether the caller has passed a check for the root role.
+    pub is_privileged: bool,
+    /// The encoded request. It is empty if the call was refused before the request was read.
+    pub message: Bytes,
+    /// Set when a stream or a watcher has started and the record describes only that start.
+    pub is_start: bool,
+    pub code: Code,
+    /// The trailers `quorate-reason` and `quorate-outcome`.
+    pub reason: Option<HeaderValue>,
+    pub outcome: Option<HeaderValue>,
+    /// 0 if the revision is unknown.
+    pub revision: i64,
+    /// Whether the compares of a `Txn` held, or a cross-cluster transaction committed.
+    pub succeeded: Option<bool>,
+    pub duration: Duration,
+    /// The part of `duration` that the request waited for a rate limit.
+    pub throttled: Duration,
+    pub request_bytes: u64,
+    pub response_bytes: u64,
+    /// The number of keys that were returned or changed.
+    pub keys_in_result: u64,
+    /// The number of keys that were scanned, if the handler knows it.
+    pub keys_visited: u64,
+    has_message: bool,
+    /// The requests and bytes that load accounting has not received yet.
+    unaccounted: (u64, u64),
+}
+
+impl RequestRecord {
+    pub(crate) fn new(method: &'static RecordedMethod, origin: Arc<ConnectionOrigin>) -> RequestRecord {
+        RequestRecord {
+            method,
+            origin,
+            protocol: "grpc",
+            is_admin_port: false,
+            user: Bytes::new(),
+            cluster: None,
+            is_privileged: false,
+            message: Bytes::new(),
+            is_start: false,
+            code: Code::Ok,
+            reason: None,
+            outcome: None,
+            revision: 0,
+            succeeded: None,
+            duration: Duration::ZERO,
+            throttled: Duration::ZERO,
+            request_bytes: 0,
+            response_bytes: 0,
+            keys_in_result: 0,
+            keys_visited: 0,
+            has_message: false,
+            unaccounted: (u64::from(method.input.is_some()), 0),
+        }
+    }
+
+    /// The class of the method, except that a `Txn` without writes is a read and listing the alarms is a status request.
+    pub(crate) fn class(&self) -> RequestClass {
+        match self.method.class {
+            RequestClass::Write if self.method.keys == KeyLayout::Txn => {
+                let mut writes = false;
+                self.visit_keys(&mut |used| writes |= used.action.writes());
+                if writes || self.message.is_empty() { RequestClass::Write } else { RequestClass::Read }
+            }
+            RequestClass::Admin if self.method.operation == "etcdserverpb.Maintenance/Alarm" => {
+                let mut actions = fields(&self.message).filter(|(number, _)| *number == 1);
+                let only_lists = actions.all(|(_, action)| matches!(action, WireValue::Number(0)));
+                if only_lists { RequestClass::Status } else { RequestClass::Admin }
+            }
+            class => class,
+        }
+    }
+
+    pub(crate) fn visit_keys<'a>(&'a self, visit: &mut dyn FnMut(KeyUse<'a>)) {
+        if !self.message.is_empty() {
+            self.method.keys.visit(&self.message, KeyUse::NONE, visit);
+        }
+    }
+
+    /// Whether `used` is a write outside the branch that a `Txn` is known to have skipped.
+    pub(crate) fn may_write(&self, used: &KeyUse<'_>) -> bool {
+        let skipped = self.succeeded.map(|succeeded| if succeeded { "failure" } else { "success" });
+        used.action.writes() && Some(used.branch) != skipped
+    }
+
+    /// The first key that the request writes, or else the first key that it names.
+    pub(crate) fn main_key(&self) -> Option<KeyUse<'_>> {
+        let mut main: Option<KeyUse<'_>> = None;
+        self.visit_keys(&mut |used| {
+            if main.is_none_or(|main| self.may_write(&used) && !self.may_write(&main)) {
+                main = Some(used);
+            }
+        });
+        main
+    }
+
+    pub(crate) fn has_reason(&self, reason: &str) -> bool {
+        self.reason.as_ref().is_some_and(|own| own == reason)
+    }
+
+    pub(crate) fn set_caller(&mut self, caller: &Caller) {
+        self.user = match caller {
+            Caller::Token { user, .. } | Caller::Certificate { user } => user.clone(),
+            Caller::System => self.origin.certificate.clone().unwrap_or_default(),
+            Caller::Anonymous | Caller::InvalidToken | Caller::Delegated { .. } => Bytes::new(),
+        };
+    }
+
+    pub(crate) fn add_response_bytes(&mut self, bytes: usize) {
+        self.response_bytes += bytes as u64;
+        self.unaccounted.1 += bytes as u64;
+    }
+
+    /// Notes one message of the request. `message` must have passed the check of its nesting depth.
+    pub(crate) fn add_request(&mut self, message: Bytes) {
+        self.request_bytes += message.len() as u64;
+        self.unaccounted.1 += message.len() as u64;
+        match &self.method.input {
+            None => self.unaccounted.0 += 1,
+            // The decoder uses only the first message of a unary call, which can be empty.
+            Some(_) if self.has_message => {}
+            // A slice would keep the connection's buffer alive for the whole call.
+            Some(_) if self.method.is_open_ended => self.message = Bytes::copy_from_slice(&message),
+            Some(_) => self.message = message,
+        }
+        self.has_message = true;
+    }
+
+    fn set_status(&mut self, code: Code, trailers: &HeaderMap) {
+        if code != Code::Ok {
+            self.code = code;
+            self.reason = trailers.get("quorate-reason").cloned();
+            self.outcome = trailers.get("quorate-outcome").cloned();
+            let revision = trailers.get("quorate-revision").and_then(|text| text.to_str().ok()?.parse().ok());
+            self.revision = revision.unwrap_or(self.revision);
+        }
+    }
+
+    /// A sample of this request's caller, without any load.
+    fn sample<'a>(&'a self, key: &'a [u8], range_end: &'a [u8]) -> LoadSample<'a> {
+        // The name in an administrator's certificate may also be that of a user, who must not see this load as their own.
+        let is_administrator = self.is_admin_port && self.origin.certificate.as_ref() == Some(&self.user);
+        let user = if is_administrator { &[] } else { &self.user[..] };
+        LoadSample { user, address: self.origin.address.ip(), key, range_end, ..LoadSample::default() }
+    }
+}
+
+/// The consumers of records.
+#[derive(Debug)]
+pub(crate) struct Recorder {
+    pub logs: RequestLogs,
+    pub load: Arc<LoadService>,
+}
+
+impl Recorder {
+    pub(crate) fn open(self: &Arc<Self>, record: RequestRecord) -> RecordGuard {
+        let open = OpenRecord { recorder: self.clone(), began: Instant::now(), record: Mutex::new(record) };
+        RecordGuard { open: Arc::new(open), is_ended: false }
+    }
+
+    fn account(&self, record: &mut RequestRecord, keys_visited: u64) {
+        let (requests, bytes) = std::mem::take(&mut record.unaccounted);
+        if record.method.is_load && self.load.is_enabled() && (requests, bytes, keys_visited) != (0, 0, 0) {
+            let KeyUse { key, range_end, .. } = record.main_key().unwrap_or(KeyUse::NONE);
+            self.load.record(&LoadSample { requests, bytes, keys_visited, ..record.sample(key, range_end) });
+        }
+    }
+}
+
+/// The record of a call in progress.
+pub(crate) struct OpenRecord {
+    recorder: Arc<Recorder>,
+    began: Instant,
+    record: Mutex<RequestRecord>,
+}
+
+impl OpenRecord {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, RequestRecord> {
+        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl fmt::Debug for OpenRecord {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OpenRecord").finish_non_exhaustive()
+    }
+}
+
+/// Ends a record exactly once. If it is dropped before the call has a status, the call counts as canceled.
+pub(crate) struct RecordGuard {
+    pub open: Arc<OpenRecord>,
+    is_ended: bool,
+}
+
+impl RecordGuard {
+    /// Notes that the response has begun. An administrative stream, such as a backup, is logged now, because it may never end.
+    pub(crate) fn begin_response(&self) {
+        let mut record = self.open.lock();
+        if record.method.is_stream && record.method.class == RequestClass::Admin {
+            let duration = self.open.began.elapsed();
+            self.open.recorder.logs.write(&RequestRecord { is_start: true, duration, ..record.clone() });
+        }
+        if record.method.is_stream {
+            self.open.recorder.account(&mut record, 0);
+        }
+    }
+
+    pub(crate) fn add_response_bytes(&self, bytes: usize) {
+        let mut record = self.open.lock();
+        record.add_response_bytes(bytes);
+        if record.method.is_stream {
+            self.open.recorder.account(&mut record, 0);
+        }
+    }
+
+    pub(crate) fn end(&mut self, code: Code, trailers: &HeaderMap) {
+        if std::mem::replace(&mut self.is_ended, true) {
+            return;
+        }
+        let mut record = self.open.lock();
+        record.set_status(code, trailers);
+        record.duration = self.open.began.elapsed();
+        let keys_visited = record.keys_visited.max(record.keys_in_result);
+        self.open.recorder.account(&mut record, keys_visited);
+        self.open.recorder.logs.write(&record);
+        // A task of the handler may keep the record.
+        record.message = Bytes::new();
+    }
+
+    pub(crate) fn refuse(mut self, status: &Status) {
+        self.end(status.code(), status.metadata().as_ref());
+    }
+}
+
+impl Drop for RecordGuard {
+    fn drop(&mut self) {
+        if !self.is_ended {
+            self.end(Code::Cancelled, &HeaderMap::new());
+        }
+    }
+}
+
+impl Api {
+    /// Returns the services with the record of the call that they serve.
+    pub(crate) fn recording(mut self, record: Option<Arc<OpenRecord>>) -> Api {
+        self.2 = record;
+        self
+    }
+
+    /// Adds to the record of the current call, if there is one.
+    pub(crate) fn note(&self, change: impl FnOnce(&mut RequestRecord)) {
+        if let Some(open) = &self.2 {
+            change(&mut open.lock());
+        }
+    }
+
+    /// Records a watcher of the current stream as a request of its own, with the revision at which it began or with its error.
+    pub(crate) fn record_watcher(&self, range: &KeyRange, result: Result<i64, &Status>) {
+        let Some(open) = &self.2 else { return };
+        let request = RangeRequest { key: range.key.clone(), range_end: range.range_end.clone(), ..Default::default() };
+        let (message, revision) = (request.encode_to_vec().into(), result.unwrap_or_default());
+        let mut record = RequestRecord { message, revision, is_start: result.is_ok(), ..open.lock().clone() };
+        if let Err(status) = result {
+            record.set_status(status.code(), status.metadata().as_ref());
+        }
+        open.recorder.load.record(&LoadSample { requests: 1, ..record.sample(&range.key, &range.range_end) });
+        open.recorder.logs.write(&record);
+    }
+
+    /// Accounts for the events that are sent to one watcher of the current stream.
+    pub(crate) fn record_events(&self, range: &KeyRange, events: &[Event]) {
+        let Some(open) = self.2.as_ref().filter(|open| open.recorder.load.is_enabled()) else { return };
+        let (bytes, keys_visited) = (events.iter().map(event_bytes).sum::<usize>() as u64, events.len() as u64);
+        let record = open.lock();
+        open.recorder.load.record(&LoadSample { bytes, keys_visited, ..record.sample(&range.key, &range.range_end) });
+    }
+}
