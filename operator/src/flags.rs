@@ -1,6 +1,6 @@
 //! Converts `spec.options` into member flags, for both Kubernetes and local mode.
 
-use quorate_api::{AutoCompactionMode, LogFormat, LogLevel, Options, units};
+use quorate_api::{AuditLogScope, AutoCompactionMode, LogFormat, LogLevel, Options, units};
 use quorate_plan::ValidatedCluster;
 
 /// Sets `--max-cluster-version`. A 0.1 member ignores the variable, but would reject the flag.
@@ -12,6 +12,9 @@ pub fn of_options(cluster: &ValidatedCluster) -> Vec<String> {
         quota_backend_bytes: _,
         log_level,
         log_format,
+        audit_log_level,
+        audit_log_prefixes,
+        slow_request_threshold,
         lease_reads,
         snapshot_count,
         snapshot_catchup_entries,
@@ -41,6 +44,12 @@ pub fn of_options(cluster: &ValidatedCluster) -> Vec<String> {
         LogFormat::Text => "text",
         LogFormat::Json => "json",
     });
+    let audit_level = audit_log_level.map(|level| match level {
+        AuditLogScope::Admin => "admin",
+        AuditLogScope::Writes => "writes",
+        AuditLogScope::All => "all",
+    });
+    let slow = slow_request_threshold.as_deref().map(units::portable_duration);
     [
         cluster.quota_bytes.map(|bytes| format!("--quota-backend-bytes={bytes}")),
         cluster.max_request_bytes.map(|bytes| format!("--max-request-bytes={bytes}")),
@@ -54,6 +63,9 @@ pub fn of_options(cluster: &ValidatedCluster) -> Vec<String> {
         lease_reads.then(|| "--lease-reads".to_owned()),
         level.map(|level| format!("--log-level={level}")),
         format.map(|format| format!("--log-format={format}")),
+        audit_level.map(|level| format!("--audit-log-level={level}")),
+        (!audit_log_prefixes.is_empty()).then(|| format!("--audit-log-prefixes={}", audit_log_prefixes.join(","))),
+        slow.map(|threshold| format!("--warning-unary-request-duration={threshold}")),
     ]
     .into_iter()
     .flatten()

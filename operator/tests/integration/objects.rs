@@ -266,6 +266,28 @@ fn options_and_images_reach_the_member() {
 }
 
 #[test]
+fn request_logs_and_revocation_lists_reach_the_member() {
+    let cluster = wanted(&json!({
+        "options": {"auditLogLevel": "writes", "auditLogPrefixes": ["shop/", "blog/"], "slowRequestThreshold": "0.1s"},
+        "tls": {"client": {"mode": "Required", "revocationListSecretRef": {"name": "revoked"}}},
+    }));
+    let spec = pod::template(&cluster, facts(None, &[])).spec.unwrap();
+    let flags = spec.containers[0].args.clone().unwrap();
+    for flag in [
+        "--audit-log-level=writes",
+        "--audit-log-prefixes=shop/,blog/",
+        "--warning-unary-request-duration=100ms",
+        "--client-crl-file=/crl-client/ca.crl",
+    ] {
+        assert!(flags.iter().any(|known| known == flag), "{flag} is not in {flags:?}");
+    }
+    assert!(!flags.iter().any(|flag| flag.starts_with("--peer-crl-file")), "{flags:?}");
+    let volume = spec.volumes.unwrap().into_iter().find(|volume| volume.name == "crl-client").unwrap();
+    assert_eq!(volume.secret.unwrap().secret_name.as_deref(), Some("revoked"));
+    assert!(spec.containers[0].volume_mounts.iter().flatten().any(|mount| mount.mount_path == "/crl-client"));
+}
+
+#[test]
 fn client_service_follows_the_spec_and_omits_an_unset_type() {
     let service = |spec: Value| objects::services(&wanted(&spec), "h")[1].clone();
     let plain = service(json!({}));

@@ -43,6 +43,8 @@ impl ValidatedCluster {
         text.field("maxClusterVersion", &json!(self.max_cluster_version));
         text.field("resources.requests.ephemeral-storage", &json!(self.requests.ephemeral_storage));
         text.field("resources.limits.ephemeral-storage", &json!(self.limits.ephemeral_storage));
+        text.field("tls.client.revocationListSecretRef", &json!(self.tls.client.revocation_list));
+        text.field("tls.peer.revocationListSecretRef", &json!(self.tls.peer.revocation_list));
         text.fields("options", json!(self.options), &["quotaBackendBytes"]);
         text.fields("podTemplate", json!(self.pods), &["nodeSelector", "tolerations", "priorityClassName"]);
         // An empty security context differs from an absent one: it lets the platform assign the user and group IDs.
@@ -329,6 +331,23 @@ mod tests {
         }
         let never = json!({"options": {"autoCompactionRetention": "0"}});
         assert_ne!(of(never, Defaults::V4), of(plain, Defaults::V4), "new clusters default to a retention of 30m");
+    }
+
+    #[test]
+    fn request_logs_and_revocation_lists_change_the_template_hash_only_if_set() {
+        let of = |spec: Value| hashes(&spec, Some(Defaults::V4))[0].clone();
+        let list = json!({"revocationListSecretRef": {"name": "revoked"}});
+        let edited = [
+            json!({}),
+            json!({"options": {"auditLogLevel": "writes"}}),
+            json!({"options": {"auditLogLevel": "writes", "auditLogPrefixes": ["shop/"]}}),
+            json!({"options": {"slowRequestThreshold": "1s"}}),
+            json!({"tls": {"client": list}}),
+            json!({"tls": {"peer": list}}),
+        ];
+        let distinct: std::collections::BTreeSet<String> = edited.iter().cloned().map(of).collect();
+        assert_eq!(distinct.len(), edited.len());
+        assert_eq!(of(json!({"options": {"auditLogPrefixes": []}})), of(json!({})));
     }
 
     #[test]

@@ -33,7 +33,8 @@ impl ListenerIntent {
     }
 
     pub(crate) fn of(which: &str, listener: &TlsListener, problems: &mut Vec<String>) -> ListenerIntent {
-        let TlsListener { mode, operator_issued, cert_manager, secret_ref, extra_names } = listener;
+        let TlsListener { mode, operator_issued, cert_manager, secret_ref, extra_names, revocation_list_secret_ref } =
+            listener;
         let given = [operator_issued.is_some(), cert_manager.is_some(), secret_ref.is_some()];
         if given.into_iter().filter(|given| *given).count() > 1 {
             problems.push(format!(
@@ -72,11 +73,23 @@ impl ListenerIntent {
                  in the Secret {secret}"
             ));
         }
+        let revocation_list = revocation_list_secret_ref.as_ref().map(|secret| secret.name.clone());
+        if let Some(name) = &revocation_list {
+            let field = format!("spec.tls.{which}.revocationListSecretRef");
+            if !is_name(name) {
+                problems.push(format!("{field}.name is {name:?}; name a Secret of this namespace"));
+            }
+            if *mode == Some(TlsMode::Disabled) {
+                problems
+                    .push(format!("{field} has no effect with mode Disabled; remove it, or set the mode to Required"));
+            }
+        }
         let asked = *mode;
         // Provisional: `apply_defaults` sets the final mode.
         let known = asked.unwrap_or_default();
         let key_algorithm = cert_manager.as_ref().and_then(|source| source.private_key_algorithm).unwrap_or_default();
-        ListenerIntent { asked, key_algorithm, goal: known, mode: known, source, extra_names: extra_names.clone() }
+        let extra_names = extra_names.clone();
+        ListenerIntent { asked, key_algorithm, goal: known, mode: known, source, extra_names, revocation_list }
     }
 }
 

@@ -38,6 +38,9 @@ pub(crate) const DATA: &str = "data";
 const TLS: &str = "tls";
 const TLS_CLIENT: &str = "tls-client";
 const TLS_PEER: &str = "tls-peer";
+/// Volume names for the Secrets with certificate revocation lists.
+const CRL_CLIENT: &str = "crl-client";
+const CRL_PEER: &str = "crl-peer";
 
 pub fn template(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> PodTemplateSpec {
     let identity = &cluster.identity;
@@ -121,6 +124,8 @@ fn secrets(cluster: &ValidatedCluster, record: &str) -> Vec<(&'static str, Strin
     let given = [
         (TLS_CLIENT, given(&tls.client.source, || names::server_certificate(record))),
         (TLS_PEER, given(&tls.peer.source, || names::peer_certificate(record))),
+        (CRL_CLIENT, tls.client.revocation_list.clone()),
+        (CRL_PEER, tls.peer.revocation_list.clone()),
     ];
     let given = given.into_iter().filter_map(|(volume, secret)| Some((volume, secret?)));
     std::iter::once((TLS, names::member_secret(record))).chain(given).collect()
@@ -193,6 +198,11 @@ fn tls_arguments(cluster: &ValidatedCluster) -> Vec<String> {
             arguments.push(format!("--{prefix}cert-file={files}.crt"));
             arguments.push(format!("--{prefix}key-file={files}.key"));
             arguments.push(format!("--{prefix}trusted-ca-file={dir}/ca.crt"));
+        }
+    }
+    for (name, listener, volume) in [("client", &tls.client, CRL_CLIENT), ("peer", &tls.peer, CRL_PEER)] {
+        if listener.revocation_list.is_some() && listener.mode != TlsMode::Disabled {
+            arguments.push(format!("--{name}-crl-file=/{volume}/ca.crl"));
         }
     }
     if tls.has_roles() {
