@@ -7,4 +7,7 @@ pub mod delegation;
 pub mod holds;
 pub mod provenance;
 pub mod query;
+pub mod quota;
+pub mod rate;
 pub mod validation;
+mod write_shape;

@@ -3,17 +3,32 @@
 use bytes::{Bytes, BytesMut};
 use quorate_patterns::TransactionId;
 
+use super::holdings::TableFill;
+use crate::model::auth::Caller;
 use crate::model::cluster_version::Feature;
 use crate::model::codec::{get_u64, put_u64};
 use crate::model::error::StateError;
 use crate::model::guard::Fence;
 use crate::model::holder_limit::HolderLimit;
+use crate::model::quota::Resource;
 use crate::model::sessions::{ClientSession, SESSIONS_MAX};
-use crate::storage::catalog::Table;
+use crate::storage::catalog::tenants::HoldingKind;
+use crate::storage::catalog::{Catalog, Table};
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
 const SESSION_COUNT: &[u8] = b"";
+
+impl Catalog {
+    pub(crate) fn has_session(&self, lease: i64) -> bool {
+        self.get(Table::Sessions, &lease.to_be_bytes()).is_some()
+    }
+
+    pub(crate) fn session_count(&self) -> u64 {
+        let count = self.get(Table::Sessions, SESSION_COUNT).cloned();
+        count.and_then(|mut count| get_u64(&mut count, "sessions").ok()).unwrap_or(0)
+    }
+}
 
 impl<S: Store> State<S> {
     pub(crate) fn check_fence(&self, fence: &Fence) -> Result<(), StateError> {
@@ -46,35 +61,51 @@ impl<S: Store> State<S> {
 
     /// The session of a lease. The session is empty if the lease has made no request yet.
     pub(crate) fn session(&self, lease: i64) -> Result<ClientSession, StateError> {
-        if self.leases.get(lease).is_none_or(|lease| self.catalog.is_inherited(lease)) {
+        let is_closed = self.catalog.holder_of(HoldingKind::ClosedSession, &lease.to_be_bytes()).is_some();
+        if is_closed || self.leases.get(lease).is_none_or(|lease| self.catalog.is_inherited(lease)) {
             return Err(StateError::SessionNotFound);
         }
         match self.catalog.get(Table::Sessions, &lease.to_be_bytes()) {
             // A later release may use another encoding. The session's requests are then treated as evicted.
             Some(known) => ClientSession::decode(known.clone()).map_err(|_| StateError::RequestForgotten),
-            None if self.session_count() >= SESSIONS_MAX => Err(StateError::TooManySessions),
+            None if self.catalog.session_count() >= SESSIONS_MAX => Err(StateError::TooManySessions),
             None => Ok(ClientSession::default()),
         }
     }
 
-    pub(crate) fn store_session(&mut self, lease: i64, before: &ClientSession, encoded: Bytes) {
+    /// The session of a lease, if it is open or the caller may open another session.
+    pub(crate) fn session_for(&self, caller: &Caller, lease: i64) -> Result<ClientSession, StateError> {
+        let session = self.session(lease)?;
+        if session.count == 0
+            && let Some(tenant) = self.tenant(caller)
+        {
+            self.check_holding(
+                &tenant,
+                Resource::Sessions,
+                TableFill::of_count(self.catalog.session_count(), SESSIONS_MAX),
+            )?;
+        }
+        Ok(session)
+    }
+
+    /// A session belongs to the caller of its first request, who need not be the holder of the lease.
+    pub(crate) fn store_session(&mut self, caller: &Caller, lease: i64, before: &ClientSession, encoded: Bytes) {
         if before.count == 0 {
-            self.set_session_count(self.session_count() + 1);
+            if let Some(tenant) = self.tenant(caller) {
+                self.hold(HoldingKind::Session, &lease.to_be_bytes(), &tenant.name, 0);
+            }
+            self.set_session_count(self.catalog.session_count() + 1);
         }
         self.set_entry(Table::Sessions, &lease.to_be_bytes(), Some(encoded));
     }
 
-    /// Deletes the session of a lease that has ended.
+    /// Deletes the session of a lease, if it has one.
     pub(crate) fn close_session(&mut self, lease: i64) {
-        if self.catalog.get(Table::Sessions, &lease.to_be_bytes()).is_some() {
+        if self.catalog.has_session(lease) {
             self.set_entry(Table::Sessions, &lease.to_be_bytes(), None);
-            self.set_session_count(self.session_count().saturating_sub(1));
+            self.set_session_count(self.catalog.session_count().saturating_sub(1));
+            self.release(HoldingKind::Session, &lease.to_be_bytes());
         }
-    }
-
-    fn session_count(&self) -> u64 {
-        let count = self.catalog.get(Table::Sessions, SESSION_COUNT).cloned();
-        count.and_then(|mut count| get_u64(&mut count, "sessions").ok()).unwrap_or(0)
     }
 
     fn set_session_count(&mut self, count: u64) {

@@ -2,24 +2,38 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::holdings::TableFill;
+use crate::model::auth::Caller;
 use crate::model::cluster_version::Feature;
 use crate::model::error::StateError;
 use crate::model::lease::{LEASE_BYTES, LEASES_MAX, Lease};
 use crate::model::lease_remainder::{LeaseRemainder, LeaseRemainders};
+use crate::model::quota::Resource;
 use crate::model::response::Response;
 use crate::storage::catalog::Table;
 use crate::storage::catalog::records::newest_taken_back;
+use crate::storage::catalog::tenants::HoldingKind;
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
 impl<S: Store> State<S> {
+    /// Grants a lease that no user holds.
     pub(crate) fn grant(&mut self, id: i64, ttl: i64) -> Result<Response, StateError> {
+        self.grant_to(&Caller::System, id, ttl)
+    }
+
+    pub(crate) fn grant_to(&mut self, caller: &Caller, id: i64, ttl: i64) -> Result<Response, StateError> {
         self.require(Feature::Leases)?;
         if self.leases.get(id).is_some() {
             return Err(StateError::LeaseExists);
         }
         if self.leases.len() >= LEASES_MAX {
             return Err(StateError::TooManyLeases);
+        }
+        if let Some(tenant) = self.tenant(caller) {
+            let fill = TableFill::of_count(self.leases.len() as u64, LEASES_MAX as u64);
+            self.check_holding(&tenant, Resource::Leases, fill)?;
+            self.hold(HoldingKind::Lease, &id.to_be_bytes(), &tenant.name, 0);
         }
         let lease = Lease { ttl: ttl.max(1), granted_at: self.applied_index };
         self.leases.insert(id, lease);
@@ -40,6 +54,8 @@ impl<S: Store> State<S> {
     /// Removes a lease whose keys have been deleted.
     pub fn forget_lease(&mut self, id: i64) {
         self.close_session(id);
+        self.release(HoldingKind::Lease, &id.to_be_bytes());
+        self.release(HoldingKind::ClosedSession, &id.to_be_bytes());
         self.forget_remainder(id);
         self.discard_upload(id);
         let lease = self.leases.remove(id).expect("the lease was looked up");

@@ -2,15 +2,18 @@
 
 use bytes::BytesMut;
 
+use super::holdings::TableFill;
 use crate::model::cluster_version::Feature;
 use crate::model::codec::put_u64;
 use crate::model::command::Command;
 use crate::model::command::pending_write::{PENDING_BYTES_MAX, PENDING_WRITES_MAX, PendingWrite};
 use crate::model::error::StateError;
 use crate::model::guard::RequestId;
+use crate::model::quota::Resource;
 use crate::model::response::Response;
 use crate::storage::catalog::Table;
 use crate::storage::catalog::pending_write::{PendingTotal, TOTAL_KEY, decode_pending};
+use crate::storage::catalog::tenants::{HoldingKind, TableAmount};
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
@@ -36,6 +39,17 @@ impl<S: Store> State<S> {
         if total.writes > PENDING_WRITES_MAX || total.bytes > PENDING_BYTES_MAX {
             return Err(StateError::TooManyPendingWrites);
         }
+        if let Some(tenant) = self.tenant(pending.write.caller()) {
+            let capacity = TableAmount { count: PENDING_WRITES_MAX, bytes: PENDING_BYTES_MAX };
+            let fill = TableFill { used: TableAmount { count: writes, bytes }, capacity };
+            if pending.write.grows() {
+                self.check_holding(&tenant, Resource::PendingWrites, fill)?;
+            } else {
+                // No quota refuses a delete. A refusal by the share is temporary, and clients retry it.
+                self.check_table_share(&tenant, Resource::PendingWrites, fill)?;
+            }
+            self.hold(HoldingKind::PendingWrite, &self.applied_index.to_be_bytes(), &tenant.name, value.len() as u64);
+        }
         self.set_entry(Table::PendingWrites, &self.applied_index.to_be_bytes(), Some(value.freeze()));
         self.set_pending_total(total);
         Ok(Response::Nothing { revision: self.revision })
@@ -47,6 +61,7 @@ impl<S: Store> State<S> {
         let value = self.catalog.get(Table::PendingWrites, &key)?.clone();
         let PendingTotal { writes, bytes } = self.catalog.pending_total();
         self.set_entry(Table::PendingWrites, &key, None);
+        self.release(HoldingKind::PendingWrite, &key);
         self.set_pending_total(PendingTotal { writes: writes - 1, bytes: bytes - value.len() as u64 });
         decode_pending(&value)
     }

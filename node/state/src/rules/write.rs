@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::quota::KeyWrites;
 use super::read::as_i64;
 use crate::model::cluster_version::Feature;
 use crate::model::error::StateError;
@@ -18,11 +19,11 @@ use crate::model::version::KeyValue;
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
-/// Which branches are taken, the outer transaction first, then nested ones in the order of execution.
+/// Whether each transaction takes its success branch: the outer transaction first, then nested transactions in the order of execution.
 type Branches = Vec<bool>;
 
 impl<S: Store> State<S> {
-    /// First pass: decides the branches and checks what they will do.
+    /// The first pass: chooses the branches and checks that their operations can be executed.
     fn decide(&self, txn: &Txn, branches: &mut Branches) -> Result<(), StateError> {
         let succeeded = txn.compares.iter().all(|compare| self.holds(compare));
         branches.push(succeeded);
@@ -87,6 +88,16 @@ fn branch(txn: &Txn, succeeded: bool) -> &[TxnOp] {
     if succeeded { &txn.success } else { &txn.failure }
 }
 
+/// Collects the puts and deletes of the branches that the first pass chose.
+fn collect_writes<'a>(txn: &'a Txn, branches: &mut std::slice::Iter<'_, bool>, writes: &mut KeyWrites<'a>) {
+    for op in branch(txn, branches.next().is_some_and(|succeeded| *succeeded)) {
+        match op {
+            TxnOp::Txn(nested) => collect_writes(nested, branches, writes),
+            op => writes.add(op),
+        }
+    }
+}
+
 fn holds_for(compare: &Compare, kv: &KeyValue) -> bool {
     let ordering = match &compare.target {
         CompareTarget::Version(given) => kv.version.cmp(given),
@@ -111,7 +122,7 @@ pub(crate) struct RevisionWriter<'a, S> {
     state: &'a mut State<S>,
     main: i64,
     events: Vec<Event>,
-    /// Keys that a delete leaves to the puts that follow it. See [`Txn::replacing_puts`].
+    /// Keys that a delete skips because a later put of the same transaction recreates them. See [`Txn::replacing_puts`].
     recreated: BTreeSet<Bytes>,
 }
 
@@ -131,6 +142,9 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
 
     pub fn put_alone(&mut self, put: &Put) -> Result<PutResult, StateError> {
         self.state.check_put(put)?;
+        if self.state.catalog.quotas().has_prefixes() {
+            self.state.check_byte_quotas(&KeyWrites { puts: vec![put], deletes: Vec::new() })?;
+        }
         Ok(self.put(put))
     }
 
@@ -143,6 +157,11 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
         self.state.check_reads_settled(txn)?;
         let mut branches = Branches::new();
         self.state.decide(txn, &mut branches)?;
+        if self.state.catalog.quotas().has_prefixes() {
+            let mut writes = KeyWrites::default();
+            collect_writes(txn, &mut branches.iter(), &mut writes);
+            self.state.check_byte_quotas(&writes)?;
+        }
         let mut branches = branches.into_iter();
         let result = self.run(txn, &mut branches);
         assert!(branches.next().is_none(), "every decided branch is executed");

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::model::auth::codec::AuthField;
 use crate::model::auth::{AuthCommand, AuthHeader, AuthImage, KeyPermission, ROOT, UserRecord};
 use crate::model::cluster_version::Feature;
 use crate::model::error::{AuthError, StateError};
+use crate::model::layout::StoredField;
 use crate::model::response::Response;
 use crate::storage::catalog::Table;
 use crate::storage::catalog::auth::{AuthStore, HEADER, ROLE, TOKEN_KEY, USER};
@@ -101,7 +101,10 @@ impl<S: Store> State<S> {
                 let record = UserRecord { password: password.clone(), roles: BTreeSet::new(), tokens_from: revision };
                 self.put_auth(USER, user, &record);
             }
-            AuthCommand::DeleteUser { user } => self.remove_auth(USER, user),
+            AuthCommand::DeleteUser { user } => {
+                self.remove_auth(USER, user);
+                self.release_user(user);
+            }
             AuthCommand::SetPassword { user, password } => {
                 let record = before.existing_user(user)?;
                 // As in etcd, a user without a password never gets one.
@@ -116,7 +119,7 @@ impl<S: Store> State<S> {
                 self.put_auth(USER, user, &record);
             }
             AuthCommand::RevokeRole { user, role } => self.revoke_role(user, role)?,
-            AuthCommand::AddRole { role } => self.put_auth(ROLE, role, &Vec::new()),
+            AuthCommand::AddRole { role } => self.put_auth(ROLE, role, &Vec::<KeyPermission>::new()),
             AuthCommand::DeleteRole { role } => {
                 self.remove_auth(ROLE, role);
                 let mut holders = before.users.iter().filter(|(_, user)| user.roles.contains(role));
@@ -156,11 +159,11 @@ impl<S: Store> State<S> {
         self.put_auth(TOKEN_KEY, &self.applied_index.to_be_bytes(), public_key);
     }
 
-    pub(super) fn put_auth(&mut self, kind: u8, name: &[u8], value: &impl AuthField) {
+    pub(crate) fn put_auth(&mut self, kind: u8, name: &[u8], value: &impl StoredField) {
         self.set_entry(Table::Auth, &[&[kind], name].concat(), Some(value.to_bytes()));
     }
 
-    fn remove_auth(&mut self, kind: u8, name: &[u8]) {
+    pub(crate) fn remove_auth(&mut self, kind: u8, name: &[u8]) {
         self.set_entry(Table::Auth, &[&[kind], name].concat(), None);
     }
 

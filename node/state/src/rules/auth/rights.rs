@@ -12,7 +12,7 @@ use crate::model::response::Response;
 use crate::model::restore::RestoreCommand;
 use crate::model::transaction::TransactionCommand;
 use crate::storage::catalog::auth::AuthStore;
-use crate::storage::catalog::key_intervals::IntervalEnd;
+use crate::storage::catalog::key_intervals::{IntervalEnd, KeyIntervals};
 use crate::storage::leases::Leases;
 use crate::storage::state::State;
 
@@ -91,11 +91,14 @@ impl<S> State<S> {
             | Command::CorruptAlarm { .. }
             | Command::DecideWrite(_)
             | Command::Configure(_)
+            | Command::Replica(_)
             | Command::RegisterEpoch { .. }
             | Command::Audit { .. }
             | Command::LeaseExpire { .. }
             | Command::LeaseRemainders(_) => Ok(()),
-            Command::Auth(_) | Command::Restore(_) | Command::BumpRevision { .. } => rights()?.root(),
+            Command::Auth(_) | Command::Restore(_) | Command::BumpRevision { .. } | Command::SetQuotas(_) => {
+                rights()?.root()
+            }
         }
     }
 }
@@ -165,6 +168,23 @@ impl Rights<'_> {
             _ => return Ok(()),
         };
         versions.iter().try_for_each(|version| self.key(KeyAccess::Read, &version.key))
+    }
+
+    /// The keys that the caller may read.
+    pub(crate) fn readable(self) -> KeyIntervals {
+        self.all_except(KeyAccess::Write)
+    }
+
+    /// The keys that the caller may write.
+    pub(crate) fn writable(self) -> KeyIntervals {
+        self.all_except(KeyAccess::Read)
+    }
+
+    /// The keys of the caller's permissions, except those that grant only the access `excluded`.
+    fn all_except(self, excluded: KeyAccess) -> KeyIntervals {
+        let Some(names) = self.roles else { return KeyIntervals::everything() };
+        let permissions = names.iter().filter_map(|name| self.store.roles.get(name)).flat_map(|role| &role.permissions);
+        KeyIntervals::union(permissions.filter(|granted| granted.access != excluded).map(|granted| &granted.range))
     }
 
     fn put(self, put: &Put) -> Result<(), AuthError> {

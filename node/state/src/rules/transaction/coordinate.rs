@@ -6,13 +6,16 @@
 use bytes::Bytes;
 use quorate_patterns::{AbortKind, AbortReason, CoordinatorStep, TransactionId, TransactionRecord, TransactionState};
 
+use crate::model::auth::Caller;
 use crate::model::cluster_version::Feature;
 use crate::model::codec::put_u64;
 use crate::model::error::StateError;
 use crate::model::guard::Fence;
+use crate::model::quota::Resource;
 use crate::model::transaction::codec::{get_fence, put_fence, put_record, read, write};
 use crate::model::transaction::{BeginTransaction, made_ms};
 use crate::storage::catalog::Table;
+use crate::storage::catalog::tenants::HoldingKind;
 use crate::storage::catalog::transaction::coordinator::{ABANDONED, FENCE, FORGOTTEN, OPEN, OVER, USAGE, client_key};
 use crate::storage::catalog::transaction::{put_usage, table_key};
 use crate::storage::state::State;
@@ -30,7 +33,12 @@ const FORGOTTEN_AT_ONCE: usize = 4;
 const FORGOTTEN_FOR_ROOM: usize = 1_000;
 
 impl<S: Store> State<S> {
-    pub(super) fn begin(&mut self, begin: &BeginTransaction, fence: Option<&Fence>) -> Result<u64, StateError> {
+    pub(super) fn begin(
+        &mut self,
+        caller: &Caller,
+        begin: &BeginTransaction,
+        fence: Option<&Fence>,
+    ) -> Result<u64, StateError> {
         self.require(Feature::Transactions)?;
         if let Some(id) = begin.client_id
             && let Some(number) = self.catalog.begun(id, begin.request_hash)?
@@ -53,8 +61,12 @@ impl<S: Store> State<S> {
         if !self.catalog.coordinated(OPEN).has_room_for(value.len()) {
             return Err(StateError::TooManyTransactions);
         }
-        self.forget_old(begin.now_ms);
         let number = self.catalog.transaction_number_at(self.applied_index);
+        if let Some(tenant) = self.tenant(caller) {
+            self.check_holding(&tenant, Resource::Transactions, self.catalog.coordinated(OPEN).into())?;
+            self.hold(HoldingKind::Transaction, &number.to_be_bytes(), &tenant.name, value.len() as u64);
+        }
+        self.forget_old(begin.now_ms);
         self.insert_record(number, &record, value);
         if let Some(fence) = fence {
             self.set_entry(Table::Transactions, &table_key(FENCE, [number]), Some(write(|out| put_fence(out, fence))));
@@ -86,7 +98,7 @@ impl<S: Store> State<S> {
         step.clone()
     }
 
-    /// Updates what depends on a record after its votes were counted.
+    /// Drops the fence and the operations that a record no longer needs once its votes are counted, and notes abandoned participants.
     fn after_voting(&mut self, number: u64, record: &mut TransactionRecord) {
         self.set_entry(Table::Transactions, &table_key(FENCE, [number]), None);
         if record.decision() == Some(false) {
@@ -127,6 +139,9 @@ impl<S: Store> State<S> {
             usage.remove(before);
         }
         value.iter().for_each(|value| usage.add(value));
+        if kind == OPEN && value.is_none() {
+            self.release(HoldingKind::Transaction, &number.to_be_bytes());
+        }
         self.set_entry(Table::Transactions, &key, value);
         let usage = write(|out| put_usage(out, usage));
         self.set_entry(Table::Transactions, &table_key(USAGE, [u64::from(kind)]), Some(usage));

@@ -7,6 +7,7 @@ mod participate;
 use bytes::Bytes;
 use quorate_patterns::{WriteIntent, consensus};
 
+use crate::model::auth::Caller;
 use crate::model::error::StateError;
 use crate::model::response::{Event, Response};
 use crate::model::transaction::{TransactionAnswer, TransactionCommand};
@@ -14,17 +15,21 @@ use crate::storage::state::State;
 use crate::storage::store::Store;
 
 impl<S: Store> State<S> {
-    pub(crate) fn transaction(&mut self, command: &TransactionCommand) -> (Result<Response, StateError>, Vec<Event>) {
+    pub(crate) fn transaction(
+        &mut self,
+        caller: &Caller,
+        command: &TransactionCommand,
+    ) -> (Result<Response, StateError>, Vec<Event>) {
         let mut events = Vec::new();
         let answered = match command {
             _ if command.proposed_in().is_some_and(|incarnation| incarnation < self.catalog.incarnation()) => {
                 Err(StateError::RestoredMeanwhile)
             }
             TransactionCommand::Begin(begin) => {
-                self.begin(begin, None).map(|number| TransactionAnswer::Begun { number })
+                self.begin(caller, begin, None).map(|number| TransactionAnswer::Begun { number })
             }
             TransactionCommand::BeginFenced { begin, fence, .. } => {
-                self.begin(begin, Some(fence)).map(|number| TransactionAnswer::Begun { number })
+                self.begin(caller, begin, Some(fence)).map(|number| TransactionAnswer::Begun { number })
             }
             TransactionCommand::Step { number, step } | TransactionCommand::StepAfterRestore { number, step, .. } => {
                 Ok(TransactionAnswer::Stepped(self.step(*number, step)))
@@ -39,7 +44,7 @@ impl<S: Store> State<S> {
                     waits,
                     acceptors: acceptors.clone(),
                 };
-                Ok(TransactionAnswer::Voted(self.prepare(*message, intent, share)))
+                Ok(TransactionAnswer::Voted(self.prepare(caller, *message, intent, share)))
             }
             TransactionCommand::Commit(message) => Ok(TransactionAnswer::Ended(self.commit(*message, &mut events))),
             TransactionCommand::Abort(message) => Ok(TransactionAnswer::Ended(self.abort(*message))),

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_patterns::participant::WriteIntent;
+use quorate_patterns::participant::{WAITING_MAX, WriteIntent};
 use quorate_patterns::{
     AbortKind, AbortReason, AcceptorAnswer, Addressed, ClusterHistory, CoordinatorNote, LockTables, NoVote,
     ParticipantState, ParticipantTables, Participation, TransactionId, Unresolvable, participant,
 };
 
+use crate::model::auth::Caller;
 use crate::model::cluster_version::Feature;
 use crate::model::codec::TXN_DEPTH_MAX;
 use crate::model::kv::codec::{get_txn, put_txn};
@@ -17,8 +18,11 @@ use crate::model::response::Event;
 use crate::model::transaction::codec::{get_note, put_holder, put_note, put_participation, read, write};
 use crate::model::transaction::share_keys;
 use crate::model::version::KeyValue;
+use crate::rules::holdings::TableFill;
+use crate::rules::quota::KeyWrites;
 use crate::rules::write::RevisionWriter;
 use crate::storage::catalog::Table;
+use crate::storage::catalog::tenants::{HoldingKind, Tenant};
 use crate::storage::catalog::transaction::participant::{
     COORDINATOR, IN_DOUBT, SILENT, TOMBSTONE, USAGE, WAITING, coordinator_key, coordinator_of, id_key, id_of,
 };
@@ -38,6 +42,7 @@ const WAITING_KEYS_BYTES_MAX: usize = 64 << 10;
 impl<S: Store> State<S> {
     pub(super) fn prepare(
         &mut self,
+        caller: &Caller,
         message: Addressed,
         intent: WriteIntent<'_>,
         share: &Txn,
@@ -54,13 +59,65 @@ impl<S: Store> State<S> {
         }
         let bytes = operations.len();
         let waits = intent.waits && keys.iter().map(Bytes::len).sum::<usize>() <= WAITING_KEYS_BYTES_MAX;
+        let (tenant, before) = (self.tenant(caller), self.participant_state(message.id));
+        let waits = waits && (before.is_some() || tenant.as_ref().is_none_or(|tenant| self.may_wait(tenant)));
         let intent = WriteIntent { keys: &keys, operations, waits, ..intent };
-        participant::prepare(self, message, intent, |state| state.check_share(message, share, &keys, bytes))?;
+        let mut writes = KeyWrites::default();
+        share.success.iter().for_each(|op| writes.add(op));
+        let vote = participant::prepare(self, message, intent, |state| {
+            state.check_share(message, share, &keys, bytes)?;
+            state.check_prepare_limits(tenant.as_ref(), &writes)
+        });
+        if self.participant_state(message.id) != before {
+            self.record_participation(message.id, tenant.as_ref(), &writes);
+        }
+        vote?;
         let reads = share.success.iter().filter_map(|op| match op {
             TxnOp::Range(range) => Some(self.read(range, self.revision).kvs),
             TxnOp::Put(_) | TxnOp::DeleteRange(_) | TxnOp::Txn(_) => None,
         });
         Ok(reads.flatten().collect())
+    }
+
+    /// The state of a transaction that waits or is prepared here.
+    fn participant_state(&self, id: TransactionId) -> Option<ParticipantState> {
+        let states = [(IN_DOUBT, ParticipantState::Prepared), (WAITING, ParticipantState::Active)];
+        let is_listed = |kind| self.catalog.get(Table::Prepared, &id_key(kind, id)).is_some();
+        states.into_iter().find_map(|(kind, state)| is_listed(kind).then_some(state))
+    }
+
+    fn may_wait(&self, tenant: &Tenant) -> bool {
+        let fill = TableFill::of_count(self.catalog.usage(WAITING).count, WAITING_MAX as u64);
+        self.has_share_left(tenant, HoldingKind::Waiting, fill)
+    }
+
+    /// Limits are checked before the vote, because a prepared transaction must be able to commit.
+    fn check_prepare_limits(&self, tenant: Option<&Tenant>, writes: &KeyWrites<'_>) -> Result<(), AbortReason> {
+        let fill = self.catalog.usage(IN_DOUBT).into();
+        if tenant.is_some_and(|tenant| !self.has_share_left(tenant, HoldingKind::Prepared, fill)) {
+            let why = "the caller has too many prepared transactions in this cluster: wait for them to finish";
+            return Err(AbortReason::new(AbortKind::Unavailable, why));
+        }
+        self.check_byte_quotas(writes).map_err(|refused| AbortReason::new(AbortKind::NoSpace, refused.to_string()))
+    }
+
+    /// Records the holder of a transaction that has begun to wait or has been prepared. A prepared transaction also reserves its bytes,
+    /// so that other writes cannot take them before it commits.
+    fn record_participation(&mut self, id: TransactionId, tenant: Option<&Tenant>, writes: &KeyWrites<'_>) {
+        let (kind, holding) = match self.participant_state(id) {
+            Some(ParticipantState::Prepared) => (IN_DOUBT, HoldingKind::Prepared),
+            Some(ParticipantState::Active) => (WAITING, HoldingKind::Waiting),
+            _ => return,
+        };
+        let key = id_key(kind, id);
+        if let Some(tenant) = tenant {
+            let bytes = self.catalog.get(Table::Prepared, &key).map_or(0, Bytes::len);
+            self.hold(holding, &key, &tenant.name, bytes as u64);
+        }
+        for growth in self.quota_growths(writes).iter().filter(|_| kind == IN_DOUBT) {
+            let quota = growth.quota.name.as_str().as_bytes();
+            self.hold(HoldingKind::Reservation, &[&key[..], quota].concat(), quota, growth.live_bytes());
+        }
     }
 
     fn check_share(&self, message: Addressed, share: &Txn, keys: &[Bytes], bytes: usize) -> Result<(), AbortReason> {
@@ -192,6 +249,11 @@ impl<S: Store> ParticipantTables for State<S> {
             let key = id_key(other, id);
             let value = value.clone().filter(|_| kind == Some(other));
             if value.is_some() || self.catalog.get(Table::Prepared, &key).is_some() {
+                if value.is_none() {
+                    for holding in [HoldingKind::Waiting, HoldingKind::Prepared, HoldingKind::Reservation] {
+                        self.release(holding, &key);
+                    }
+                }
                 self.note(other, &key, value);
             }
         }

@@ -1,0 +1,142 @@
+//! Rate limits. Each member limits the writes that it receives, and knows nothing of the writes that other members receive.
+//!
+//! A limit allows a burst of one second's worth. A write beyond that waits for its turn, and is refused if the wait would exceed
+//! [`QUEUE_US`]. Puts, lease grants and deletes have separate allowances, so that a flood of puts delays neither a delete nor the lease
+//! that a client library needs for the delete's request ID. A delete is never refused.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::write_shape::{PutCost, WriteShape};
+use crate::model::quota::{QUOTAS_MAX, Quota, QuotaName, QuotaRefusal, Resource};
+
+/// The longest time for which a write waits. A refused write is answered after the same time, which slows a caller that retries at once.
+pub const QUEUE_US: u64 = 250_000;
+const SECOND_NS: u64 = 1_000_000_000;
+/// Above this number of allowances, some belong to deleted quotas, so those that are full are dropped.
+const ALLOWANCES_MAX: usize = 8 * QUOTAS_MAX;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum WriteClass {
+    Put,
+    Grant,
+    Delete,
+}
+
+/// What a member did with a request that exceeded a limit.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum BreachAction {
+    Refused,
+    Delayed,
+    Reported,
+}
+
+impl BreachAction {
+    pub fn name(self) -> &'static str {
+        match self {
+            BreachAction::Refused => "refused",
+            BreachAction::Delayed => "delayed",
+            BreachAction::Reported => "reported",
+        }
+    }
+}
+
+/// What one write takes from one rate limit.
+#[derive(Debug)]
+pub(super) struct RateCharge<'a> {
+    quota: &'a Quota,
+    class: WriteClass,
+    resource: Resource,
+    per_second: u64,
+    amount: u64,
+}
+
+impl<'a> RateCharge<'a> {
+    /// A quota with users limits the writes of those users to any key. A quota without users limits all writes to its prefixes.
+    pub fn of(shape: WriteShape<'_>, of_user: &'a [Arc<Quota>], of_keys: &[&'a Arc<Quota>]) -> Vec<RateCharge<'a>> {
+        let mut charges = Vec::new();
+        for quota in of_user.iter().chain(of_keys.iter().copied().filter(|quota| quota.users.is_empty())) {
+            let (class, writes, bytes) = match shape {
+                WriteShape::Grant => (WriteClass::Grant, 1, 0),
+                WriteShape::Begin(bytes) => (WriteClass::Put, 1, bytes),
+                _ => match shape.cost(&|key| !quota.users.is_empty() || quota.covers(key)) {
+                    PutCost { puts: 0, .. } => (WriteClass::Delete, 1, 0),
+                    PutCost { puts, bytes } => (WriteClass::Put, puts, bytes),
+                },
+            };
+            for (resource, amount) in [(Resource::WritesPerSecond, writes), (Resource::WriteBytesPerSecond, bytes)] {
+                if let Some(per_second) = quota.limit(resource).filter(|_| amount > 0) {
+                    charges.push(RateCharge { quota, class, resource, per_second, amount });
+                }
+            }
+        }
+        charges
+    }
+
+    fn key(&self) -> (QuotaName, WriteClass, Resource) {
+        (self.quota.name, self.class, self.resource)
+    }
+
+    fn cost_ns(&self) -> u64 {
+        self.amount.saturating_mul(SECOND_NS) / self.per_second
+    }
+
+    fn breach(&self) -> QuotaRefusal {
+        QuotaRefusal { quota: Some(self.quota.name), resource: self.resource, limit: self.per_second, used: 0 }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Allowance {
+    /// A change of the limit starts a new allowance.
+    per_second: u64,
+    /// The time at which the allowance is full again.
+    full_at_ns: u64,
+}
+
+#[derive(Default, Debug)]
+pub(super) struct RateLimiter(BTreeMap<(QuotaName, WriteClass, Resource), Allowance>);
+
+impl RateLimiter {
+    /// Returns the time for which the write must wait. A refused write takes nothing from any allowance.
+    pub fn admit(
+        &mut self,
+        now_us: u64,
+        charges: &[RateCharge<'_>],
+        record: &mut dyn FnMut(QuotaRefusal, BreachAction),
+    ) -> Result<u64, QuotaRefusal> {
+        let now_ns = now_us.saturating_mul(1_000);
+        let mut refusable = charges.iter().filter(|one| !one.quota.is_report_only && one.class != WriteClass::Delete);
+        if let Some(charge) = refusable.find(|charge| self.turn(now_ns, charge).0 > QUEUE_US) {
+            record(charge.breach(), BreachAction::Refused);
+            return Err(charge.breach());
+        }
+        let mut delay_us = 0;
+        for charge in charges {
+            let (wait_us, full_at_ns) = self.turn(now_ns, charge);
+            if wait_us <= QUEUE_US {
+                self.0.insert(charge.key(), Allowance { per_second: charge.per_second, full_at_ns });
+            }
+            if wait_us > 0 && charge.quota.is_report_only {
+                record(charge.breach(), BreachAction::Reported);
+            } else if wait_us > 0 {
+                record(charge.breach(), BreachAction::Delayed);
+                delay_us = delay_us.max(wait_us.min(QUEUE_US));
+            }
+        }
+        if self.0.len() > ALLOWANCES_MAX {
+            self.0.retain(|_, allowance| allowance.full_at_ns > now_ns);
+        }
+        Ok(delay_us)
+    }
+
+    /// The wait for a charge in microseconds, and the time at which its allowance would be full again afterwards.
+    ///
+    /// A write that is larger than the burst needs a full allowance, and later writes wait until its excess is paid for.
+    fn turn(&self, now_ns: u64, charge: &RateCharge<'_>) -> (u64, u64) {
+        let allowance = self.0.get(&charge.key()).filter(|allowance| allowance.per_second == charge.per_second);
+        let debt_ns = allowance.map_or(0, |allowance| allowance.full_at_ns.saturating_sub(now_ns));
+        let wait_ns = debt_ns.saturating_add(charge.cost_ns().min(SECOND_NS)).saturating_sub(SECOND_NS);
+        (wait_ns / 1_000, now_ns.saturating_add(debt_ns).saturating_add(charge.cost_ns()))
+    }
+}

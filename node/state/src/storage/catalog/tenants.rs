@@ -1,0 +1,251 @@
+//! The quotas, and who holds the entries of the shared tables. The catalog keeps these indexes in step with its entries.
+
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut, Bytes};
+use imbl::OrdMap;
+
+use super::{Catalog, Table};
+use crate::model::auth::{Caller, ROOT};
+use crate::model::quota::{DELEGATED_NAME_BYTES_MAX, QUOTA_SETTING, Quota, QuotaName, Resource, tenant_name};
+
+/// The kind of an entry of [`Table::Holdings`]. It is the first byte of the key, so the numbers must never change.
+///
+/// The rest of the key identifies what is held. The value has its size as eight bytes, and then the name of the holder.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum HoldingKind {
+    Lease = 0,
+    Session = 1,
+    PendingWrite = 2,
+    /// An open transaction that this cluster coordinates.
+    Transaction = 3,
+    /// A transaction that this cluster has prepared.
+    Prepared = 4,
+    /// A transaction that waits for locks in this cluster.
+    Waiting = 5,
+    /// The bytes that a prepared transaction will add under a quota. The holder is the quota.
+    Reservation = 6,
+    /// A lease whose session was closed because its user was deleted. It has no holder.
+    ClosedSession = 7,
+}
+
+const HOLDING_KINDS: usize = 8;
+
+impl HoldingKind {
+    /// The kind that stores `resource`, or `None` if the resource is not a replicated table.
+    pub(crate) fn of(resource: Resource) -> Option<HoldingKind> {
+        match resource {
+            Resource::Leases => Some(HoldingKind::Lease),
+            Resource::Sessions => Some(HoldingKind::Session),
+            Resource::PendingWrites => Some(HoldingKind::PendingWrite),
+            Resource::Transactions => Some(HoldingKind::Transaction),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn key(self, id: &[u8]) -> Vec<u8> {
+        [&[self as u8], id].concat()
+    }
+}
+
+pub(crate) fn holding_value(holder: &[u8], bytes: u64) -> Bytes {
+    let mut value = Vec::with_capacity(8 + holder.len());
+    value.put_u64_le(bytes);
+    value.put_slice(holder);
+    value.into()
+}
+
+fn decode_holding(value: &Bytes) -> Option<(Bytes, u64)> {
+    let mut holder = value.clone();
+    let bytes = holder.try_get_u64_le().ok()?;
+    Some((holder, bytes))
+}
+
+/// The number and total size of some entries of one table.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) struct TableAmount {
+    pub count: u64,
+    pub bytes: u64,
+}
+
+/// An authenticated caller, as quotas and shares see it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Tenant {
+    /// See [`tenant_name`].
+    pub name: Bytes,
+    /// A caller with the root role is exempt from shares, but not from quotas.
+    pub is_root: bool,
+}
+
+type QuotasByKey = OrdMap<Bytes, Vec<Arc<Quota>>>;
+
+/// The decoded form of [`Table::Quotas`].
+#[derive(Clone, Default, Debug)]
+pub struct QuotaIndex {
+    by_name: OrdMap<QuotaName, Arc<Quota>>,
+    by_user: QuotasByKey,
+    by_prefix: QuotasByKey,
+}
+
+impl QuotaIndex {
+    pub fn get(&self, name: &QuotaName) -> Option<&Arc<Quota>> {
+        self.by_name.get(name)
+    }
+
+    /// All quotas in the order of their names.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<Quota>> {
+        self.by_name.values()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.by_name.is_empty()
+    }
+
+    pub fn len(&self) -> usize {
+        self.by_name.len()
+    }
+
+    pub(crate) fn has_prefixes(&self) -> bool {
+        !self.by_prefix.is_empty()
+    }
+
+    /// The quotas that name a tenant.
+    pub fn of_user(&self, tenant: &[u8]) -> &[Arc<Quota>] {
+        self.by_user.get(tenant).map_or(&[], Vec::as_slice)
+    }
+
+    /// The quotas that cover a key. The cost depends on how deeply the prefixes are nested, and only logarithmically on their number.
+    pub fn of_key<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = &'a Arc<Quota>> {
+        // Every prefix of `key` that has not been returned yet is a prefix of `rest`.
+        let mut rest = Some(key);
+        let found = std::iter::from_fn(move || {
+            loop {
+                let bound = rest?;
+                let (prefix, quotas) = self.by_prefix.get_prev(bound)?;
+                let common = prefix.iter().zip(bound).take_while(|(a, b)| a == b).count();
+                if common == prefix.len() {
+                    rest = common.checked_sub(1).map(|length| &bound[..length]);
+                    return Some(quotas);
+                }
+                rest = Some(&bound[..common]);
+            }
+        });
+        found.flatten()
+    }
+
+    fn update(&mut self, name: &[u8], value: Option<&Bytes>) {
+        let Some(name) = std::str::from_utf8(name).ok().and_then(|name| QuotaName::new(name).ok()) else { return };
+        if let Some(old) = self.by_name.remove(&name) {
+            for (index, keys) in [(&mut self.by_user, &old.users), (&mut self.by_prefix, &old.prefixes)] {
+                for key in keys {
+                    let mut quotas = index.remove(key).unwrap_or_default();
+                    quotas.retain(|quota| quota.name != name);
+                    if !quotas.is_empty() {
+                        index.insert(key.clone(), quotas);
+                    }
+                }
+            }
+        }
+        let text = value.and_then(|value| std::str::from_utf8(value).ok());
+        let Some(new) = text.and_then(|text| Quota::parse(name.as_str(), text).ok()).map(Arc::new) else { return };
+        for (index, keys) in [(&mut self.by_user, &new.users), (&mut self.by_prefix, &new.prefixes)] {
+            for key in keys {
+                // The order decides which quota a refusal names, so it must not depend on whether a checkpoint was loaded.
+                let quotas = index.entry(key.clone()).or_default();
+                quotas.insert(quotas.partition_point(|quota| quota.name < name), new.clone());
+            }
+        }
+        self.by_name.insert(name, new);
+    }
+}
+
+/// Everything that the catalog derives from [`Table::Quotas`] and [`Table::Holdings`].
+#[derive(Clone, Default, Debug)]
+pub(super) struct TenantIndex {
+    quotas: Arc<QuotaIndex>,
+    /// For each [`HoldingKind`], the sums by holder.
+    held: Arc<[OrdMap<Bytes, TableAmount>; HOLDING_KINDS]>,
+}
+
+impl TenantIndex {
+    /// Must be called before an entry of `entries` is set to `after`. `key` includes the table's prefix.
+    pub(super) fn update(&mut self, entries: &OrdMap<Bytes, Bytes>, key: &Bytes, after: Option<&Bytes>) {
+        match &key[..] {
+            [table, name @ ..] if *table == Table::Quotas as u8 => Arc::make_mut(&mut self.quotas).update(name, after),
+            [table, kind, ..] if *table == Table::Holdings as u8 => {
+                let Some(sums) = Arc::make_mut(&mut self.held).get_mut(usize::from(*kind)) else { return };
+                if let Some((holder, bytes)) = entries.get(key).and_then(decode_holding)
+                    && let Some(sum) = sums.remove(&holder).filter(|sum| sum.count > 1)
+                {
+                    sums.insert(holder, TableAmount { count: sum.count - 1, bytes: sum.bytes.wrapping_sub(bytes) });
+                }
+                if let Some((holder, bytes)) = after.and_then(decode_holding) {
+                    let sum = sums.entry(holder).or_default();
+                    *sum = TableAmount { count: sum.count + 1, bytes: sum.bytes.wrapping_add(bytes) };
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Catalog {
+    pub fn quotas(&self) -> &QuotaIndex {
+        &self.tenants.quotas
+    }
+
+    /// The quotas as settings of a backup.
+    pub fn quota_settings(&self) -> impl Iterator<Item = (String, String)> {
+        self.quotas().iter().map(|quota| (format!("{QUOTA_SETTING}{}", quota.name.as_str()), quota.to_string()))
+    }
+
+    /// Returns `None` if authentication is disabled or the caller is not a user.
+    pub fn tenant(&self, caller: &Caller) -> Option<Tenant> {
+        let store = Some(self.auth()).filter(|store| store.is_enabled())?;
+        match caller {
+            Caller::Token { user, .. } | Caller::Certificate { user } => {
+                Some(Tenant { name: tenant_name(user), is_root: store.user(user)?.roles.contains(ROOT) })
+            }
+            Caller::Delegated { roles } => {
+                let mut name = roles.iter().map(|role| &role[..]).collect::<Vec<_>>().join(&b',');
+                name.truncate(DELEGATED_NAME_BYTES_MAX);
+                Some(Tenant { name: [&b"roles "[..], &name].concat().into(), is_root: roles.contains(ROOT) })
+            }
+            Caller::Anonymous | Caller::InvalidToken | Caller::System => None,
+        }
+    }
+
+    /// Whether any user belongs to the tenant.
+    pub fn has_tenant(&self, name: &Bytes) -> bool {
+        let users = self.auth().users.range(name.clone()..).map(|(user, _)| user);
+        users.take_while(|user| user.starts_with(name)).any(|user| tenant_name(user) == name)
+    }
+
+    pub(crate) fn held(&self, kind: HoldingKind, holder: &[u8]) -> TableAmount {
+        self.tenants.held[kind as usize].get(holder).copied().unwrap_or_default()
+    }
+
+    /// The number of entries that the users of a quota hold together.
+    pub(crate) fn held_under(&self, kind: HoldingKind, quota: &Quota) -> u64 {
+        quota.users.iter().map(|user| self.held(kind, user).count).sum()
+    }
+
+    pub(crate) fn holders(&self, kind: HoldingKind) -> impl Iterator<Item = (&Bytes, &TableAmount)> {
+        self.tenants.held[kind as usize].iter()
+    }
+
+    pub(crate) fn has_holders(&self, kind: HoldingKind) -> bool {
+        !self.tenants.held[kind as usize].is_empty()
+    }
+
+    pub(crate) fn holder_of(&self, kind: HoldingKind, id: &[u8]) -> Option<&[u8]> {
+        self.has_holders(kind).then(|| self.get(Table::Holdings, &kind.key(id))?.get(8..))?
+    }
+
+    /// The ID and holder of each entry of this kind whose ID begins with `prefix`.
+    pub(crate) fn holdings(&self, kind: HoldingKind, prefix: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> + use<'_> {
+        let from = kind.key(prefix);
+        let entries = self.scan(Table::Holdings, &from).take_while(move |(key, _)| key.starts_with(&from));
+        entries.filter_map(|(key, value)| Some((&key[1..], value.get(8..)?)))
+    }
+}
