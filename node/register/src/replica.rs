@@ -111,8 +111,10 @@ pub enum RegisterRecord {
     },
 }
 
+/// One member's registers.
+///
 /// # Invariants
-/// One member's registers. `bytes` is their total size.
+/// - `bytes` is the total size of `registers`.
 #[derive(Clone, Default, Debug)]
 pub struct Replica {
     epoch: Arc<Epoch>,
@@ -150,6 +152,16 @@ impl Replica {
         self.registers.is_empty()
     }
 
+    /// The bytes that a register counts against the quota, or 0 if it was never written.
+    pub fn size_of(&self, key: &[u8]) -> u64 {
+        self.registers.get(key).map_or(0, |stamped| register_bytes(key, &stamped.value))
+    }
+
+    /// The key and size of each register from `first` on, in ascending order.
+    pub fn sizes_from<'a>(&'a self, first: &Bytes) -> impl Iterator<Item = (&'a Bytes, u64)> + use<'a> {
+        self.registers.range(first.clone()..).map(|(key, stamped)| (key, register_bytes(key, &stamped.value)))
+    }
+
     /// Handles a request. The reply may be sent once `records` and all earlier records are durable.
     /// `bytes_max` is the quota; a write that does not grow its register is always accepted.
     pub fn take(&mut self, asked: &Asked, bytes_max: u64, records: &mut Vec<RegisterRecord>) -> Reply {
@@ -178,7 +190,7 @@ impl Replica {
         if stamped.tag <= self.tag(key) {
             return Reply::Done;
         }
-        let before = self.registers.get(key).map_or(0, |stamped| register_bytes(key, &stamped.value));
+        let before = self.size_of(key);
         let after = register_bytes(key, &stamped.value);
         if after > before && self.bytes - before + after > bytes_max {
             return Reply::Full;

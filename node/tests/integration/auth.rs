@@ -1,10 +1,12 @@
 //! Authentication and permissions on real members.
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
+mod audit_log;
 mod audits;
 mod backups;
 mod credentials;
 mod permissions;
+mod quotas;
 mod restarts;
 mod rpc;
 mod transactions;

@@ -98,7 +98,9 @@ impl Api {
         loop {
             let with_caller = self.with_caller(command).await?;
             let proposed = with_caller.as_ref().unwrap_or(command);
+            self.admit_quotas(proposed, false).await?;
             let applied = self.handle().propose(proposed).await.map_err(status::of_call)?;
+            self.pace_refusal(&applied).await;
             if !self.lacked_caller(proposed, &applied) {
                 return Ok(applied);
             }
@@ -189,7 +191,7 @@ impl Kv for Api {
             let has_ranges = !txn.success.is_empty() || !txn.failure.is_empty();
             let view = self.view_for_query(&metadata, is_serializable && has_ranges, ReadQuery::Txn(&txn)).await?;
             let reading = self.scan(scans::is_brief(&view, &txn), move |api| {
-                scans::reserve_txn(&view, &txn, &responder)?;
+                scans::reserve_txn(api, &view, &txn, &responder)?;
                 let result = view.txn(&txn).map_err(status::of_state)?;
                 responder.read(api.header(result.revision), StoreResult::Txn(result))
             });

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_state::quota::Resource;
 use quorate_state::{
     Caller, Command, Compare, CompareResult, CompareTarget, DeleteRange, Feature, Fence, HolderLimit, KeyAccess,
     KeyRange, KeyValue, Put, Range, Response, SortOrder, SortTarget, Txn, TxnOp, View,
@@ -19,6 +20,7 @@ use crate::api::Api;
 use crate::api::etcd::lock_terms::{LockTerms, busy};
 use crate::api::request::status;
 use crate::config::synchronous::{self, OwnTerms};
+use crate::features::tenants::TenantSlot;
 use crate::features::watch::{Filters, Hub, Sink, WatcherKey};
 use crate::replica::handle::CallError;
 
@@ -28,6 +30,8 @@ const TTL_WITHOUT_LEASE: i64 = 60;
 const LEAVE_PAUSE: Duration = Duration::from_secs(1);
 /// A waiter that depends on more keys than this watches the whole queue, so that it needs few watchers.
 const WATCHED_KEYS_MAX: usize = 8;
+/// How often a waiter checks that its user still exists and may use the lock.
+const RIGHTS_POLL: Duration = Duration::from_secs(2);
 
 /// A key in a wait queue.
 #[derive(Clone, Debug)]
@@ -68,7 +72,7 @@ fn is_changed_last_at(key: &Bytes, revision: i64) -> Compare {
     Compare { range: KeyRange::one(key.clone()), result: CompareResult::Equal, target }
 }
 
-/// Deletes the key that was created at `revision`, and no later one of the same name.
+/// Deletes the key that was created at `revision`, but not a later key of the same name.
 pub(crate) fn deletion(key: &Bytes, revision: i64) -> Command {
     let delete = DeleteRange { range: KeyRange::one(key.clone()), prev_kv: false };
     let (compares, success) = (vec![is_created_at(key, revision)], vec![TxnOp::DeleteRange(delete)]);
@@ -139,7 +143,10 @@ impl Drop for Place {
     fn drop(&mut self) {
         let Some((api, deletion)) = self.departure() else { return };
         tokio::spawn(async move {
-            while api.propose(&deletion).await.is_err() && !api.handle().shared.is_ending() {
+            // After a demotion, the key belongs to the new primary, where its lease or a repeated call takes care of it.
+            let may_retry =
+                || !api.handle().shared.is_ending() && api.handle().overview().catalog().site().is_primary();
+            while api.propose(&deletion).await.is_err() && may_retry() {
                 sleep(LEAVE_PAUSE).await;
             }
         });
@@ -190,7 +197,7 @@ impl Api {
     /// Fails a non-waiting call on a busy lock without writing its key, because that key could make a free lock look busy to other
     /// clients.
     async fn refuse_if_busy(&self, name: &[u8], lease: i64, limit: HolderLimit) -> Result<(), Status> {
-        let view = self.handle().linearizable_view().await.map_err(status::of_call)?;
+        let view = self.primary_view().await?;
         self.authorize(&view, |rights| rights.range(KeyAccess::ReadWrite, &line_of(name))).await?;
         // A retried call may already have a key in the queue, and may even hold the lock.
         let is_queued = view.get(&limit.key(&prefix_of(name), lease)).is_some();
@@ -245,7 +252,7 @@ impl Api {
     pub(crate) async fn change_contender(&self, key: &[u8], command: Command) -> Result<Response, Status> {
         let is_enforced = synchronous::is_enforced(self.current_overview().await?.catalog());
         if is_enforced {
-            let found = self.handle().linearizable_view().await.map_err(status::of_call)?.get(key);
+            let found = self.primary_view().await?.get(key);
             if found.is_some_and(|kv| HolderLimit::stated_by(&kv.key, kv.lease).is_none()) {
                 return Ok(self.write(command, None, OwnTerms::default()).await?.answer);
             }
@@ -271,10 +278,11 @@ impl Api {
         deadline: Option<Instant>,
     ) -> Result<Option<i64>, Status> {
         let (contender, line) = (place.contender.clone(), line_of(name));
+        let mut slot = None;
         loop {
             // Check in one view that the key still exists and is not blocked, so that a contender with an expired lease never
             // gets the lock.
-            let view = self.handle().linearizable_view().await.map_err(status::of_call)?;
+            let view = self.primary_view().await?;
             self.authorize(&view, |rights| rights.range(KeyAccess::ReadWrite, &line)).await?;
             if view.leases().get(contender.lease).is_some_and(|lease| view.catalog().is_inherited(lease)) {
                 return Err(status::session_expired());
@@ -320,12 +328,47 @@ impl Api {
             // Release the view before waiting, which may take days.
             let revision = view.revision();
             drop(view);
-            let deletion = self.await_event(revision, &watched, Filters { no_puts: true, no_deletes: false });
+            if slot.is_none() {
+                slot = Some(self.count_waiter(place).await?);
+            }
+            let deletion = self.await_deletion(revision, &watched, &line);
             match deadline {
                 // After the deadline, one more linearizable read distinguishes a busy lock from an outage.
                 Some(deadline) => timeout_at(deadline, deletion).await.unwrap_or(Ok(()))?,
                 None => deletion.await?,
             }
+        }
+    }
+
+    /// Counts the call as a lock waiter of its user. If a quota allows no more waiters, the call leaves the queue.
+    async fn count_waiter(&self, place: &mut Place) -> Result<TenantSlot, Status> {
+        match self.take_slot(Resource::LockWaiters) {
+            Ok(slot) => Ok(slot),
+            Err(refusal) => {
+                place.leave().await;
+                Err(self.refuse_slowly(refusal).await)
+            }
+        }
+    }
+
+    /// Waits until a watched key may have been deleted after `revision`, or the caller may have lost its access to the queue. Without
+    /// the second condition, the waiters of a deleted user would keep their memory and their keys for as long as the lock is held.
+    async fn await_deletion(&self, revision: i64, watched: &[KeyRange], line: &KeyRange) -> Result<(), Status> {
+        let has_access = || {
+            let overview = self.handle().overview();
+            overview.rights(self.caller()).and_then(|rights| rights.range(KeyAccess::ReadWrite, line)).is_ok()
+        };
+        let revoked = async {
+            loop {
+                sleep(RIGHTS_POLL).await;
+                if !has_access() {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            result = self.await_event(revision, watched, Filters { no_puts: true, no_deletes: false }) => result,
+            () = revoked => Ok(()),
         }
     }
 
@@ -342,6 +385,8 @@ impl Api {
         }
         tokio::select! {
             () = sink.pushed() => Ok(()),
+            // The read with which the caller continues is then refused.
+            () = self.hub().demoted() => Ok(()),
             () = self.handle().shared.left() => Err(status::of_call(CallError::Stopped)),
         }
     }

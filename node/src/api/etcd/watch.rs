@@ -17,6 +17,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_state::command::FROM_KEY;
+use quorate_state::quota::Resource;
 use quorate_state::{Event, KeyRange, StateError};
 use tokio::sync::watch;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
@@ -25,13 +26,15 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::api::middleware::budgeted::ClientContext;
 use crate::api::middleware::compression::MessageEncoding;
 use crate::api::middleware::leader_loss::long_grace;
-use crate::api::request::status;
+use crate::api::request::{headers, status};
 use crate::api::response::StreamedResponse;
 use crate::api::response::chunked::ChunkedBody;
 use crate::api::response::wire::LazyMessage;
 use crate::api::{Api, ForLearner, requires_leader};
+use crate::features::tenants::TenantSlot;
 use crate::features::watch::{Filters, ProgressAnswer, QueuedItem, Sink, WatcherKey};
 use crate::mailbox::channels::{EventBatch, value_bytes};
+use crate::replica::journal::unix_us;
 use crate::system::memory::budget::{BudgetKind, Reservation};
 use batching::{keep_bytes, parts};
 use permissions::WatchPermissions;
@@ -65,12 +68,26 @@ impl pb::watch_server::Watch for Api {
     async fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Result<Response<Responses>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let needs_leader = requires_leader(request.metadata());
+        if needs_leader {
+            self.check_updates_arrive()?;
+        }
         let client = ClientContext::of(request.extensions())?;
         let session = Box::new(Session::new(self.clone(), request.into_inner(), needs_leader, &client));
         let chunks = futures::stream::try_unfold(session, |mut session| async move {
             Ok(session.next().await?.map(|chunk| (chunk, session)))
         });
-        Ok(StreamedResponse::replacing(futures::stream::empty(), chunks.boxed()))
+        let mut response = StreamedResponse::replacing(futures::stream::empty(), chunks.boxed());
+        if let Some(origin) = self.handle().overview().catalog().origin_cluster_id() {
+            headers::tell(response.metadata_mut(), headers::ORIGIN, format!("{origin:x}"));
+        }
+        Ok(response)
+    }
+}
+
+impl Api {
+    /// A client that requires a leader must not wait silently on a cluster that new writes no longer reach.
+    fn check_updates_arrive(&self) -> Result<(), Status> {
+        self.handle().overview().catalog().site().require_updates(unix_us()).map_err(status::of_role)
     }
 }
 
@@ -84,6 +101,7 @@ struct StreamWatcher {
     fragment: bool,
     /// When the watcher last received a response. `None` unless it asked for progress notifications.
     told: Option<Instant>,
+    _slot: TenantSlot,
 }
 
 impl StreamWatcher {
@@ -210,6 +228,9 @@ impl Session {
                 Woken::Moved => self.progress(),
                 Woken::Tick if self.lacks_leader() => return Err(status::no_leader()),
                 Woken::Tick => {
+                    if self.needs_leader {
+                        self.api.check_updates_arrive()?;
+                    }
                     self.cancel_revoked();
                     self.notify_idle();
                 }
@@ -297,15 +318,20 @@ impl Session {
         if let Some(reason) = reason {
             return self.refuse(reason);
         }
-        if let Err(exhausted) = self.watcher_memory.grow(watcher_bytes(&range)) {
-            // An error status would end the stream and its other watchers, so the code goes into the cancel reason, in etcd's format.
-            return self.refuse(&format!("rpc error: code = ResourceExhausted desc = {exhausted}"));
-        }
+        let slot = match self.reserve_watcher(&range) {
+            Ok(slot) => slot,
+            Err(refused) => {
+                self.api.record_watcher(&range, Err(&refused));
+                // An error status would end the stream and its other watchers, so the code goes into the cancel reason, in etcd's format.
+                return self.refuse(&format!("rpc error: code = ResourceExhausted desc = {}", refused.message()));
+            }
+        };
         self.notified_watchers += usize::from(request.progress_notify);
         let id = if request.watch_id == 0 { self.free_id() } else { request.watch_id };
         let wants = |kind: FilterType| request.filters.contains(&i32::from(kind));
         let filters = Filters { no_puts: wants(FilterType::Noput), no_deletes: wants(FilterType::Nodelete) };
         let begun = self.api.hub().begin(range.clone(), filters, request.start_revision, self.sink.clone());
+        self.api.record_watcher(&range, Ok(begun.revision));
         self.keys.insert(id, begun.key);
         let watcher = StreamWatcher {
             id,
@@ -314,6 +340,7 @@ impl Session {
             prev_kv: request.prev_kv,
             fragment: request.fragment,
             told: request.progress_notify.then(Instant::now),
+            _slot: slot,
         };
         self.watchers.insert(begun.key, watcher);
         if let Some(from) = begun.behind_from {
@@ -321,6 +348,14 @@ impl Session {
         }
         let created = pb::WatchResponse { created: true, ..self.response(id, begun.revision) };
         self.write(&created, Vec::new());
+    }
+
+    /// Counts a new watcher against the caller's quotas and the memory budget.
+    fn reserve_watcher(&self, range: &KeyRange) -> Result<TenantSlot, Status> {
+        let slot = self.api.take_slot(Resource::Watchers);
+        let slot = slot.map_err(|refusal| status::of_state(StateError::Quota(refusal)))?;
+        self.watcher_memory.grow(watcher_bytes(range))?;
+        Ok(slot)
     }
 
     fn refuse(&mut self, reason: &str) {
@@ -458,6 +493,7 @@ impl Session {
         for event in &mut events {
             event.replaced = event.replaced.take().filter(|_| prev_kv).or_else(|| view.as_ref()?.prev_kv(event));
         }
+        self.api.record_events(&watcher.range, &events);
         for part in parts(events, RESPONSE_BYTES.min(bytes_max), fragment) {
             let mut response = self.response(id, part.events.last().map_or(0, Event::revision));
             response.fragment = part.is_fragment;

@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use crate::api::request::details::ErrorDetails;
 use crate::api::request::status;
 use crate::api::{Api, ForLearner};
-use crate::features::registers::{RegisterCallError, surplus_quorums};
+use crate::features::registers::{CALL_TIMEOUT, RegisterCallError, surplus_quorums};
 
 fn of_error(error: &RegisterCallError) -> Status {
     let text = error.to_string();
@@ -80,6 +80,7 @@ impl Api {
             return Err(Status::invalid_argument(why));
         }
         self.authorize_register(KeyAccess::Write, &key).await?;
+        let _admitted = self.admit_register_write(&key, &value).await?;
         let (Done::Written { tag: written, held_by }, epoch) = self.call_register(Task::Write { key, value }).await?
         else {
             return Err(crate::api::etcd::kv::mismatch());
@@ -87,7 +88,17 @@ impl Api {
         Ok(pb::WriteRegisterResponse { tag: tag(written), held_by: ids(held_by), epoch })
     }
 
-    async fn call_register(&self, task: Task) -> Result<(Done, u64), Status> {
+    /// A user first waits for one of its own permits, so that its calls never occupy all of the member's.
+    pub(crate) async fn call_register(&self, task: Task) -> Result<(Done, u64), Status> {
+        let account = self.tenants().account(&self.handle().overview(), self.caller());
+        let _permit = match &account {
+            Some(account) => {
+                let permit = account.register_calls(self.registers().calls_max()).acquire();
+                let permit = tokio::time::timeout(CALL_TIMEOUT, permit).await;
+                Some(permit.map_err(|_| of_error(&RegisterCallError::Overloaded))?)
+            }
+            None => None,
+        };
         self.registers().call(task).await.map_err(|error| of_error(&error))
     }
 }
@@ -99,6 +110,7 @@ impl Register for Api {
         request: Request<pb::ReadRegisterRequest>,
     ) -> Result<Response<pb::ReadRegisterResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
+        self.require_primary().await?;
         let key = request.into_inner().key;
         check_key(&key).map_err(Status::invalid_argument)?;
         self.authorize_register(KeyAccess::Read, &key).await?;
@@ -114,6 +126,7 @@ impl Register for Api {
         request: Request<pb::WriteRegisterRequest>,
     ) -> Result<Response<pb::WriteRegisterResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
+        self.require_primary().await?;
         if self.is_corrupt() {
             return Err(status::of_state(StateError::Corrupt));
         }

@@ -84,7 +84,7 @@ pub(crate) fn check_reads_only(metadata: &MetadataMap) -> Result<(), Status> {
 }
 
 impl Api {
-    /// Returns `None` if the write waits only for its commit.
+    /// The replication policy and timeout of a write. Returns `None` if the write waits only for its commit.
     fn write_terms(overview: &Overview, own: OwnTerms) -> Result<Option<WriteTerms>, Status> {
         if let Some(why) = own.forbidden_override(overview.catalog()) {
             return Err(Status::permission_denied(format!(
@@ -152,8 +152,10 @@ impl Api {
         let demand = ReplicationDemand { needs_applied: false, ..terms.demand.clone() };
         loop {
             let write = self.with_caller(command).await?.unwrap_or_else(|| command.clone());
+            self.admit_quotas(&write, true).await?;
             let applied =
                 self.handle().propose_pending(write.clone(), &demand, terms.timeout).await.map_err(status::of_call)?;
+            self.pace_refusal(&applied).await;
             if !self.lacked_caller(&write, &applied) {
                 return Ok(applied);
             }
@@ -230,9 +232,9 @@ mod tests {
 
     #[test]
     fn header_errors_name_the_header_the_value_and_the_problem() {
-        assert_eq!(own_terms(&with(&[])).expect("nothing"), OwnTerms::default());
+        assert_eq!(own_terms(&with(&[])).expect("no headers are valid"), OwnTerms::default());
         let terms = own_terms(&with(&[(ACK, "any 1 (a)"), (ACK_TIMEOUT, "300ms"), (ON_TIMEOUT, "rollback")]));
-        assert!(terms.expect("all are right").policy.is_some());
+        assert!(terms.expect("all headers are valid").policy.is_some());
         for (name, value, message) in [
             (
                 ACK,

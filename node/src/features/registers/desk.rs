@@ -11,9 +11,11 @@ use quorate_datadir::durable_file::write_durably;
 use quorate_datadir::layout::{HAS_REGISTERS, REGISTERS};
 use quorate_log::RealDisk;
 use quorate_register::{Asked, Epoch, Keeper, RegisterOwner, Reply};
+use quorate_state::KeyRange;
 use tokio::sync::oneshot;
 
 use super::RegisterCallError;
+use super::sizes::RangeSizes;
 
 /// Limits on the number and total size of the requests that share a flush.
 const BATCH_MAX: usize = 256;
@@ -49,7 +51,21 @@ impl DeskFiles {
     }
 }
 
-type Waiting = (Asked, oneshot::Sender<Reply>);
+type Measurement = (Vec<KeyRange>, oneshot::Sender<u64>);
+
+/// A request in the worker's queue, and the channel for its result.
+enum Waiting {
+    Question(Asked, oneshot::Sender<Reply>),
+    Measurement(Measurement),
+}
+
+/// The requests that share a flush.
+#[derive(Default)]
+struct Batch {
+    asked: Vec<Asked>,
+    senders: Vec<oneshot::Sender<Reply>>,
+    measurements: Vec<Measurement>,
+}
 
 #[derive(Clone, Debug)]
 pub(crate) struct RegisterDesk {
@@ -91,8 +107,15 @@ impl RegisterDesk {
     /// Sends a request to the local replica. Returns `None` if it has stopped serving.
     pub(crate) async fn ask(&self, asked: Asked) -> Option<Reply> {
         let (sender, reply) = oneshot::channel();
-        self.questions.send((asked, sender)).ok()?;
+        self.questions.send(Waiting::Question(asked, sender)).ok()?;
         reply.await.ok()
+    }
+
+    /// The size of the local registers in ranges that do not overlap. Returns `None` if the replica has stopped serving.
+    pub(crate) async fn measure(&self, ranges: Vec<KeyRange>) -> Option<u64> {
+        let (sender, bytes) = oneshot::channel();
+        self.questions.send(Waiting::Measurement((ranges, sender))).ok()?;
+        bytes.await.ok()
     }
 
     /// The latest epoch that this member knows.
@@ -120,10 +143,15 @@ impl RegisterDesk {
         self.told.why_silent.get().map(String::as_str)
     }
 
+    /// The size above which client writes are refused.
+    pub(crate) fn client_bytes_max(&self) -> u64 {
+        let (part, of) = CLIENTS_PART;
+        self.bytes_max() / of * part
+    }
+
     /// Checks that a client write of `more_bytes` fits in the quota.
     pub(super) fn check_room(&self, more_bytes: u64) -> Result<(), RegisterCallError> {
-        let (used_bytes, (part, of)) = (self.size_bytes(), CLIENTS_PART);
-        let bytes_max = self.bytes_max() / of * part;
+        let (used_bytes, bytes_max) = (self.size_bytes(), self.client_bytes_max());
         if used_bytes + more_bytes <= bytes_max {
             Ok(())
         } else {
@@ -145,13 +173,19 @@ impl DeskStatus {
 
     fn serve(&self, mut keeper: Keeper<RealDisk>, waiting: &Receiver<Waiting>) {
         self.tell(&keeper);
+        let mut sizes = RangeSizes::default();
         while let Ok(first) = waiting.recv() {
-            let (asked, senders) = batch(first, waiting);
+            let Batch { asked, senders, measurements } = batch(first, waiting);
+            let before = sizes.sizes_before(keeper.replica(), &asked);
             match keeper.answer(&asked) {
                 Ok(replies) => {
                     // The caller may have stopped waiting.
                     senders.into_iter().zip(replies).for_each(|(sender, reply)| drop(sender.send(reply)));
                     self.tell(&keeper);
+                    sizes.update(keeper.replica(), before);
+                    for (ranges, sender) in measurements {
+                        let _ = sender.send(sizes.measure(keeper.replica(), ranges));
+                    }
                 }
                 Err(error) => return self.fall_silent(&error.to_string()),
             }
@@ -167,16 +201,22 @@ impl DeskStatus {
 }
 
 /// Collects queued requests up to the batch limits.
-fn batch((asked, sender): Waiting, waiting: &Receiver<Waiting>) -> (Vec<Asked>, Vec<oneshot::Sender<Reply>>) {
-    let mut bytes = asked.size_bytes();
-    let (mut batch, mut senders) = (vec![asked], vec![sender]);
-    while batch.len() < BATCH_MAX && bytes < BATCH_BYTES_MAX {
-        let Ok((asked, sender)) = waiting.try_recv() else { break };
-        bytes += asked.size_bytes();
-        batch.push(asked);
-        senders.push(sender);
+fn batch(first: Waiting, waiting: &Receiver<Waiting>) -> Batch {
+    let (mut batch, mut bytes) = (Batch::default(), 0);
+    for request in std::iter::once(first).chain(waiting.try_iter()).take(BATCH_MAX) {
+        match request {
+            Waiting::Question(asked, sender) => {
+                bytes += asked.size_bytes();
+                batch.asked.push(asked);
+                batch.senders.push(sender);
+            }
+            Waiting::Measurement(measurement) => batch.measurements.push(measurement),
+        }
+        if bytes >= BATCH_BYTES_MAX {
+            break;
+        }
     }
-    (batch, senders)
+    batch
 }
 
 #[cfg(test)]

@@ -6,11 +6,13 @@
 mod desk;
 mod epochs;
 mod export;
+mod sizes;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_raft::types::MemberId;
@@ -25,7 +27,7 @@ pub(crate) use desk::{DeskFiles, RegisterDesk};
 pub(crate) use epochs::{change_members, surplus_quorums};
 
 /// The time limit for a call to reach its quorums.
-const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Estimated peak memory per call: the largest value from each of three members, plus overhead.
 const CALL_BYTES: u64 = 4 << 20;
 /// Calls in flight may use 1/`CALLS_PART` of the memory.
@@ -58,6 +60,9 @@ pub(crate) struct RegisterCounts {
     pub handovers: AtomicU64,
 }
 
+/// The key and the size of a register write in progress.
+pub(crate) type AdmittedWrite = (Bytes, u64);
+
 #[derive(Clone, Debug)]
 pub struct Registers(Arc<RegistersInner>);
 
@@ -67,6 +72,9 @@ struct RegistersInner {
     desk: RegisterDesk,
     links: RegisterLinks,
     calls: Semaphore,
+    calls_max: usize,
+    /// The client writes that have been admitted and may not be stored yet.
+    admitted: Mutex<Vec<Weak<AdmittedWrite>>>,
     counts: RegisterCounts,
 }
 
@@ -74,9 +82,10 @@ impl Registers {
     pub(crate) fn new(handle: Handle, local: Arc<Local>, desk: RegisterDesk) -> Registers {
         local.handlers.registers.set(desk.clone(), |desk, asked| async move { desk.ask(asked).await });
         let calls = (handle.memory().bounds().memory_bytes / CALLS_PART / CALL_BYTES).clamp(CALLS_MIN, CALLS_MAX);
-        let calls = Semaphore::new(usize::try_from(calls).expect("the limit is at most CALLS_MAX"));
+        let calls_max = usize::try_from(calls).expect("the limit is at most CALLS_MAX");
+        let (calls, admitted, counts) = (Semaphore::new(calls_max), Mutex::default(), RegisterCounts::default());
         let links = RegisterLinks::new(local);
-        Registers(Arc::new(RegistersInner { handle, desk, links, calls, counts: RegisterCounts::default() }))
+        Registers(Arc::new(RegistersInner { handle, desk, links, calls, calls_max, admitted, counts }))
     }
 
     pub(crate) fn desk(&self) -> &RegisterDesk {
@@ -85,6 +94,20 @@ impl Registers {
 
     pub(crate) fn counts(&self) -> &RegisterCounts {
         &self.0.counts
+    }
+
+    /// The number of calls that may be in progress at a time.
+    pub(crate) fn calls_max(&self) -> usize {
+        self.0.calls_max
+    }
+
+    /// Records a write as in progress until the first result is dropped, and returns the other writes in progress.
+    pub(crate) fn begin_write(&self, write: AdmittedWrite) -> (Arc<AdmittedWrite>, Vec<AdmittedWrite>) {
+        let (own, mut admitted) = (Arc::new(write), self.0.admitted.lock().unwrap_or_else(PoisonError::into_inner));
+        admitted.retain(|other| other.strong_count() > 0);
+        let others = admitted.iter().filter_map(Weak::upgrade).map(Arc::unwrap_or_clone).collect();
+        admitted.push(Arc::downgrade(&own));
+        (own, others)
     }
 
     /// Runs a client's call, starting in the latest known epoch. Returns the result and the number of the epoch in

@@ -40,8 +40,8 @@ pub(super) fn of_vote(message: &str, cause: Option<pb::AbortCause>) -> AbortReas
 pub(super) fn of_status(status: &Status) -> AbortReason {
     let reason = status.metadata().get("quorate-reason").and_then(|value| value.to_str().ok());
     let kind = match (reason, status.code()) {
-        (Some("NO_SPACE"), _) => AbortKind::NoSpace,
-        (Some("OVERLOADED"), _) => AbortKind::Unavailable,
+        (Some("NO_SPACE" | "QUOTA_EXCEEDED"), _) => AbortKind::NoSpace,
+        (Some("OVERLOADED" | "RATE_LIMITED"), _) => AbortKind::Unavailable,
         (Some("UNAUTHENTICATED"), _) | (_, Code::PermissionDenied | Code::Unauthenticated) => {
             AbortKind::PermissionDenied
         }

@@ -1,11 +1,14 @@
 //! Memory budgets for the work that a member does for clients. `docs/reference/limits.md` documents the policy.
 //!
 //! Each connection has an account. The last quarter of every budget is available only to connections that hold little of it, so
-//! a client that reaches a limit does not lock out the others.
+//! a client that reaches a limit does not lock out the others. A user's calls are also charged to the user, whose share is the same
+//! however many connections it opens.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+use quorate_state::quota::is_within_share;
 
 /// Budgets assume at least this much memory, so that the largest request always fits.
 const MEMORY_BYTES_MIN: usize = 128 << 20;
@@ -56,7 +59,7 @@ pub(crate) struct BudgetExhausted {
     used: usize,
 }
 
-/// Bytes in use if a reservation is granted.
+/// The bytes that would be in use if a reservation were granted.
 #[derive(Clone, Copy, Debug)]
 struct BudgetDemand {
     connection: usize,
@@ -74,6 +77,22 @@ fn permits(memory: usize, kind: BudgetKind, demand: BudgetDemand) -> bool {
     };
     demand.budget <= memory / 16 * budget && demand.all_budgets <= memory / 16 * all_budgets
 }
+
+/// Whether a user that would hold `held` bytes of one budget and `held_in_all` bytes of all budgets leaves enough for the others.
+fn permits_user(memory: usize, held: usize, held_in_all: usize, demand: BudgetDemand) -> bool {
+    let is_within = |held: usize, used: usize, sixteenths: usize| {
+        held <= memory / 256 || is_within_share(held as u64, (memory / 16 * sixteenths).saturating_sub(used) as u64)
+    };
+    is_within(held, demand.budget, 4) && is_within(held_in_all, demand.all_budgets, 8)
+}
+
+fn total(used: &[AtomicUsize; KINDS]) -> usize {
+    used.iter().map(|used| used.load(Relaxed)).sum()
+}
+
+/// The bytes of each budget that one user holds over all its connections.
+#[derive(Debug, Default)]
+pub(crate) struct UserBudget([AtomicUsize; KINDS]);
 
 /// The budgets of one member.
 #[derive(Debug, Default)]
@@ -101,16 +120,22 @@ impl ClientBudgets {
     }
 }
 
-/// The share of the budgets that one connection holds.
+/// The bytes of each budget that one connection holds.
 #[derive(Debug, Default)]
 pub(crate) struct ClientAccount {
     pub budgets: Arc<ClientBudgets>,
-    used: [AtomicUsize; KINDS],
+    used: Arc<[AtomicUsize; KINDS]>,
+    user: Option<Arc<UserBudget>>,
 }
 
 impl ClientAccount {
     pub(crate) fn new(budgets: Arc<ClientBudgets>) -> Arc<ClientAccount> {
-        Arc::new(ClientAccount { budgets, used: Default::default() })
+        Arc::new(ClientAccount { budgets, used: Arc::default(), user: None })
+    }
+
+    /// An account of the same connection that also charges `user`.
+    pub(crate) fn for_user(&self, user: Arc<UserBudget>) -> Arc<ClientAccount> {
+        Arc::new(ClientAccount { budgets: self.budgets.clone(), used: self.used.clone(), user: Some(user) })
     }
 
     /// An empty reservation.
@@ -143,10 +168,14 @@ impl Reservation {
     }
 
     pub(crate) fn has_room_for(&self, bytes: usize) -> bool {
-        let [_, connection, budget] = self.counters().map(|counter| counter.load(Relaxed).saturating_add(bytes));
-        let budgets = &self.account.budgets;
-        let all_budgets = budgets.used.iter().map(|used| used.load(Relaxed)).sum::<usize>().saturating_add(bytes);
-        permits(budgets.memory_bytes(), self.kind, BudgetDemand { connection, budget, all_budgets })
+        let ClientAccount { budgets, used, user } = &*self.account;
+        let after = |used: &[AtomicUsize; KINDS]| used[self.kind as usize].load(Relaxed).saturating_add(bytes);
+        let all_budgets = total(&budgets.used).saturating_add(bytes);
+        let demand = BudgetDemand { connection: after(used), budget: after(&budgets.used), all_budgets };
+        let memory = budgets.memory_bytes();
+        let is_within_user_share =
+            |user: &UserBudget| permits_user(memory, after(&user.0), total(&user.0).saturating_add(bytes), demand);
+        permits(memory, self.kind, demand) && user.as_deref().is_none_or(is_within_user_share)
     }
 
     /// Threads that race can exceed a budget by one reservation each.
@@ -188,8 +217,9 @@ impl Reservation {
         }
     }
 
-    fn counters(&self) -> [&AtomicUsize; 3] {
-        [&self.bytes, &self.account.used[self.kind as usize], &self.account.budgets.used[self.kind as usize]]
+    fn counters(&self) -> impl Iterator<Item = &AtomicUsize> {
+        let (ClientAccount { budgets, used, user }, kind) = (&*self.account, self.kind as usize);
+        [&self.bytes, &used[kind], &budgets.used[kind]].into_iter().chain(user.as_ref().map(|user| &user.0[kind]))
     }
 }
 
@@ -205,6 +235,22 @@ mod tests {
     use super::*;
 
     const MIB: usize = 1 << 20;
+
+    #[test]
+    fn a_user_with_many_connections_cannot_exhaust_the_budgets_for_other_users() {
+        let budgets = Arc::new(ClientBudgets::default());
+        budgets.resize(512 << 20);
+        let (greedy, other) = (Arc::<UserBudget>::default(), Arc::<UserBudget>::default());
+        let reserve = |user: &Arc<UserBudget>, kind| {
+            ClientAccount::new(budgets.clone()).for_user(user.clone()).reserve(kind, MIB).ok()
+        };
+        let kinds = [Streams, Watchers, Requests];
+        let held = kinds.map(|kind| std::iter::from_fn(|| reserve(&greedy, kind)).collect::<Vec<_>>());
+        assert_eq!(held.each_ref().map(Vec::len), [95, 95, 1]);
+        assert!(kinds.into_iter().all(|kind| reserve(&other, kind).is_some()));
+        drop(held);
+        assert_eq!(total(&greedy.0), 0);
+    }
 
     #[test]
     fn connections_that_use_much_of_a_budget_cannot_exhaust_it_for_others() {

@@ -1,0 +1,164 @@
+//! `quorate.v1.Quotas`.
+
+use std::collections::BTreeMap;
+
+use quorate_proto::quorate::v1 as pb;
+use quorate_proto::quorate::v1::quotas_server::Quotas;
+use quorate_state::quota::{QUOTAS_MAX, Quota, QuotaName, Resource, tenant_name};
+use quorate_state::request::rate::BreachAction;
+use quorate_state::{Command, Feature, KeyAccess, KeyRange, Overview, SettingChange, View};
+use tonic::{Request, Response, Status};
+
+use crate::api::request::{details, status};
+use crate::api::{Api, ForLearner};
+
+const LISTED_LEASES_MAX: usize = 10_000;
+
+fn invalid(why: String) -> Status {
+    details::rejected(Status::invalid_argument(format!("quota: {why}")))
+}
+
+fn amounts(amounts: impl IntoIterator<Item = (Resource, u64)>) -> Vec<pb::QuotaAmount> {
+    let to_wire =
+        |(resource, amount): (Resource, u64)| pb::QuotaAmount { resource: resource.name().to_owned(), amount };
+    amounts.into_iter().map(to_wire).collect()
+}
+
+fn from_wire(pb::Quota { name, users, prefixes, limits, report_only }: pb::Quota) -> Result<Quota, String> {
+    let mut quota = Quota::new(QuotaName::new(&name)?);
+    (quota.users, quota.prefixes, quota.is_report_only) = (users, prefixes, report_only);
+    for pb::QuotaAmount { resource, amount } in limits {
+        let known = Resource::named(&resource)?;
+        if quota.limit(known).is_some() {
+            return Err(format!("{resource} has two limits: give only one"));
+        }
+        quota.set_limit(known, amount);
+    }
+    quota.validated()
+}
+
+fn to_wire(quota: &Quota) -> pb::Quota {
+    pb::Quota {
+        name: quota.name.as_str().to_owned(),
+        users: quota.users.clone(),
+        prefixes: quota.prefixes.clone(),
+        limits: amounts(quota.limits()),
+        report_only: quota.is_report_only,
+    }
+}
+
+/// Describes the parts of a quota that have no effect yet.
+fn warnings(state: &Overview, quota: &Quota) -> Vec<String> {
+    let missing = quota.users.iter().filter(|user| !state.catalog().has_tenant(user));
+    let mut warnings: Vec<_> =
+        missing.map(|user| format!("the user {:?} does not exist", String::from_utf8_lossy(user))).collect();
+    if !quota.users.is_empty() && !state.catalog().auth().is_enabled() {
+        warnings.push("authentication is disabled, so the limits on rates and counts have no effect".to_owned());
+    }
+    warnings
+}
+
+impl Api {
+    async fn quota_state(&self) -> Result<std::sync::Arc<Overview>, Status> {
+        let state = self.await_feature(Feature::Quotas).await?;
+        match state.require(Feature::Quotas) {
+            Ok(()) => Ok(state),
+            Err(_) => Err(status::not_all_members_can("a quota", Feature::Quotas, state.cluster_version())),
+        }
+    }
+
+    async fn change_quota(&self, name: QuotaName, value: Option<&str>) -> Result<(), Status> {
+        self.propose(&Command::SetQuotas(vec![SettingChange::new(name.as_str(), value)])).await?;
+        tracing::info!(quota = name.as_str(), limits = value.unwrap_or("deleted"), "a quota was changed");
+        Ok(())
+    }
+
+    fn may_see(&self, view: &View, quota: &Quota) -> bool {
+        let Ok(rights) = view.rights(self.caller()) else { return false };
+        let may_read = |prefix: &bytes::Bytes| rights.range(KeyAccess::Read, &KeyRange::prefix(prefix.clone())).is_ok();
+        rights.root().is_ok()
+            || view.tenant(self.caller()).is_some_and(|tenant| quota.users.contains(&tenant.name))
+            || quota.users.is_empty() && quota.prefixes.iter().all(may_read)
+    }
+
+    /// The usage of every resource that the quota has users or prefixes for, except registers.
+    pub(crate) fn quota_usage(&self, view: &View, quota: &Quota) -> Vec<(Resource, u64)> {
+        let subjects = |resource: Resource| if resource.is_size() { &quota.prefixes } else { &quota.users };
+        let used = |resource| view.quota_usage(quota, resource).or_else(|| self.tenants().usage(quota, resource));
+        let resources = Resource::ALL.into_iter().filter(|resource| !subjects(*resource).is_empty());
+        resources.filter_map(|resource| Some((resource, used(resource)?))).collect()
+    }
+}
+
+#[tonic::async_trait]
+impl Quotas for Api {
+    async fn set(&self, request: Request<pb::SetQuotaRequest>) -> Result<Response<pb::SetQuotaResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let quota = from_wire(request.into_inner().quota.unwrap_or_default()).map_err(invalid)?;
+        let state = self.quota_state().await?;
+        let quotas = state.catalog().quotas();
+        if quotas.len() >= QUOTAS_MAX && quotas.get(&quota.name).is_none() {
+            return Err(invalid(format!("the cluster has the maximum of {QUOTAS_MAX} quotas: delete one first")));
+        }
+        self.change_quota(quota.name, Some(&quota.to_string())).await?;
+        Ok(Response::new(pb::SetQuotaResponse { warnings: warnings(&state, &quota) }))
+    }
+
+    async fn delete(
+        &self,
+        request: Request<pb::DeleteQuotaRequest>,
+    ) -> Result<Response<pb::DeleteQuotaResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let name = QuotaName::new(&request.get_ref().name).map_err(invalid)?;
+        let existed = self.quota_state().await?.catalog().quotas().get(&name).is_some();
+        if existed {
+            self.change_quota(name, None).await?;
+        }
+        Ok(Response::new(pb::DeleteQuotaResponse { existed }))
+    }
+
+    async fn list(&self, request: Request<pb::ListQuotasRequest>) -> Result<Response<pb::ListQuotasResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let name = request.into_inner().name;
+        let view = self.handle().linearizable_view().await.map_err(status::of_call)?;
+        let breaches = self.tenants().meter().breaches(&self.handle().overview());
+        let is_wanted = |quota: &Quota| (name.is_empty() || name == quota.name.as_str()) && self.may_see(&view, quota);
+        let wanted = view.catalog().quotas().iter().filter(|quota| is_wanted(quota));
+        let measured: Vec<_> = wanted.map(|quota| (quota.clone(), self.quota_usage(&view, quota))).collect();
+        drop(view);
+        let mut quotas = Vec::new();
+        for (quota, mut used) in measured {
+            if quota.limit(Resource::RegisterBytes).is_some() {
+                let bytes = self.registers().desk().measure(quota.ranges().collect()).await;
+                used.extend(bytes.map(|bytes| (Resource::RegisterBytes, bytes)));
+            }
+            let count = |resource| -> u64 {
+                let actions = [BreachAction::Refused, BreachAction::Reported].into_iter();
+                actions.filter_map(|action| breaches.get(&(Some(quota.name), resource, action))).sum()
+            };
+            let breaches = amounts(quota.limits().map(|(resource, _)| (resource, count(resource))));
+            quotas.push(pb::QuotaStatus { quota: Some(to_wire(&quota)), used: amounts(used), breaches });
+        }
+        Ok(Response::new(pb::ListQuotasResponse { quotas, member_id: self.handle().identity().member_id.0 }))
+    }
+
+    async fn holders(&self, request: Request<pb::HoldersRequest>) -> Result<Response<pb::HoldersResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let state = self.latest_overview().await?;
+        let mut held: BTreeMap<_, _> = state.holders();
+        for ((user, resource), count) in self.tenants().slots() {
+            held.entry(user).or_default().insert(resource, count);
+        }
+        let holders = held.into_iter().map(|(user, held)| pb::QuotaHolder { user, held: amounts(held) }).collect();
+        let mut leases: Vec<i64> = match request.into_inner().leases_of.as_ref().map(tenant_name) {
+            Some(tenant) => {
+                self.scan(false, move |_| Ok(state.leases_of(&tenant).take(LISTED_LEASES_MAX + 1).collect())).await?
+            }
+            None => Vec::new(),
+        };
+        let has_more_leases = leases.len() > LISTED_LEASES_MAX;
+        leases.truncate(LISTED_LEASES_MAX);
+        let member_id = self.handle().identity().member_id.0;
+        Ok(Response::new(pb::HoldersResponse { holders, leases, has_more_leases, member_id }))
+    }
+}

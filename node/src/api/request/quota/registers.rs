@@ -1,0 +1,86 @@
+//! Applies quotas and shares to register writes. Registers are outside the log, so the receiving member measures its own replica.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_register::{Done, Task, register_bytes};
+use quorate_state::KeyRange;
+use quorate_state::quota::{Quota, QuotaRefusal, Resource, is_within_share};
+use quorate_state::request::rate::BreachAction;
+use tonic::Status;
+
+use crate::api::Api;
+use crate::features::registers::AdmittedWrite;
+use crate::system::clock;
+
+impl Api {
+    /// Delays or refuses an authorized register write. The write counts towards the limits until the result is dropped.
+    pub(crate) async fn admit_register_write(&self, key: &Bytes, value: &Bytes) -> Result<Arc<AdmittedWrite>, Status> {
+        let state = self.handle().overview();
+        let assessed = self.tenants().meter().assess_register(clock::now().0, &state, self.caller(), (key, value));
+        let quotas = state.catalog().quotas().of_key(key);
+        let quotas: Vec<_> = quotas.filter(|quota| quota.limit(Resource::RegisterBytes).is_some()).cloned().collect();
+        drop(state);
+        match assessed {
+            Ok(delay_us) => self.throttle(Duration::from_micros(delay_us)).await,
+            Err(refusal) => return Err(self.refuse_slowly(refusal).await),
+        }
+        let bytes = register_bytes(key, value);
+        let (admitted, others) = self.registers().begin_write((key.clone(), bytes));
+        let mut breaches = self.register_breaches(&quotas, &others, bytes).await;
+        if !breaches.is_empty() {
+            // Only the growth of the register counts, because replacing a value is how a client frees space.
+            let (read, _) = self.call_register(Task::Read { key: key.clone() }).await?;
+            let replaced = match read {
+                Done::Read { stamped, .. } if stamped.has_room_for(value) => return Ok(admitted),
+                Done::Read { stamped, .. } if stamped.has_room_for(b"") => register_bytes(key, &stamped.value),
+                _ => 0,
+            };
+            breaches = self.register_breaches(&quotas, &others, bytes - replaced).await;
+        }
+        for (breach, action) in breaches {
+            self.tenants().meter().count(breach, action);
+            if action == BreachAction::Refused {
+                drop(admitted);
+                return Err(self.refuse_slowly(breach).await);
+            }
+        }
+        Ok(admitted)
+    }
+
+    /// The limits that `growth` more bytes would exceed, counting the writes in progress as stored.
+    async fn register_breaches(
+        &self,
+        quotas: &[Arc<Quota>],
+        in_progress: &[AdmittedWrite],
+        growth: u64,
+    ) -> Vec<(QuotaRefusal, BreachAction)> {
+        let (desk, resource, mut breaches) = (self.registers().desk(), Resource::RegisterBytes, Vec::new());
+        for quota in quotas {
+            let used = self.register_bytes_in(quota.ranges().collect(), in_progress).await;
+            let action = if quota.is_report_only { BreachAction::Reported } else { BreachAction::Refused };
+            breaches.extend(quota.breach(resource, used, growth).map(|breach| (breach, action)));
+        }
+        let limit = desk.client_bytes_max();
+        let total = desk.size_bytes() + in_progress.iter().map(|(_, bytes)| bytes).sum::<u64>() + growth;
+        // A write that does not fit at all gets the error of a full table. No user holds more than `total`.
+        if desk.size_bytes() + growth > limit || is_within_share(total, limit.saturating_sub(total)) {
+            return breaches;
+        }
+        let state = self.handle().overview();
+        if let Some(ranges) = state.share_ranges(self.caller()).filter(|_| state.has_other_writers(self.caller())) {
+            let used = self.register_bytes_in(ranges, in_progress).await;
+            if !is_within_share(used + growth, limit.saturating_sub(total)) {
+                breaches.push((QuotaRefusal { quota: None, resource, limit, used }, BreachAction::Refused));
+            }
+        }
+        breaches
+    }
+
+    async fn register_bytes_in(&self, ranges: Vec<KeyRange>, in_progress: &[AdmittedWrite]) -> u64 {
+        let pending = in_progress.iter().filter(|(key, _)| ranges.iter().any(|range| range.contains(key)));
+        let pending: u64 = pending.map(|(_, bytes)| bytes).sum();
+        pending + self.registers().desk().measure(ranges).await.unwrap_or_default()
+    }
+}

@@ -1,0 +1,76 @@
+//! The size of key ranges in this member's registers, for quotas and shares.
+//!
+//! A range is summed when it is first measured, and the sum then follows every write, so later measurements need no scan.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_register::{Asked, RegisterQuestion, Replica};
+use quorate_state::KeyRange;
+
+/// Every write visits every sum, so all sums are dropped when there are more than this.
+const SUMS_MAX: usize = 4_096;
+
+#[derive(Debug, Default)]
+pub(super) struct RangeSizes(BTreeMap<(Bytes, Bytes), (KeyRange, u64)>);
+
+impl RangeSizes {
+    /// The ranges must not overlap.
+    pub fn measure(&mut self, replica: &Replica, ranges: Vec<KeyRange>) -> u64 {
+        if self.0.len() > SUMS_MAX {
+            self.0.clear();
+        }
+        let size_of_range = |range: KeyRange| {
+            let sum = self.0.entry((range.key.clone(), range.range_end.clone())).or_insert_with(|| {
+                let sizes = replica.sizes_from(&range.key).take_while(|(key, _)| range.contains(key));
+                let bytes = sizes.map(|(_, bytes)| bytes).sum();
+                (range, bytes)
+            });
+            sum.1
+        };
+        ranges.into_iter().map(size_of_range).sum()
+    }
+
+    /// The current size of each register that the requests may change. Pass the result to [`RangeSizes::update`] after they are handled.
+    pub fn sizes_before(&self, replica: &Replica, requests: &[Asked]) -> BTreeMap<Bytes, u64> {
+        let sizes = requests.iter().filter_map(|asked| match &asked.question {
+            RegisterQuestion::Store { key, .. } if !self.0.is_empty() => Some((key.clone(), replica.size_of(key))),
+            _ => None,
+        });
+        sizes.collect()
+    }
+
+    pub fn update(&mut self, replica: &Replica, before: BTreeMap<Bytes, u64>) {
+        for (key, old) in before {
+            let new = replica.size_of(&key);
+            let sums = self.0.values_mut().filter(|(range, _)| range.contains(&key));
+            sums.for_each(|(_, sum)| *sum = *sum + new - old);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use quorate_register::{Stamped, Tag, register_bytes};
+
+    use super::*;
+
+    #[test]
+    fn a_measured_range_follows_later_writes() {
+        let (mut replica, mut sizes) = (Replica::default(), RangeSizes::default());
+        let writes = [("a/1", "123"), ("b/1", "1"), ("a/2", "12"), ("a/1", ""), ("a0", "1")];
+        for (counter, (key, value)) in (1..).zip(writes) {
+            let stamped = Stamped { tag: Tag { counter, nonce: 1 }, value: value.into() };
+            let asked = Asked { epoch: Arc::default(), question: RegisterQuestion::Store { key: key.into(), stamped } };
+            let before = sizes.sizes_before(&replica, &[asked.clone(), asked.clone()]);
+            replica.take(&asked, u64::MAX, &mut Vec::new());
+            sizes.update(&replica, before);
+            let ranges = vec![KeyRange::prefix("a/")];
+            assert_eq!(sizes.measure(&replica, ranges.clone()), RangeSizes::default().measure(&replica, ranges));
+        }
+        let expected = register_bytes(b"a/1", b"") + register_bytes(b"a/2", b"12");
+        assert_eq!(sizes.measure(&replica, vec![KeyRange::prefix("a/")]), expected);
+    }
+}

@@ -1,0 +1,116 @@
+//! What each user takes of this member: its rate limits, watchers, lock waiters, register calls and share of the memory budgets.
+//!
+//! [`quorate_state::request::quota`] decides about writes. This module keeps its meter, and counts what ends with a call or a stream.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use bytes::Bytes;
+use quorate_state::quota::{Quota, QuotaRefusal, Resource};
+use quorate_state::request::quota::QuotaMeter;
+use quorate_state::request::rate::BreachAction;
+use quorate_state::{Caller, Overview};
+use tokio::sync::Semaphore;
+
+use crate::system::memory::budget::UserBudget;
+
+/// Above this number of accounts, the accounts that no call uses are dropped.
+const IDLE_ACCOUNTS_MAX: usize = 4_096;
+
+/// The part of a member's memory and register calls that one user holds.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct UserAccount {
+    pub memory: Arc<UserBudget>,
+    register_calls: Arc<OnceLock<Semaphore>>,
+}
+
+impl UserAccount {
+    /// The permits for this user's register calls, which are three quarters of the member's `calls_max`.
+    pub fn register_calls(&self, calls_max: usize) -> &Semaphore {
+        self.register_calls.get_or_init(|| Semaphore::new(calls_max / 4 * 3))
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Tenants {
+    meter: Mutex<QuotaMeter>,
+    accounts: Mutex<BTreeMap<Bytes, UserAccount>>,
+    /// The number of watchers and lock waiters by tenant. The empty name stands for callers that are not users.
+    slots: Mutex<BTreeMap<(Bytes, Resource), u64>>,
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn slots_under(slots: &BTreeMap<(Bytes, Resource), u64>, quota: &Quota, resource: Resource) -> u64 {
+    quota.users.iter().filter_map(|user| slots.get(&(user.clone(), resource))).sum()
+}
+
+impl Tenants {
+    pub fn meter(&self) -> MutexGuard<'_, QuotaMeter> {
+        locked(&self.meter)
+    }
+
+    /// Returns `None` for a caller that is exempt from shares.
+    pub fn account(&self, state: &Overview, caller: &Caller) -> Option<UserAccount> {
+        let tenant = state.tenant(caller).filter(|tenant| !tenant.is_root)?;
+        let mut accounts = locked(&self.accounts);
+        if let Some(known) = accounts.get(&tenant.name) {
+            return Some(known.clone());
+        }
+        if accounts.len() >= IDLE_ACCOUNTS_MAX {
+            accounts.retain(|_, account| Arc::strong_count(&account.memory) > 1);
+        }
+        Some(accounts.entry(Bytes::copy_from_slice(&tenant.name)).or_default().clone())
+    }
+
+    /// Counts one watcher or lock waiter of the caller until the result is dropped.
+    pub fn take_slot(
+        self: &Arc<Self>,
+        state: &Overview,
+        caller: &Caller,
+        resource: Resource,
+    ) -> Result<TenantSlot, QuotaRefusal> {
+        let tenant = state.tenant(caller).map(|tenant| tenant.name).unwrap_or_default();
+        let mut slots = locked(&self.slots);
+        for quota in state.catalog().quotas().of_user(&tenant) {
+            let Some(breach) = quota.breach(resource, slots_under(&slots, quota, resource), 1) else { continue };
+            if quota.is_report_only {
+                self.meter().count(breach, BreachAction::Reported);
+            } else {
+                self.meter().count(breach, BreachAction::Refused);
+                return Err(breach);
+            }
+        }
+        *slots.entry((tenant.clone(), resource)).or_default() += 1;
+        Ok(TenantSlot { tenants: self.clone(), key: (tenant, resource) })
+    }
+
+    pub fn slots(&self) -> BTreeMap<(Bytes, Resource), u64> {
+        locked(&self.slots).clone()
+    }
+
+    /// A quota's usage on this member. Returns `None` unless the resource is watchers or lock waiters.
+    pub fn usage(&self, quota: &Quota, resource: Resource) -> Option<u64> {
+        let is_slot = matches!(resource, Resource::Watchers | Resource::LockWaiters);
+        is_slot.then(|| slots_under(&locked(&self.slots), quota, resource))
+    }
+}
+
+/// One watcher or lock waiter.
+#[derive(Debug)]
+pub(crate) struct TenantSlot {
+    tenants: Arc<Tenants>,
+    key: (Bytes, Resource),
+}
+
+impl Drop for TenantSlot {
+    fn drop(&mut self) {
+        let mut slots = locked(&self.tenants.slots);
+        match slots.get_mut(&self.key) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(slots.remove(&self.key)),
+        }
+    }
+}
