@@ -119,7 +119,9 @@ func cancellation(response *pb.WatchResponse) *Error {
 	}
 	for code := codes.Canceled; code <= codes.Unauthenticated; code++ {
 		message, found := strings.CutPrefix(response.CancelReason, status.Error(code, "").Error())
-		if found && code == codes.ResourceExhausted {
+		if found && code == codes.ResourceExhausted && strings.HasPrefix(message, "etcdserver: quota exceeded") {
+			return notApplied(ErrQuotaExceeded, "%s", message)
+		} else if found && code == codes.ResourceExhausted {
 			return notApplied(ErrOverloaded, "%s", message)
 		} else if found {
 			return classify(status.Error(code, message))

@@ -66,7 +66,8 @@ func (s scoped) WithIdempotencyKey(key string, options ...IdempotencyOption) *Sc
 
 // underCallerKey corrects the outcome of a failure that does not show whether an earlier call used the caller's key.
 func underCallerKey(err *Error) *Error {
-	isInconclusive := err.isTransient() || err.isAccessDenied() || err.Is(ErrSessionExpired) || err.Is(ErrRestored) || err.Is(ErrNoSpace)
+	isInconclusive := err.isTransient() || err.isAccessDenied() || err.Is(ErrSessionExpired) || err.Is(ErrRestored) ||
+		err.Is(ErrNoSpace) || err.Is(ErrQuotaExceeded) || err.Is(ErrRateLimited)
 	if isInconclusive && err.Outcome == NotApplied {
 		return err.withOutcome(Unknown)
 	}

@@ -3,6 +3,7 @@ package quorate
 import (
 	"context"
 	"iter"
+	"strconv"
 	"sync"
 	"time"
 
@@ -36,6 +37,7 @@ type watch struct {
 	// afterConnect, if not nil, runs before the first response of each stream is used. An error ends the watch.
 	afterConnect func() *Error
 	created      *pb.ResponseHeader // The header with which the current stream confirmed the watcher.
+	origin       uint64             // The ID of the cluster in which the watched history began.
 	route        route
 	closeStream  context.CancelFunc
 
@@ -99,10 +101,16 @@ func (w *watch) create(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if w.created != nil && w.created.ClusterId != response.Header.GetClusterId() {
+	// A replica, and a cluster that a switchover has promoted, continue the history of the cluster that this header names.
+	headers, _ := stream.Header() // The headers precede the response, so this cannot fail.
+	origin, err := strconv.ParseUint(first(headers, "quorate-origin"), 16, 64)
+	if err != nil {
+		origin = response.Header.GetClusterId()
+	}
+	if w.created != nil && w.origin != origin {
 		return notApplied(ErrRestored, "the cluster was replaced: read the keys and watch again")
 	}
-	w.created = response.Header
+	w.created, w.origin = response.Header, origin
 	if w.request.StartRevision == 0 {
 		w.request.StartRevision = response.Header.GetRevision() + 1
 	}

@@ -58,6 +58,7 @@ _WATCH_CANCELLATIONS = {
     "invalid auth token": Reason.UNAUTHENTICATED,
     "user name is empty": Reason.UNAUTHENTICATED,
     "permission denied": Reason.PERMISSION_DENIED,
+    "etcdserver: quota exceeded": Reason.QUOTA_EXCEEDED,
     "ResourceExhausted": Reason.OVERLOADED,
 }
 

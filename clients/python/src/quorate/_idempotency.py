@@ -28,6 +28,8 @@ _INCONCLUSIVE = TRANSIENT | {
     Reason.SESSION_EXPIRED,
     Reason.RESTORED,
     Reason.NO_SPACE,
+    Reason.QUOTA_EXCEEDED,
+    Reason.RATE_LIMITED,
 }
 
 

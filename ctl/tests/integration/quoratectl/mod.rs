@@ -2,9 +2,11 @@
 
 mod commands;
 mod locks;
+mod quota;
 mod reference;
 mod tx_watch;
 mod undo;
+mod usage;
 
 use std::path::Path;
 use std::process::Command;
