@@ -19,7 +19,7 @@ const ROOT: &str = "root";
 #[derive(Debug, Clone)]
 pub(crate) struct AuthAdministrator(AuthClient<Channel>);
 
-async fn call<T>(request: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
+pub(crate) async fn call<T>(request: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
     let answer = tokio::time::timeout(CALL_LIMIT, request).await;
     answer.map_err(|_| Status::deadline_exceeded("the member did not answer"))?.map(Response::into_inner)
 }

@@ -1,11 +1,14 @@
 //! The `ConsistentUser` resource and `spec.authentication` of a cluster.
 #![allow(clippy::duplicated_attributes, reason = "several printer columns have the same type")]
 
+use std::collections::BTreeMap;
+
 use kube_derive::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::pods::Metadata;
+use crate::quantity;
 use crate::status::Condition;
 use crate::units;
 
@@ -111,6 +114,84 @@ pub struct ConsistentUserSpec {
     pub secret_metadata: Metadata,
     #[serde(default)]
     pub rotation: CredentialRotation,
+    /// Limits on what the user may take of the cluster. An empty quota only reports the usage. Requires cluster version 0.4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quota: Option<UserQuota>,
+}
+
+/// Limits on what a user may take of the cluster. A resource that is not set is unlimited. Deletes and lease renewals are never refused.
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[serde(rename_all = "camelCase")]
+pub struct UserQuota {
+    /// The keys that bytes, historyBytes and registerBytes apply to, whoever writes them. Defaults to the prefixes that the user may write.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 64), inner(length(max = 1024)))]
+    pub prefixes: Option<Vec<String>>,
+    /// Size of the current keys and values, such as 100Mi. Each key also counts 256 bytes.
+    #[serde(default, deserialize_with = "quantity::read_optional", skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "quantity::size")]
+    pub bytes: Option<String>,
+    /// Size of the replaced and deleted versions that have not been compacted. Above it, puts are refused until the next compaction.
+    #[serde(default, deserialize_with = "quantity::read_optional", skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "quantity::size")]
+    pub history_bytes: Option<String>,
+    /// Size of the registers.
+    #[serde(default, deserialize_with = "quantity::read_optional", skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "quantity::size")]
+    pub register_bytes: Option<String>,
+    /// Puts per second on each member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 2_147_483_647))]
+    pub writes_per_second: Option<i64>,
+    /// Bytes put per second on each member, such as 1Mi.
+    #[serde(default, deserialize_with = "quantity::read_optional", skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "quantity::size")]
+    pub write_bytes_per_second: Option<String>,
+    /// Number of leases, including the leases that client libraries grant for request IDs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 2_147_483_647))]
+    pub leases: Option<i64>,
+    /// Number of leases that carry request IDs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 2_147_483_647))]
+    pub sessions: Option<i64>,
+    /// Number of writes that wait for their replicas under a rollback policy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 2_147_483_647))]
+    pub pending_writes: Option<i64>,
+    /// Number of open transactions across clusters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 2_147_483_647))]
+    pub transactions: Option<i64>,
+    /// Number of watchers on each member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 2_147_483_647))]
+    pub watchers: Option<i64>,
+    /// Number of lock and election calls that wait on each member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 2_147_483_647))]
+    pub lock_waiters: Option<i64>,
+    /// Counts breaches in the members' metrics, and refuses or delays nothing.
+    #[serde(default)]
+    pub report_only: bool,
+}
+
+/// A user's quota as the cluster last reported it.
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[serde(rename_all = "camelCase")]
+pub struct UserQuotaStatus {
+    /// The limits in force, under the names of spec.quota. Sizes are in bytes.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub limits: BTreeMap<String, i64>,
+    /// The usage, under the same names. It is read about every 15 seconds. Rates, watchers and lock waiters are only in the members' metrics.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub used: BTreeMap<String, i64>,
+    /// Whether the limits are only reported.
+    #[serde(default)]
+    pub report_only: bool,
+    /// When a change of the limits or the usage was last recorded.
+    #[serde(default)]
+    pub last_update_time: String,
 }
 
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
@@ -152,6 +233,9 @@ pub struct ConsistentUserStatus {
     /// When the last of the replaced credentials will be revoked. Absent after that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous_valid_until: Option<String>,
+    /// The limits and usage of spec.quota.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quota: Option<UserQuotaStatus>,
     /// Ready is True when the cluster and the Secret match the spec.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]

@@ -135,6 +135,18 @@ impl UserFixture<'_> {
         Ok(progress(&after))
     }
 
+    /// Limits a user that may write `prices/` to less than it has stored, and then removes the quota.
+    async fn check_quota(&self, user: &str, login: &str) -> Result<()> {
+        self.patch("consistentusers", user, json!({"spec": {"quota": {"bytes": 100, "leases": 1000}}})).await?;
+        self.reaches(user, "Reconciled").await?;
+        let quota = self.cluster.api.get(&self.path("consistentusers", user)).await?["status"]["quota"].take();
+        ensure!(quota["limits"]["bytes"] == 100 && quota["used"]["bytes"].as_u64() > Some(100), "{quota}");
+        let put = format!("{login} put prices/limited 1");
+        self.expect(user, &put, "limits bytes to 100").await?;
+        self.patch("consistentusers", user, json!({"spec": {"quota": null}})).await?;
+        self.expect(user, &put, "OK").await
+    }
+
     async fn check_no_leak(&self) -> Result<()> {
         let (cluster, file) = (self.cluster, self.file("report.tar.gz"));
         let mut secrets = tls::key_lines(&cluster.api.items(&self.path("secrets", "")).await?)?;
@@ -173,7 +185,7 @@ impl UserFixture<'_> {
     }
 }
 
-/// Authentication is enabled on a cluster in use; credentials are rotated and revoked; an older backup is restored.
+/// Authentication is enabled on a cluster in use; credentials are rotated and revoked; an older backup is restored; a quota is set.
 pub async fn lifecycle(cluster: &Cluster) -> Result<String> {
     let fixture = UserFixture { cluster, name: "guarded" };
     let example = std::fs::read_to_string(cluster.args.manifest.with_file_name("users.yaml"))?;
@@ -211,6 +223,7 @@ pub async fn lifecycle(cluster: &Cluster) -> Result<String> {
     std::fs::remove_file(&backup)?;
     fixture.expect("pricing", &format!("{current} put prices/tea 2"), "OK").await?;
     fixture.expect("pricing", &format!("{old} put prices/tea 3"), REVOKED).await?;
+    fixture.check_quota("pricing", &current).await?;
     let revocations = cluster.mine(&["get", "events", "--field-selector=reason=UserRevoked"]).await?;
     ensure!(revocations.contains(&backed_up), "the restore revived the deleted user {backed_up}: {revocations}");
     ensure!(members().await? == before, "a member was changed or restarted");

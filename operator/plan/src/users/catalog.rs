@@ -7,7 +7,7 @@ use quorate_api::user::{ClusterAuthentication, DeclaredAccess, DeclaredPermissio
 use super::spec::{RoleGrants, ValidatedUser, combined, grants};
 
 /// Kubernetes names have no underscore, so derived names are unambiguous.
-const PREFIX: &str = "k8s_";
+pub(super) const PREFIX: &str = "k8s_";
 /// Prefix of the marker role: an empty role that ends in a namespace UID and records which namespace declared a login.
 const MARKER: &str = "k8s_namespace_";
 const ANY_CALLER: &str = "*";
@@ -42,13 +42,13 @@ pub fn login_name(user: &str, nonce: u32) -> String {
     format!("{PREFIX}{user}_{nonce:08x}")
 }
 
-/// The ConsistentUser that a login belongs to.
+/// The ConsistentUser that a login belongs to. Members parse logins in the same way, to count them against one quota.
 pub fn user_of(login: &str) -> Option<&str> {
     let (user, nonce) = login.strip_prefix(PREFIX)?.split_once('_')?;
     (nonce.len() == 8 && nonce.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(user)
 }
 
-fn role_name(user: &str) -> String {
+pub(super) fn role_name(user: &str) -> String {
     format!("{PREFIX}{user}")
 }
 

@@ -4,11 +4,14 @@
 //! password never changes. Rotation adds a login and deletes the old one later, which also revokes certificates.
 
 mod catalog;
+mod quota;
+mod replica;
 mod rotation;
 mod spec;
 mod status;
 
 pub use catalog::{CatalogChange, UserCatalog, login_name, user_of};
+pub use quota::{ObservedQuota, QuotaLimits, quota_name};
 pub use rotation::{CredentialRecord, RetiredLogin, RotationCause};
 pub use spec::{RoleGrants, UserProblem, ValidatedUser};
 pub use status::user_status;

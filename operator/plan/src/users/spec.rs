@@ -7,6 +7,7 @@ use quorate_api::user::{
     ANNOTATION_ROTATE, ConsistentUser, ConsistentUserSpec, DeclaredAccess, DeclaredPermission, LoginMethod,
 };
 
+use super::quota::QuotaLimits;
 use crate::parse::authentication::check_permissions;
 use crate::parse::pods::{check_annotations, check_labels, is_name};
 
@@ -23,14 +24,23 @@ pub struct ValidatedUser {
     pub grace_ms: u64,
     /// The value of [`ANNOTATION_ROTATE`].
     pub rotate: Option<String>,
+    pub quota: Option<QuotaLimits>,
 }
 
 impl ValidatedUser {
     /// # Errors
     /// Every problem of the spec, each with field, value and remedy.
     pub fn of(user: &ConsistentUser) -> Result<ValidatedUser, UserProblem> {
-        let ConsistentUserSpec { cluster_name, permissions, superuser, method, secret_name, secret_metadata, rotation } =
-            &user.spec;
+        let ConsistentUserSpec {
+            cluster_name,
+            permissions,
+            superuser,
+            method,
+            secret_name,
+            secret_metadata,
+            rotation,
+            quota,
+        } = &user.spec;
         let name = user.metadata.name.clone().unwrap_or_default();
         let mut problems = Vec::new();
         let secret_name = secret_name.clone().unwrap_or_else(|| format!("{name}-credentials"));
@@ -51,6 +61,7 @@ impl ValidatedUser {
                 "spec.rotation.interval is {interval:?}; use at least 1m and at least the grace period of {grace}, or remove it"
             ));
         }
+        let quota = quota.as_ref().map(|quota| QuotaLimits::of(&name, quota, permissions, &mut problems));
         if !problems.is_empty() {
             return Err(UserProblem::InvalidSpec(problems.join("; ")));
         }
@@ -63,6 +74,7 @@ impl ValidatedUser {
             method: *method,
             interval_ms,
             grace_ms,
+            quota,
             rotate: user.metadata.annotations.as_ref().and_then(|all| all.get(ANNOTATION_ROTATE)).cloned(),
         })
     }
@@ -111,6 +123,10 @@ pub enum UserProblem {
     InvalidSpec(String),
     ClusterNotFound,
     ClusterTooOld,
+    /// Why a replica cannot issue credentials.
+    OnReplica(String),
+    /// The user has a quota, and the cluster version is below 0.4.
+    QuotaUnsupported,
     ClusterUnavailable,
     /// The name of a Secret that belongs to something else.
     SecretConflict(String),
@@ -125,10 +141,17 @@ impl UserProblem {
                 "ClusterNotFound",
                 format!("spec.clusterName is {cluster:?}; create that ConsistentCluster in this namespace"),
             ),
+            UserProblem::OnReplica(why) => ("ClusterIsReplica", format!("{cluster} is a replica, and {why}")),
             UserProblem::ClusterTooOld => (
                 "ClusterTooOld",
                 format!(
                     "users need cluster version 0.3; upgrade spec.image of {cluster}, and raise or remove its spec.maxClusterVersion"
+                ),
+            ),
+            UserProblem::QuotaUnsupported => (
+                "ClusterTooOld",
+                format!(
+                    "spec.quota needs cluster version 0.4, so the user is not limited; upgrade spec.image of {cluster}, and raise or remove its spec.maxClusterVersion"
                 ),
             ),
             UserProblem::ClusterUnavailable => {

@@ -3,13 +3,16 @@
 use quorate_api::user::{ConsistentUser, ConsistentUserStatus};
 use quorate_api::{Condition, ConditionStatus, units};
 
+use super::quota::ObservedQuota;
 use super::rotation::CredentialRecord;
 use super::spec::{UserProblem, ValidatedUser};
 
-/// `is_enforced` is whether the cluster has authentication enabled.
+/// `quota` is the result of applying the user's quota, or `None` if that was not attempted. `is_enforced` is whether the cluster has
+/// authentication enabled.
 pub fn user_status(
     resource: &ConsistentUser,
     outcome: &Result<(ValidatedUser, CredentialRecord), UserProblem>,
+    quota: Option<&Result<Option<ObservedQuota>, UserProblem>>,
     is_enforced: bool,
     now_ms: u64,
 ) -> ConsistentUserStatus {
@@ -22,9 +25,13 @@ pub fn user_status(
         status.last_rotation_time = Some(units::rfc3339(record.created_ms));
         status.previous_valid_until = retired_ms.map(|ms| units::rfc3339(ms.saturating_add(user.grace_ms)));
     }
+    if let Some(Ok(observed)) = quota {
+        status.quota = observed.as_ref().map(|observed| observed.status(status.quota.as_ref(), now_ms));
+    }
+    let outcome = outcome.as_ref().and_then(|_| quota.map_or(Ok(()), |quota| quota.as_ref().map(drop)));
     let (reason, message) = match outcome {
-        Ok(_) if is_enforced => ("Reconciled", "the credentials and permissions are applied".to_owned()),
-        Ok(_) => (
+        Ok(()) if is_enforced => ("Reconciled", "the credentials and permissions are applied".to_owned()),
+        Ok(()) => (
             "AuthenticationDisabled",
             format!("every client has full access until spec.authentication.enabled of {cluster} is true"),
         ),

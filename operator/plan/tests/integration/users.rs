@@ -10,7 +10,7 @@ use quorate_plan::users::CatalogChange::{
     self, AddLogin, AddRole, DeleteLogin, DeleteRole, Forbid, GrantRole, Permit, RevokeRole,
 };
 use quorate_plan::users::{
-    CredentialRecord, RotationCause, UserCatalog, UserProblem, ValidatedUser, login_name, user_of,
+    CredentialRecord, ObservedQuota, RotationCause, UserCatalog, UserProblem, ValidatedUser, login_name, user_of,
 };
 use serde_json::{Value, json};
 
@@ -192,4 +192,49 @@ fn bad_specs_name_the_field() {
     }
     assert!(user(json!({"method": "Certificate"})).choose_method(None, false).is_err());
     assert_eq!(user(json!({})).choose_method(Some(Password), true), Ok(Password));
+}
+
+#[test]
+fn a_quota_covers_the_writable_prefixes_unless_it_names_its_own() {
+    let permissions = json!([
+        {"prefix": "b/", "access": "Write"}, {"prefix": "a/", "access": "ReadWrite"}, {"prefix": "a/x/", "access": "Write"},
+        {"prefix": "c/", "access": "Read"}, {"key": "d", "access": "Write"},
+    ]);
+    let quota = json!({"historyBytes": "1Ki", "lockWaiters": 0});
+    let limits = user(json!({"permissions": permissions, "quota": quota})).quota.unwrap();
+    assert_eq!((limits.users, limits.prefixes), (vec![b"k8s_shop".to_vec()], vec![b"a/".to_vec(), b"b/".to_vec()]));
+    assert_eq!(limits.limits, [("history-bytes".to_owned(), 1_024), ("lock-waiters".to_owned(), 0)].into());
+    let own = user(json!({"permissions": permissions, "quota": {"prefixes": ["z/"], "bytes": 5}}));
+    assert_eq!(own.quota.unwrap().prefixes, [b"z/"]);
+    let Err(UserProblem::InvalidSpec(message)) = validate(json!({"quota": quota})) else {
+        panic!("no prefix is writable")
+    };
+    assert!(message.starts_with("spec.quota.historyBytes is \"1Ki\"") && message.contains("spec.quota.prefixes"));
+}
+
+fn observed_quota(leases: u64) -> ObservedQuota {
+    let limits = user(json!({"quota": {"pendingWrites": 9}})).quota.unwrap();
+    ObservedQuota { limits, used: [("leases".to_owned(), leases), ("watchers".to_owned(), 1)].into() }
+}
+
+#[test]
+fn changing_usage_does_not_rewrite_the_status_on_every_pass() {
+    let first = observed_quota(1).status(None, 0);
+    assert_eq!((json!(first.limits), json!(first.used)), (json!({"pendingWrites": 9}), json!({"leases": 1})));
+    assert_eq!(observed_quota(2).status(Some(&first), 9_000), first);
+    assert_eq!(observed_quota(1).status(Some(&first), 60_000), first);
+    assert_eq!(observed_quota(2).status(Some(&first), 15_000).used["leases"], 2);
+    let mut relaxed = observed_quota(1);
+    relaxed.limits.report_only = true;
+    assert!(relaxed.status(Some(&first), 1).report_only, "a change of the limits is shown at once");
+}
+
+#[test]
+fn only_the_quota_of_a_deleted_resource_is_removed() {
+    let quotas = ["k8s_shop", "k8s_made_by_hand", "shop"].map(|name| (name.to_owned(), observed_quota(0))).into();
+    let mut catalog = created(&user(json!({})));
+    assert_eq!(catalog.orphaned_quotas(&quotas, &BTreeSet::new()), ["k8s_shop"]);
+    assert!(catalog.orphaned_quotas(&quotas, &["shop".to_owned()].into()).is_empty());
+    catalog.namespace_uid = "rebuilt".to_owned();
+    assert!(catalog.orphaned_quotas(&quotas, &BTreeSet::new()).is_empty(), "the inherited login keeps its limits");
 }

@@ -6,7 +6,7 @@ use kube::runtime::events::{Event, EventType, Recorder};
 use kube::{Api, Resource, ResourceExt};
 use quorate_api::user::ConsistentUser;
 use quorate_plan::ClusterIdentity;
-use quorate_plan::users::{CredentialRecord, UserProblem, ValidatedUser, user_status};
+use quorate_plan::users::{CredentialRecord, ObservedQuota, UserProblem, ValidatedUser, user_status};
 use serde_json::json;
 
 use super::{UserController, locked};
@@ -31,9 +31,10 @@ impl UserController {
         &self,
         user: &ConsistentUser,
         outcome: &Result<(ValidatedUser, CredentialRecord), UserProblem>,
+        quota: Option<&Result<Option<ObservedQuota>, UserProblem>>,
         is_enforced: bool,
     ) {
-        let status = user_status(user, outcome, is_enforced, clock::now_ms());
+        let status = user_status(user, outcome, quota, is_enforced, clock::now_ms());
         if user.status.as_ref() == Some(&status) {
             return;
         }

@@ -15,6 +15,7 @@ use quorate_plan::users::{
 };
 
 use super::publish::cluster_reference;
+use super::quota::ClusterQuotas;
 use super::secret::{UserSecret, random};
 use super::{UserController, UserTarget};
 use crate::auth::AuthAdministrator;
@@ -26,6 +27,7 @@ use crate::kubernetes::client::request::timed;
 struct CatalogSession {
     administrator: AuthAdministrator,
     catalog: UserCatalog,
+    quotas: ClusterQuotas,
 }
 
 impl CatalogSession {
@@ -59,9 +61,12 @@ impl UserController {
         if !has_users && target.authentication.is_err() {
             return Ok(());
         }
+        if target.is_replica {
+            return self.reconcile_on_replica(key, target).await;
+        }
         // The catalog is read first, so that the resource of each of its logins is in the list unless it was deleted.
         let mut session = self.open(target).await;
-        let (users, declared) = self.list(key).await?;
+        let (users, declared) = self.list(key, Some(target)).await?;
         let maintained = match &session {
             Ok(session) => self.maintain(target, session, declared.as_ref()).await,
             // The cluster's recovery triggers another pass.
@@ -78,11 +83,16 @@ impl UserController {
                 Ok(session) => self.revoke_predecessor(user, session).await,
                 Err(_) => Ok(()),
             };
+            // The quota comes first, so that a new user's credentials are limited from the start. A failure does not hold up their renewal.
+            let quota = match (&session, ValidatedUser::of(user)) {
+                (Ok(session), Ok(validated)) => Some(session.quotas.apply(&validated).await),
+                _ => None,
+            };
             let outcome = match revoked {
                 Ok(()) => self.reconcile_user(user, &session, &entries).await,
                 Err(problem) => Err(problem),
             };
-            self.write_status(user, &outcome, is_enforced).await;
+            self.write_status(user, &outcome, quota.as_ref(), is_enforced).await;
         }
         maintained
     }
@@ -92,39 +102,47 @@ impl UserController {
         let api = Api::<ConsistentCluster>::namespaced(self.client.clone(), &key.namespace);
         let found = timed(api.get_metadata_opt(&key.name)).await.map_err(|e| api_failure("read the cluster", &e))?;
         if found.is_none_or(|cluster| cluster.metadata.deletion_timestamp.is_some()) {
-            for user in self.list(key).await?.0 {
-                self.write_status(&user, &Err(UserProblem::ClusterNotFound), false).await;
+            for user in self.list(key, None).await?.0 {
+                self.write_status(&user, &Err(UserProblem::ClusterNotFound), None, false).await;
             }
         }
         Ok(())
     }
 
     async fn open(&self, target: &UserTarget) -> Result<CatalogSession, UserProblem> {
-        let administrator = self.administrator(target)?;
+        let channel = self.admin_channel(target)?;
+        let administrator = AuthAdministrator::new(channel.clone());
         let api = Api::<Namespace>::all(self.client.clone());
         let namespace = timed(api.get_metadata(&target.cluster.identity.namespace)).await;
         let uid = namespace.map_err(|e| api_failure("read the namespace", &e))?.uid().unwrap_or_default();
         let catalog = administrator.catalog(uid).await.map_err(|status| member_failure(&status))?;
-        Ok(CatalogSession { administrator, catalog })
+        Ok(CatalogSession { administrator, catalog, quotas: ClusterQuotas::read(channel).await? })
     }
 
     /// The cluster's users, and the names that must not be revoked. Those are unknown without the CRD or the permission to list it.
-    async fn list(&self, key: &ClusterKey) -> Result<(Vec<ConsistentUser>, Option<BTreeSet<String>>), UserProblem> {
+    pub(super) async fn list(
+        &self,
+        key: &ClusterKey,
+        target: Option<&UserTarget>,
+    ) -> Result<(Vec<ConsistentUser>, Option<BTreeSet<String>>), UserProblem> {
         let api = Api::<DeserializeGuard<ConsistentUser>>::namespaced(self.client.clone(), &key.namespace);
         let mut found = match timed(api.list(&ListParams::default())).await {
             Ok(list) => list.items,
             Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => return Ok((Vec::new(), None)),
             Err(error) => return Err(api_failure("list ConsistentUsers", &error)),
         };
-        found.retain(|user| {
-            user.meta().deletion_timestamp.is_none()
-                && !user.0.as_ref().is_ok_and(|user| user.spec.cluster_name != key.name)
-        });
-        let declared = found.iter().map(ResourceExt::name_any).collect();
+        found.retain(|user| user.meta().deletion_timestamp.is_none());
+        let is_own = |user: &DeserializeGuard<ConsistentUser>| {
+            !user.0.as_ref().is_ok_and(|user| user.spec.cluster_name != key.name)
+        };
+        // A promoted replica has the logins of its former primary, whose ConsistentUsers may be in this namespace too.
+        let has_peer = target.is_some_and(|target| target.cluster.replica.is_some());
+        let declared = found.iter().filter(|user| has_peer || is_own(user)).map(ResourceExt::name_any).collect();
+        found.retain(is_own);
         Ok((found.into_iter().filter_map(|user| user.0.ok()).collect(), Some(declared)))
     }
 
-    /// Revokes deleted users and applies the grants to other clusters.
+    /// Revokes deleted users, deletes their quotas, and applies the grants to other clusters.
     async fn maintain(
         &self,
         target: &UserTarget,
@@ -139,6 +157,10 @@ impl UserController {
                 let note = format!("{login} is revoked because its ConsistentUser no longer exists");
                 self.event(&cluster, EventType::Normal, "UserRevoked", note).await;
             }
+        }
+        let orphaned = declared.map(|declared| session.catalog.orphaned_quotas(&session.quotas.observed, declared));
+        for name in orphaned.unwrap_or_default() {
+            session.quotas.delete(name).await?;
         }
         self.warn_of_inherited(&cluster, inherited).await;
         match target.cluster.authentication.as_ref().filter(|_| !target.cluster.paused) {
