@@ -61,7 +61,7 @@ enum ChangesOutput {
 }
 
 #[derive(Args, Clone, Debug)]
-struct CallerArgs {
+pub(crate) struct CallerArgs {
     /// Act as this user of the cluster, with that user's permissions [default: ETCDCTL_USER, or full access]
     #[arg(long, value_name = "NAME[:PASSWORD]")]
     user: Option<String>,
@@ -78,7 +78,7 @@ struct ConnectionEnvironment {
 }
 
 impl CallerArgs {
-    fn settings(self) -> Result<(ConnectionArgs, OutputFormat)> {
+    pub(crate) fn settings(self) -> Result<(ConnectionArgs, OutputFormat)> {
         let mut connection = ConnectionEnvironment::try_parse_from(["kubectl-quorate"])?.connection;
         connection.user = self.user.or(connection.user);
         let format = match self.output {
