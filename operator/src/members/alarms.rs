@@ -13,6 +13,9 @@ const NO_LEASE: i64 = 0;
 pub(super) async fn read(channel: Channel) -> Result<AlarmReport, Status> {
     let status = MaintenanceClient::new(channel.clone()).status(pb::StatusRequest {}).await?.into_inner();
     let mut report = parse(&status);
+    if !report.no_space.is_empty() {
+        report.largest_prefixes = super::largest_prefixes::read(channel.clone()).await;
+    }
     if !report.corrupt.is_empty() {
         // The API does not say who raised a CORRUPT alarm. A write that changes nothing shows whether the alarm stops writes.
         let outcome = LeaseClient::new(channel).lease_revoke(pb::LeaseRevokeRequest { id: NO_LEASE }).await;
@@ -36,6 +39,7 @@ fn parse(status: &pb::StatusResponse) -> AlarmReport {
         is_write_protected: false,
         size_bytes: u64::try_from(status.db_size).unwrap_or_default(),
         quota_bytes: u64::try_from(status.db_size_quota).unwrap_or_default(),
+        largest_prefixes: Vec::new(),
     }
 }
 

@@ -4,7 +4,7 @@ use quorate_api::ConditionReason as Reason;
 
 use super::{ConditionText, StatusFacts, no, unknown, yes};
 use crate::model::intent::Intent;
-use crate::model::member_report::{AlarmReport, MemberReport, Role};
+use crate::model::member_report::{AlarmReport, MemberReport, PrefixSize, Role};
 
 /// A log that has pending entries and does not advance for this long is stalled rather than slow.
 pub(super) const STALL_MS_MIN: u64 = 3_000;
@@ -67,8 +67,18 @@ pub(super) fn no_space(facts: &StatusFacts<'_>) -> Option<String> {
         "raise the memory limit, or run `etcdctl alarm disarm` if the alarm was raised manually"
     };
     Some(format!(
-        "the NOSPACE alarm is active for {names}, and the data uses {} Mi of a quota of {} Mi; {remedy}",
+        "the NOSPACE alarm is active for {names}, and the data uses {} Mi of a quota of {} Mi; {remedy}{}",
         size >> 20,
-        quota >> 20
+        quota >> 20,
+        largest_prefixes(&fullest.largest_prefixes)
     ))
+}
+
+fn largest_prefixes(prefixes: &[PrefixSize]) -> String {
+    let describe = |PrefixSize { name, bytes, history_bytes }: &PrefixSize| {
+        let size = if *bytes < 10 << 20 { format!("{} Ki", bytes >> 10) } else { format!("{} Mi", bytes >> 20) };
+        format!("\"{name}\" ({size}, {}% history)", history_bytes * 100 / bytes.max(&1))
+    };
+    let described: Vec<String> = prefixes.iter().map(describe).collect();
+    if described.is_empty() { String::new() } else { format!("; the largest prefixes are {}", described.join(", ")) }
 }
