@@ -46,6 +46,9 @@ const (
 	ErrOther               Reason = "OTHER"
 	ErrOverloaded          Reason = "OVERLOADED"
 	ErrPermissionDenied    Reason = "PERMISSION_DENIED"
+	ErrQuotaExceeded       Reason = "QUOTA_EXCEEDED"
+	ErrRateLimited         Reason = "RATE_LIMITED"
+	ErrReplica             Reason = "REPLICA"
 	ErrResponseLost        Reason = "RESPONSE_LOST"
 	ErrRestored            Reason = "RESTORED"
 	ErrRolledBack          Reason = "ROLLED_BACK"
@@ -152,7 +155,7 @@ func interrupted(ctx context.Context, last *Error) *Error {
 }
 
 func (e *Error) needsAnotherMember() bool {
-	return e.Is(ErrNoLeader) || e.Is(ErrNotServing) || e.Is(ErrNoQuorum) || e.Is(ErrUnavailable)
+	return e.Is(ErrNoLeader) || e.Is(ErrNotServing) || e.Is(ErrNoQuorum) || e.Is(ErrUnavailable) || e.Is(ErrReplica)
 }
 
 func (e *Error) isAccessDenied() bool { return e.Is(ErrUnauthenticated) || e.Is(ErrPermissionDenied) }

@@ -10,6 +10,8 @@ const (
 	minBackoff = 20 * time.Millisecond
 	maxBackoff = time.Second
 	maxLogins  = 2
+	// maxReplicaBackoff is short because a client may have to try every member of a replica cluster before it reaches the primary.
+	maxReplicaBackoff = 200 * time.Millisecond
 )
 
 // safety says what may follow an attempt with an unknown outcome.
@@ -75,6 +77,10 @@ func (c *connection) retry(ctx context.Context, method string, s safety, attempt
 		}
 		c.config.Logger.DebugContext(ctx, "retrying a call",
 			"method", method, "reason", string(last.Reason), "outcome", string(outcome), "error", last.Message)
+		if last.Is(ErrReplica) {
+			// Each cluster accepts only its own tokens, so every move between clusters needs another login.
+			backoff, logins = min(backoff, maxReplicaBackoff), 0
+		}
 		sleep(ctx, backoff/2+rand.N(backoff/2))
 	}
 	return interrupted(ctx, last)

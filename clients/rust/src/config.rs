@@ -230,7 +230,30 @@ fn normalize_pem(text: &str) -> String {
     String::from_utf8_lossy(&quorate_trust::normalize_pem(text.as_bytes())).into_owned()
 }
 
+/// A `Uri` cannot hold the path of a Unix socket. The path is therefore kept in hexadecimal as a host name with this suffix, which is
+/// reserved and never resolves.
+const UNIX_HOST_SUFFIX: &str = ".unix.invalid";
+
+/// The path of the socket, if the endpoint is a Unix socket.
+pub(crate) fn socket_path(endpoint: &Uri) -> Option<String> {
+    let hex = endpoint.host()?.strip_suffix(UNIX_HOST_SUFFIX)?;
+    let bytes = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok());
+    String::from_utf8(bytes.collect::<Option<_>>()?).ok()
+}
+
+fn unix_endpoint(scheme: &str, path: &str) -> Option<Uri> {
+    let hex: String = path
+        .bytes()
+        .flat_map(|byte| [byte >> 4, byte & 15])
+        .filter_map(|digit| char::from_digit(digit.into(), 16))
+        .collect();
+    format!("{scheme}://{hex}{UNIX_HOST_SUFFIX}").parse().ok().filter(|_| !path.is_empty())
+}
+
 pub(crate) fn url(endpoint: &Uri) -> String {
+    if let Some(path) = socket_path(endpoint) {
+        return format!("{}://{path}", if endpoint.scheme_str() == Some("https") { "unixs" } else { "unix" });
+    }
     endpoint.to_string().trim_end_matches('/').to_owned()
 }
 
@@ -246,6 +269,11 @@ fn parse_endpoints(list: &str, uses_tls: bool) -> Result<Vec<Uri>> {
 }
 
 fn parse_endpoint(text: &str, uses_tls: bool) -> Result<Uri> {
+    if let Some((scheme @ ("unix" | "unixs"), path)) = text.split_once("://") {
+        return unix_endpoint(if scheme == "unix" { "http" } else { "https" }, path).ok_or_else(|| {
+            Error::configuration(format!("endpoint {text}: name the socket, as in unix:///run/quorate.sock"))
+        });
+    }
     if let Some((_, host)) = text.rsplit_once('@') {
         return Err(Error::configuration(format!("endpoint {host}: set the username and password outside the URL")));
     }
@@ -255,7 +283,9 @@ fn parse_endpoint(text: &str, uses_tls: bool) -> Result<Uri> {
     let uri: Uri = format!("{scheme}://{rest}").parse().map_err(|_| malformed())?;
     let host = uri.host().unwrap_or_default();
     if !matches!(uri.scheme_str(), Some("http" | "https")) {
-        Err(invalid("unsupported scheme; begin with http:// or https://"))
+        Err(invalid(
+            "unsupported scheme; begin with http:// or https://, or with unix:// or unixs:// for a Unix socket",
+        ))
     } else if uri.port_u16().is_some() {
         Ok(uri)
     } else if rest.trim_end_matches('/') == host {

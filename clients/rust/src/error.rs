@@ -95,6 +95,12 @@ wire_enum! {
         TransactionFinished = "TRANSACTION_FINISHED",
         /// The cluster has no record of the transaction.
         TransactionUnknown = "TRANSACTION_UNKNOWN",
+        /// The cluster is a replica, which refuses writes and linearizable reads.
+        Replica = "REPLICA",
+        /// The request exceeds a quota or the user's share. The message names the quota and its limit.
+        QuotaExceeded = "QUOTA_EXCEEDED",
+        /// The write exceeds a rate limit. The member has already delayed it, so the client does not retry it.
+        RateLimited = "RATE_LIMITED",
     }
 }
 
@@ -175,7 +181,8 @@ impl Error {
     pub(crate) fn under_caller_id(self) -> Error {
         let is_inconclusive = self.is_transient()
             || self.is_access_denied()
-            || matches!(self.reason, Reason::SessionExpired | Reason::Restored | Reason::NoSpace);
+            || matches!(self.reason, Reason::SessionExpired | Reason::Restored | Reason::NoSpace)
+            || matches!(self.reason, Reason::QuotaExceeded | Reason::RateLimited);
         if is_inconclusive { self.with_outcome(Outcome::Unknown) } else { self }
     }
 
@@ -244,7 +251,8 @@ impl Error {
     }
 
     pub(crate) fn needs_failover(&self) -> bool {
-        matches!(self.reason, Reason::Unavailable | Reason::NoLeader | Reason::NotServing | Reason::NoQuorum)
+        use Reason::{NoLeader, NoQuorum, NotServing, Replica, Unavailable};
+        matches!(self.reason, Unavailable | NoLeader | NotServing | NoQuorum | Replica)
     }
 
     pub(crate) fn is_access_denied(&self) -> bool {

@@ -193,7 +193,7 @@ impl Client {
             tokio::select! {
                 biased;
                 result = &mut call => match result {
-                    Err(error) if error.is_transient() => delay.wait().await,
+                    Err(error) if error.is_transient() => delay.wait_after(&error).await,
                     result => return result,
                 },
                 // The old call stays open while the new one takes over its key, which keeps the place in the queue.

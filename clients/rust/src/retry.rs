@@ -43,6 +43,15 @@ impl RetryDelay {
         self.0 = (self.0 * 2).clamp(Duration::from_millis(20), Duration::from_secs(1));
         sleep(self.0.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
     }
+
+    /// Keeps the delay short after a refusal by a replica cluster, because the client may have to try each of its members before it
+    /// reaches the primary.
+    pub async fn wait_after(&mut self, error: &Error) {
+        if error.reason() == Reason::Replica {
+            self.0 = self.0.min(Duration::from_millis(100));
+        }
+        self.wait().await;
+    }
 }
 
 pub(crate) fn timed_out(waiting_for: &str) -> Error {
@@ -55,6 +64,7 @@ impl Connection {
         F: Future<Output = Result<T>>,
     {
         let (mut delay, mut last) = (RetryDelay::default(), None::<Error>);
+        let mut first_replica_refusal = None;
         loop {
             let before = last.as_ref().map_or(Outcome::NotApplied, Error::outcome);
             let monitored = |mut isolation: Isolation| {
@@ -83,8 +93,11 @@ impl Connection {
             };
             let outcome = kind.outcome(before, &error);
             let error = error.with_outcome(outcome);
+            let has_found_no_primary = error.reason() == Reason::Replica
+                && first_replica_refusal.get_or_insert_with(Instant::now).elapsed() >= self.primary_wait();
             if !kind.may_retry(&error)
-                || timeout_at(deadline, delay.wait()).await.is_err()
+                || has_found_no_primary
+                || timeout_at(deadline, delay.wait_after(&error)).await.is_err()
                 || Instant::now() >= deadline
             {
                 return Err(error);

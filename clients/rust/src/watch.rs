@@ -12,6 +12,7 @@ use tokio::sync::{oneshot, watch};
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Streaming};
 
+use crate::client::trailer;
 use crate::retry::{CallKind, RetryDelay};
 use crate::{Client, Error, Event, Isolation, Keys, Outcome, Reason, Result};
 
@@ -21,7 +22,8 @@ pub struct Watcher {
     client: Client,
     /// `start_revision` is the first revision that has not been received.
     request: WatchCreateRequest,
-    cluster_id: u64,
+    /// The origin of the first stream. A stream with another origin does not continue it.
+    origin: u64,
     progress_requests: ProgressRequests,
     stream: Option<EventStream>,
     events: VecDeque<Event>,
@@ -43,6 +45,8 @@ pub(crate) enum WatchUpdate {
 #[derive(Debug)]
 struct EventStream {
     responses: Streaming<WatchResponse>,
+    /// The ID of the cluster in which the watched history began. A replica and its source have the same origin.
+    origin: u64,
     isolation: Isolation,
     /// Dropping it ends the request body, so that HTTP/2 can release the stream.
     _open: oneshot::Sender<()>,
@@ -78,15 +82,7 @@ impl Client {
             request.start_revision = header.revision + 1;
         }
         let (client, events, delay) = (self.clone(), VecDeque::new(), RetryDelay::default());
-        Ok(Watcher {
-            client,
-            request,
-            cluster_id: header.cluster_id,
-            progress_requests,
-            stream: Some(stream),
-            events,
-            delay,
-        })
+        Ok(Watcher { client, request, origin: stream.origin, progress_requests, stream: Some(stream), events, delay })
     }
 
     /// Completes when `keys` may have changed since `read`.
@@ -127,8 +123,11 @@ impl Client {
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         let mut stub = WatchClient::new(self.connection()).max_decoding_message_size(usize::MAX);
         let isolation = self.connection.isolation().await?;
-        let mut stream = EventStream { responses: stub.watch(request).await?.into_inner(), isolation, _open: open };
+        let response = stub.watch(request).await?;
+        let origin = trailer(&response, "quorate-origin").and_then(|id| u64::from_str_radix(&id, 16).ok());
+        let mut stream = EventStream { responses: response.into_inner(), origin: 0, isolation, _open: open };
         let created = stream.receive().await?;
+        stream.origin = origin.unwrap_or(created.header.unwrap_or_default().cluster_id);
         Ok((stream, created))
     }
 }
@@ -175,6 +174,7 @@ fn cancellation(response: &WatchResponse) -> Error {
         ("permission denied", Reason::PermissionDenied),
         ("invalid auth token", Reason::Unauthenticated),
         ("user name is empty", Reason::Unauthenticated),
+        ("etcdserver: quota exceeded", Reason::QuotaExceeded),
         ("ResourceExhausted", Reason::Overloaded),
     ];
     let known = reasons.into_iter().find(|(text, _)| response.cancel_reason.contains(text));
@@ -211,7 +211,7 @@ impl Watcher {
                 return Err(error);
             }
             tracing::debug!(%error, start_revision = self.request.start_revision, "reopening a watch");
-            self.delay.wait().await;
+            self.delay.wait_after(&error).await;
         }
     }
 
@@ -222,8 +222,8 @@ impl Watcher {
 
     async fn advance(&mut self) -> Result<WatchUpdate> {
         let Some(stream) = &mut self.stream else {
-            let (stream, created) = self.client.open_watch(&self.request, &self.progress_requests).await?;
-            if created.header.unwrap_or_default().cluster_id != self.cluster_id {
+            let (stream, _) = self.client.open_watch(&self.request, &self.progress_requests).await?;
+            if stream.origin != self.origin {
                 return Err(Error::new(Reason::Restored, "the cluster was replaced; read the keys and watch again"));
             }
             self.stream = Some(stream);

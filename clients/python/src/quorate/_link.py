@@ -1,6 +1,7 @@
 """A gRPC channel to one member, and the streams on it."""
 
 import time
+from collections.abc import Mapping
 from typing import Any
 
 import grpc
@@ -24,14 +25,22 @@ class Stream:
     def __init__(self, runtime: Runtime, raw: RawStream, open_calls: set[object]) -> None:
         self._runtime, self._raw, self._open_calls = runtime, raw, open_calls
         self._pending: Job[bytes | None] | None = None
+        self.headers: Mapping[str, Any] | None = None
+        """The response headers, once a response has been read."""
         open_calls.add(self)
+
+    async def _read(self) -> bytes | None:
+        data = await self._raw.read()
+        if data is not None and self.headers is None:
+            self.headers = await self._raw.headers()
+        return data
 
     async def read(self, timeout: float | None) -> bytes | None:
         """Return the next response, or None at the timeout."""
         if self._pending is None and timeout is None and not self._runtime.can_cancel_waits:
-            data = await self._raw.read()
+            data = await self._read()
         else:
-            pending = self._pending = self._pending or Job(self._runtime, "quorate-read", self._raw.read)
+            pending = self._pending = self._pending or Job(self._runtime, "quorate-read", self._read)
             if not await pending.wait(timeout) or self._pending is not pending:  # Another reader may have taken it.
                 return None
             self._pending = None

@@ -16,6 +16,8 @@ from ._runtime import Headers, Reply, Signal, SingleFlight, T, Work, log
 
 MIN_BACKOFF = 0.02
 MAX_BACKOFF = 1.0
+# A client may have to try every member of a replica cluster before it reaches the primary.
+MAX_REPLICA_BACKOFF = 0.2
 MAX_LOGINS = 2
 # Makes a partitioned member fail a call at once.
 REQUIRE_LEADER = ("hasleader", "true")
@@ -84,6 +86,9 @@ async def retry(
         if not (is_safe and is_useful):
             raise with_outcome(error, outcome)
         log.debug("retrying after %s with outcome %s", error.reason.name, outcome.name)
+        if error.reason is Reason.REPLICA:
+            # Each cluster accepts only its own tokens, so every move between clusters needs another login.
+            backoff, logins = min(backoff, MAX_REPLICA_BACKOFF), 0
         await connection.pause(min(deadline.left, random.uniform(backoff / 2, backoff)))
         if deadline.left == 0 or (stop and stop.is_set()):
             raise with_outcome(error, outcome)

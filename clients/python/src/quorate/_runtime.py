@@ -7,7 +7,7 @@ In the blocking client they block the thread, so each coroutine completes in one
 import logging
 import threading
 import weakref
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 import grpc
@@ -39,6 +39,9 @@ class Signal(Protocol):
 class RawStream(Protocol):
     async def read(self) -> bytes | None:
         """Return the next response, or None at the end. Cancelling a read breaks the stream."""
+
+    async def headers(self) -> Mapping[str, Any]:
+        """Return the response headers. After the first response, this does not wait."""
 
     def send(self, request: Message) -> None:
         """Queue another request on a duplex stream."""

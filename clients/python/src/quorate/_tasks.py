@@ -8,7 +8,7 @@ import contextvars
 import os
 import socket
 import weakref
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, cast
 
@@ -72,6 +72,9 @@ class _Stream:
             data = await self.call.read()
             return data if isinstance(data, bytes) else None
         return None
+
+    async def headers(self) -> Mapping[str, Any]:
+        return dict(tuple(await self.call.initial_metadata() or ()))
 
     def send(self, request: Message) -> None:
         self._requests.put_nowait(request)

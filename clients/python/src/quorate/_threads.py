@@ -7,7 +7,7 @@ import socket
 import threading
 import time
 import weakref
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, cast
 
@@ -79,6 +79,9 @@ class _Stream(grpc.UnaryStreamClientInterceptor, grpc.StreamStreamClientIntercep
     async def read(self) -> bytes | None:
         with self._channel.using():
             return next(self.responses, None)
+
+    async def headers(self) -> Mapping[str, Any]:
+        return dict(self._call.initial_metadata() or ()) if self._call is not None else {}
 
     def send(self, request: Message) -> None:
         self._requests.put(request)

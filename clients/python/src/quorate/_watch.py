@@ -11,7 +11,7 @@ from ._link import Stream
 from ._namespace import qualified, relative
 from ._proto.mvcc_pb2 import Event
 from ._proto.watch_pb2 import WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse
-from ._retry import MAX_BACKOFF, MAX_LOGINS, MIN_BACKOFF, REQUIRE_LEADER, Deadline, deadline_for
+from ._retry import MAX_BACKOFF, MAX_LOGINS, MAX_REPLICA_BACKOFF, MIN_BACKOFF, REQUIRE_LEADER, Deadline, deadline_for
 from ._runtime import log, on_drop
 from ._store import Store
 
@@ -28,7 +28,7 @@ class Feed:
         self._request.progress_notify = True  # Keeps the resume point of a quiet watch ahead of compaction.
         self._closed = self._connection.runtime.signal()
         self._open: tuple[Route, Stream] | None = None
-        self._cluster, self._logins, self._backoff = 0, 0, MIN_BACKOFF
+        self._origin, self._logins, self._backoff = 0, 0, MIN_BACKOFF
 
     @property
     def is_closed(self) -> bool:
@@ -51,7 +51,7 @@ class Feed:
                 if current is None:
                     await self._connect(deadline)
                 elif (data := await current[1].read(deadline.timeout)) is not None:
-                    return self._accept(WatchResponse.FromString(data))
+                    return self._accept(WatchResponse.FromString(data), current[1])
             except (RpcFailure, QuorateError) as failure:
                 if not self.is_closed and self._open is current:
                     await self._recover(classify(failure), deadline)
@@ -79,16 +79,21 @@ class Feed:
         if error.reason not in TRANSIENT and not (has_new_login and self._logins <= MAX_LOGINS):
             raise with_outcome(error, Outcome.NOT_APPLIED) from None
         log.debug("resuming a watch after %s", error.reason.name)
+        if error.reason is Reason.REPLICA:
+            self._backoff, self._logins = min(self._backoff, MAX_REPLICA_BACKOFF), 0
         backoff, self._backoff = self._backoff, min(2 * self._backoff, MAX_BACKOFF)
         await self._connection.pause(min(backoff, deadline.left))
 
-    def _accept(self, response: WatchResponse) -> WatchResponse:
+    def _accept(self, response: WatchResponse, stream: Stream) -> WatchResponse:
         if response.canceled:
             raise _cancellation(response)
         if response.created:
-            if self._cluster not in (0, response.header.cluster_id):
+            # A replica, and a cluster that a switchover has promoted, continue the history of the cluster named here.
+            named = (stream.headers or {}).get("quorate-origin")
+            origin = int(named, 16) if named else response.header.cluster_id
+            if self._origin not in (0, origin):
                 raise NotAppliedError(Reason.RESTORED, "the cluster was replaced: read the keys and watch again")
-            self._cluster, self._logins, self._backoff = response.header.cluster_id, 0, MIN_BACKOFF
+            self._origin, self._logins, self._backoff = origin, 0, MIN_BACKOFF
             self.error = None
         if response.events:
             self._request.start_revision = response.events[-1].kv.mod_revision + 1

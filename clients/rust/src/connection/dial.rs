@@ -18,7 +18,7 @@ use tokio_rustls::TlsConnector;
 use tonic::body::Body;
 
 use super::probe::QuorumProbe;
-use crate::config::{LoadedConfig, url};
+use crate::config::{LoadedConfig, socket_path, url};
 use crate::{ClientConfig, Error, Outcome, Reason, Result};
 
 /// How long an endpoint or address may be silent before the next one is tried in parallel.
@@ -116,6 +116,10 @@ async fn one(
     round: usize,
     probe: Option<&QuorumProbe>,
 ) -> Result<http2::SendRequest<Body>> {
+    if socket_path(endpoint).is_some() {
+        // `open_socket` ignores the address of a Unix socket.
+        return any_address(options, endpoint, tls, vec![SocketAddr::from(([0, 0, 0, 0], 0))], probe).await;
+    }
     let resolved = lookup_host((host(endpoint), endpoint.port_u16().unwrap_or_default())).await;
     let mut addresses: Vec<SocketAddr> = resolved.map_err(unavailable)?.collect();
     let first = round % addresses.len().max(1);
@@ -194,15 +198,36 @@ async fn open_socket(
     tls: Option<&TlsConnector>,
     address: SocketAddr,
 ) -> Result<Box<dyn Socket>> {
-    let socket = TcpStream::connect(address).await.map_err(unavailable)?;
-    socket.set_nodelay(true).map_err(unavailable)?;
-    let Some(tls) = tls else { return Ok(Box::new(socket)) };
-    let name = options.server_name.as_deref().unwrap_or_else(|| host(endpoint));
+    let path = socket_path(endpoint);
+    let socket: Box<dyn Socket> = if let Some(path) = &path {
+        connect_unix(path).await?
+    } else {
+        let socket = TcpStream::connect(address).await.map_err(unavailable)?;
+        socket.set_nodelay(true).map_err(unavailable)?;
+        Box::new(socket)
+    };
+    let Some(tls) = tls else { return Ok(socket) };
+    // As in etcd, a socket file named HOST:PORT is verified as HOST.
+    let socket_host = path.as_deref().map(|path| {
+        let file = path.rsplit('/').next().unwrap_or(path);
+        file.rsplit_once(':').map_or("localhost", |(host, _)| host)
+    });
+    let name = options.server_name.as_deref().or(socket_host).unwrap_or_else(|| host(endpoint));
     let name = ServerName::try_from(name.to_owned())
         .map_err(|_| Error::configuration(format!("TLS server name {name:?} is not a host name or IP address")))?;
     let mut socket = tls.connect(name, socket).await.map_err(|error| tls_failure(&error))?;
     socket.flush().await.map_err(unavailable)?;
     Ok(Box::new(socket))
+}
+
+#[cfg(unix)]
+async fn connect_unix(path: &str) -> Result<Box<dyn Socket>> {
+    Ok(Box::new(tokio::net::UnixStream::connect(path).await.map_err(unavailable)?))
+}
+
+#[cfg(not(unix))]
+async fn connect_unix(_: &str) -> Result<Box<dyn Socket>> {
+    Err(Error::configuration("this platform has no Unix sockets; use http:// or https://"))
 }
 
 async fn handshake(

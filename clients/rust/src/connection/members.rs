@@ -1,6 +1,7 @@
 //! Chooses the member for each call and authenticates it.
 
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -31,6 +32,8 @@ pub(super) struct MemberSelector {
     token: Mutex<Option<AuthToken>>,
     /// The next endpoint to try. Held while connecting or logging in.
     next: tokio::sync::Mutex<usize>,
+    /// How long a call is retried while only replica clusters answer it.
+    pub primary_wait: Mutex<Duration>,
 }
 
 impl MemberSelector {
@@ -43,6 +46,7 @@ impl MemberSelector {
             link: watch::Sender::new(None),
             token: Mutex::new(None),
             next: next.into(),
+            primary_wait: Mutex::new(Duration::MAX),
         });
         members.adopt(link);
         // Report a wrong password now. If there is no leader, the first call logs in.

@@ -10,6 +10,7 @@ mod unary;
 use std::fmt;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -23,7 +24,7 @@ use tower::{BoxError, Layer, Service, ServiceExt};
 pub use self::isolation::Isolation;
 use self::members::MemberSelector;
 pub(crate) use self::unary::UnaryCall;
-use crate::{ClientConfig, Result};
+use crate::{ClientConfig, Result, locked};
 
 /// An authenticated channel to a cluster, for use with any generated stub. Clones share one socket.
 ///
@@ -78,6 +79,18 @@ impl Connection {
         if let Some(members) = self.members() {
             members.fail_over();
         }
+    }
+
+    /// Limits how long a call is retried while only replica clusters answer it. It then fails with
+    /// [`Reason::Replica`](crate::Reason::Replica). By default, a call waits for a switchover until its timeout.
+    pub fn limit_primary_wait(&self, limit: Duration) {
+        if let Some(members) = self.members() {
+            *locked(&members.primary_wait) = limit;
+        }
+    }
+
+    pub(crate) fn primary_wait(&self) -> Duration {
+        self.members().map_or(Duration::MAX, |members| *locked(&members.primary_wait))
     }
 
     /// Reads the credentials and logs in before the next call. Use it if a stream reports an invalid token in a message.
