@@ -8,19 +8,21 @@ use clap::{CommandFactory, Parser, Subcommand};
 use quorate_client::Outcome;
 use serde_json::json;
 
+use crate::accounting::{DuArgs, TopArgs};
 use crate::changes::archive::{ReadArchiveArgs, RemoteArchive};
 use crate::invocation::Invocation;
 use crate::output::{FormatParser, OutputFailed};
+use crate::replica::{FollowError, ReplicaCommand};
 use crate::undo::PartlyUndone;
 use crate::usage::UsageError;
 use crate::{
-    ConnectionArgs, KeyHistoryArgs, OutputFormat, UndoArgs, backup, check_history, cluster, kv, lease, lock, register,
-    settings, tx, watch,
+    ConnectionArgs, KeyHistoryArgs, MigrateArgs, OutputFormat, UndoArgs, backup, check_history, cluster, kv, lease,
+    lock, register, settings, tx, watch,
 };
 
 const EXIT_USAGE: u8 = 2;
 pub(crate) const EXIT_UNKNOWN: u8 = 3;
-const EXIT_APPLIED: u8 = 4;
+pub(crate) const EXIT_APPLIED: u8 = 4;
 const EXIT_PARTLY_UNDONE: u8 = 5;
 
 const HELP: &str = "\
@@ -32,7 +34,7 @@ Exit status:
   4  the request was applied, but its replication policy was not met, its result was lost,
      or a participant had not applied it when the wait ended
   5  undo wrote only some of the keys
-backup, check-history, and lock or elect with a command have their own statuses.";
+backup, check-history, migrate, and lock or elect with a command have their own statuses.";
 
 /// Read, write and manage a Quorate cluster
 #[derive(Parser, Debug)]
@@ -74,6 +76,10 @@ enum CtlCommand {
     History(Box<KeyHistoryArgs>),
     /// Undo a mistaken write while the cluster serves
     Undo(Box<UndoArgs>),
+    /// Show which prefixes take the most space
+    Du(DuArgs),
+    /// Rank prefixes, keys, users and clients by their recent requests
+    Top(TopArgs),
     /// Read changes from the log archive on behalf of the kubectl plugin
     #[command(hide = true)]
     ReadArchive(Box<ReadArchiveArgs>),
@@ -90,13 +96,23 @@ enum CtlCommand {
     /// Run and resolve transactions across clusters
     #[command(subcommand)]
     Tx(tx::TxCommand),
+    /// Limit what users and prefixes may take, and show who holds what
+    #[command(subcommand)]
+    Quota(Box<crate::quota::QuotaCommand>),
     /// Show and change cluster settings
     Settings(settings::SettingsArgs),
     #[command(flatten)]
     Cluster(cluster::ClusterCommand),
+    /// Serve a read-only web console on loopback, with the credentials of this command
+    Console(Box<crate::console::ConsoleArgs>),
     /// Create, verify and restore backups
     #[command(subcommand)]
     Backup(Box<backup::BackupCommand>),
+    /// Keep a replica of a cluster, and switch over or fail over to it
+    #[command(subcommand)]
+    Replica(Box<ReplicaCommand>),
+    /// Move from a running etcd cluster to this cluster, or back
+    Migrate(Box<MigrateArgs>),
     /// Check a recorded history for consistency violations
     CheckHistory(check_history::HistoryArgs),
     /// Print a shell completion script
@@ -110,6 +126,22 @@ impl Quoratectl {
 
     pub fn undo(args: UndoArgs, connection: ConnectionArgs, write_out: OutputFormat) -> Quoratectl {
         Quoratectl { write_out, connection, command: CtlCommand::Undo(Box::new(args)), remote_archive: None }
+    }
+
+    pub fn du(args: DuArgs, connection: ConnectionArgs, write_out: OutputFormat) -> Quoratectl {
+        Quoratectl { write_out, connection, command: CtlCommand::Du(args), remote_archive: None }
+    }
+
+    pub fn top(args: TopArgs, connection: ConnectionArgs, write_out: OutputFormat) -> Quoratectl {
+        Quoratectl { write_out, connection, command: CtlCommand::Top(args), remote_archive: None }
+    }
+
+    pub fn replica(command: ReplicaCommand, connection: ConnectionArgs, write_out: OutputFormat) -> Quoratectl {
+        Quoratectl { write_out, connection, command: CtlCommand::Replica(Box::new(command)), remote_archive: None }
+    }
+
+    pub fn migrate(args: MigrateArgs, connection: ConnectionArgs, write_out: OutputFormat) -> Quoratectl {
+        Quoratectl { write_out, connection, command: CtlCommand::Migrate(Box::new(args)), remote_archive: None }
     }
 
     /// Runs the command and reports any error on standard error.
@@ -131,15 +163,21 @@ impl CtlCommand {
             CtlCommand::Watch(args) => args.run(invocation).await?,
             CtlCommand::History(args) => Box::pin(args.run(invocation, remote)).await?,
             CtlCommand::Undo(args) => Box::pin(args.run(invocation, remote)).await?,
+            CtlCommand::Du(args) => args.run(invocation).await?,
+            CtlCommand::Top(args) => args.run(invocation).await?,
             CtlCommand::ReadArchive(args) => Box::pin(args.run()).await?,
             CtlCommand::Lease(command) => command.run(invocation).await?,
             CtlCommand::Lock(args) => return args.run(invocation).await,
             CtlCommand::Elect(args) => return args.run(invocation).await,
             CtlCommand::Register(command) => command.run(invocation).await?,
             CtlCommand::Tx(command) => command.run(invocation).await?,
+            CtlCommand::Quota(command) => Box::pin(command.run(invocation)).await?,
             CtlCommand::Settings(args) => args.run(invocation).await?,
             CtlCommand::Cluster(command) => command.run(invocation).await?,
+            CtlCommand::Console(args) => Box::pin(args.run(invocation)).await?,
             CtlCommand::Backup(command) => backup::run(&command, &invocation.connection, invocation.format).await?,
+            CtlCommand::Replica(command) => Box::pin(command.run(invocation)).await?,
+            CtlCommand::Migrate(args) => return Box::pin(args.run(invocation)).await,
             CtlCommand::CheckHistory(args) => return args.run(invocation.format),
             CtlCommand::Completion { shell } => {
                 let mut script = Vec::new();
@@ -168,6 +206,9 @@ fn report(error: &anyhow::Error, format: OutputFormat) -> ExitCode {
         OutputFormat::Json => {
             let outcome = if is_partial { "PARTLY_APPLIED" } else { outcome.as_str() };
             let mut json = json!({"error": format!("{error:#}"), "reason": reason, "outcome": outcome});
+            if let Some(failure) = error.downcast_ref::<FollowError>() {
+                json["reason"] = json!(failure.reason);
+            }
             if let Some(succeeded) = succeeded {
                 json["succeeded"] = succeeded.into();
             }

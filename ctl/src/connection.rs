@@ -12,6 +12,8 @@ use crate::usage::UsageError;
 
 const HEADING: &str = "Connection";
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
+/// Long enough for a switchover, and short enough that a user who addresses a replica cluster by mistake gets a prompt error.
+const PRIMARY_WAIT: Duration = Duration::from_secs(3);
 
 // Values are strings because an empty environment variable counts as unset.
 #[derive(Args, Clone, Default)]
@@ -146,6 +148,7 @@ impl ConnectionArgs {
     pub async fn client(&self) -> Result<Client> {
         let timeout = duration("command-timeout", &self.command_timeout)?;
         let client = Client::from(self.connect().await?);
+        client.connection().limit_primary_wait(timeout.unwrap_or(PRIMARY_WAIT));
         Ok(timeout.map(|timeout| client.with_timeout(timeout)).unwrap_or(client))
     }
 }

@@ -19,6 +19,8 @@ pub enum FailureReason {
     AmbiguousHistory,
     TargetOutsideWindow,
     LogGap,
+    /// The cluster's log does not continue a reader's position, because the cluster was restored or has lost entries.
+    LogDiverged,
     StorageUnreachable,
     AccessDenied,
     /// The archiver may not delete expired objects. Unlike after `AccessDenied`, archiving continues.

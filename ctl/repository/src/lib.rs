@@ -26,7 +26,10 @@ mod service;
 mod store;
 mod verify;
 
-pub use archive::{ArchiveOptions, Archiver, ArchiverStatus, BackupScan, CutCluster, ReplayedBackup, save_cut};
+pub use archive::{
+    ArchiveOptions, ArchiveReader, ArchiveSource, ArchivedBase, Archiver, ArchiverStatus, BackupScan, BaseDownload,
+    CutCluster, ReplayedBackup, save_cut,
+};
 pub use error::{FailureReason, RepositoryError, Result};
 pub use inventory::{BackupHealth, Inventory, StoredBackup};
 pub use manifest::{BackupManifest, BackupName, HistoryId};

@@ -1,6 +1,6 @@
 //! The `backup archive` command, which archives the log continuously.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Result;
@@ -10,11 +10,11 @@ use axum::{Json, Router};
 use quorate_process::note;
 use quorate_repository::FailureReason::{Interrupted, InvalidConfiguration};
 use quorate_repository::{ArchiveOptions, Archiver};
-use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::job::BackupJobArgs;
 use super::report::CommandReport;
+use crate::status_listener::serve_status;
 use crate::{ConnectionArgs, OutputFormat};
 
 #[derive(clap::Args, Debug)]
@@ -26,20 +26,6 @@ pub struct ArchiveLogArgs {
     listen_status: Option<SocketAddr>,
     #[command(flatten)]
     job: BackupJobArgs,
-}
-
-/// As with a member's listeners, 0.0.0.0 includes IPv6. The IPv6 socket usually accepts both address families, so the second bind may
-/// fail.
-async fn listen(address: SocketAddr) -> std::io::Result<Vec<TcpListener>> {
-    let mut listeners = Vec::new();
-    if address.ip() == Ipv4Addr::UNSPECIFIED {
-        listeners.extend(TcpListener::bind((Ipv6Addr::UNSPECIFIED, address.port())).await);
-    }
-    match TcpListener::bind(address).await {
-        Err(error) if listeners.is_empty() => return Err(error),
-        bound => listeners.extend(bound),
-    }
-    Ok(listeners)
 }
 
 impl ArchiveLogArgs {
@@ -55,17 +41,12 @@ impl ArchiveLogArgs {
         config.urls().map_err(|error| InvalidConfiguration.error(error.to_string()))?;
         let archiver = Arc::new(Archiver::new(self.job.repository.open()?, config, self.options, note));
         if let Some(address) = self.listen_status {
-            let unusable = |error| {
-                InvalidConfiguration.error(format!("--listen-status {address}: {error}; choose another address"))
-            };
-            let listeners = listen(address).await.map_err(unusable)?;
             let routes = Router::new()
                 .route("/status", get(async |archiver: State<Arc<Archiver>>| Json(archiver.status())))
                 .route("/backups", get(async |archiver: State<Arc<Archiver>>| Json(archiver.backups())))
                 .route("/metrics", get(async |archiver: State<Arc<Archiver>>| archiver.status().metrics()));
-            for listener in listeners {
-                tokio::spawn(axum::serve(listener, routes.clone().with_state(archiver.clone())).into_future());
-            }
+            let serving = serve_status(address, routes.with_state(archiver.clone())).await;
+            serving.map_err(|message| InvalidConfiguration.error(message))?;
         }
         let stop = async {
             tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }

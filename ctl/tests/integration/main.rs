@@ -3,3 +3,4 @@
 mod archive;
 mod backup;
 mod quoratectl;
+mod replica;

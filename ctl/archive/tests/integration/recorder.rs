@@ -43,7 +43,15 @@ impl LogRecorder {
     pub fn mark(&self, index: usize) -> LogMark {
         let (state, index) = (&self.states[index], index as u64);
         let (revision, state_hash) = (state.revision(), state.state_hash());
-        LogMark { index, term: 1, revision, state_hash, committed_us: index * SECOND, complete_us: index * SECOND }
+        LogMark {
+            index,
+            term: 1,
+            revision,
+            state_hash,
+            committed_us: index * SECOND,
+            complete_us: index * SECOND,
+            data_hash: 0,
+        }
     }
 
     pub fn segment(&self, after: usize, last: usize) -> LogSegment {

@@ -7,6 +7,7 @@ mod cut;
 mod folder;
 mod maintenance;
 mod readable;
+mod reader;
 mod replay;
 mod retention;
 mod scan;
@@ -22,7 +23,9 @@ use crate::error::{FailureReason, RepositoryError};
 
 pub use archiver::{ArchiveOptions, Archiver};
 pub use cut::{CutCluster, save_cut};
+pub use reader::{ArchiveReader, ArchivedBase};
 pub use replay::ReplayedBackup;
+pub use source::{ArchiveSource, BaseDownload};
 pub use status::{ArchiverStatus, BackupScan};
 
 impl From<ArchiveError> for RepositoryError {

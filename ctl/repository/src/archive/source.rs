@@ -23,7 +23,9 @@ use tonic::{Code, Status, Streaming};
 
 use super::clock::ClockGuard;
 use super::locked;
-use crate::error::FailureReason::{AccessDenied, ClusterUnavailable, InvalidConfiguration, LogGap, Unsupported};
+use crate::error::FailureReason::{
+    AccessDenied, ClusterUnavailable, InvalidConfiguration, LogDiverged, LogGap, Unsupported,
+};
 use crate::error::{RepositoryError, Result};
 use crate::manifest::HistoryId;
 
@@ -34,15 +36,16 @@ const STRAGGLER_WAIT: Duration = Duration::from_millis(250);
 const BULK_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
-pub(super) struct ArchiveSource {
-    pub clock: ClockGuard,
+pub struct ArchiveSource {
+    pub(super) clock: ClockGuard,
     config: ClientConfig,
     connections: Mutex<BTreeMap<String, Connection>>,
     /// The members that answered the last survey. The leader is first, because it learns of commits first.
     responsive: Mutex<Vec<String>>,
 }
 
-pub(super) struct BaseDownload {
+#[derive(Debug)]
+pub struct BaseDownload {
     pub mark: LogMark,
     messages: Streaming<ArchiveSnapshotResponse>,
     position: RunPosition,
@@ -57,7 +60,8 @@ fn of_client(error: &quorate_client::Error) -> RepositoryError {
         (Reason::Unsupported, _) => Unsupported.error(format!(
             "reading the log needs release 0.3 and cluster version 0.2 or later: finish the upgrade ({error})"
         )),
-        (_, Code::OutOfRange | Code::Aborted) => LogGap.error(error.message()),
+        (_, Code::OutOfRange) => LogGap.error(error.message()),
+        (_, Code::Aborted) => LogDiverged.error(error.message()),
         _ => ClusterUnavailable.error(error.to_string()),
     }
 }
@@ -174,21 +178,34 @@ impl ArchiveSource {
         self.client(&url).await
     }
 
-    /// Passes the entries after `after` to `receive`, possibly with repeats, until the log ends or `receive` breaks.
-    /// Fails with `LogGap` only if no responsive member can continue from there.
-    pub async fn read_log(
+    /// Like [`ArchiveSource::read_entries`], but reports a diverged log as `LogGap`, because both end a timeline.
+    pub(super) async fn read_log(
+        &self,
+        history: HistoryId,
+        after: LogMark,
+        message_timeout: Duration,
+        receive: impl FnMut(ReadLogResponse) -> Result<ControlFlow<()>>,
+    ) -> Result<ControlFlow<()>> {
+        let result = self.read_entries(history, after, message_timeout, receive).await;
+        result.map_err(|error| if error.reason == LogDiverged { LogGap.error(error.message) } else { error })
+    }
+
+    /// Passes the entries after `after` to `receive`, possibly with repeats, until the log ends or `receive` breaks. It reads from the
+    /// members that answered the last survey, and fails with `LogGap` or `LogDiverged` only if none of them can continue from there.
+    pub async fn read_entries(
         &self,
         history: HistoryId,
         mut after: LogMark,
-        patience: Duration,
+        message_timeout: Duration,
         mut receive: impl FnMut(ReadLogResponse) -> Result<ControlFlow<()>>,
     ) -> Result<ControlFlow<()>> {
         let (urls, mut result) = (locked(&self.responsive).clone(), Err(incomplete()));
         for url in urls {
             let reading = async {
                 let request = ReadLogRequest { history: wire(history), after: Some(after) };
-                let mut messages = within(patience, self.client(&url).await?.read_log(request)).await?.into_inner();
-                while let Some(mut message) = within(patience, messages.message()).await? {
+                let mut messages =
+                    within(message_timeout, self.client(&url).await?.read_log(request)).await?.into_inner();
+                while let Some(mut message) = within(message_timeout, messages.message()).await? {
                     message.marks.iter_mut().for_each(|mark| *mark = ClockGuard::limit_mark(*mark));
                     after = message.marks.last().copied().unwrap_or(after);
                     if receive(message)?.is_break() {
@@ -198,7 +215,7 @@ impl ArchiveSource {
                 Ok(ControlFlow::Continue(()))
             };
             result = reading.await.map_err(|error: RepositoryError| error.about(&url));
-            if !result.as_ref().is_err_and(|error| error.reason == LogGap) {
+            if !result.as_ref().is_err_and(|error| matches!(error.reason, LogGap | LogDiverged)) {
                 break;
             }
         }

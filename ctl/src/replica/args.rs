@@ -1,0 +1,97 @@
+//! The flags that name the other cluster. The ordinary connection flags name the cluster that follows it.
+
+use anyhow::Result;
+use clap::Args;
+use quorate_client::ClientConfig;
+
+use crate::ConnectionArgs;
+use crate::usage::UsageError;
+
+const HEADING: &str = "Source cluster";
+
+#[derive(Args, Clone, Default)]
+pub struct SourceArgs {
+    /// Client URLs of the source, comma-separated
+    #[arg(long, help_heading = HEADING, env = "QUORATE_SOURCE_ENDPOINTS", value_name = "URLS", value_delimiter = ',')]
+    source_endpoints: Vec<String>,
+    /// Directory with any of the files endpoints, ca.crt, tls.crt, tls.key, username and password for the source
+    #[arg(long, help_heading = HEADING, env = "QUORATE_SOURCE_SECRET_DIR", value_name = "DIRECTORY")]
+    source_secret_dir: Option<String>,
+    /// CA certificates of the source in PEM format [default: the system's]
+    #[arg(long, help_heading = HEADING, env = "QUORATE_SOURCE_CACERT", value_name = "FILE")]
+    source_cacert: Option<String>,
+    /// Client certificate for the source in PEM format
+    #[arg(long, help_heading = HEADING, env = "QUORATE_SOURCE_CERT", value_name = "FILE")]
+    source_cert: Option<String>,
+    /// Private key of --source-cert
+    #[arg(long, help_heading = HEADING, env = "QUORATE_SOURCE_KEY", value_name = "FILE")]
+    source_key: Option<String>,
+    /// Name to expect in the source's certificates [default: the endpoint's host]
+    #[arg(long, help_heading = HEADING, env = "QUORATE_SOURCE_TLS_SERVER_NAME", value_name = "NAME")]
+    source_tls_server_name: Option<String>,
+    /// User of the source with the root role
+    #[arg(long, help_heading = HEADING, env = "QUORATE_SOURCE_USER", hide_env_values = true, value_name = "NAME[:PASSWORD]")]
+    source_user: Option<String>,
+    /// Password of --source-user
+    #[arg(long, help_heading = HEADING, env = "QUORATE_SOURCE_PASSWORD", hide_env_values = true, value_name = "PASSWORD")]
+    source_password: Option<String>,
+    /// Takes the place of the flags. The kubectl plugin builds it from a Secret.
+    #[arg(skip)]
+    prepared: Option<Box<ConnectionArgs>>,
+}
+
+impl From<ConnectionArgs> for SourceArgs {
+    fn from(connection: ConnectionArgs) -> SourceArgs {
+        SourceArgs { prepared: Some(Box::new(connection)), ..SourceArgs::default() }
+    }
+}
+
+impl SourceArgs {
+    pub fn is_given(&self) -> bool {
+        self.prepared.is_some()
+            || self.source_endpoints.iter().chain(&self.source_secret_dir).any(|text| !text.is_empty())
+    }
+
+    /// Validates the flags and reads the files that they name. Unlike the connection flags, they have no default endpoint.
+    pub fn config(&self) -> Result<ClientConfig> {
+        if !self.is_given() {
+            return Err(UsageError::new("the source is missing: set --source-endpoints or --source-secret-dir").into());
+        }
+        let connection = self.prepared.as_deref().cloned().unwrap_or_else(|| ConnectionArgs {
+            endpoints: self.source_endpoints.clone(),
+            secret_dir: self.source_secret_dir.clone(),
+            cacert: self.source_cacert.clone(),
+            cert: self.source_cert.clone(),
+            key: self.source_key.clone(),
+            tls_server_name: self.source_tls_server_name.clone(),
+            user: self.source_user.clone(),
+            password: self.source_password.clone(),
+            ..ConnectionArgs::default()
+        });
+        // `ConnectionArgs::config` falls back to QUORATE_ENDPOINTS, which names the other cluster.
+        let endpoints = connection.endpoints.iter().filter(|url| !url.is_empty()).cloned().collect();
+        let config = ClientConfig { endpoints, ..connection.config()? };
+        config.urls().map_err(|error| UsageError::new(format!("source: {error}")))?;
+        Ok(config)
+    }
+}
+
+/// Returns the configuration of the cluster that follows `source`. If it has no credentials, it gets the source's user name and
+/// password, because a replica has the users of its source.
+pub(crate) fn replica_config(connection: &ConnectionArgs, source: Option<&ClientConfig>) -> Result<ClientConfig> {
+    let mut config = connection.config()?;
+    config.urls().map_err(UsageError::new)?;
+    let has_credentials = config.username.is_some() || config.cert.is_some() || config.secret_dir.is_some();
+    if let Some(source) =
+        source.filter(|source| !has_credentials && source.username.is_some() && source.password.is_some())
+    {
+        (config.username, config.password) = (source.username.clone(), source.password.clone());
+    }
+    Ok(config)
+}
+
+impl std::fmt::Debug for SourceArgs {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SourceArgs").field("endpoints", &self.source_endpoints).finish_non_exhaustive()
+    }
+}

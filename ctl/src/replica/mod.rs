@@ -1,0 +1,86 @@
+//! `quoratectl replica`: keeps a read-only copy of a cluster, and moves the primary role between clusters.
+//!
+//! A member links no client, so a follower process reads the source and calls the replica's `Replica` service. The replica stores all
+//! state and checks every step. A follower or a command can therefore be killed, repeated or run twice at once.
+
+mod args;
+mod decide;
+mod failure;
+mod follow;
+mod pending;
+mod progress;
+mod report;
+mod roles;
+mod seed;
+mod service;
+mod source;
+mod stream;
+mod switchover;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use anyhow::Result;
+use clap::Subcommand;
+
+use crate::ConnectionArgs;
+use crate::invocation::Invocation;
+
+pub use args::SourceArgs;
+pub(crate) use args::replica_config;
+pub use failure::{FollowError, FollowReason};
+pub use progress::{FollowerPhase, FollowerStatus, Progress, SourceSummary};
+pub use roles::FailoverArgs;
+pub(crate) use seed::upload_seed;
+pub(crate) use service::{ReplicaCall, replica_status};
+pub use switchover::SwitchoverArgs;
+
+#[derive(Subcommand, Debug)]
+pub enum ReplicaCommand {
+    /// Make an empty cluster a replica of a cluster or a log archive, and keep it current
+    Follow(Box<follow::FollowArgs>),
+    /// Show the role of the cluster, and the lag of a replica
+    Status,
+    /// Make this replica the primary and its source a replica, without losing a write
+    Switchover(Box<SwitchoverArgs>),
+    /// Stop the writes of this primary for a switchover, and print the token
+    Demote(roles::DemoteArgs),
+    /// Make this replica the primary once it has every write of its demoted source
+    Promote(roles::PromoteArgs),
+    /// Make this replica give up a token, and print the receipt with which its source can resume
+    Decline(roles::DeclineArgs),
+    /// Make a demoted cluster, or a replica that has no data yet, the primary again
+    Resume(roles::ResumeArgs),
+    /// Make this replica the primary without its source, which can lose writes
+    Failover(FailoverArgs),
+}
+
+impl ReplicaCommand {
+    pub fn switchover(source: ConnectionArgs) -> ReplicaCommand {
+        ReplicaCommand::Switchover(Box::new(SourceArgs::from(source).into()))
+    }
+
+    pub(crate) async fn run(&self, invocation: &Invocation) -> Result<()> {
+        match self {
+            ReplicaCommand::Follow(args) => args.run(&invocation.connection).await,
+            ReplicaCommand::Status => {
+                let status = replica_status(invocation.client().await?).await?;
+                invocation.print(report::status_lines(&status), report::status_json(&status))
+            }
+            ReplicaCommand::Switchover(args) => args.run(invocation).await,
+            ReplicaCommand::Demote(args) => args.run(invocation).await,
+            ReplicaCommand::Promote(args) => args.run(invocation).await,
+            ReplicaCommand::Decline(args) => args.run(invocation).await,
+            ReplicaCommand::Resume(args) => args.run(invocation).await,
+            ReplicaCommand::Failover(args) => args.run(invocation).await,
+        }
+    }
+}
+
+/// Ignores poisoning, because a panic ends the process.
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn unix_us() -> u64 {
+    jiff::Timestamp::now().as_microsecond().try_into().unwrap_or_default()
+}

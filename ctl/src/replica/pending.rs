@@ -1,0 +1,192 @@
+//! The entries that a follower has read from the source but not yet applied to the replica.
+
+use std::collections::VecDeque;
+
+use quorate_proto::quorate::v1::{CommittedEntry, LogMark, ReplicaPosition};
+
+use super::failure::{FollowError, FollowReason};
+
+/// The follower stops reading when it holds this much.
+const BUFFER_BYTES: usize = 128 << 20;
+/// A batch ends with the entry that brings it to this size.
+const BATCH_BYTES: usize = 1 << 20;
+
+#[derive(Debug)]
+pub(super) struct PendingLog {
+    /// The position of the replica. The entries follow it without a gap.
+    position: ReplicaPosition,
+    entries: VecDeque<CommittedEntry>,
+    /// Ascending, from `position` to the last entry.
+    marks: VecDeque<LogMark>,
+    bytes: usize,
+    /// The last index whose data hash is known, and that hash.
+    last_hash: (u64, u64),
+}
+
+#[derive(Debug)]
+pub(super) struct LogBatch {
+    pub after: ReplicaPosition,
+    pub entries: Vec<CommittedEntry>,
+    /// The last mark within the batch. Its hash covers all earlier entries, so the replica needs no other mark.
+    pub mark: Option<LogMark>,
+}
+
+fn memory_of(entry: &CommittedEntry) -> usize {
+    entry.proposal.len() + size_of::<CommittedEntry>() + size_of::<LogMark>()
+}
+
+impl PendingLog {
+    /// `data_hash` is that of the replica at `position`.
+    pub fn after(position: ReplicaPosition, data_hash: u64) -> PendingLog {
+        PendingLog {
+            position,
+            entries: VecDeque::new(),
+            marks: VecDeque::new(),
+            bytes: 0,
+            last_hash: (position.index, data_hash),
+        }
+    }
+
+    /// The position after which the follower reads next.
+    pub fn end(&self) -> ReplicaPosition {
+        self.entries.back().map_or(self.position, |entry| ReplicaPosition { index: entry.index, term: entry.term })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// A delayed follower can release entries only up to a mark, so the buffer is not full before it has one.
+    pub fn is_full(&self) -> bool {
+        self.bytes >= BUFFER_BYTES && self.marks.back().is_some_and(|mark| mark.index > self.position.index)
+    }
+
+    /// Appends what the source has sent, without the entries and marks that are already known.
+    pub fn push(&mut self, entries: Vec<CommittedEntry>, marks: &[LogMark]) -> Result<(), FollowError> {
+        // A source that was rolled back can reach the same index and term again. Its entries must not reach the replica's data.
+        let (index, hash) = self.last_hash;
+        if marks.iter().any(|mark| mark.index == index && mark.data_hash != hash) {
+            return Err(FollowReason::Diverged.error(format!("the source has other data at log entry {index}")));
+        }
+        for entry in entries {
+            let end = self.end();
+            if entry.index > end.index + 1 {
+                return Err(FollowReason::LogGap.error(format!("the source did not send log entry {}", end.index + 1)));
+            } else if entry.index == end.index && entry.term != end.term {
+                return Err(FollowReason::Diverged.error(format!("the source's log differs at entry {}", end.index)));
+            } else if entry.index > end.index {
+                self.bytes += memory_of(&entry);
+                self.entries.push_back(entry);
+            }
+        }
+        let known = self.position.index..=self.end().index;
+        for mark in marks.iter().filter(|mark| known.contains(&mark.index)) {
+            match self.marks.back_mut() {
+                Some(last) if last.index > mark.index => {}
+                Some(last) if last.index == mark.index => {
+                    last.committed_us = last.committed_us.min(mark.committed_us);
+                    last.complete_us = last.complete_us.max(mark.complete_us);
+                }
+                _ => {
+                    self.marks.push_back(*mark);
+                    self.last_hash = (mark.index, mark.data_hash);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the next entries. If `committed_by_us` is set, it returns only entries that were certainly committed by that time.
+    pub fn next_batch(&self, committed_by_us: Option<u64>) -> LogBatch {
+        let last_mark = |count: usize| count.checked_sub(1).map(|last| self.marks[last]);
+        let released = committed_by_us.map_or(u64::MAX, |time_us| {
+            let is_due = |mark: &LogMark| mark.index == self.position.index || mark.committed_us <= time_us;
+            last_mark(self.marks.partition_point(is_due)).map_or(0, |mark| mark.index)
+        });
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        for entry in self.entries.iter().take_while(|entry| entry.index <= released) {
+            bytes += memory_of(entry);
+            entries.push(entry.clone());
+            if bytes >= BATCH_BYTES {
+                break;
+            }
+        }
+        let end = self.position.index + entries.len() as u64;
+        LogBatch {
+            after: self.position,
+            entries,
+            mark: last_mark(self.marks.partition_point(|mark| mark.index <= end)),
+        }
+    }
+
+    /// Discards the first `count` entries, which the replica has accepted.
+    pub fn acknowledge(&mut self, count: usize) {
+        for entry in self.entries.drain(..count) {
+            self.bytes -= memory_of(&entry);
+            self.position = ReplicaPosition { index: entry.index, term: entry.term };
+        }
+        let applied = self.marks.partition_point(|mark| mark.index < self.position.index);
+        self.marks.drain(..applied);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entries(indexes: std::ops::RangeInclusive<u64>, bytes: usize) -> Vec<CommittedEntry> {
+        let proposal = bytes::Bytes::from(vec![0; bytes]);
+        indexes.map(|index| CommittedEntry { index, term: 1, proposal: proposal.clone() }).collect()
+    }
+
+    fn mark(index: u64, time_us: u64) -> LogMark {
+        LogMark { index, term: 1, committed_us: time_us, complete_us: time_us, ..LogMark::default() }
+    }
+
+    fn log() -> PendingLog {
+        PendingLog::after(ReplicaPosition { index: 10, term: 1 }, 0)
+    }
+
+    /// Applies the next batch, and returns its length and the index of its mark.
+    fn apply(log: &mut PendingLog, committed_by_us: Option<u64>) -> (usize, Option<u64>) {
+        let batch = log.next_batch(committed_by_us);
+        log.acknowledge(batch.entries.len());
+        (batch.entries.len(), batch.mark.map(|mark| mark.index))
+    }
+
+    #[test]
+    fn overlaps_are_skipped_but_gaps_and_other_histories_are_errors() {
+        let mut log = log();
+        log.push(entries(5..=12, 1), &[mark(7, 1), mark(12, 2)]).unwrap();
+        log.push(entries(11..=13, 1), &[mark(12, 3)]).unwrap();
+        assert_eq!(log.push(entries(15..=15, 1), &[]).unwrap_err().reason, FollowReason::LogGap);
+        let other = CommittedEntry { index: 13, term: 2, ..CommittedEntry::default() };
+        assert_eq!(log.push(vec![other], &[]).unwrap_err().reason, FollowReason::Diverged);
+        let rolled_back = log.push(entries(14..=14, 1), &[LogMark { data_hash: 7, ..mark(12, 4) }]);
+        assert_eq!(rolled_back.unwrap_err().reason, FollowReason::Diverged);
+        assert_eq!(apply(&mut log, None), (3, Some(12)));
+    }
+
+    #[test]
+    fn a_delay_releases_an_entry_only_when_a_later_mark_is_old_enough() {
+        let mut log = log();
+        log.push(entries(11..=15, 1), &[mark(12, 100), mark(14, 200)]).unwrap();
+        // A member that has restarted reports the current time for an old entry.
+        log.push(Vec::new(), &[mark(14, 900)]).unwrap();
+        assert_eq!(apply(&mut log, Some(99)), (0, None));
+        assert_eq!(apply(&mut log, Some(199)), (2, Some(12)));
+        assert_eq!(apply(&mut log, Some(200)), (2, Some(14)));
+        assert_eq!(apply(&mut log, Some(u64::MAX)), (0, Some(14)));
+    }
+
+    #[test]
+    fn batches_and_the_buffer_are_bounded() {
+        let mut log = log();
+        log.push(entries(11..=266, BATCH_BYTES / 2), &[]).unwrap();
+        assert!(!log.is_full(), "a delayed follower could never empty a full buffer without a mark");
+        log.push(Vec::new(), &[mark(266, 1)]).unwrap();
+        assert!(log.is_full());
+        assert_eq!(apply(&mut log, None), (2, None));
+        assert!(!log.is_full());
+    }
+}

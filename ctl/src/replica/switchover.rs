@@ -1,0 +1,223 @@
+//! `replica switchover`, which moves the primary role to a replica without losing a write.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, bail};
+use clap::Args;
+use quorate_client::{Client, Outcome};
+use quorate_proto::quorate::v1::replica_status::Role;
+use quorate_proto::quorate::v1::{
+    ReplicaDeclineRequest, ReplicaFollowRequest, ReplicaPosition, ReplicaResumeRequest, ReplicaStatus,
+};
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::args::{SourceArgs, replica_config};
+use super::decide::{SwitchoverStep, switchover_step};
+use super::failure::FollowError;
+use super::pending::PendingLog;
+use super::progress::{FollowerPhase, Progress};
+use super::roles::{RETRY_INTERVAL, demote, promote};
+use super::service::{Refusal, ReplicaCall, connect, identity, replica_status};
+use super::source::{LogSource, SourceCluster, display_name};
+use super::stream::{LogStream, StreamTiming};
+use crate::invocation::Invocation;
+use crate::output::hex;
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The source is demoted only when the replica's lag is below this, which keeps the pause of writes short.
+const LAG_MAX_SECONDS: f64 = 1.0;
+
+#[derive(Args, Debug)]
+pub struct SwitchoverArgs {
+    /// Switch over although the source has registers, which are not replicated
+    #[arg(long)]
+    pub leave_registers: bool,
+    /// Limit for catching up, and again for the pause of writes. The switchover is then cancelled
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = quorate_duration::parse)]
+    pub timeout: Duration,
+    /// Cancel an interrupted switchover, so that the source is the primary again
+    #[arg(long, conflicts_with = "leave_registers")]
+    pub cancel: bool,
+    #[command(flatten)]
+    pub source: SourceArgs,
+}
+
+impl From<SourceArgs> for SwitchoverArgs {
+    fn from(source: SourceArgs) -> SwitchoverArgs {
+        SwitchoverArgs { leave_registers: false, timeout: DEFAULT_TIMEOUT, cancel: false, source }
+    }
+}
+
+struct Switchover<'a> {
+    args: &'a SwitchoverArgs,
+    log: LogSource,
+    source: Client,
+    successor: Client,
+    /// Whether the source may still execute a demotion whose response has not arrived.
+    is_demotion_in_doubt: AtomicBool,
+}
+
+impl SwitchoverArgs {
+    pub(super) async fn run(&self, invocation: &Invocation) -> Result<()> {
+        let source_config = self.source.config()?;
+        let config = replica_config(&invocation.connection, Some(&source_config))?;
+        let cluster = SourceCluster::new(source_config.clone());
+        let source = cluster.client().await?.clone();
+        let successor = connect(&config).await.map_err(|error| FollowError::of_replica(&error))?;
+        let log = LogSource::Cluster(cluster, None);
+        let switchover = Switchover { args: self, log, source, successor, is_demotion_in_doubt: false.into() };
+        let mut pause = None;
+        loop {
+            let old = replica_status(&switchover.source).await.map_err(|error| FollowError::of_source(&error))?;
+            let new = replica_status(&switchover.successor).await.map_err(|error| FollowError::of_replica(&error))?;
+            let step = switchover_step(&old, &new).map_err(|why| anyhow!("cannot switch over: {why}"))?;
+            match step {
+                SwitchoverStep::Rejoin | SwitchoverStep::Done if self.cancel => {
+                    bail!(
+                        "too late to cancel: cluster {:x} is already the primary; switch back instead",
+                        new.cluster_id
+                    )
+                }
+                _ if self.cancel => {
+                    switchover.cancel(&new).await?;
+                    let text = format!("cluster {:x} is the primary", old.cluster_id);
+                    return invocation.print([text], json!({"primary": hex(old.cluster_id)}));
+                }
+                SwitchoverStep::Attach => attach(&switchover.successor, &old, display_name(&source_config)).await?,
+                SwitchoverStep::HandOver(position) => {
+                    pause = Box::pin(switchover.hand_over(&old, &new, position)).await?
+                }
+                SwitchoverStep::Rejoin => attach(&switchover.source, &new, display_name(&config)).await.context(
+                    "the new primary serves, but the former primary does not follow it yet: run this command again",
+                )?,
+                SwitchoverStep::Done => return print_result(invocation, &old, &new, pause),
+            }
+        }
+    }
+}
+
+fn print_result(
+    invocation: &Invocation,
+    old: &ReplicaStatus,
+    new: &ReplicaStatus,
+    pause: Option<Duration>,
+) -> Result<()> {
+    let mut lines =
+        vec![format!("cluster {:x} is the primary, and cluster {:x} is its replica", new.cluster_id, old.cluster_id)];
+    lines.extend(pause.map(|pause| format!("writes were paused for {} ms", pause.as_millis())));
+    lines.push(format!("keep `quoratectl replica follow` running for cluster {:x}", old.cluster_id));
+    let json = json!({
+        "primary": hex(new.cluster_id), "replica": hex(old.cluster_id), "pause_seconds": pause.map(|pause| pause.as_secs_f64()),
+    });
+    invocation.print(lines, json)
+}
+
+/// Makes `cluster` a replica of the promoted `primary`, without a new copy.
+async fn attach(cluster: &Client, primary: &ReplicaStatus, source_name: String) -> Result<()> {
+    let (source, rejoin_ticket) = (Some(identity(primary)), primary.rejoin_ticket.clone());
+    let request = ReplicaFollowRequest { source, source_name, rejoin_ticket, ..ReplicaFollowRequest::default() };
+    ReplicaCall::Follow(request).send(cluster).await?;
+    Ok(())
+}
+
+impl Switchover<'_> {
+    /// Returns the pause of writes, unless an earlier run demoted the source. A failure leaves the source as the primary if both
+    /// clusters can be reached.
+    async fn hand_over(
+        &self,
+        old: &ReplicaStatus,
+        new: &ReplicaStatus,
+        position: ReplicaPosition,
+    ) -> Result<Option<Duration>> {
+        // The command copies the log itself, so it needs no running follower and ignores a follower's delay.
+        let progress = Progress::new(Duration::ZERO);
+        let timing = StreamTiming { delay: Duration::ZERO, poll_interval: RETRY_INTERVAL };
+        let stream = LogStream::new(
+            &self.successor,
+            identity(old),
+            PendingLog::after(position, new.data_hash),
+            timing,
+            &progress,
+        );
+        let copying = async {
+            stream.read_during(&self.log, stream.apply()).await?;
+            // The stream ends when the successor is promoted, possibly before the response to the promotion arrives.
+            std::future::pending::<Result<Option<Duration>>>().await
+        };
+        let result = tokio::select! {
+            result = Box::pin(self.exchange_roles(old, new, &progress)) => result,
+            result = Box::pin(copying) => result,
+        };
+        let mut error = match result {
+            Ok(pause) => return Ok(pause),
+            Err(error) => error,
+        };
+        if let Some(cause) = progress.status().error {
+            error = error.context(cause);
+        }
+        match self.cancel(new).await {
+            Ok(()) if self.is_demotion_in_doubt.load(Ordering::Relaxed) => Err(error.context(
+                "the switchover failed, and its demotion of the source may still take effect; run this command again, with or without --cancel",
+            )),
+            Ok(()) => Err(error.context("the switchover was cancelled, and the source is still the primary")),
+            Err(_) if replica_status(&self.successor).await.is_ok_and(|status| status.role() == Role::Primary) => Ok(None),
+            Err(cause) => Err(cause.context(format!(
+                "the switchover failed ({error:#}) and could not be cancelled, so possibly no cluster accepts writes; run this command \
+                 again, with or without --cancel, or if the replica is lost run `quoratectl replica resume --force` on the source"
+            ))),
+        }
+    }
+
+    async fn exchange_roles(
+        &self,
+        old: &ReplicaStatus,
+        new: &ReplicaStatus,
+        progress: &Progress,
+    ) -> Result<Option<Duration>> {
+        let limit = self.args.timeout;
+        if old.role() == Role::Fenced {
+            return promote(&self.successor, Some(&old.token), limit).await.map(|_| None);
+        }
+        let started = Instant::now();
+        let (demoted, paused) = loop {
+            let status = progress.status();
+            let is_overdue = started.elapsed() >= limit;
+            if status.phase == FollowerPhase::Following && status.lag_seconds.is_some_and(|lag| lag < LAG_MAX_SECONDS) {
+                let paused = Instant::now();
+                self.is_demotion_in_doubt.store(true, Ordering::Relaxed);
+                let result = demote(&self.source, new.replica_id, self.args.leave_registers).await;
+                let is_in_doubt = result.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown);
+                self.is_demotion_in_doubt.store(is_in_doubt, Ordering::Relaxed);
+                match result {
+                    Err(error) if Refusal::of(&error) == Some(Refusal::TransactionsOpen) && !is_overdue => {}
+                    result => break (result?, paused),
+                }
+            } else if is_overdue {
+                bail!("the replica did not catch up within {limit:?}: run the command again, or raise --timeout");
+            }
+            sleep(RETRY_INTERVAL).await;
+        };
+        promote(&self.successor, Some(&demoted.token), limit).await?;
+        Ok(Some(paused.elapsed()))
+    }
+
+    /// Makes the source the primary again if it was demoted for the successor. The successor first gives up the token, so that the two
+    /// clusters never both accept writes.
+    async fn cancel(&self, successor: &ReplicaStatus) -> Result<()> {
+        let old = replica_status(&self.source).await?;
+        match old.role() {
+            Role::Primary => Ok(()),
+            Role::Fenced if old.successor == successor.replica_id => {
+                let decline = ReplicaCall::Decline(ReplicaDeclineRequest { token: old.token.clone() });
+                let receipt = decline.send(&self.successor).await?.receipt;
+                ReplicaCall::Resume(ReplicaResumeRequest { token: old.token, receipt, force: false })
+                    .send(&self.source)
+                    .await?;
+                Ok(())
+            }
+            Role::Fenced | Role::Replica => bail!("another command has changed the role of the source"),
+        }
+    }
+}
