@@ -60,14 +60,19 @@ impl BenchArchiver {
     }
 
     fn status(&self) -> Result<Value> {
-        let (mut socket, mut response) = (TcpStream::connect(&self.address)?, String::new());
-        socket.write_all(b"GET /status HTTP/1.0\r\n\r\n")?;
-        socket.read_to_string(&mut response)?;
-        Ok(serde_json::from_str(response.split_once("\r\n\r\n").context("no status")?.1)?)
+        fetch_status(&self.address)
     }
 }
 
-fn number(json: &Value, name: &str) -> Result<f64> {
+/// Reads the status that an archiver or a follower serves at its `--listen-status` address.
+pub fn fetch_status(address: &str) -> Result<Value> {
+    let (mut socket, mut response) = (TcpStream::connect(address)?, String::new());
+    socket.write_all(b"GET /status HTTP/1.0\r\n\r\n")?;
+    socket.read_to_string(&mut response)?;
+    Ok(serde_json::from_str(response.split_once("\r\n\r\n").context("no status")?.1)?)
+}
+
+pub fn number(json: &Value, name: &str) -> Result<f64> {
     json[name].as_f64().with_context(|| format!("no {name} in {json}"))
 }
 

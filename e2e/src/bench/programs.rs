@@ -23,6 +23,10 @@ impl BenchPrograms {
         self.0.join("quorate-backup")
     }
 
+    pub fn ctl(&self) -> PathBuf {
+        self.0.join("quoratectl")
+    }
+
     pub fn postgres_adapter(&self) -> PathBuf {
         self.0.join("quorate-postgres")
     }

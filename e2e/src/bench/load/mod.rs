@@ -4,12 +4,14 @@ mod call;
 mod logins;
 mod workloads;
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use tokio::time::Interval;
 
 use crate::chaos::members::{channel, status};
 use call::{CallArgs, KEYS, LoadClient};
@@ -34,6 +36,9 @@ pub struct LoadArgs {
     clients: usize,
     #[arg(long, default_value_t = 3.0)]
     seconds: f64,
+    /// Limit all clients together to this many requests per second
+    #[arg(long)]
+    rate: Option<NonZeroU32>,
     /// Run until standard input is closed
     #[arg(long, conflicts_with = "seconds")]
     until_eof: bool,
@@ -70,7 +75,13 @@ pub async fn run(mut args: LoadArgs) -> Result<()> {
     let stop = Arc::new(AtomicBool::new(false));
     let started = Instant::now();
     let caller = |n: usize| LoadClient::new(&args.call, channels[n % connections].clone(), written.clone());
-    let workers: Vec<_> = (0..args.clients).map(|n| tokio::spawn(client(caller(n), n, stop.clone()))).collect();
+    // Each client has its own offset within the period, so that the requests do not arrive in bursts.
+    let pace = |n: usize| {
+        let gap = Duration::from_secs(1) / args.rate?.get();
+        Some(tokio::time::interval_at((started + gap * n as u32).into(), gap * args.clients as u32))
+    };
+    let workers: Vec<_> =
+        (0..args.clients).map(|n| tokio::spawn(client(caller(n), n, pace(n), stop.clone()))).collect();
     if args.until_eof {
         tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await?;
     } else {
@@ -114,11 +125,14 @@ async fn leader_first(mut endpoints: Vec<String>) -> Vec<String> {
     endpoints
 }
 
-async fn client(mut caller: LoadClient, n: usize, stop: Arc<AtomicBool>) -> Worked {
+async fn client(mut caller: LoadClient, n: usize, mut pace: Option<Interval>, stop: Arc<AtomicBool>) -> Worked {
     // A fixed stride per client: equal work for both sides of a comparison, without a random source.
     let mut key = n as u64 * 7919;
     let mut worked = Worked::default();
     while !stop.load(Ordering::Relaxed) {
+        if let Some(pace) = &mut pace {
+            pace.tick().await;
+        }
         key = (key + 104_729) % KEYS;
         match caller.call(key).await {
             Ok(took) => worked.latencies_us.push(u32::try_from(took.as_micros()).unwrap_or(u32::MAX)),
