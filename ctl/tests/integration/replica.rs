@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_client::proto::etcdserverpb as pb;
 use quorate_client::proto::etcdserverpb::auth_client::AuthClient;
@@ -81,7 +81,14 @@ impl Site {
     /// Checks that the command exits with 1 and that its output has `expected`.
     #[track_caller]
     fn fail(&self, words: &str, expected: &str) {
-        let output = self.command(words).output().unwrap();
+        // A follower that misses the expected error would run forever.
+        let mut child = self.command(words).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let started = Instant::now();
+        while child.try_wait().unwrap().is_none() && started.elapsed() < LONG {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        child.kill().unwrap();
+        let output = child.wait_with_output().unwrap();
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert!(output.status.code() == Some(1) && text.contains(expected), "{words}: {}: {text}", output.status);
     }
