@@ -82,6 +82,96 @@ spec:
                     rule: has(self.prefix) != has(self.key)
                 maxItems: 64
                 type: array
+              quota:
+                description: Limits on what the user may take of the cluster. An empty quota only reports the usage. Requires cluster version 0.4.
+                nullable: true
+                properties:
+                  bytes:
+                    description: Size of the current keys and values, such as 100Mi. Each key also counts 256 bytes.
+                    maxLength: 20
+                    nullable: true
+                    pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                    x-kubernetes-int-or-string: true
+                  historyBytes:
+                    description: Size of the replaced and deleted versions that have not been compacted. Above it, puts are refused until the next compaction.
+                    maxLength: 20
+                    nullable: true
+                    pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                    x-kubernetes-int-or-string: true
+                  leases:
+                    description: Number of leases, including the leases that client libraries grant for request IDs.
+                    format: int64
+                    maximum: 2147483647.0
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
+                  lockWaiters:
+                    description: Number of lock and election calls that wait on each member.
+                    format: int64
+                    maximum: 2147483647.0
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
+                  pendingWrites:
+                    description: Number of writes that wait for their replicas under a rollback policy.
+                    format: int64
+                    maximum: 2147483647.0
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
+                  prefixes:
+                    description: The keys that bytes, historyBytes and registerBytes apply to, whoever writes them. Defaults to the prefixes that the user may write.
+                    items:
+                      maxLength: 1024
+                      type: string
+                    maxItems: 64
+                    nullable: true
+                    type: array
+                  registerBytes:
+                    description: Size of the registers.
+                    maxLength: 20
+                    nullable: true
+                    pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                    x-kubernetes-int-or-string: true
+                  reportOnly:
+                    default: false
+                    description: Counts breaches in the members' metrics, and refuses or delays nothing.
+                    type: boolean
+                  sessions:
+                    description: Number of leases that carry request IDs.
+                    format: int64
+                    maximum: 2147483647.0
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
+                  transactions:
+                    description: Number of open transactions across clusters.
+                    format: int64
+                    maximum: 2147483647.0
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
+                  watchers:
+                    description: Number of watchers on each member.
+                    format: int64
+                    maximum: 2147483647.0
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
+                  writeBytesPerSecond:
+                    description: Bytes put per second on each member, such as 1Mi.
+                    maxLength: 20
+                    nullable: true
+                    pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                    x-kubernetes-int-or-string: true
+                  writesPerSecond:
+                    description: Puts per second on each member.
+                    format: int64
+                    maximum: 2147483647.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
+                type: object
               rotation:
                 default: {}
                 description: When credentials are replaced. To rotate them now, give the annotation quorate.dev/rotate a new value.
@@ -191,6 +281,31 @@ spec:
                 description: When the last of the replaced credentials will be revoked. Absent after that.
                 nullable: true
                 type: string
+              quota:
+                description: The limits and usage of spec.quota.
+                nullable: true
+                properties:
+                  lastUpdateTime:
+                    default: ''
+                    description: When a change of the limits or the usage was last recorded.
+                    type: string
+                  limits:
+                    additionalProperties:
+                      format: int64
+                      type: integer
+                    description: The limits in force, under the names of spec.quota. Sizes are in bytes.
+                    type: object
+                  reportOnly:
+                    default: false
+                    description: Whether the limits are only reported.
+                    type: boolean
+                  used:
+                    additionalProperties:
+                      format: int64
+                      type: integer
+                    description: The usage, under the same names. It is read about every 15 seconds. Rates, watchers and lock waiters are only in the members' metrics.
+                    type: object
+                type: object
               secretName:
                 description: The Secret that holds the credentials.
                 nullable: true

@@ -293,7 +293,7 @@ groups:
   - name: quorate-replicas
     rules:
       - alert: QuorateReplicaBehind
-        expr: quorate_operator_replica_following == 0 or quorate_operator_replica_lag_seconds > 30
+        expr: quorate_operator_replica_following == 0
         for: 2m
         labels:
           severity: warning

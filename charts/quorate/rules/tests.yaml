@@ -55,8 +55,6 @@ tests:
         values: "1x60"
       - series: 'quorate_operator_replica_following{namespace="shop",name="orders"}'
         values: "1x19 0x40"
-      - series: 'quorate_operator_replica_lag_seconds{namespace="shop",name="orders"}'
-        values: "0x19 15+15x40"
     alert_rule_test:
       - { alertname: QuorateWritesRefused, eval_time: 4m, exp_alerts: [] }
       - { alertname: QuorateReplicaBehind, eval_time: 4m, exp_alerts: [] }

@@ -51,6 +51,15 @@ spec:
       name: ConfigIndex
       priority: 1
       type: integer
+    - jsonPath: .status.replica.role
+      name: Role
+      priority: 1
+      type: string
+    - description: Seconds by which a replica is behind its source
+      jsonPath: .status.replica.lagSeconds
+      name: Lag
+      priority: 1
+      type: integer
     name: v1alpha1
     schema:
       openAPIV3Schema:
@@ -683,6 +692,27 @@ spec:
                 default: {}
                 description: Settings of the member program; most have the name of etcd's flag.
                 properties:
+                  auditLogLevel:
+                    description: |-
+                      Requests that members record in the audit log, which is part of their container log. admin: administrative actions, logins and
+                      denials. writes: also requests that change data. all: also reads. Defaults to admin.
+                    enum:
+                    - admin
+                    - writes
+                    - all
+                    - null
+                    nullable: true
+                    type: string
+                  auditLogPrefixes:
+                    description: |-
+                      Limits the reads and writes in the audit log to keys with these prefixes. A prefix cannot contain a comma or white space.
+                      Defaults to all keys.
+                    items:
+                      maxLength: 256
+                      minLength: 1
+                      type: string
+                    maxItems: 32
+                    type: array
                   autoCompactionMode:
                     description: 'Unit of autoCompactionRetention. Periodic: a time. Revision: a number of revisions. Defaults to Periodic.'
                     enum:
@@ -759,6 +789,12 @@ spec:
                     nullable: true
                     pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                     x-kubernetes-int-or-string: true
+                  slowRequestThreshold:
+                    description: Members log each request that takes at least this long, such as 100ms. 0s turns the slow-request log off. Defaults to 300ms.
+                    maxLength: 20
+                    nullable: true
+                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
+                    type: string
                   snapshotCatchupEntries:
                     description: |-
                       Number of log entries that are kept after a checkpoint, so that a slow member can catch up without a copy of all data. Defaults to
@@ -1673,6 +1709,312 @@ spec:
                     pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                     type: string
                 type: object
+              replica:
+                description: |-
+                  Makes this cluster a read-only replica of a source, or the primary of such a replica. While this is absent, the operator does not
+                  change the cluster's role and runs no follower. For the number of members, see replicas.
+                nullable: true
+                properties:
+                  delay:
+                    description: How long the replica holds back each write of a Quorate cluster or a repository, such as 1h. Defaults to no delay.
+                    maxLength: 20
+                    nullable: true
+                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
+                    type: string
+                  leaveRegisters:
+                    description: Permits a switchover although this cluster has quorum registers, which are not replicated.
+                    type: boolean
+                  resources:
+                    description: Resources of the follower pod, which copies the source. Defaults to small requests and the limits of a member.
+                    nullable: true
+                    properties:
+                      limits:
+                        default: {}
+                        description: The most that each member may use. Members hold all data in memory, so the memory limit bounds how much they can store.
+                        properties:
+                          cpu:
+                            description: CPU cores, such as 500m, 2 or 0.5.
+                            maxItems: 0
+                            maxLength: 20
+                            maxProperties: 0
+                            minimum: 0.0
+                            pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
+                            x-kubernetes-preserve-unknown-fields: true
+                          ephemeral-storage:
+                            description: Node-local storage for logs, such as 1Gi.
+                            maxLength: 20
+                            nullable: true
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                            x-kubernetes-int-or-string: true
+                          memory:
+                            description: Memory in bytes, such as 512Mi.
+                            maxLength: 20
+                            nullable: true
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                            x-kubernetes-int-or-string: true
+                        type: object
+                      requests:
+                        default: {}
+                        description: What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
+                        properties:
+                          cpu:
+                            description: CPU cores, such as 500m, 2 or 0.5.
+                            maxItems: 0
+                            maxLength: 20
+                            maxProperties: 0
+                            minimum: 0.0
+                            pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
+                            x-kubernetes-preserve-unknown-fields: true
+                          ephemeral-storage:
+                            description: Node-local storage for logs, such as 1Gi.
+                            maxLength: 20
+                            nullable: true
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                            x-kubernetes-int-or-string: true
+                          memory:
+                            description: Memory in bytes, such as 512Mi.
+                            maxLength: 20
+                            nullable: true
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                            x-kubernetes-int-or-string: true
+                        type: object
+                    type: object
+                  role:
+                    description: |-
+                      Whether this cluster accepts writes (Primary) or follows its source (Replica). To switch over, exchange the roles of the two
+                      clusters, in any order. A replica becomes the primary only after the old primary has handed over all writes, or after you request
+                      a failover with the annotation quorate.dev/failover.
+                    enum:
+                    - Primary
+                    - Replica
+                    type: string
+                  source:
+                    description: What this cluster follows while it is a replica. On a primary, name the replica that takes over in a switchover.
+                    nullable: true
+                    properties:
+                      clusterName:
+                        description: A ConsistentCluster in this namespace. The operator supplies its addresses and credentials.
+                        maxLength: 40
+                        minLength: 1
+                        nullable: true
+                        type: string
+                      etcd:
+                        description: An etcd cluster of version 3.5.22 or later.
+                        nullable: true
+                        properties:
+                          credentialsSecretRef:
+                            description: A Secret in this namespace with the username and password of a user that has the role root.
+                            nullable: true
+                            properties:
+                              name:
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          endpoints:
+                            description: Client URLs, such as https://orders.example.com:2379.
+                            items:
+                              maxLength: 300
+                              minLength: 1
+                              type: string
+                            maxItems: 9
+                            minItems: 1
+                            type: array
+                          tlsSecretRef:
+                            description: |-
+                              A Secret in this namespace with ca.crt and, if the source requires a client certificate, tls.crt and tls.key. It can be a copy of
+                              the Secret of a ConsistentUser. If the source has authentication enabled, the user needs the role root.
+                            nullable: true
+                            properties:
+                              name:
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          tlsServerName:
+                            description: The name to expect in the certificates of the source. Defaults to the host of each endpoint.
+                            maxLength: 253
+                            minLength: 1
+                            nullable: true
+                            type: string
+                        required:
+                        - endpoints
+                        type: object
+                      history:
+                        description: With repository, selects one history in the folder. It is needed if unrelated clusters have used the folder.
+                        maxLength: 253
+                        minLength: 1
+                        nullable: true
+                        type: string
+                      path:
+                        description: With repository, the folder of the source, which is its NAMESPACE/NAME.
+                        maxLength: 1024
+                        minLength: 1
+                        nullable: true
+                        type: string
+                      quorate:
+                        description: A Quorate cluster in another namespace or at another site.
+                        nullable: true
+                        properties:
+                          credentialsSecretRef:
+                            description: A Secret in this namespace with the username and password of a user that has the role root.
+                            nullable: true
+                            properties:
+                              name:
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          endpoints:
+                            description: Client URLs, such as https://orders.example.com:2379.
+                            items:
+                              maxLength: 300
+                              minLength: 1
+                              type: string
+                            maxItems: 9
+                            minItems: 1
+                            type: array
+                          tlsSecretRef:
+                            description: |-
+                              A Secret in this namespace with ca.crt and, if the source requires a client certificate, tls.crt and tls.key. It can be a copy of
+                              the Secret of a ConsistentUser. If the source has authentication enabled, the user needs the role root.
+                            nullable: true
+                            properties:
+                              name:
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          tlsServerName:
+                            description: The name to expect in the certificates of the source. Defaults to the host of each endpoint.
+                            maxLength: 253
+                            minLength: 1
+                            nullable: true
+                            type: string
+                        required:
+                        - endpoints
+                        type: object
+                      repository:
+                        description: The repository of a ConsistentScheduledBackup that archives the log of the source.
+                        nullable: true
+                        properties:
+                          caSecretRef:
+                            description: PEM certificates that are trusted for the endpoint, in addition to the public CAs. The default key is ca.crt.
+                            nullable: true
+                            properties:
+                              key:
+                                description: Key within the Secret.
+                                maxLength: 253
+                                nullable: true
+                                pattern: ^[-._a-zA-Z0-9]+$
+                                type: string
+                              name:
+                                description: Name of a Secret in this namespace.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          claimName:
+                            description: PersistentVolumeClaim in this namespace, instead of url.
+                            maxLength: 253
+                            minLength: 1
+                            nullable: true
+                            type: string
+                          credentialsSecretRef:
+                            description: Secret whose keys are the provider's environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+                            nullable: true
+                            properties:
+                              name:
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          encryptionSecretRef:
+                            description: Encryption keys of at least 32 characters, one per line. The first encrypts, and all decrypt. The default key is encryption.key.
+                            nullable: true
+                            properties:
+                              key:
+                                description: Key within the Secret.
+                                maxLength: 253
+                                nullable: true
+                                pattern: ^[-._a-zA-Z0-9]+$
+                                type: string
+                              name:
+                                description: Name of a Secret in this namespace.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          endpoint:
+                            description: URL of the storage service, such as https://minio.storage:9000. Defaults to the cloud provider's.
+                            maxLength: 1024
+                            nullable: true
+                            pattern: ^https?://[^@\s]+$
+                            type: string
+                          pathStyle:
+                            description: Whether S3 requests have the bucket in the path rather than in the host name. Defaults to true if endpoint is set.
+                            nullable: true
+                            type: boolean
+                          region:
+                            description: S3 region. Defaults to us-east-1.
+                            maxLength: 64
+                            minLength: 1
+                            nullable: true
+                            type: string
+                          timeout:
+                            description: Time limit of one storage request, including retries. Defaults to 60s.
+                            maxLength: 32
+                            nullable: true
+                            pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
+                            type: string
+                          url:
+                            description: Object storage, as s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. The bucket must exist.
+                            maxLength: 1024
+                            nullable: true
+                            pattern: ^(s3|gs|az)://[^/@?#\s]+(/[^?#]*)?$
+                            type: string
+                          workloadIdentity:
+                            description: Obtains credentials from the cloud provider.
+                            nullable: true
+                            properties:
+                              serviceAccountName:
+                                description: ServiceAccount in this namespace that is bound to a cloud identity.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - serviceAccountName
+                            type: object
+                        type: object
+                        x-kubernetes-validations:
+                        - message: set exactly one of url and claimName
+                          rule: has(self.url) != has(self.claimName)
+                        - message: object storage needs credentialsSecretRef or workloadIdentity
+                          rule: '!has(self.url) || has(self.credentialsSecretRef) || has(self.workloadIdentity)'
+                    type: object
+                    x-kubernetes-validations:
+                    - message: 'spec.replica.source: set exactly one of clusterName, quorate, etcd and repository'
+                      rule: '(has(self.clusterName) ? 1 : 0) + (has(self.quorate) ? 1 : 0) + (has(self.etcd) ? 1 : 0) + (has(self.repository) ? 1 : 0) == 1'
+                required:
+                - role
+                type: object
+                x-kubernetes-validations:
+                - message: spec.replica.source is required while role is Replica; name the cluster or repository to follow
+                  rule: self.role == 'Primary' || has(self.source)
               replicas:
                 default: 3
                 description: |-
@@ -1973,6 +2315,19 @@ spec:
                         description: The operator issues and renews the certificates, with a certificate authority for this cluster alone. This is the default source.
                         nullable: true
                         type: object
+                      revocationListSecretRef:
+                        description: |-
+                          A Secret in this namespace whose key ca.crl holds certificate revocation lists, in PEM or DER format. Members refuse the listed
+                          certificates and close their connections. Members are not restarted when the content of the Secret changes.
+                        nullable: true
+                        properties:
+                          name:
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
                       secretRef:
                         description: |-
                           You provide the certificate: a Secret in this namespace with tls.crt, tls.key and ca.crt. The certificate must be valid for every
@@ -2057,6 +2412,19 @@ spec:
                       operatorIssued:
                         description: The operator issues and renews the certificates, with a certificate authority for this cluster alone. This is the default source.
                         nullable: true
+                        type: object
+                      revocationListSecretRef:
+                        description: |-
+                          A Secret in this namespace whose key ca.crl holds certificate revocation lists, in PEM or DER format. Members refuse the listed
+                          certificates and close their connections. Members are not restarted when the content of the Secret changes.
+                        nullable: true
+                        properties:
+                          name:
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
                         type: object
                       secretRef:
                         description: |-
@@ -2252,7 +2620,7 @@ spec:
                   - status
                   - type
                   type: object
-                maxItems: 16
+                maxItems: 24
                 type: array
                 x-kubernetes-list-map-keys:
                 - type
@@ -2459,7 +2827,7 @@ spec:
                     nullable: true
                     type: string
                   type:
-                    description: Bootstrap, ScaleOut, ScaleIn, Upgrade, ReplaceMember, ScaleToZero, ExpandVolume, Recover or Delete.
+                    description: Bootstrap, ScaleOut, ScaleIn, Upgrade, ReplaceMember, ScaleToZero, ExpandVolume, Recover, ChangeRole or Delete.
                     type: string
                 required:
                 - type
@@ -2607,6 +2975,63 @@ spec:
                 description: Number of voters that serve linearizable requests now.
                 format: int32
                 type: integer
+              replica:
+                description: The role of the cluster, and the progress of a replica. Not set on a primary without spec.replica.
+                nullable: true
+                properties:
+                  completeTime:
+                    description: The replica has every write that its source acknowledged before this time. A failover can lose later writes.
+                    nullable: true
+                    type: string
+                  failoverToken:
+                    description: |-
+                      Set while spec.replica.role is Primary, and the source has neither handed over nor responded. To take over without it, set the
+                      annotation quorate.dev/failover to this value. The value expires when it is used, the source responds, or the spec is edited.
+                    nullable: true
+                    type: string
+                  followerPod:
+                    description: The pod that copies the source. Its log has the details of a failure.
+                    nullable: true
+                    type: string
+                  lagSeconds:
+                    description: The age of completeTime, including spec.replica.delay.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  reseedToken:
+                    description: |-
+                      Set while the cluster cannot follow its source with the data that it has. To discard that data and copy the source again, set the
+                      annotation quorate.dev/reseed to this value. The value expires when it is used or the spec is edited.
+                    nullable: true
+                    type: string
+                  revision:
+                    description: The revision that this cluster has reached.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  role:
+                    description: Primary accepts writes. Replica follows a source. Demoted has stopped accepting writes, and does not follow its successor yet.
+                    enum:
+                    - Primary
+                    - Replica
+                    - Demoted
+                    type: string
+                  source:
+                    description: The source that the replica follows.
+                    nullable: true
+                    type: string
+                  sourceRevision:
+                    description: The newest revision that the replica has seen at its source.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  successorClusterID:
+                    description: On a primary, the status.clusterID of the replica that would take over in a switchover. Not set while no replica is ready to.
+                    nullable: true
+                    type: string
+                required:
+                - role
+                type: object
               replicas:
                 default: 0
                 description: Number of voters in the cluster's membership.

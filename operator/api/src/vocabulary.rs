@@ -277,7 +277,7 @@ vocabulary! {
         ChangingRole [Progressing],
         /// `spec.replica.role` cannot be applied without discarding data or letting two clusters accept writes.
         RoleConflict [Ready, Progressing, Stalled],
-        /// The replica is more than 60 s behind its source, not counting `spec.replica.delay`.
+        /// The replica is more than 30 s behind a cluster or 3 min behind a repository, not counting `spec.replica.delay`.
         Lagging [Following],
         /// The follower cannot reach the source.
         SourceUnavailable [Following],

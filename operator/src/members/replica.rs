@@ -12,7 +12,7 @@ use tonic::transport::Channel;
 
 pub(super) async fn change_role(channel: Channel, change: RoleChange) -> Result<(), Status> {
     let mut client = ReplicaClient::new(channel);
-    let promotion = |proof| wire::ReplicaPromoteRequest { proof: Some(proof) };
+    let promotion = |proof| wire::ReplicaPromoteRequest { proof: Some(proof), cutover: 0 };
     let response = match change {
         RoleChange::BecomeReplica { discard_revision } => {
             client.follow(wire::ReplicaFollowRequest { discard_revision, ..Default::default() }).await
@@ -56,6 +56,7 @@ pub(super) fn report(status: wire::ReplicaStatus) -> ReplicaReport {
     ReplicaReport {
         role,
         revision: status.revision,
+        is_empty: status.is_empty,
         is_seeded: status.position.is_some(),
         source_name: status.source_name,
         source_revision: status.source_revision,

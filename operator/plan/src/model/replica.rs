@@ -56,6 +56,8 @@ impl SourceIntent {
 pub struct ReplicaReport {
     pub role: ObservedRole,
     pub revision: i64,
+    /// Whether a primary can become a replica without discarding data.
+    pub is_empty: bool,
     /// Whether a replica has installed its first copy of the source.
     pub is_seeded: bool,
     /// The source as the follower named it.

@@ -16,8 +16,9 @@ use crate::model::report::{Decision, Waiting};
 
 /// A follower that is replaced, or that waits for an election, has caught up again within this time.
 const INTERRUPTION_MS_MAX: u64 = 10_000;
-/// Allows for a repository, to which the archiver uploads every few seconds.
-const LAG_MS_MAX: u64 = 60_000;
+const LAG_MS_MAX: u64 = 30_000;
+/// The archiver of an idle cluster uploads about once a minute, and the lag of its replica grows meanwhile.
+const ARCHIVE_LAG_MS_MAX: u64 = 180_000;
 /// A new follower pod that does not answer yet is no fault.
 const STARTUP_MS: u64 = 60_000;
 
@@ -144,12 +145,14 @@ fn of_replica(facts: &StatusFacts<'_>, state: &ReplicaReport) -> ConditionText {
     let lag = state
         .lag_ms
         .map_or_else(|| "its lag is not known yet".to_owned(), |ms| format!("it is {} s behind", ms / 1_000));
+    let may_be_archive = matches!(facts.source(), None | Some(SourceIntent::Repository { .. }));
+    let lag_ms_max = if may_be_archive { ARCHIVE_LAG_MS_MAX } else { LAG_MS_MAX };
     match (state.excess_lag_ms(), failure(facts, state)) {
         (lag_ms, Some((reason, why))) if lag_ms.is_none_or(|ms| ms > INTERRUPTION_MS_MAX) => {
             no(reason, format!("the replica cannot follow {source}: {why}"))
         }
         (None, _) => no(Reason::Copying, format!("the replica is copying {source}")),
-        (Some(ms), _) if ms > LAG_MS_MAX => {
+        (Some(ms), _) if ms > lag_ms_max => {
             let cause = if facts.source().is_some() { "" } else { ", and spec.replica names no source" };
             no(Reason::Lagging, format!("the replica does not keep up with {source}: {lag}{cause}"))
         }

@@ -29,8 +29,6 @@ use crate::view::ConfirmedLeader;
 const SWITCHOVER_LAG_MS_MAX: u64 = 5_000;
 /// A replica that was current more recently than this still has a live source.
 const SOURCE_SILENT_MS_MIN: u64 = 10_000;
-/// The revision of a cluster whose keys were never written.
-const EMPTY_REVISION: i64 = 1;
 
 enum RoleVerdict {
     Settled,
@@ -224,7 +222,7 @@ impl<'a> RoleFacts<'a> {
     fn stop_writing(&self) -> RoleVerdict {
         let RoleFacts { other, state, .. } = self;
         // A cluster that has a dataset ID may have a replica, which must be promoted first.
-        if state.revision <= EMPTY_REVISION && self.leader.dataset_id == 0 {
+        if state.is_empty && self.leader.dataset_id == 0 {
             return RoleVerdict::Change(RoleChange::BecomeReplica { discard_revision: None });
         }
         if !self.leader.activated {

@@ -25,6 +25,7 @@ impl Stage {
                 let state = ReplicaReport {
                     role: from_value(json!(role)).ok()?,
                     revision: number("revision").unwrap_or(900).cast_signed(),
+                    is_empty: number("revision") == Some(1),
                     is_seeded: number("lag").is_some(),
                     lag_ms: number("lag").map(|seconds| seconds * 1_000),
                     delay_ms: number("delay").unwrap_or(0) * 1_000,
@@ -36,6 +37,31 @@ impl Stage {
                 };
                 self.observed.reports.iter_mut().for_each(|report| report.replica = Some(state.clone()));
             }
+            ["request-failover"] => {
+                let token = self.next_status().replica?.failover_token?;
+                self.asked.insert(names::ANNOTATION_FAILOVER.to_owned(), token);
+            }
+            ["request-reseed"] => {
+                let token = self.next_status().replica?.reseed_token?;
+                self.asked.insert(names::ANNOTATION_RESEED.to_owned(), token);
+            }
+            // Makes the stored conditions a minute older.
+            ["minute-later"] => {
+                let earlier = quorate_api::units::rfc3339(NOW_MS - 60_000);
+                self.stored
+                    .as_mut()?
+                    .conditions
+                    .iter_mut()
+                    .for_each(|condition| condition.last_transition_time.clone_from(&earlier));
+            }
+            _ => self.change_follower(words)?,
+        }
+        Some(())
+    }
+
+    fn change_follower(&mut self, words: &[&str]) -> Option<()> {
+        let number = |key| value(words, key).map(|text| text.parse::<u64>().unwrap());
+        match *words {
             // Executes the next step, which must create the follower.
             ["start-follower"] => {
                 let next = plan(&self.intent(), &self.observed, NOW_MS, names::seed("c1")).next;
@@ -72,23 +98,6 @@ impl Stage {
                 };
                 self.observed.followers.pods.first_mut()?.report =
                     Ok(FollowerResponse { source: Some(source), ..FollowerResponse::default() });
-            }
-            ["request-failover"] => {
-                let token = self.next_status().replica?.failover_token?;
-                self.asked.insert(names::ANNOTATION_FAILOVER.to_owned(), token);
-            }
-            ["request-reseed"] => {
-                let token = self.next_status().replica?.reseed_token?;
-                self.asked.insert(names::ANNOTATION_RESEED.to_owned(), token);
-            }
-            // Makes the stored conditions a minute older.
-            ["minute-later"] => {
-                let earlier = quorate_api::units::rfc3339(NOW_MS - 60_000);
-                self.stored
-                    .as_mut()?
-                    .conditions
-                    .iter_mut()
-                    .for_each(|condition| condition.last_transition_time.clone_from(&earlier));
             }
             _ => return None,
         }

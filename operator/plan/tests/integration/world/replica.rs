@@ -209,7 +209,7 @@ fn new_replica(world: &mut World) {
         halted: false,
     };
     world.sites = Some(Sites {
-        own: ReplicaReport { revision: 1, ..ReplicaReport::default() },
+        own: ReplicaReport { revision: 1, is_empty: true, ..ReplicaReport::default() },
         incarnation: 1,
         other: OtherSite { report, wanted: ReplicaRole::Primary, revision: 500, token: None, is_lost: false },
         pods: Vec::new(),
