@@ -27,6 +27,7 @@ use crate::details::details;
 use crate::logs;
 use crate::observe;
 use crate::planned::{Planned, caveats};
+use crate::related::RelatedResources;
 use crate::screen;
 
 /// Label selector for the operator's pods in any namespace.
@@ -58,7 +59,8 @@ pub async fn write(connection: &Connection, name: &str, path: &Path, tail: u32) 
     };
     let now_ms = i64::try_from(seconds.saturating_mul(1_000)).unwrap_or(i64::MAX);
     let details = details(connection, &found.cluster).await;
-    bundle.add("status.txt", &screen::screen(&found.cluster, &details, now_ms, Colors::NONE))?;
+    let related = RelatedResources::read(connection, name).await;
+    bundle.add("status.txt", &screen::screen(&found.cluster, &details, &related, now_ms, Colors::NONE))?;
     bundle.add("cluster.yaml", &yaml(&found.cluster)?)?;
     bundle.add("objects/statefulsets.yaml", &yaml(&found.records)?)?;
     bundle.add("objects/pods.yaml", &yaml(&found.pods)?)?;

@@ -123,7 +123,7 @@ fn newest(member: &str, has_pod: bool, warnings: &[Event]) -> Option<Warning> {
 }
 
 /// The time of the Event's latest occurrence.
-fn at_ms(event: &Event) -> Option<i64> {
+pub(crate) fn at_ms(event: &Event) -> Option<i64> {
     let repeated = event.series.as_ref().and_then(|series| Some(series.last_observed_time.as_ref()?.0));
     let last = repeated.or_else(|| Some(event.last_timestamp.as_ref()?.0));
     let last = last.or_else(|| Some(event.event_time.as_ref()?.0));

@@ -5,6 +5,7 @@
 use std::fmt::Write as _;
 
 use k8s_openapi::jiff::Timestamp;
+use quorate_api::replica::ObservedRole;
 use quorate_api::{
     Condition, ConditionStatus, ConsistentCluster, ConsistentClusterStatus, MemberStatus, PlannedStepStatus, Requests,
     names,
@@ -12,6 +13,7 @@ use quorate_api::{
 
 use crate::colors::{Colors, Tone};
 use crate::details::{DetailsByMember, Figures, MemberDetails};
+use crate::related::RelatedResources;
 
 /// A running operator writes the status about every 30 s, so an older one means that it has stopped.
 const STALE_MS: i64 = 75_000;
@@ -24,7 +26,13 @@ const EXPLAINED_MAX: usize = 3;
 const NEARLY_FULL: u64 = 90;
 
 /// Renders the status screen of one cluster.
-pub fn screen(cluster: &ConsistentCluster, details: &DetailsByMember, now_ms: i64, colors: Colors) -> String {
+pub fn screen(
+    cluster: &ConsistentCluster,
+    details: &DetailsByMember,
+    related: &RelatedResources,
+    now_ms: i64,
+    colors: Colors,
+) -> String {
     let mut out = String::new();
     let meta = &cluster.metadata;
     let name = meta.name.as_deref().unwrap_or_default();
@@ -60,6 +68,8 @@ pub fn screen(cluster: &ConsistentCluster, details: &DetailsByMember, now_ms: i6
         line(&mut out, label, &text);
     }
     let optional = [
+        ("ROLE", role(status)),
+        ("SOURCE", trouble(status, "Following", colors)),
         ("REPLICAS", trouble(status, "ReplicationSatisfied", colors)),
         ("DATA", trouble(status, "DataConsistent", colors)),
         ("TX", in_doubt(status, colors)),
@@ -74,6 +84,7 @@ pub fn screen(cluster: &ConsistentCluster, details: &DetailsByMember, now_ms: i6
     for (label, text) in optional {
         text.iter().for_each(|text| line(&mut out, label, text));
     }
+    out.push_str(&related_lines(status, related, now_ms, colors));
     for caveat in caveats(cluster, status, doubt.is_some()) {
         line(&mut out, "NOTE", &colors.tone(Tone::Warning, &caveat));
     }
@@ -98,6 +109,21 @@ fn line(out: &mut String, label: &str, text: &str) {
     let _ = writeln!(out, "{label:<LABEL$} {text}");
 }
 
+/// The recoveries, backups and users. Only the first line of each has a label.
+fn related_lines(status: &ConsistentClusterStatus, related: &RelatedResources, now_ms: i64, colors: Colors) -> String {
+    let mut out = String::new();
+    for (label, lines) in [
+        ("RECOVERY", related.recovery_lines(colors)),
+        ("BACKUPS", related.backup_lines(now_ms, colors)),
+        ("USERS", related.user_lines(status.authentication_enabled, colors)),
+    ] {
+        for (number, text) in lines.iter().enumerate() {
+            line(&mut out, if number == 0 { label } else { "" }, text);
+        }
+    }
+    out
+}
+
 fn is(status: &ConsistentClusterStatus, kind: &str) -> ConditionStatus {
     status.condition(kind).map_or(ConditionStatus::Unknown, |c| c.status)
 }
@@ -111,9 +137,11 @@ fn message(condition: Option<&Condition>) -> &str {
     condition.map_or("", |c| c.message.as_str())
 }
 
-/// The condition `Writable` if it is False, unless the cluster is scaled to zero as requested.
+/// The condition `Writable` if it is False, unless the cluster is scaled to zero or is a replica, as requested.
 fn write_refusal(status: &ConsistentClusterStatus) -> Option<&Condition> {
-    status.condition("Writable").filter(|c| c.status == ConditionStatus::False && !is_asleep(status))
+    status
+        .condition("Writable")
+        .filter(|c| c.status == ConditionStatus::False && c.reason != "Replica" && !is_asleep(status))
 }
 
 fn degraded(status: &ConsistentClusterStatus) -> Option<&Condition> {
@@ -239,6 +267,18 @@ fn blocker(status: &ConsistentClusterStatus, colors: Colors) -> String {
     let held = held.filter(|_| !is_asleep(status));
     let failed = status.condition("Ready").filter(|c| c.reason == "ReconcileFailed");
     held.or(failed).map_or("none".to_owned(), |c| format!("{}: {}", colors.tone(Tone::Bad, &c.reason), c.message))
+}
+
+/// None for a cluster without `spec.replica`.
+fn role(status: &ConsistentClusterStatus) -> Option<String> {
+    let replica = status.replica.as_ref()?;
+    let source = replica.source.as_deref().unwrap_or("its source");
+    Some(match (replica.role, replica.lag_seconds) {
+        (ObservedRole::Primary, _) => "primary".to_owned(),
+        (ObservedRole::Demoted, _) => "demoted: it accepts no writes, and does not follow its successor yet".to_owned(),
+        (ObservedRole::Replica, Some(lag)) => format!("replica of {source}, {} behind", ago(lag.saturating_mul(1_000))),
+        (ObservedRole::Replica, None) => format!("replica of {source}; the lag is not known"),
+    })
 }
 
 /// The condition's reason and message if it is False.

@@ -8,6 +8,7 @@ use quorate_api::ConsistentCluster;
 use quorate_kubectl::args::Color;
 use quorate_kubectl::colors::Colors;
 use quorate_kubectl::details::DetailsByMember;
+use quorate_kubectl::related::RelatedResources;
 use quorate_kubectl::screen::{self, list};
 
 /// Ten seconds after every situation's last observation.
@@ -29,17 +30,18 @@ fn situations() -> Vec<(String, ConsistentCluster)> {
     paths.into_iter().map(read).collect()
 }
 
-/// The member details of a situation. Most situations have none.
+/// Reads a situation's file in a subdirectory. Most situations have none, and get the default.
+fn optional<T: serde::de::DeserializeOwned + Default>(folder: &str, name: &str) -> T {
+    let text = std::fs::read_to_string(directory().join(folder).join(format!("{name}.yaml")));
+    text.map_or_else(|_| T::default(), |text| serde_yaml_ng::from_str(&text).unwrap_or_else(|e| panic!("{name}: {e}")))
+}
+
 fn details(name: &str) -> DetailsByMember {
-    let text = std::fs::read_to_string(directory().join("details").join(format!("{name}.yaml")));
-    text.map_or_else(
-        |_| DetailsByMember::new(),
-        |text| serde_yaml_ng::from_str(&text).unwrap_or_else(|e| panic!("{name}: {e}")),
-    )
+    optional("details", name)
 }
 
 fn screen(name: &str, cluster: &ConsistentCluster, now_ms: i64, colors: Colors) -> String {
-    screen::screen(cluster, &details(name), now_ms, colors)
+    screen::screen(cluster, &details(name), &optional("related", name), now_ms, colors)
 }
 
 fn named(name: &str) -> ConsistentCluster {
@@ -87,6 +89,12 @@ fn an_old_status_is_marked_as_old() {
 }
 
 #[test]
+fn a_schedule_is_overdue_even_if_no_operator_updates_its_conditions() {
+    let later = screen("healthy", &named("healthy"), NOW_MS + 86_400_000, Colors::NONE);
+    assert!(later.contains("BACKUPS    nightly: overdue, last verified 29 h ago"), "{later}");
+}
+
+#[test]
 fn a_screen_has_at_most_forty_lines() {
     for (name, cluster) in situations() {
         let text = screen(&name, &cluster, NOW_MS, Colors::NONE);
@@ -109,7 +117,7 @@ fn first_line(text: &str) -> &str {
 fn pods_that_contradict_a_recent_status_make_it_out_of_date() {
     let mut details = details("healthy");
     details.get_mut("orders-c4mzq").unwrap().is_running = Some(false);
-    let text = screen::screen(&named("healthy"), &details, NOW_MS, Colors::NONE);
+    let text = screen::screen(&named("healthy"), &details, &RelatedResources::default(), NOW_MS, Colors::NONE);
     assert_eq!(first_line(&text), "CLUSTER    orders in shop: the status is out of date");
     assert!(
         text.contains("STATE      Unknown: members that the status calls ready are not running: orders-c4mzq"),

@@ -1,0 +1,188 @@
+//! The backups, users and recoveries of a cluster, and their lines on the status screen.
+
+use std::fmt::Debug;
+
+use anyhow::Result;
+use k8s_openapi::NamespaceResourceScope;
+use kube::api::ListParams;
+use kube::{Api, Resource, ResourceExt};
+use quorate_api::backup::{ARCHIVING, BackupPhase, ConsistentBackup, ConsistentScheduledBackup, READY};
+use quorate_api::user::ConsistentUser;
+use quorate_api::{Condition, ConditionStatus, ConsistentRecovery, RecoveryPhase, units};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use crate::colors::{Colors, Tone};
+use crate::connect::{Connection, explain};
+use crate::screen::ago;
+
+/// How many users are named in the summary, and how many of those that are not ready are explained.
+const USERS_SHOWN_MAX: usize = 5;
+
+/// The resources that name a cluster. A kind that cannot be listed has an error message instead, so that it is not shown as absent.
+#[derive(Deserialize, Debug, Clone, Default)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct RelatedResources {
+    pub schedules: Vec<ConsistentScheduledBackup>,
+    pub backups: Vec<ConsistentBackup>,
+    pub backups_error: Option<String>,
+    pub users: Vec<ConsistentUser>,
+    pub users_error: Option<String>,
+    pub recoveries: Vec<ConsistentRecovery>,
+    pub recoveries_error: Option<String>,
+}
+
+pub(crate) async fn list_in_namespace<K>(connection: &Connection) -> Result<Vec<K>>
+where
+    K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + DeserializeOwned + Debug,
+{
+    let listed =
+        Api::<K>::namespaced(connection.client.clone(), &connection.namespace).list(&ListParams::default()).await;
+    Ok(listed.map_err(|error| explain(&error, &format!("list {}", K::plural(&()))))?.items)
+}
+
+/// The listed objects that belong to the cluster. A failure is stored in `error`.
+fn select<K>(listed: Result<Vec<K>>, error: &mut Option<String>, belongs: impl Fn(&K) -> bool) -> Vec<K> {
+    let all = listed.inspect_err(|failure| *error = Some(failure.to_string())).unwrap_or_default();
+    all.into_iter().filter(belongs).collect()
+}
+
+impl RelatedResources {
+    pub async fn read(connection: &Connection, cluster: &str) -> RelatedResources {
+        let (schedules, backups, users, recoveries) = tokio::join!(
+            list_in_namespace::<ConsistentScheduledBackup>(connection),
+            list_in_namespace::<ConsistentBackup>(connection),
+            list_in_namespace::<ConsistentUser>(connection),
+            list_in_namespace::<ConsistentRecovery>(connection),
+        );
+        let (mut backups_error, mut users_error, mut recoveries_error) = (None, None, None);
+        let is_named = |name: &String| name == cluster;
+        RelatedResources {
+            schedules: select(schedules, &mut backups_error, |one| one.spec.settings.cluster_names().any(is_named)),
+            backups: select(backups, &mut backups_error, |one| one.spec.settings.cluster_names().any(is_named)),
+            users: select(users, &mut users_error, |one| is_named(&one.spec.cluster_name)),
+            recoveries: select(recoveries, &mut recoveries_error, |one| is_named(&one.spec.cluster_name)),
+            backups_error,
+            users_error,
+            recoveries_error,
+        }
+    }
+
+    /// One line for each recovery that has not finished.
+    pub(crate) fn recovery_lines(&self, colors: Colors) -> Vec<String> {
+        let describe = |recovery: &ConsistentRecovery| {
+            let name = recovery.name_any();
+            let Some(status) = &recovery.status else {
+                return format!("{name}: the operator has not processed it yet");
+            };
+            let needs_action = matches!(status.phase, RecoveryPhase::Blocked | RecoveryPhase::AwaitingApproval);
+            let phase =
+                colors.tone(if needs_action { Tone::Bad } else { Tone::Warning }, &format!("{:?}", status.phase));
+            let loss = status.possible_loss.as_ref().map_or(String::new(), |loss| format!("; possible loss: {loss}"));
+            format!("{name}: {phase}: {}{loss}", status.message)
+        };
+        let pending = self.recoveries.iter().filter(|recovery| !recovery.is_finished()).map(describe);
+        pending.chain(unknown(self.recoveries_error.as_deref(), colors)).collect()
+    }
+
+    /// Each schedule, or without one the newest backups that were created by hand.
+    pub(crate) fn backup_lines(&self, now_ms: i64, colors: Colors) -> Vec<String> {
+        let mut lines: Vec<String> =
+            self.schedules.iter().flat_map(|one| schedule_lines(one, now_ms, colors)).collect();
+        if let Some(unknown) = unknown(self.backups_error.as_deref(), colors) {
+            lines.push(unknown);
+        } else if lines.is_empty() {
+            lines.push(colors.tone(Tone::Warning, "none scheduled"));
+            let mut newest_first: Vec<&ConsistentBackup> = self.backups.iter().collect();
+            newest_first.sort_by_key(|backup| std::cmp::Reverse(backup.creation_timestamp()));
+            // If the newest backup is not usable, the newest usable backup follows it.
+            let usable = newest_first.iter().position(|backup| backup_problem(backup).is_none());
+            let shown = newest_first.iter().enumerate().filter(|(at, _)| *at == 0 || Some(*at) == usable);
+            lines.extend(shown.map(|(_, backup)| single_backup_line(backup, now_ms, colors)));
+        }
+        lines
+    }
+
+    /// A summary, and the users that are not ready. A cluster without users and without authentication has no lines.
+    pub(crate) fn user_lines(&self, has_authentication: bool, colors: Colors) -> Vec<String> {
+        if let Some(unknown) = unknown(self.users_error.as_deref(), colors) {
+            return vec![unknown];
+        }
+        if self.users.is_empty() {
+            return Vec::from_iter(
+                has_authentication.then(|| "no ConsistentUser; authentication is enabled".to_owned()),
+            );
+        }
+        let explain = |user: &ConsistentUser| {
+            let status = user.status.as_ref().filter(|status| status.observed_generation >= user.metadata.generation);
+            let problem = problem(status.map_or(&[], |status| &status.conditions[..]), READY)?;
+            Some(format!("{}: {}", user.name_any(), colors.tone(Tone::Warning, &problem)))
+        };
+        let problems: Vec<String> = self.users.iter().filter_map(explain).collect();
+        let count = self.users.len();
+        let ready = format!("{} of {count} ready", count - problems.len());
+        let ready = colors.tone(if problems.is_empty() { Tone::Good } else { Tone::Warning }, &ready);
+        let names: Vec<String> = self.users.iter().take(USERS_SHOWN_MAX).map(ResourceExt::name_any).collect();
+        let more = if count > names.len() { format!(" and {} more", count - names.len()) } else { String::new() };
+        let caveat =
+            if has_authentication { "" } else { "; authentication is disabled, so permissions are not enforced" };
+        let summary = format!("{ready}: {}{more}{caveat}", names.join(", "));
+        std::iter::once(summary).chain(problems.into_iter().take(USERS_SHOWN_MAX)).collect()
+    }
+}
+
+fn unknown(error: Option<&str>, colors: Colors) -> Option<String> {
+    Some(format!("{}: {}", colors.tone(Tone::Warning, "unknown"), error?))
+}
+
+/// Why the condition of this kind is not True, or None if it is.
+fn problem(conditions: &[Condition], kind: &str) -> Option<String> {
+    match conditions.iter().find(|condition| condition.kind == kind) {
+        Some(condition) if condition.status == ConditionStatus::True => None,
+        Some(condition) => Some(format!("{}: {}", condition.reason, condition.message)),
+        None => Some("the operator has not processed it yet".to_owned()),
+    }
+}
+
+fn age_ms(time: &str, now_ms: i64) -> Option<i64> {
+    Some(now_ms.saturating_sub(i64::try_from(units::unix_ms(time)?).ok()?))
+}
+
+fn schedule_lines(schedule: &ConsistentScheduledBackup, now_ms: i64, colors: Colors) -> Vec<String> {
+    let status = schedule.status.clone().unwrap_or_default();
+    // The conditions stay True if the operator stops, so the age is checked here.
+    let is_overdue = status.overdue_time.as_ref().and_then(|time| age_ms(time, now_ms)).is_some_and(|age| age > 0);
+    let verified = match status.last_verified_backup.as_ref().and_then(|backup| age_ms(&backup.time, now_ms)) {
+        Some(age) if is_overdue => colors.tone(Tone::Bad, &format!("overdue, last verified {} ago", ago(age.max(0)))),
+        Some(age) => colors.tone(Tone::Good, &format!("verified {} ago", ago(age.max(0)))),
+        None => colors.tone(Tone::Bad, "no verified backup"),
+    };
+    let next = match &status.next_schedule_time {
+        _ if schedule.spec.suspend => format!("; {}", colors.tone(Tone::Warning, "suspended")),
+        Some(time) => format!("; next at {time}"),
+        None => String::new(),
+    };
+    let mut lines = vec![format!("{}: {verified}{next}", schedule.name_any())];
+    lines.extend(status.window.iter().map(|window| {
+        let revisions = format!("revisions {} to {}", window.from_revision, window.to_revision);
+        format!("  restorable from {} to {} ({revisions})", window.from_time, window.to_time)
+    }));
+    let is_archived = status.conditions.iter().any(|condition| condition.kind == ARCHIVING);
+    let problems = [problem(&status.conditions, READY), problem(&status.conditions, ARCHIVING).filter(|_| is_archived)];
+    lines.extend(problems.iter().flatten().map(|problem| format!("  {}", colors.tone(Tone::Bad, problem))));
+    lines
+}
+
+fn backup_problem(backup: &ConsistentBackup) -> Option<String> {
+    problem(backup.status.as_ref().map_or(&[], |status| &status.conditions[..]), READY)
+}
+
+fn single_backup_line(backup: &ConsistentBackup, now_ms: i64, colors: Colors) -> String {
+    let created = backup.creation_timestamp().map(|time| ago(now_ms.saturating_sub(time.0.as_millisecond()).max(0)));
+    let state = match backup_problem(backup) {
+        None => colors.tone(Tone::Good, "verified"),
+        Some(problem) if matches!(backup.phase(), BackupPhase::Pending | BackupPhase::Running) => problem,
+        Some(problem) => colors.tone(Tone::Bad, &problem),
+    };
+    format!("{}{}: {state}", backup.name_any(), created.map_or(String::new(), |age| format!(", started {age} ago")))
+}
