@@ -21,7 +21,7 @@ use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use tokio_stream::StreamExt;
 
-use crate::chaos::load::{ONCE_PREFIX, Recorder, kept};
+use crate::chaos::load::{ChaosRecorder, ONCE_PREFIX, kept};
 use crate::chaos::members::{Members, channel};
 use crate::poll;
 use crate::writer::{plain, read_all};
@@ -64,7 +64,7 @@ impl std::fmt::Display for Coverage {
 }
 
 /// Verifies a run after its clients have stopped. All members must be running. Writes the history to `dir`.
-pub async fn judge(recorder: &Arc<Recorder>, members: &Members, dir: &Path) -> Result<Coverage> {
+pub async fn judge(recorder: &Arc<ChaosRecorder>, members: &Members, dir: &Path) -> Result<Coverage> {
     let mut lines = recorder.lines();
     let written = write_lines(dir, &lines);
     members.settled(AGREE_LIMIT).await?;
@@ -93,7 +93,7 @@ fn write_lines(dir: &Path, lines: &[Line]) -> Result<()> {
 }
 
 /// Checks that every acknowledged write of a write-once key is stored with its value and revision.
-pub async fn check_acks(recorder: &Recorder, endpoint: &str) -> Result<usize> {
+pub async fn check_acks(recorder: &ChaosRecorder, endpoint: &str) -> Result<usize> {
     // Take the acknowledgements first, because later ones may be missing from the listing.
     let acks = recorder.acks();
     let (_, stored) = read_all(endpoint, ONCE_PREFIX, None).await.context("cannot list the acknowledged writes")?;

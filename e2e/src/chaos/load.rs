@@ -48,7 +48,7 @@ pub fn kept(value: String) -> String {
 
 /// The history and counters that all clients of a run share.
 #[derive(Debug)]
-pub struct Recorder {
+pub struct ChaosRecorder {
     lines: Mutex<Vec<Line>>,
     /// One list for each client, in order.
     acks: Mutex<BTreeMap<u64, Vec<Ack>>>,
@@ -72,9 +72,9 @@ pub enum CallOutcome {
     Unknown(String),
 }
 
-impl Recorder {
-    fn new() -> Recorder {
-        Recorder {
+impl ChaosRecorder {
+    fn new() -> ChaosRecorder {
+        ChaosRecorder {
             lines: Mutex::default(),
             acks: Mutex::default(),
             order: AtomicU64::new(1),
@@ -191,7 +191,7 @@ fn is_refusal(status: &Status) -> bool {
 /// A set of running clients.
 #[derive(Debug)]
 pub struct Load {
-    pub recorder: Arc<Recorder>,
+    pub recorder: Arc<ChaosRecorder>,
     endpoints: Vec<String>,
     clients: Vec<tokio::task::JoinHandle<()>>,
     next_client: AtomicU64,
@@ -199,7 +199,7 @@ pub struct Load {
 
 impl Load {
     pub fn start(endpoints: Vec<String>, clients: usize, seed: u64) -> Load {
-        let recorder = Arc::new(Recorder::new());
+        let recorder = Arc::new(ChaosRecorder::new());
         let run = |n: u64| {
             let rng = Rng::with_seed(seed ^ (n + 1).wrapping_mul(0xa076_1d64_78bd_642f));
             tokio::spawn(client(recorder.clone(), endpoints.clone(), n, rng))
@@ -239,7 +239,7 @@ impl Load {
     }
 
     /// Stops the clients after their current operations.
-    pub async fn stop(self) -> Result<Arc<Recorder>> {
+    pub async fn stop(self) -> Result<Arc<ChaosRecorder>> {
         self.recorder.stop.store(true, Ordering::SeqCst);
         for client in self.clients {
             client.await.context("a client panicked")?;
@@ -248,7 +248,7 @@ impl Load {
     }
 }
 
-async fn client(recorder: Arc<Recorder>, endpoints: Vec<String>, n: u64, mut rng: Rng) {
+async fn client(recorder: Arc<ChaosRecorder>, endpoints: Vec<String>, n: u64, mut rng: Rng) {
     let mut at = rng.usize(..endpoints.len());
     let mut kv = None;
     let mut count = 0;

@@ -24,7 +24,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, ValueEnum};
 use fastrand::Rng;
 
-use load::{Load, Recorder};
+use load::{ChaosRecorder, Load};
 use members::{Home, Kind, Members, Program};
 use rig::Image;
 
@@ -236,7 +236,7 @@ impl Campaign {
         Campaign::start(context, members).await
     }
 
-    fn recorder(&self) -> &Arc<Recorder> {
+    fn recorder(&self) -> &Arc<ChaosRecorder> {
         &self.load.recorder
     }
 
