@@ -39,6 +39,8 @@ fn request(command: &Command) -> Result<Value> {
         Command::LeaseRevoke { id } => json!({"lease_revoke": {"ID": id}}),
         Command::ClusterVersion(_)
         | Command::Configure(_)
+        | Command::SetQuotas(_)
+        | Command::Replica(_)
         | Command::RegisterEpoch { .. }
         | Command::Audit { .. }
         | Command::LeaseRemainders(_) => json!({}),

@@ -211,13 +211,45 @@ fn commands() -> Vec<Command> {
         },
         Command::Audit { round: 7 },
         Command::Restore(quorate_state::RestoreCommand::Open { upload: 7, ttl: 60 }),
+        Command::SetQuotas(vec![quorate_state::SettingChange::new("shop", Some("prefix=shop/ bytes=1024"))]),
         Command::Configure(vec![quorate_state::SettingChange::new("failure-domain/7", Some("zone-a"))]),
         Command::RegisterEpoch { follows: 0, epoch: Bytes::from_static(b"epoch") },
     ]
     .into_iter()
     .chain(transactions())
     .chain(authentication())
+    .chain(replica())
     .collect()
+}
+
+fn replica() -> Vec<Command> {
+    use quorate_state::replica::{
+        DataCheck, EtcdChange, EtcdEvent, FollowRequest, FollowerReport, HandoverToken, RejoinTicket, ReplicaCommand,
+        ReplicaHalt, ReplicaSourceKind, SourceIdentity, SourcePosition,
+    };
+
+    let source = SourceIdentity { kind: ReplicaSourceKind::Quorate, cluster_id: 1, incarnation: 1, dataset_id: 7 };
+    let (after, check) = (SourcePosition { index: 9, term: 2 }, Some(DataCheck { revision: 3, data_hash: 5 }));
+    let token = HandoverToken { nonce: 1, successor: 2, cluster_id: 1, index: 9, data_hash: 5 };
+    let ticket = RejoinTicket { token, position: after, conditions: Default::default(), data_hash: 6 };
+    let event = EtcdEvent { key: "key".into(), value: "value".into(), create_revision: 2, version: 1, lease: 7 };
+    let change =
+        EtcdChange { granted_leases: [(7, 60)].into(), revision: 2, events: vec![event], ..Default::default() };
+    let commands = [
+        ReplicaCommand::Follow {
+            request: FollowRequest { source: Some(source), ticket: Some(ticket), ..Default::default() },
+        },
+        ReplicaCommand::Stage { source, upload: 1, number: 0, reseed: false, part: "part".into() },
+        ReplicaCommand::Install { source, upload: 1, parts: 1, reseed: true },
+        ReplicaCommand::entry(source, after, 2, Some(ReplicaCommand::Resume { token }.into()), check),
+        ReplicaCommand::Etcd { source, after, term: 3, change },
+        ReplicaCommand::Report { report: FollowerReport { check, halt: Some(ReplicaHalt::Gap), ..Default::default() } },
+        ReplicaCommand::Demote { nonce: 1, successor: 2, cluster_id: 1 },
+        ReplicaCommand::Promote { token },
+        ReplicaCommand::FinishCutover { cutover: 1, revision: 3 },
+        ReplicaCommand::Failover { revision: 3, cluster_id: 2, stamp: Default::default() },
+    ];
+    commands.map(Command::from).into()
 }
 
 fn authentication() -> Vec<Command> {

@@ -15,8 +15,9 @@
 //! | `storage` | the key store, the leases, the catalog with its tables, and `State`, which holds them |
 //! | `rules` | what each command and read does to a `State` |
 //! | [`view`] | immutable reads |
+//! | [`snapshot`] | the format of checkpoints |
 //! | [`machine`] | applies log entries in order |
-//! | [`snapshot`], `live` | write a machine to checkpoints, and share it between threads |
+//! | `live` | shares a machine between threads |
 //! | [`request`] | decisions outside the log: admission of calls, and validation of reads beside prepared writes |
 //!
 //! # Revisions
@@ -78,7 +79,11 @@
 //!
 //! A write can be stored unevaluated until a later entry executes or discards it; see [`pending_write`].
 //!
-//! Lease timers, password checks, quotas and watch delivery are in other crates. This crate must not depend on Raft messages, protobuf,
+//! # Replica clusters
+//!
+//! A cluster can follow another cluster or etcd as a read-only [`replica`], and take over as the primary with the same revisions.
+//!
+//! Lease timers, password checks, the storage quota and watch delivery are in other crates. This crate must not depend on Raft messages, protobuf,
 //! files or sockets.
 
 mod live;
@@ -91,7 +96,7 @@ mod storage;
 pub mod view;
 
 pub use live::{PublishedState, StateReader, StateTurn, StateWriter};
-pub use machine::{Applied, Machine};
+pub use machine::{Applied, Machine, RestoredMachine};
 pub use model::auth::{AuthCommand, Caller, KeyAccess};
 pub use model::cluster_version::{ClusterVersion, Feature};
 pub use model::codec::DecodeError;
@@ -115,7 +120,7 @@ pub use model::restore::{ImageSource, RestoreCommand, RestoreImage, RestorePlan}
 pub use model::setting::SettingChange;
 pub use model::transaction::{BeginTransaction, TransactionAnswer, TransactionCommand};
 pub use model::version::KeyValue;
-pub use snapshot::{RestoreError, RestoredMachine, Restorer, RunEnd, SnapshotChunks};
+pub use snapshot::{RestoreError, Restorer, RunEnd, SnapshotChunks};
 pub use storage::catalog::Catalog;
 pub use storage::catalog::records::AuditMark;
 pub use storage::leases::Leases;
@@ -142,6 +147,24 @@ pub mod command {
         Compare, CompareResult, CompareTarget, DeleteRange, FROM_KEY, KeyRange, Put, Range, SortOrder, SortTarget, Txn,
         TxnOp,
     };
+}
+
+/// Quotas, and each user's share of the tables that all users have in common.
+pub mod quota {
+    pub use crate::model::quota::{
+        QUOTA_SETTING, QUOTAS_MAX, Quota, QuotaName, QuotaRefusal, Resource, is_within_share, tenant_name,
+    };
+    pub use crate::storage::catalog::tenants::{QuotaIndex, Tenant};
+}
+
+/// Replica clusters, demotion and promotion. `docs/internals/replicas.md` describes the design.
+pub mod replica {
+    pub use crate::model::command::replica::{EtcdChange, EtcdEvent, FollowRequest, FollowerReport, ReplicaCommand};
+    pub use crate::model::replica::{
+        ApplyConditions, ClusterRole, ClusterSite, DataCheck, EtcdHistory, FollowedSource, HandoverToken, RejoinTicket,
+        ReplicaHalt, ReplicaSourceKind, SeedUpload, SourceIdentity, SourcePosition, SourceProgress,
+    };
+    pub use crate::model::replica_refusal::ReplicaRefusal;
 }
 
 /// Transactions across clusters.

@@ -3,44 +3,23 @@
 #[cfg(test)]
 mod tests;
 
+use bytes::Bytes;
 use quorate_patterns::TransactionState;
 
-use crate::model::auth::Caller;
-use crate::model::cluster_version::{ClusterVersion, Feature};
+use crate::model::cluster_version::ClusterVersion;
 use crate::model::command::Command;
 use crate::model::error::StateError;
-use crate::model::hash;
+use crate::model::replica::EtcdHistory;
 use crate::model::response::{Event, Response};
 use crate::model::restore::{RestoreImage, RestorePlan};
 use crate::model::transaction::{TransactionAnswer, TransactionCommand};
-use crate::rules::execute::execute;
+pub use crate::rules::compaction::COMPACTION_STEP;
+use crate::rules::execute::authorize_and_execute;
+use crate::snapshot::{self, RestoreError, Restorer};
 use crate::storage::catalog::Catalog;
 use crate::storage::state::State;
 use crate::storage::store::{Store, TreeStore};
 use crate::view::{Overview, View};
-
-/// Maximum number of compacted changes removed per applied entry. This limits the delay to a few hundred microseconds. It is
-/// twice what the largest ordinary transaction adds, so a backlog always shrinks.
-pub const COMPACTION_STEP: usize = 256;
-/// With [`Feature::PacedCompaction`], an entry other than a compaction removes twice as many changes as it made, and at least
-/// this many.
-const COMPACTION_STEP_MIN: usize = 8;
-
-impl<S: Store> State<S> {
-    /// Performs one step of incremental compaction after `command`, which made `changes` changes.
-    fn forget_some(&mut self, command: Option<&Command>, changes: usize) {
-        let is_compaction = matches!(command.map(Command::without_caller), Some(Command::Compact { .. }));
-        let is_paced = !is_compaction && self.require(Feature::PacedCompaction).is_ok();
-        let step = if is_paced { (2 * changes).clamp(COMPACTION_STEP_MIN, COMPACTION_STEP) } else { COMPACTION_STEP };
-        for _ in 0..step {
-            let Some(forgotten) = self.store.forget_change(self.compact_revision) else { return };
-            for version in forgotten.iter() {
-                self.hash = self.hash.wrapping_sub(hash::of_version(version));
-                self.size_bytes -= version.size_bytes();
-            }
-        }
-    }
-}
 
 /// The result of applying one entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -95,20 +74,22 @@ impl<S: Store> Machine<S> {
         assert!(term >= state.applied_term, "the term decreased: {term} after {}", state.applied_term);
         state.applied_index = index;
         state.applied_term = term;
-        let revision_before = state.revision;
+        let (revision_before, was_freeing) = (state.revision, state.catalog.site().frees_compacted_versions());
         let (outcome, events) = match command {
             None => (Ok(Response::Nothing { revision: state.revision }), Vec::new()),
-            Some(command) => match state.authorize(&Caller::Anonymous, command) {
-                Ok(()) => {
-                    let (outcome, events) = execute(state, command);
-                    (outcome.and_then(|response| state.disclose(command, response)), events)
-                }
-                Err(denied) => (Err(denied.into()), Vec::new()),
+            Some(Command::Replica(command)) => state.apply_replica_command(command, snapshot::load_seed),
+            Some(command) => match state.catalog.site().require_primary() {
+                Err(refusal) if !command.is_site_local() => (Err(StateError::Replica(refusal)), Vec::new()),
+                _ => authorize_and_execute(state, command),
             },
         };
-        state.forget_some(command, events.len());
-        let is_bump =
-            matches!(command.map(Command::without_caller), Some(Command::BumpRevision { .. } | Command::Restore(_)));
+        if was_freeing && state.catalog.site().frees_compacted_versions() {
+            state.forget_some(command, events.len());
+        }
+        let is_bump = matches!(
+            command.map(|command| command.as_on_primary().without_caller()),
+            Some(Command::BumpRevision { .. } | Command::Restore(_) | Command::Replica(_))
+        );
         let revision = revision_before + i64::from(!events.is_empty());
         assert!(is_bump || state.revision == revision, "an entry with changes creates exactly one revision");
         Applied { index, outcome, events, revision: state.revision }
@@ -163,6 +144,16 @@ impl<S: Store> Machine<S> {
         self.state.whole_hash()
     }
 
+    /// The hash of the part of the state that replicas copy, in O(1). A replica has the hash that its source had at the same position.
+    pub fn data_hash(&self) -> u64 {
+        self.state.data_hash()
+    }
+
+    /// Whether this is a primary that can become a replica without losing anything.
+    pub fn is_unused(&self) -> bool {
+        self.catalog().site().is_primary() && self.state.is_unused()
+    }
+
     /// See [`View::cluster_version`].
     pub fn cluster_version(&self) -> ClusterVersion {
         self.state.cluster_version
@@ -179,7 +170,41 @@ impl<S: Store> Machine<S> {
     }
 }
 
+/// A restored machine and the metadata stored with it.
+#[derive(Debug)]
+pub struct RestoredMachine {
+    pub machine: Machine,
+    pub meta: Bytes,
+}
+
+impl Restorer {
+    /// Builds the machine and verifies it against the newest run header. Fails if the last chunk is missing.
+    pub fn finish(self) -> Result<RestoredMachine, RestoreError> {
+        self.into_state().map(|(state, meta)| RestoredMachine { machine: Machine::of(state), meta })
+    }
+}
+
 impl Machine {
+    /// Rebuilds a machine from all chunks of [`View::snapshot_chunks`], in order.
+    ///
+    /// # Errors
+    /// A chunk is corrupt, missing, duplicated or out of order. None of the chunks can then be trusted.
+    pub fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<RestoredMachine, RestoreError> {
+        let mut restorer = Restorer::default();
+        for (at, chunk) in (0..).zip(chunks) {
+            restorer.push(snapshot::decode(&chunk, at)?)?;
+        }
+        restorer.finish()
+    }
+
+    /// A state with the contents of an etcd snapshot. Its [`View::snapshot_chunks`] are the seed for a replica of that etcd cluster.
+    ///
+    /// # Errors
+    /// A version or the compact revision contradicts the snapshot's revision.
+    pub fn from_etcd(history: EtcdHistory) -> Result<Machine, StateError> {
+        State::from_etcd(history).map(Machine::of).map_err(StateError::Replica)
+    }
+
     /// The state of a new cluster whose first log entry, of `term`, installed the image.
     ///
     /// # Errors

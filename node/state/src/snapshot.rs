@@ -23,7 +23,6 @@ use std::vec::IntoIter;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::machine::Machine;
 use crate::model::cluster_version::ClusterVersion;
 use crate::model::codec::{DecodeError, get_i64, get_u8, get_u16, get_u64, put_bytes, put_i64, put_u64};
 use crate::model::hash;
@@ -88,13 +87,6 @@ pub enum ChunkDamage {
     Misplaced,
     #[error("it follows the last one")]
     AfterLast,
-}
-
-/// A restored machine and the metadata stored with it.
-#[derive(Debug)]
-pub struct RestoredMachine {
-    pub machine: Machine,
-    pub meta: Bytes,
 }
 
 // ---- chunks ----------------------------------------------------------------------------------------------------
@@ -704,8 +696,8 @@ impl Restorer {
         self.ended.push((header, end));
     }
 
-    /// Builds the machine and verifies it against the newest run header. Fails if the last chunk is missing.
-    pub fn finish(mut self) -> Result<RestoredMachine, RestoreError> {
+    /// Returns the verified state and the metadata of the newest run.
+    pub(crate) fn into_state(mut self) -> Result<(State<TreeStore>, Bytes), RestoreError> {
         let chunks = self.run.place.sequence;
         let (true, Some(merge)) = (self.run.place.is_over, self.merge.take()) else {
             return Err(RestoreError::Truncated { chunks });
@@ -790,7 +782,7 @@ impl Merge {
         size_bytes: u64,
         mut leases: Leases,
         catalog: Catalog,
-    ) -> Result<RestoredMachine, RestoreError> {
+    ) -> Result<(State<TreeStore>, Bytes), RestoreError> {
         while let Some(change) = self.changes.next() {
             self.add(change)?;
         }
@@ -823,16 +815,23 @@ impl Merge {
                 return Err(RestoreError::Promise { field, wanted, got });
             }
         }
-        Ok(RestoredMachine { machine: Machine::of(state), meta: header.meta })
+        Ok((state, header.meta))
     }
 }
 
-pub(crate) fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<RestoredMachine, RestoreError> {
-    let mut restorer = Restorer::default();
-    for (at, chunk) in (0..).zip(chunks) {
-        restorer.push(decode(&chunk, at)?)?;
+/// Loads a full run that was cut into parts at any positions. Returns `None` if it is damaged or incomplete.
+pub(crate) fn load_seed(parts: &[Bytes]) -> Option<State<TreeStore>> {
+    let (mut restorer, mut unread) = (Restorer::default(), BytesMut::new());
+    for part in parts {
+        unread.put_slice(part);
+        while unread.len() >= CHUNK_HEADER_BYTES {
+            let head = ChunkHeader::parse(&unread).ok()?;
+            let Some(chunk) = unread.get(..head.chunk_bytes()) else { break };
+            restorer.push(decode(chunk, head.sequence).ok()?).ok()?;
+            unread.advance(head.chunk_bytes());
+        }
     }
-    restorer.finish()
+    restorer.into_state().ok().filter(|_| unread.is_empty()).map(|(state, _)| state)
 }
 
 impl View {
@@ -845,15 +844,5 @@ impl View {
     /// as reported by [`crate::Applied::events`].
     pub fn change_chunks(&self, changes: Vec<Arc<KeyValue>>, follows: RunEnd, meta: &[u8]) -> SnapshotChunks {
         SnapshotChunks::changes(self, changes, follows, meta)
-    }
-}
-
-impl Machine {
-    /// Rebuilds a machine from all chunks of [`View::snapshot_chunks`], in order.
-    ///
-    /// # Errors
-    /// A chunk is corrupt, missing, duplicated or out of order. None of the chunks can then be trusted.
-    pub fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<RestoredMachine, RestoreError> {
-        restore(chunks)
     }
 }

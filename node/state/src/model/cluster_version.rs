@@ -73,10 +73,14 @@ pub enum Feature {
     SettledFences,
     /// The record of an aborted transaction stores a structured cause.
     AbortCauses,
+    /// Quotas, and a holder and a share for the entries of shared tables.
+    Quotas,
     /// Shared locks and semaphores: a fence can hold although its key is not the oldest in the queue.
     SharedLocks,
     /// A restore records its source, chooses a revision below 10^14, and works under the CORRUPT alarm.
     RecordedRestores,
+    /// A cluster can be a replica of another cluster, or be demoted.
+    Replicas,
 }
 
 impl Feature {
@@ -98,7 +102,9 @@ impl Feature {
             Feature::VoteHolds
             | Feature::SettledFences
             | Feature::AbortCauses
+            | Feature::Quotas
             | Feature::SharedLocks
+            | Feature::Replicas
             | Feature::RecordedRestores => ClusterVersion::V0_4,
         }
     }

@@ -2,6 +2,9 @@
 
 use quorate_patterns::TransactionId;
 
+use super::quota_refusal::QuotaRefusal;
+use super::replica_refusal::ReplicaRefusal;
+
 /// A rejected request. Clients identify errors by their text, as with etcd, so the messages are part of the API.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]
 pub enum StateError {
@@ -20,6 +23,9 @@ pub enum StateError {
     /// The caller lacks a permission, or a change of users or roles is invalid.
     #[error("{}", .0.message())]
     Auth(AuthError),
+    /// The cluster's role does not permit the request.
+    #[error("{}", .0.message())]
+    Replica(ReplicaRefusal),
     /// A key is empty.
     #[error("etcdserver: key is not provided")]
     EmptyKey,
@@ -124,6 +130,9 @@ pub enum StateError {
     /// The cluster already has [`crate::sessions::SESSIONS_MAX`] sessions.
     #[error("request id: too many sessions are open: revoke leases that are not needed")]
     TooManySessions,
+    /// The request exceeds a quota, or its user's share of a table.
+    #[error("{0}")]
+    Quota(QuotaRefusal),
     /// Only key writes can have a guard. Indicates a server bug, not a client error.
     #[error("etcdserver: this command cannot have a guard")]
     NotGuardable,
@@ -143,6 +152,7 @@ impl StateError {
             }
             StateError::Restore(refusal) => refusal.message(),
             StateError::Auth(error) => error.message(),
+            StateError::Replica(refusal) => refusal.message(),
             StateError::EmptyKey => "etcdserver: key is not provided",
             StateError::KeyNotFound => "etcdserver: key not found",
             StateError::ValueProvided => "etcdserver: value is provided",
@@ -189,6 +199,7 @@ impl StateError {
                 "request id: another request had this number, so nothing was done: use each number for one request"
             }
             StateError::TooManySessions => "request id: too many sessions are open: revoke leases that are not needed",
+            StateError::Quota(_) => "etcdserver: quota exceeded",
             StateError::NotGuardable => "etcdserver: this command cannot have a guard",
             StateError::NotReadOnly => "etcdserver: txn with writes cannot be evaluated on a view",
         }

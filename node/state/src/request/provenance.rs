@@ -32,7 +32,7 @@ impl ChangeAuthor {
     /// The author of the changes that `command` makes. `catalog` must be the catalog before the command is applied, because the
     /// decision on a pending write removes the write and its caller.
     pub fn of(command: &Command, catalog: &Catalog) -> ChangeAuthor {
-        let cause = match command {
+        let cause = match command.as_on_primary() {
             Command::As { caller, command } => {
                 let author = ChangeAuthor::of(command, catalog);
                 return match caller {

@@ -12,19 +12,28 @@ use crate::model::response::{DecidedWrite, Event, Response};
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
-type Executed = (Result<Response, StateError>, Vec<Event>);
+pub(crate) type Executed = (Result<Response, StateError>, Vec<Event>);
+
+/// Executes a command if its caller has the permission.
+pub(crate) fn authorize_and_execute<S: Store>(state: &mut State<S>, command: &Command) -> Executed {
+    if let Err(denied) = state.authorize(&Caller::Anonymous, command) {
+        return (Err(denied.into()), Vec::new());
+    }
+    let (outcome, events) = execute(state, command);
+    (outcome.and_then(|response| state.disclose(command, response)), events)
+}
 
 /// Executes a command that has already been authorized.
-pub(crate) fn execute<S: Store>(state: &mut State<S>, command: &Command) -> (Result<Response, StateError>, Vec<Event>) {
-    let command = command.without_caller();
+pub(crate) fn execute<S: Store>(state: &mut State<S>, command: &Command) -> Executed {
+    let (caller, command) = (command.caller(), command.without_caller());
     if let Command::Guarded { guard, write } = command {
-        return execute_guarded(state, guard, write);
+        return execute_guarded(state, caller, guard, write);
     }
     let may_replace_keys = state.require(Feature::ReplacedKeys).is_ok();
     if let Err(refused) = command.validate(Limits { may_replace_keys, ..Limits::APPLY }) {
         return (Err(refused), Vec::new());
     }
-    if command.obeys_write_protection() && state.catalog.is_write_protected() {
+    if command.obeys_write_protection() && state.catalog.is_data_protected() {
         return (Err(StateError::Corrupt), Vec::new());
     }
     if command.grows() && !state.alarms.is_empty() {
@@ -41,7 +50,7 @@ pub(crate) fn execute<S: Store>(state: &mut State<S>, command: &Command) -> (Res
             Ok(()) => return write_revision(state, |writer| writer.end_lease(*id)),
             Err(refused) => Err(refused),
         },
-        Command::Transaction(command) => return state.transaction(command),
+        Command::Transaction(command) => return state.transaction(caller, command),
         Command::DecideWrite(decision) => return state.decide_write(decision),
         Command::Compact { revision } => state.compact(*revision),
         Command::Restore(command) => state.restore(command),
@@ -52,13 +61,16 @@ pub(crate) fn execute<S: Store>(state: &mut State<S>, command: &Command) -> (Res
         }
         Command::Alarm { member, is_raised } => state.set_alarm(*member, *is_raised),
         Command::CorruptAlarm { alarm, is_raised } => state.set_corrupt_alarm(*alarm, *is_raised),
+        Command::SetQuotas(changes) => state.set_quotas(changes),
         Command::Configure(changes) => state.configure(changes),
         Command::RegisterEpoch { follows, epoch } => state.begin_register_epoch(*follows, epoch),
         Command::KeepWrite(pending) => state.keep_write(pending),
         Command::Auth(command) => state.manage_auth(command),
         Command::Audit { round } => state.mark_audit(*round),
-        Command::LeaseGrant { id, ttl } => state.grant(*id, *ttl),
+        Command::LeaseGrant { id, ttl } => state.grant_to(caller, *id, *ttl),
         Command::LeaseRemainders(noted) => state.note_remainders(noted),
+        // The machine applies this command itself, unless another command contains it.
+        Command::Replica(_) => Err(StateError::NotGuardable),
         Command::Guarded { .. } | Command::As { .. } => unreachable!("handled above"),
     };
     (outcome, Vec::new())
@@ -78,13 +90,18 @@ fn write_revision<S: Store>(
 
 /// Executes `write` if its guard holds. The outcome is stored under the request ID even if it is an error, so that a client that
 /// saw a final error cannot later find that another attempt succeeded.
-pub(crate) fn execute_guarded<S: Store>(state: &mut State<S>, guard: &Guard, write: &Command) -> Executed {
+pub(crate) fn execute_guarded<S: Store>(
+    state: &mut State<S>,
+    caller: &Caller,
+    guard: &Guard,
+    write: &Command,
+) -> Executed {
     let refused = |error| (Err(error), Vec::new());
     if let Err(error) = state.require(Feature::GuardedWrites) {
         return refused(error);
     }
     let Some(request) = guard.request else { return execute_fenced(state, guard, write) };
-    let session = match state.session(request.session) {
+    let session = match state.session_for(caller, request.session) {
         Ok(session) => session,
         Err(error) => return refused(error),
     };
@@ -96,7 +113,7 @@ pub(crate) fn execute_guarded<S: Store>(state: &mut State<S>, guard: &Guard, wri
     }
     let (outcome, events) = execute_fenced(state, guard, write);
     if let Some(encoded) = session.encode_with(request.number, content, &outcome, state.cluster_version) {
-        state.store_session(request.session, &session, encoded);
+        state.store_session(caller, request.session, &session, encoded);
     }
     (outcome, events)
 }

@@ -5,6 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::model::cluster_version::Feature;
 use crate::model::corruption::CorruptAlarm;
 use crate::model::error::StateError;
+use crate::model::layout::StoredField;
 use crate::model::response::Response;
 use crate::model::setting::{SETTINGS_MAX, SettingChange};
 use crate::storage::catalog::Table;
@@ -76,9 +77,7 @@ impl<S: Store> State<S> {
         if is_raised && self.catalog.corrupt_alarms().filter(|other| *other != alarm).count() >= ALARMS_MAX {
             return Err(StateError::TooManyAlarms);
         }
-        let mut key = BytesMut::new();
-        alarm.put(&mut key);
-        self.set_entry(Table::CorruptAlarms, &key, is_raised.then(Bytes::new));
+        self.set_entry(Table::CorruptAlarms, &alarm.to_bytes(), is_raised.then(Bytes::new));
         Ok(Response::Nothing { revision: self.revision })
     }
 

@@ -1,12 +1,16 @@
 //! The rules that evaluate reads and apply commands. [`execute`] dispatches a command to its rule.
 
 pub(crate) mod auth;
+pub(crate) mod compaction;
 pub(crate) mod execute;
 mod guard;
+mod holdings;
 mod lease;
 mod maintenance;
 mod pending_write;
+pub(crate) mod quota;
 pub(crate) mod read;
+mod replica;
 mod restore;
 mod transaction;
 mod write;

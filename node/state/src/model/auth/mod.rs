@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::codec::DecodeError;
 use super::kv::KeyRange;
-use codec::AuthField;
+use super::layout::StoredField;
 
 /// The role that permits everything, and the user who must have it.
 pub const ROOT: &[u8] = b"root";
@@ -157,7 +157,9 @@ impl AuthImage {
         if self.is_empty() { Vec::new() } else { self.to_bytes().into() }
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Result<AuthImage, DecodeError> {
+    /// # Errors
+    /// The bytes are not a result of [`AuthImage::encode`].
+    pub fn decode(bytes: &[u8]) -> Result<AuthImage, DecodeError> {
         let input = &mut Bytes::copy_from_slice(bytes);
         let image = if input.is_empty() { AuthImage::default() } else { AuthImage::get(input)? };
         if input.is_empty() { Ok(image) } else { Err(DecodeError::Trailing { left: input.len() }) }

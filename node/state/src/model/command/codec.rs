@@ -5,8 +5,8 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::pending_write::{PendingWrite, WriteDecision};
-use super::{AS_CALLER, Command};
-use crate::model::auth::codec::AuthField;
+use super::replica::ReplicaCommand;
+use super::{AS_CALLER, Command, REPLICA_KIND};
 use crate::model::cluster_version::ClusterVersion;
 use crate::model::codec::{
     DecodeError, FORMAT_VERSION, Result, TXN_DEPTH_MAX, get_bytes, get_flags, get_i64, get_u8, get_u16, get_u64,
@@ -15,6 +15,7 @@ use crate::model::codec::{
 use crate::model::corruption::CorruptAlarm;
 use crate::model::guard::{get_guard, put_guard};
 use crate::model::kv::codec::{get_delete, get_put, get_txn, put_delete, put_put, put_txn};
+use crate::model::layout::StoredField;
 use crate::model::lease_remainder::LeaseRemainders;
 use crate::model::restore::RestoreCommand;
 use crate::model::transaction::codec::{get_command, put_command};
@@ -28,7 +29,7 @@ impl Command {
     }
 
     #[allow(clippy::too_many_lines, reason = "one match, each arm of which is short")]
-    fn encode_body(&self, out: &mut BytesMut) {
+    pub(super) fn encode_body(&self, out: &mut BytesMut) {
         match self {
             Command::Put(put) => {
                 out.put_u8(1);
@@ -84,6 +85,10 @@ impl Command {
                 out.put_u8(25);
                 put_u64(out, *round);
             }
+            Command::SetQuotas(changes) => {
+                out.put_u8(62);
+                setting::put_changes(out, changes);
+            }
             Command::Configure(changes) => {
                 out.put_u8(10);
                 setting::put_changes(out, changes);
@@ -122,6 +127,10 @@ impl Command {
                 out.put_u8(41);
                 command.put(out);
             }
+            Command::Replica(command) => {
+                out.put_u8(REPLICA_KIND);
+                command.put(out);
+            }
             Command::As { caller, command } => {
                 out.put_u8(AS_CALLER);
                 caller.put(out);
@@ -142,7 +151,7 @@ impl Command {
         if input.is_empty() { Ok(command) } else { Err(DecodeError::Trailing { left: input.len() }) }
     }
 
-    fn decode_body(input: &mut Bytes) -> Result<Command> {
+    pub(super) fn decode_body(input: &mut Bytes) -> Result<Command> {
         Ok(match get_u8(input, "command")? {
             kind @ 1..=3 => get_write(input, kind)?,
             4 => Command::Compact { revision: get_i64(input, "compact revision")? },
@@ -164,6 +173,7 @@ impl Command {
                 granted_at: get_u64(input, "index of the grant")?,
                 term: get_u64(input, "term")?,
             },
+            62 => Command::SetQuotas(setting::get_changes(input)?),
             10 => Command::Configure(setting::get_changes(input)?),
             19 => Command::Transaction(get_command(input)?),
             27 => {
@@ -180,11 +190,12 @@ impl Command {
             15 => Command::KeepWrite(PendingWrite::get(input)?),
             16 => Command::DecideWrite(WriteDecision::get(input)?),
             25 => Command::Audit { round: get_u64(input, "audit round")? },
-            41 => Command::Auth(AuthField::get(input)?),
+            41 => Command::Auth(StoredField::get(input)?),
+            REPLICA_KIND => ReplicaCommand::get(input)?.into(),
             AS_CALLER => {
-                let caller = AuthField::get(input)?;
-                // These commands contain a caller themselves. Refusing to nest them bounds the recursion.
-                if let Some(&got @ (AS_CALLER | 15)) = input.first() {
+                let caller = StoredField::get(input)?;
+                // These commands can contain a caller themselves. Refusing to nest them bounds the recursion.
+                if let Some(&got @ (AS_CALLER | REPLICA_KIND | 15)) = input.first() {
                     return Err(DecodeError::Tag { field: "command with a caller", got });
                 }
                 Command::decode_body(input)?.on_behalf_of(caller)

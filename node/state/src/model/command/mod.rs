@@ -2,6 +2,7 @@
 
 mod codec;
 pub mod pending_write;
+pub(crate) mod replica;
 pub(crate) mod validate;
 
 use bytes::Bytes;
@@ -13,14 +14,18 @@ use super::guard::Guard;
 use super::kv::{DeleteRange, Put, Txn};
 use super::lease::LEASE_BYTES;
 use super::lease_remainder::LeaseRemainders;
+use super::quota::holding_bytes;
 use super::restore::RestoreCommand;
 use super::sessions::REQUEST_BYTES;
 use super::setting::SettingChange;
 use super::transaction::TransactionCommand;
 use pending_write::{PendingWrite, WriteDecision};
+use replica::ReplicaCommand;
 
 /// The kind byte of [`Command::As`].
 const AS_CALLER: u8 = 42;
+/// The kind byte of [`Command::Replica`].
+const REPLICA_KIND: u8 = 61;
 
 /// A request that changes the store and therefore goes through the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -57,6 +62,8 @@ pub enum Command {
     DecideWrite(WriteDecision),
     /// Changes cluster settings atomically.
     Configure(Vec<SettingChange>),
+    /// Sets or deletes quotas. Each change has the name of a quota and its stored form.
+    SetQuotas(Vec<SettingChange>),
     /// A step of a transaction across clusters.
     Transaction(TransactionCommand),
     /// Starts a register epoch if the current epoch is `follows`. The new epoch's number is the index of this entry.
@@ -93,6 +100,8 @@ pub enum Command {
     },
     /// Changes users or roles.
     Auth(AuthCommand),
+    /// Changes the role of the cluster, or feeds a replica.
+    Replica(Box<ReplicaCommand>),
     /// A command with its caller. Without this wrapper the caller is anonymous.
     As {
         caller: Caller,
@@ -117,6 +126,8 @@ impl Command {
             | Command::LeaseRevoke { .. }
             | Command::LeaseExpire { .. }
             | Command::LeaseRemainders(_)
+            | Command::SetQuotas(_)
+            | Command::Replica(_)
             | Command::Auth(_) => false,
             Command::As { command, .. } => command.grows(),
             Command::KeepWrite(pending) => pending.write.grows(),
@@ -145,9 +156,14 @@ impl Command {
             | Command::LeaseRevoke { .. }
             | Command::LeaseExpire { .. }
             | Command::LeaseRemainders(_)
+            | Command::SetQuotas(_)
+            | Command::Replica(_)
             | Command::Auth(_) => 0,
-            Command::As { command, .. } => command.growth(value_bytes),
-            Command::KeepWrite(pending) => pending.growth(),
+            Command::As { caller, command } => match (&**command, command.growth(value_bytes)) {
+                (Command::Put(_) | Command::Txn(_), growth) | (_, growth @ 0) => growth,
+                (_, growth) => growth + holding_bytes(caller),
+            },
+            Command::KeepWrite(pending) => pending.growth() + holding_bytes(pending.write.caller()),
             Command::Restore(command) => command.growth(),
             Command::LeaseGrant { .. } => LEASE_BYTES,
             Command::Txn(txn) => txn.growth(value_bytes),
@@ -162,10 +178,16 @@ impl Command {
 
     /// Whether the command touches only a few named keys and so applies in microseconds. Returning false is always safe, only
     /// slower.
-    pub(crate) fn is_brief(&self) -> bool {
+    pub fn is_brief(&self) -> bool {
         match self {
             Command::As { command, .. } => command.is_brief(),
             Command::Put(put) => put.is_brief(),
+            Command::Replica(command) => match &**command {
+                ReplicaCommand::Entry { command, .. } => command.as_deref().is_none_or(Command::is_brief),
+                ReplicaCommand::Etcd { change, .. } => change.events.len() == 1 && change.users.is_none(),
+                ReplicaCommand::Report { .. } => true,
+                _ => false,
+            },
             Command::LeaseGrant { .. } => true,
             Command::DeleteRange(delete) => delete.range.is_one(),
             Command::Txn(txn) => txn.is_brief(),
@@ -198,6 +220,11 @@ impl Command {
     #[must_use]
     pub fn on_behalf_of(self, caller: Caller) -> Command {
         Command::As { caller, command: Box::new(self) }
+    }
+
+    pub fn caller(&self) -> &Caller {
+        static ANONYMOUS: Caller = Caller::Anonymous;
+        if let Command::As { caller, .. } = self { caller } else { &ANONYMOUS }
     }
 
     pub fn without_caller(&self) -> &Command {

@@ -20,7 +20,7 @@ impl Command {
             Command::DeleteRange(delete) => delete.validate(),
             Command::Txn(txn) => txn.validate(limits),
             Command::KeepWrite(pending) => pending.validate(limits),
-            Command::Configure(changes) => setting::validate(changes),
+            Command::Configure(changes) | Command::SetQuotas(changes) => setting::validate(changes),
             Command::Transaction(command) => command.validate(limits),
             Command::RegisterEpoch { epoch, .. } => validate_register_epoch(epoch),
             Command::Guarded { guard, write } if write.is_guardable() => {
@@ -42,6 +42,7 @@ impl Command {
             | Command::LeaseRevoke { .. }
             | Command::LeaseExpire { .. }
             | Command::LeaseRemainders(_)
+            | Command::Replica(_)
             | Command::Auth(_) => Ok(()),
         }
     }

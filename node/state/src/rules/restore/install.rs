@@ -11,6 +11,7 @@ use crate::model::error::RestoreRefusal;
 use crate::model::hash;
 use crate::model::kv::KeyRange;
 use crate::model::lease::{LEASE_BYTES, LEASES_MAX, Lease, TTL_MAX};
+use crate::model::quota::{QUOTA_SETTING, QUOTAS_MAX};
 use crate::model::restore::{LastRestore, RestoreImage, RestorePlan};
 use crate::model::setting::{SETTING_BYTES_MAX, SETTINGS_MAX};
 use crate::model::version::KeyValue;
@@ -68,6 +69,8 @@ impl<S: Store> State<S> {
             self.remove_entries(table, |_| true);
         }
         self.replace_keys(image.keys, &image.leases);
+        self.release_replaced_tables();
+        self.import_quotas(&mut image.settings);
         for (name, value) in image.settings {
             if self.catalog.get(Table::Settings, &name).is_none() {
                 self.set_entry(Table::Settings, &name, Some(value));
@@ -150,6 +153,7 @@ impl RestoreImage {
                 && (1..=BUMPED_REVISION_MAX).contains(&kv.version)
                 && (kv.lease == 0 || self.leases.contains_key(&kv.lease))
         };
+        let is_quota = |name: &&Bytes| name.starts_with(QUOTA_SETTING.as_bytes());
         let is_valid_setting =
             |(name, value): (&Bytes, &Bytes)| !name.is_empty() && name.len().max(value.len()) <= SETTING_BYTES_MAX;
         (1..=BUMPED_REVISION_MAX).contains(&revision)
@@ -157,7 +161,7 @@ impl RestoreImage {
             && self.keys.is_sorted_by(|a, b| a.key < b.key)
             && self.leases.len() <= LEASES_MAX
             && self.leases.iter().all(|(id, ttl)| *id != 0 && *ttl <= TTL_MAX)
-            && self.settings.len() <= SETTINGS_MAX
+            && self.settings.len() <= SETTINGS_MAX + self.settings.keys().filter(is_quota).take(QUOTAS_MAX).count()
             && self.settings.iter().all(is_valid_setting)
             && describe_transactions(&Bytes::copy_from_slice(&self.transactions)).is_ok()
     }

@@ -5,8 +5,8 @@ use imbl::OrdMap;
 
 use super::entry_bytes;
 use super::key_intervals::KeyIntervals;
-use crate::model::auth::codec::AuthField;
 use crate::model::auth::{AuthHeader, AuthImage, FIRST_REVISION, KeyAccess, KeyPermission, UserRecord};
+use crate::model::layout::StoredField;
 
 /// The first byte of an entry's key within the table.
 pub(crate) const HEADER: u8 = 0;
@@ -85,7 +85,7 @@ impl AuthStore {
 
     /// Updates the decoded form after one entry has changed. `key` does not include the table's prefix.
     pub(crate) fn update(&mut self, key: &Bytes, before: Option<&Bytes>, after: Option<&Bytes>) {
-        fn decode<T: AuthField>(value: Option<&Bytes>) -> Option<T> {
+        fn decode<T: StoredField>(value: Option<&Bytes>) -> Option<T> {
             T::get(&mut value?.clone()).ok()
         }
         fn set<T: Clone>(map: &mut OrdMap<Bytes, T>, name: Bytes, value: Option<T>) {

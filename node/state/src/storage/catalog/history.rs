@@ -1,4 +1,4 @@
-//! The table that records the latest restore.
+//! The table that identifies the history of the data, and records the latest restore.
 
 use super::{Catalog, Table};
 use crate::model::history::FIRST_INCARNATION;
@@ -7,6 +7,7 @@ use crate::model::restore::{LastRestore, SourceLabel};
 
 pub(crate) const INCARNATION: &[u8] = b"incarnation";
 pub(crate) const DATASET_ID: &[u8] = b"dataset_id";
+pub(crate) const ORIGIN: &[u8] = b"origin";
 pub(crate) const RESTORED_INDEX: &[u8] = b"index";
 pub(crate) const RESTORED_REVISION: &[u8] = b"revision";
 pub(crate) const RESTORED_UPLOAD: &[u8] = b"upload";
@@ -24,6 +25,11 @@ impl Catalog {
     /// they derive from flags, so an empty replacement of a lost cluster has the same one.
     pub fn dataset_id(&self) -> Option<u64> {
         self.history_number(DATASET_ID)
+    }
+
+    /// The cluster ID of the source at the first promotion. `None` if no cluster was ever promoted with this data.
+    pub(crate) fn recorded_origin(&self) -> Option<u64> {
+        self.history_number(ORIGIN)
     }
 
     /// Whether the lease was granted in an earlier incarnation. Such a lease runs out but cannot be renewed, because its

@@ -9,6 +9,8 @@ pub(crate) mod history;
 pub(crate) mod key_intervals;
 pub(crate) mod pending_write;
 pub(crate) mod records;
+pub(crate) mod site;
+pub(crate) mod tenants;
 pub(crate) mod transaction;
 
 use std::fmt;
@@ -19,6 +21,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use imbl::OrdMap;
 
 use auth::AuthStore;
+use site::SiteIndex;
+use tenants::TenantIndex;
 
 /// Bytes that an entry costs besides its key and value: an estimate, but the same on every member.
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
@@ -49,6 +53,14 @@ pub enum Table {
     History = 10,
     /// Parts of a backup that is being uploaded.
     RestoreParts = 11,
+    /// The quotas of users and prefixes.
+    Quotas = 13,
+    /// The user that holds each lease, session, pending write and transaction.
+    Holdings = 14,
+    /// The role of this cluster, and the tokens that it has used or declined.
+    Site = 15,
+    /// Parts of a copy of the source that is being uploaded to a replica.
+    SeedParts = 16,
     /// The active CORRUPT alarms.
     CorruptAlarms = 20,
     /// Users, roles and the public keys of tokens.
@@ -61,6 +73,8 @@ pub struct Catalog {
     entries: OrdMap<Bytes, Bytes>,
     /// Derived from the entries of [`Table::Auth`], because every request consults them.
     auth: Arc<AuthStore>,
+    tenants: TenantIndex,
+    site: SiteIndex,
 }
 
 /// Omits the values, which include secrets.
@@ -121,6 +135,8 @@ impl Catalog {
     pub(crate) fn set(&mut self, table: Table, key: &[u8], value: Option<Bytes>) -> (Bytes, Option<Bytes>) {
         let key = key_of(table, key);
         self.update_auth(&key, value.as_ref());
+        self.tenants.update(&self.entries, &key, value.as_ref());
+        self.site.update(&self.entries, &key, value.as_ref());
         let before = match value {
             Some(value) => self.entries.insert(key.clone(), value),
             None => self.entries.remove(&key),
@@ -137,6 +153,8 @@ impl Catalog {
     /// Inserts an entry from a checkpoint and returns any previous value.
     pub(crate) fn restore(&mut self, key: Bytes, value: Bytes) -> Option<Bytes> {
         self.update_auth(&key, Some(&value));
+        self.tenants.update(&self.entries, &key, Some(&value));
+        self.site.update(&self.entries, &key, Some(&value));
         self.entries.insert(key, value)
     }
 

@@ -6,6 +6,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::{Catalog, Table};
 use crate::model::corruption::{AlarmOrigin, CorruptAlarm};
+use crate::model::layout::StoredField;
 
 pub(crate) const EPOCH_KEY: &[u8] = b"epoch";
 

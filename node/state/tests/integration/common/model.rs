@@ -214,6 +214,8 @@ impl Model {
                 }
                 Ok(Response::Nothing { revision: self.revision })
             }
+            Command::Replica(_) => panic!("replicas have their own tests"),
+            Command::SetQuotas(_) => panic!("quotas have their own tests"),
             Command::Auth(_) | Command::As { .. } => panic!("authentication has its own tests"),
             Command::Transaction(_) => panic!("transactions have a script and a test of their own"),
             Command::RegisterEpoch { .. } if self.cluster_version < ClusterVersion::new(0, 1) => {

@@ -163,7 +163,10 @@ impl Catalog {
         // A backup must also be restorable by members of release 0.3, which cannot decode the cause of an abort.
         exported.records.values_mut().for_each(|(record, _)| record.cause = None);
         let last_number = exported.records.keys().copied().fold(self.last_restored_number(), u64::max);
-        exported.lineage.push(PastHistory { history: own, last_number });
+        // The records on a replica were begun by its source, and participants know them under the source's ID.
+        let source = self.site().followed().and_then(|followed| followed.position.and(followed.source));
+        let cluster = source.map_or(own.cluster, |source| source.cluster_id);
+        exported.lineage.push(PastHistory { history: ClusterHistory { cluster, ..own }, last_number });
         write(|out| exported.put(out))
     }
 }

@@ -39,8 +39,8 @@ pub(super) fn issuer(lineage: &[PastHistory], number: u64) -> Option<ClusterHist
 }
 
 impl Catalog {
-    /// The histories that this cluster was restored from, oldest first.
-    pub(super) fn lineage(&self) -> Vec<PastHistory> {
+    /// The histories that this cluster was restored from or took over, oldest first.
+    pub(crate) fn lineage(&self) -> Vec<PastHistory> {
         self.get(Table::Transactions, &[LINEAGE]).map_or_else(Vec::new, |value| read(value, get_lineage))
     }
 

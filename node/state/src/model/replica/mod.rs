@@ -1,0 +1,273 @@
+//! The role of a cluster: primary, fenced, or replica of a source.
+//!
+//! The state has two parts. The *data* is what a replica copies: keys, leases, sessions, users and so on. The rest belongs to the *site*:
+//! settings, alarms, token keys and the [`ClusterSite`] record itself. Only a primary lets clients change its data.
+//!
+//! A replica of a Quorate cluster applies each entry of the source's log as the source did, with the source's index, term and
+//! [`ApplyConditions`]. Both then have the same data hash. A replica of etcd stores etcd's revisions as they are.
+
+mod token;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::auth::AuthImage;
+use super::cluster_version::ClusterVersion;
+use super::corruption::{AlarmOrigin, CorruptAlarm};
+use super::layout::{StoredField, layout};
+pub(crate) use super::replica_refusal::ReplicaRefusal;
+use super::version::KeyValue;
+pub use token::HandoverToken;
+
+/// A replica counts as cut off from its source if no follower has reported contact for this long.
+const CUT_OFF_AFTER_US: u64 = 5_000_000;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReplicaSourceKind {
+    Quorate,
+    Etcd,
+}
+
+/// Identifies the history that a replica follows. For etcd, only the cluster ID is set.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SourceIdentity {
+    pub kind: ReplicaSourceKind,
+    pub cluster_id: u64,
+    pub incarnation: u64,
+    pub dataset_id: u64,
+}
+
+/// An entry in the source's log. For etcd, `index` counts the applied changes and `term` identifies the request that made the last.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct SourcePosition {
+    pub index: u64,
+    pub term: u64,
+}
+
+/// The data that the source had at one position.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DataCheck {
+    pub revision: i64,
+    /// 0 if the program that recorded the position did not know the hash.
+    pub data_hash: u64,
+}
+
+/// The site's state on which the results of log entries depend. A replica tracks the source's, because its own may differ.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct ApplyConditions {
+    pub cluster_version: ClusterVersion,
+    pub no_space_alarms: BTreeSet<u64>,
+    pub corrupt_alarms: Vec<CorruptAlarm>,
+}
+
+impl ApplyConditions {
+    pub(crate) fn is_write_protected(&self) -> bool {
+        self.corrupt_alarms.iter().any(|alarm| alarm.origin == AlarmOrigin::Administrator)
+    }
+}
+
+/// Why a replica has stopped following. The discriminants are the numbers of `ReplicaStatus.Halt` in the Replica service.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReplicaHalt {
+    /// The source no longer has the next change.
+    Gap = 1,
+    /// The data differs from the source's. Only a new seed clears this.
+    Diverged = 2,
+    /// The source was restored, replaced or made a replica.
+    SourceChanged = 3,
+    /// The source has a higher cluster version.
+    SourceNewer = 4,
+}
+
+/// What a follower last reported about the source. Times are Unix microseconds, or 0 if unknown.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct SourceProgress {
+    pub source_revision: i64,
+    /// The replica has every write that the source acknowledged before this time.
+    pub complete_us: u64,
+    pub contact_us: u64,
+    pub delay_ms: u64,
+}
+
+/// The state of the upload of a seed.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct SeedUpload {
+    /// The upload whose parts are stored, or 0.
+    pub id: u64,
+    pub bytes: u64,
+    /// The upload that was installed last, so that a retry can be recognized.
+    pub installed: u64,
+}
+
+/// What a replica records about its source.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct FollowedSource {
+    /// `None` until a follower names the source.
+    pub source: Option<SourceIdentity>,
+    pub name: Bytes,
+    /// `None` until a seed is installed.
+    pub position: Option<SourcePosition>,
+    pub conditions: ApplyConditions,
+    /// Set while the source is fenced at `position`.
+    pub fence: Option<HandoverToken>,
+    pub progress: SourceProgress,
+    pub halt: Option<ReplicaHalt>,
+    /// Explains `halt`, or is the follower's latest error.
+    pub problem: Bytes,
+    pub upload: SeedUpload,
+    /// An administrator agreed that the seed replaces data. Such a cluster cannot return to being a primary without a seed.
+    pub discards_data: bool,
+    /// etcd's auth revision of the stored users and roles.
+    pub auth_revision: u64,
+    /// The only cutover that may promote a replica of etcd, or 0.
+    pub cutover: u64,
+}
+
+impl FollowedSource {
+    pub fn follows_etcd(&self) -> bool {
+        self.source.is_some_and(|source| source.kind == ReplicaSourceKind::Etcd)
+    }
+
+    pub fn has_diverged(&self) -> bool {
+        self.halt == Some(ReplicaHalt::Diverged)
+    }
+
+    /// The age of the newest write that the replica is known to have, or `None` if no follower has reported one.
+    pub fn lag_us(&self, now_us: u64) -> Option<u64> {
+        (self.progress.complete_us > 0).then(|| now_us.saturating_sub(self.progress.complete_us))
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[allow(clippy::large_enum_variant, reason = "a state has one value of this type")]
+pub enum ClusterRole {
+    #[default]
+    Primary,
+    /// A demoted primary. Its data does not change until it resumes or follows its successor.
+    Fenced {
+        token: HandoverToken,
+    },
+    Replica {
+        followed: FollowedSource,
+    },
+}
+
+/// Describes a promotion with a token. A cluster whose data is at that token needs nothing else to follow the promoted cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RejoinTicket {
+    pub token: HandoverToken,
+    /// The promotion's entry in the log of the promoted cluster.
+    pub position: SourcePosition,
+    pub conditions: ApplyConditions,
+    /// The data hash after the promotion.
+    pub data_hash: u64,
+}
+
+impl RejoinTicket {
+    pub fn encode(&self) -> Bytes {
+        self.to_bytes()
+    }
+
+    /// Returns `None` unless `bytes` are exactly the result of [`RejoinTicket::encode`].
+    pub fn decode(mut bytes: Bytes) -> Option<RejoinTicket> {
+        RejoinTicket::get(&mut bytes).ok().filter(|_| bytes.is_empty())
+    }
+}
+
+/// This cluster's role, and what it remembers of earlier roles. A cluster that has always been a primary stores no such record.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct ClusterSite {
+    pub role: ClusterRole,
+    /// A random number by which a demotion names this cluster as its successor. 0 if the cluster has never been a replica.
+    pub replica_id: u64,
+    /// The ID of the cluster that this cluster follows or last followed.
+    pub peer_cluster_id: u64,
+    /// Counts the seeds that replaced a history instead of continuing it. Watchers of the replaced history must start again.
+    pub replaced_histories: u64,
+    /// Set from a promotion with a token until the cluster becomes a replica again.
+    pub ticket: Option<RejoinTicket>,
+    /// The revision at which a promotion without a token found the cluster, so that a retry can be recognized.
+    pub promoted_at: Option<i64>,
+}
+
+impl ClusterSite {
+    pub fn is_primary(&self) -> bool {
+        matches!(self.role, ClusterRole::Primary)
+    }
+
+    /// `None` unless the cluster is a replica.
+    pub fn followed(&self) -> Option<&FollowedSource> {
+        if let ClusterRole::Replica { followed } = &self.role { Some(followed) } else { None }
+    }
+
+    /// The token of the demotion at which the data stands: the cluster's own, or that of its source.
+    pub fn fence(&self) -> Option<HandoverToken> {
+        match &self.role {
+            ClusterRole::Primary => None,
+            ClusterRole::Fenced { token } => Some(*token),
+            ClusterRole::Replica { followed } => followed.fence,
+        }
+    }
+
+    /// # Errors
+    /// The cluster must refuse writes, lease renewals and reads that have to be current.
+    pub fn require_primary(&self) -> Result<(), ReplicaRefusal> {
+        match &self.role {
+            ClusterRole::Primary => Ok(()),
+            ClusterRole::Fenced { .. } => Err(ReplicaRefusal::IsFenced),
+            ClusterRole::Replica { .. } => self.require_data().and(Err(ReplicaRefusal::IsReplica)),
+        }
+    }
+
+    /// # Errors
+    /// The cluster is a replica without a seed, so it must refuse even reads that may be stale.
+    pub fn require_data(&self) -> Result<(), ReplicaRefusal> {
+        let awaits_seed = self.followed().is_some_and(|followed| followed.position.is_none());
+        if awaits_seed { Err(ReplicaRefusal::AwaitsSeed) } else { Ok(()) }
+    }
+
+    /// # Errors
+    /// New writes do not reach this cluster, so a watcher that must not miss them should use another cluster.
+    pub fn require_updates(&self, now_us: u64) -> Result<(), ReplicaRefusal> {
+        let Some(followed) = self.followed() else { return self.require_primary() };
+        let has_contact = now_us.saturating_sub(followed.progress.contact_us) < CUT_OFF_AFTER_US;
+        if has_contact && followed.halt.is_none() { Ok(()) } else { Err(ReplicaRefusal::IsCutOff) }
+    }
+
+    /// Whether the cluster's own log entries advance compaction. Otherwise the data must stay equal to that of another cluster.
+    pub fn frees_compacted_versions(&self) -> bool {
+        self.is_primary() || self.followed().is_some_and(FollowedSource::follows_etcd)
+    }
+}
+
+/// The contents of an etcd snapshot.
+#[derive(Clone, Default, Debug)]
+pub struct EtcdHistory {
+    /// All stored versions, in any order. A tombstone has version 0.
+    pub versions: Vec<Arc<KeyValue>>,
+    pub revision: i64,
+    /// At most 0 if the history was never compacted.
+    pub compact_revision: i64,
+    /// TTLs in seconds, by lease ID.
+    pub leases: BTreeMap<i64, i64>,
+    pub auth: AuthImage,
+    pub auth_revision: u64,
+}
+
+layout!(struct ClusterVersion { major, minor });
+layout!(enum ReplicaSourceKind { 0 => Quorate {}, 1 => Etcd {}, });
+layout!(enum ReplicaHalt { 1 => Gap {}, 2 => Diverged {}, 3 => SourceChanged {}, 4 => SourceNewer {}, });
+layout!(enum ClusterRole { 0 => Primary {}, 1 => Fenced { token }, 2 => Replica { followed }, });
+layout!(struct SourceIdentity { kind, cluster_id, incarnation, dataset_id });
+layout!(struct SourcePosition { index, term });
+layout!(struct DataCheck { revision, data_hash });
+layout!(struct ApplyConditions { cluster_version, no_space_alarms, corrupt_alarms });
+layout!(struct SourceProgress { source_revision, complete_us, contact_us, delay_ms });
+layout!(struct SeedUpload { id, bytes, installed });
+layout!(struct RejoinTicket { token, position, conditions, data_hash });
+layout!(struct ClusterSite { role, replica_id, peer_cluster_id, replaced_histories, ticket, promoted_at });
+layout!(struct FollowedSource {
+    source, name, position, conditions, fence, progress, halt, problem, upload, discards_data, auth_revision, cutover
+});

@@ -1,0 +1,51 @@
+//! Applies the commands of [`crate::replica`].
+
+mod etcd;
+mod record;
+mod replay;
+mod roles;
+mod seed;
+
+use super::execute::Executed;
+use crate::model::cluster_version::Feature;
+use crate::model::command::replica::ReplicaCommand;
+use crate::model::error::StateError;
+use crate::model::response::Response;
+use crate::storage::state::State;
+use crate::storage::store::Store;
+use seed::SeedLoader;
+
+impl<S: Store> State<S> {
+    /// A change that makes the replica halt succeeds, because recording the halt is an effect.
+    pub(crate) fn apply_replica_command(&mut self, command: &ReplicaCommand, load_seed: SeedLoader) -> Executed {
+        if let Err(too_old) = self.require(Feature::Replicas) {
+            return (Err(too_old), Vec::new());
+        }
+        let mut events = Vec::new();
+        let outcome = match command {
+            ReplicaCommand::Follow { request } => self.follow(request),
+            ReplicaCommand::Stage { source, upload, number, reseed, part } => {
+                self.stage_seed(*source, *upload, *number, *reseed, part)
+            }
+            ReplicaCommand::Install { source, upload, parts, reseed } => {
+                self.install_seed(*source, *upload, *parts, *reseed, load_seed)
+            }
+            ReplicaCommand::Entry { source, after, term, check, command } => {
+                self.replay(*source, *after, *term, command.as_deref(), *check).map(|made| events = made)
+            }
+            ReplicaCommand::Etcd { source, after, term, change } => {
+                self.apply_etcd_change(*source, *after, *term, change).map(|made| events = made)
+            }
+            ReplicaCommand::Report { report } => self.record_report(report),
+            ReplicaCommand::Demote { nonce, successor, cluster_id } => self.demote(*nonce, *successor, *cluster_id),
+            ReplicaCommand::Resume { token } => self.resume(token),
+            ReplicaCommand::Abandon => self.abandon_following(),
+            ReplicaCommand::Promote { token } => self.promote(token),
+            ReplicaCommand::Decline { token } => self.decline(token),
+            ReplicaCommand::BeginCutover { cutover } => self.begin_cutover(*cutover),
+            ReplicaCommand::FinishCutover { cutover, revision } => self.finish_cutover(*cutover, *revision),
+            ReplicaCommand::Failover { revision, cluster_id, stamp } => self.fail_over(*revision, *cluster_id, *stamp),
+        };
+        (outcome.map(|()| Response::Nothing { revision: self.revision }).map_err(StateError::Replica), events)
+    }
+}

@@ -1,0 +1,133 @@
+//! Stages a checkpoint of the source in the catalog, and installs it as the replica's data in one step.
+
+use bytes::Bytes;
+
+use super::record::ensure;
+use crate::model::cluster_version::Feature;
+use crate::model::replica::{
+    FollowedSource, ReplicaHalt, ReplicaRefusal, ReplicaSourceKind, SeedUpload, SourceIdentity, SourcePosition,
+};
+use crate::storage::catalog::Table;
+use crate::storage::catalog::site::SITE_ENTRIES;
+use crate::storage::state::{BUMPED_REVISION_MAX, FIRST_REVISION, State};
+use crate::storage::store::{Store, TreeStore};
+
+/// Decodes and verifies a checkpoint that was cut into parts at any positions.
+pub(crate) type SeedLoader = fn(&[Bytes]) -> Option<State<TreeStore>>;
+
+/// The highest revision and log index of a seed. Both can then rise without overflowing.
+const COUNTER_MAX: i64 = BUMPED_REVISION_MAX + BUMPED_REVISION_MAX / 2;
+
+impl<S: Store> State<S> {
+    fn followed_for_seed(&self, source: SourceIdentity, reseed: bool) -> Result<FollowedSource, ReplicaRefusal> {
+        let followed = self.followed_of(source)?;
+        ensure(reseed || followed.position.is_none(), ReplicaRefusal::AlreadySeeded).map(|()| followed)
+    }
+
+    pub(super) fn stage_seed(
+        &mut self,
+        source: SourceIdentity,
+        upload: u64,
+        number: u64,
+        reseed: bool,
+        part: &[u8],
+    ) -> Result<(), ReplicaRefusal> {
+        let mut followed = self.followed_for_seed(source, reseed)?;
+        let is_open = upload == followed.upload.id;
+        ensure(
+            upload != 0 && upload != followed.upload.installed && (is_open || number == 0),
+            ReplicaRefusal::SeedIncomplete,
+        )?;
+        if !is_open {
+            self.discard_seed_parts(&mut followed);
+        }
+        let replaced = self.catalog.get(Table::SeedParts, &number.to_be_bytes()).map_or(0, Bytes::len);
+        (followed.upload.id, followed.upload.bytes) =
+            (upload, followed.upload.bytes + part.len() as u64 - replaced as u64);
+        self.set_entry(Table::SeedParts, &number.to_be_bytes(), Some(Bytes::copy_from_slice(part)));
+        self.store_followed(followed);
+        Ok(())
+    }
+
+    pub(super) fn install_seed(
+        &mut self,
+        source: SourceIdentity,
+        upload: u64,
+        parts: u64,
+        reseed: bool,
+        load: SeedLoader,
+    ) -> Result<(), ReplicaRefusal> {
+        if upload != 0 && self.followed_of(source)?.upload.installed == upload {
+            return Ok(());
+        }
+        let before = self.followed_for_seed(source, reseed)?;
+        ensure(upload != 0 && upload == before.upload.id, ReplicaRefusal::SeedIncomplete)?;
+        let parts: Option<Vec<Bytes>> =
+            (0..parts).map(|number| self.catalog.get(Table::SeedParts, &number.to_be_bytes()).cloned()).collect();
+        let seed = load(&parts.ok_or(ReplicaRefusal::SeedIncomplete)?).ok_or(ReplicaRefusal::SeedInvalid)?;
+        let mut followed = self.describe_seed(source, &seed)?;
+        let continues_history = match (before.position, followed.position) {
+            _ if matches!(before.halt, Some(ReplicaHalt::Diverged | ReplicaHalt::SourceChanged)) => false,
+            (Some(own), Some(new)) => {
+                ensure(new.index >= own.index && seed.revision >= self.revision, ReplicaRefusal::SeedTooOld)?;
+                true
+            }
+            _ => {
+                // A cluster without keys may still have issued its revisions as fences.
+                ensure(before.discards_data || seed.revision >= self.revision, ReplicaRefusal::SeedTooOld)?;
+                self.revision == FIRST_REVISION
+            }
+        };
+        let keeps_auth = seed.catalog.auth().is_enabled() || !self.catalog.auth().is_enabled();
+        ensure(keeps_auth || before.discards_data || before.position.is_some(), ReplicaRefusal::SeedDisablesAuth)?;
+
+        self.replace_data(seed, source.kind);
+        (followed.name, followed.upload) = (before.name, SeedUpload { installed: upload, ..SeedUpload::default() });
+        self.store_followed(followed);
+        self.update_site(|site| site.replaced_histories += u64::from(!continues_history));
+        Ok(())
+    }
+
+    /// Checks that the seed is a state of the source, and returns the record of a replica that has installed it.
+    fn describe_seed(&self, source: SourceIdentity, seed: &State<TreeStore>) -> Result<FollowedSource, ReplicaRefusal> {
+        let is_sound = (FIRST_REVISION..=COUNTER_MAX).contains(&seed.revision)
+            && seed.applied_index <= COUNTER_MAX.cast_unsigned()
+            && seed.compact_revision <= seed.revision
+            && seed.store.versions(None).all(|version| version.mod_revision <= seed.revision);
+        ensure(is_sound, ReplicaRefusal::SeedInvalid)?;
+        let (site, followed) = (seed.catalog.site(), FollowedSource { source: Some(source), ..Default::default() });
+        if source.kind == ReplicaSourceKind::Etcd {
+            let converted = site.followed().filter(|converted| converted.source.is_none());
+            let auth_revision = converted.ok_or(ReplicaRefusal::SeedInvalid)?.auth_revision;
+            // At most one change is applied per entry, so this index is above every earlier position.
+            let position = Some(SourcePosition { index: self.applied_index, term: 0 });
+            return Ok(FollowedSource { position, auth_revision, ..followed });
+        }
+        ensure(seed.require(Feature::Replicas).is_ok(), ReplicaRefusal::SourceTooOld)?;
+        ensure(seed.cluster_version <= self.cluster_version, ReplicaRefusal::SourceNewer)?;
+        ensure(site.followed().is_none(), ReplicaRefusal::SeedOfReplica)?;
+        let history = (seed.catalog.incarnation(), seed.catalog.dataset_id());
+        ensure(history == (source.incarnation, Some(source.dataset_id)), ReplicaRefusal::SeedInvalid)?;
+        let position = Some(SourcePosition { index: seed.applied_index, term: seed.applied_term });
+        Ok(FollowedSource { position, conditions: seed.own_conditions(), fence: site.fence(), ..followed })
+    }
+
+    /// Takes the seed's data, and keeps the site's own part of the state except for the uploaded parts.
+    fn replace_data(&mut self, mut seed: State<TreeStore>, kind: ReplicaSourceKind) {
+        // The users of etcd are merged into this cluster's table, so that tokens stay valid while their passwords do.
+        let etcd_users = (kind == ReplicaSourceKind::Etcd).then(|| seed.catalog.auth().image());
+        let whole_auth_table = etcd_users.as_ref().map(|_| (Table::Auth, &b""[..]));
+        for (table, prefix) in SITE_ENTRIES.into_iter().chain(whole_auth_table) {
+            seed.remove_entries(table, |key| key.starts_with(prefix));
+            let own = self.catalog.scan(table, prefix).take_while(|(key, _)| key.starts_with(prefix));
+            for (key, value) in own.filter(|_| table != Table::SeedParts) {
+                seed.set_entry(table, key, Some(value.clone()));
+            }
+        }
+        let State { store, revision, compact_revision, hash, size_bytes, leases, catalog, .. } = seed;
+        self.store = S::load(store.versions(None).cloned(), store.first_change(), store.pruned_changes());
+        (self.revision, self.compact_revision) = (revision, compact_revision);
+        (self.hash, self.size_bytes, self.leases, self.catalog) = (hash, size_bytes, leases, catalog);
+        etcd_users.iter().for_each(|users| self.replace_users(users));
+    }
+}
