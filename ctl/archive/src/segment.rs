@@ -4,6 +4,7 @@ use prost::Message;
 use quorate_member::decode_proposal;
 use quorate_proto::quorate::v1::{CommittedEntry, LogMark};
 use quorate_state::Command;
+use quorate_state::replica::ReplicaCommand;
 
 use crate::error::{ArchiveError, damaged};
 use crate::name::{ArchiveName, ArchiveObjectKind};
@@ -35,10 +36,16 @@ impl LogSegment {
         ArchiveName { timeline, index, time_us: complete_us, revision, kind }
     }
 
-    /// Whether any entry may change restorable data. The auditor's probe writes and entries without a command do not.
+    /// Whether any entry may change restorable data. The auditor's probe writes, a follower's reports and entries without a command do
+    /// not.
     pub fn has_writes(&self) -> bool {
         let is_probe = |entry: &CommittedEntry| {
-            decode_proposal(entry.proposal.clone()).is_some_and(|found| matches!(found.command, Command::Audit { .. }))
+            decode_proposal(entry.proposal.clone()).is_some_and(|found| match found.command.as_on_primary() {
+                Command::Replica(command) => {
+                    matches!(**command, ReplicaCommand::Report { .. } | ReplicaCommand::Entry { .. })
+                }
+                command => matches!(command, Command::Audit { .. }),
+            })
         };
         self.entries.iter().any(|entry| !entry.proposal.is_empty() && !is_probe(entry))
     }

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use quorate_raft::types::Index;
-use quorate_state::{Fence, RequestId};
+use quorate_state::{Fence, Overview, RequestId};
 
 /// Characters that are special or invalid in a header. Bytes above 127 are always escaped.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%').add(b',').add(b';');
@@ -117,7 +117,34 @@ impl FromStr for SessionToken {
     }
 }
 
+/// The state that a session token stands for in the cluster that receives it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SeenState {
+    /// A member has this state once it has applied this index of its own log.
+    Own(Index),
+    /// The token is from the other cluster of a switchover. Only a linearizable read is certain to include that state.
+    Unknown,
+}
+
 impl SessionToken {
+    /// Like [`SessionToken::index_in`], but also accepts the tokens of clusters with which this cluster shares its data.
+    ///
+    /// # Errors
+    /// If the token is from an unrelated cluster or from another incarnation.
+    pub fn seen_in(&self, cluster_id: u64, incarnation: u64, state: &Overview) -> Result<SeenState, CarriedError> {
+        let site = state.catalog().site();
+        // A cluster that is not the primary refuses the linearizable read, and so sends the client to the primary.
+        let is_related = self.cluster_id == site.peer_cluster_id || !site.is_primary();
+        if self.cluster_id == cluster_id || !is_related {
+            return self.index_in(cluster_id, incarnation).map(SeenState::Own);
+        }
+        check_incarnation(self.incarnation, incarnation)?;
+        let source =
+            site.followed().filter(|followed| !followed.follows_etcd() && self.cluster_id == site.peer_cluster_id);
+        let is_reached = source.and_then(|followed| followed.position).is_some_and(|own| own.index >= self.index);
+        Ok(if is_reached { SeenState::Own(state.applied_index()) } else { SeenState::Unknown })
+    }
+
     /// Returns the token for the response to a request that carried `sent`. The token never moves backward, even on a lagging member.
     #[must_use]
     pub fn at_least(self, sent: SessionToken) -> SessionToken {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use quorate_raft::io::ReadMode;
 use quorate_raft::types::Index;
+use quorate_state::replica::{ClusterSite, ReplicaRefusal};
 use quorate_state::request::query::ReadQuery;
 use quorate_state::request::validation::{ReadStart, ReadValidation};
 use quorate_state::{Caller, View};
@@ -63,6 +64,15 @@ pub enum ReadLevel {
 
 impl ReadLevel {
     pub const LINEARIZABLE: ReadLevel = ReadLevel::Latest(ReadMode::Index);
+
+    /// # Errors
+    /// The level refers to acknowledged writes, and only the primary knows which writes those are.
+    pub fn check_role(self, site: &ClusterSite) -> Result<(), ReplicaRefusal> {
+        match self {
+            ReadLevel::Latest(_) | ReadLevel::Within { .. } => site.require_primary(),
+            ReadLevel::From { .. } => site.require_data(),
+        }
+    }
 
     /// Decides how to serve a read, given a view that meets this level. `now_ms` is called only if the read has to wait.
     pub fn start(

@@ -14,7 +14,7 @@ use quorate_state::StateReader;
 use crate::io::{MemberEffect, PeerMessage};
 use crate::member::Member;
 use crate::proposal::decode_proposal;
-use crate::quota::Quota;
+use crate::quota::StorageQuota;
 
 /// A report expires after ten reporting intervals.
 pub const DISK_SPACE_REPORT_VALID_US: u64 = 10 * DISK_SPACE_REPORT_EVERY_US;
@@ -91,7 +91,7 @@ pub(crate) struct Space {
     low: DiskSpaceReports,
     /// Which members have reached their quota.
     full: DiskSpaceReports,
-    pub(crate) quota: Quota,
+    pub(crate) quota: StorageQuota,
     /// Whether this member was full at the last check.
     was_full: bool,
     /// Whether this leader last reported that it refuses writes that add data.
@@ -106,7 +106,7 @@ impl Space {
             own,
             low: DiskSpaceReports::default(),
             full: DiskSpaceReports::default(),
-            quota: Quota::new(own.quota_bytes),
+            quota: StorageQuota::new(own.quota_bytes),
             was_full: false,
             has_reported_full: false,
             limits: GrowthLimits::default(),

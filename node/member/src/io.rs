@@ -284,6 +284,9 @@ pub enum CallError {
     NoLeader,
     #[error("this member is not the leader")]
     NotLeader,
+    /// The cluster is a replica or is fenced.
+    #[error("{}", .0.message())]
+    NotPrimary(quorate_state::replica::ReplicaRefusal),
     #[error("the outcome is unknown: leadership changed before it was settled")]
     Unknown,
     #[error("no answer within the time limit; the outcome is unknown")]

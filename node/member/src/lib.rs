@@ -56,6 +56,7 @@
 //! - [`cluster_version`] finds the version that all members support, which gates new kinds of entries.
 //! - [`Lessor`] decides when leases expire.
 //! - [`replication`] delays the acknowledgement of writes that need more than a majority.
+//! - [`PushPlan`] turns a follower's request into the commands of a replica cluster.
 //! - [`monitoring`] measures replica lag and the election rate.
 //! - `changes` handles membership changes and leadership transfers, and `stopping` handles graceful shutdown.
 //! - [`check_identity`] and `sealed` detect members that run on a copied or older data directory.
@@ -76,6 +77,7 @@ mod lessor;
 mod member;
 pub mod monitoring;
 mod proposal;
+mod push_plan;
 mod quota;
 mod reads;
 pub mod replication;
@@ -85,7 +87,7 @@ mod sealed;
 mod stopping;
 
 pub use batches::{BATCH_SIZE_BUCKETS, BatchLimits, BatchSizes};
-pub use carried::{CarriedError, SessionToken, fence_text, parse_fence, parse_request_id};
+pub use carried::{CarriedError, SeenState, SessionToken, fence_text, parse_fence, parse_request_id};
 pub use cluster_version::PeerVersions;
 pub use consistency::{Consistency, ReadDefaults, ReadLevel, ReadWish};
 pub use disk_space::{DiskSpaceReports, GrowthLimits, OwnSpace};
@@ -94,6 +96,7 @@ pub use io::{CallError, ChangeAnswer, ForwardRefusal, MemberEffect, MemberInput,
 pub use lessor::{LeaseTime, Lessor, Renewal};
 pub use member::{Member, MemberSettings, NextLook, OWN_TOKENS, Patience};
 pub use proposal::{Proposal, decode_proposal, encode_proposal};
-pub use quota::Quota;
+pub use push_plan::PushPlan;
+pub use quota::StorageQuota;
 pub use replication::{ReplicationDemand, ReplicationPolicy, ReplicationReport};
 pub use requests::{Request, Write, WriteState};

@@ -18,7 +18,7 @@ use quorate_member::decode_proposal;
 use quorate_raft::types::{Entry, Index, Payload};
 use quorate_state::auth::AuthStore;
 use quorate_state::request::access::{TokenRefusal, token_caller};
-use quorate_state::{AuthCommand, Caller, Command, Overview, RestoreCommand};
+use quorate_state::{AuthCommand, Caller, Command, Overview};
 use tonic::Status;
 
 use crate::config::auth::{AuthArgs, AuthSettings, TokenType};
@@ -113,10 +113,11 @@ impl Authenticator {
         for entry in entries.iter().filter(|entry| entry.index > checkpoint) {
             let Payload::Data(data) = &entry.payload else { continue };
             let Some(proposal) = decode_proposal(data.clone()) else { continue };
-            let last = match proposal.command.without_caller() {
+            let last = match proposal.command.as_on_primary().without_caller() {
                 Command::Auth(AuthCommand::AddTokenKey { .. }) => continue,
                 Command::Auth(_) => &self.last_logged_users,
-                Command::Restore(RestoreCommand::Install { .. }) => &self.last_logged_restore,
+                Command::Replica(command) if command.replaces_users() => &self.last_logged_restore,
+                command if command.replaces_keys() => &self.last_logged_restore,
                 _ => continue,
             };
             last.store(entry.index, Ordering::Relaxed);
@@ -161,7 +162,7 @@ impl Authenticator {
 mod tests {
     use quorate_member::encode_proposal;
     use quorate_raft::types::{MemberId, Token};
-    use quorate_state::RestorePlan;
+    use quorate_state::{RestoreCommand, RestorePlan};
 
     use super::*;
 

@@ -96,7 +96,7 @@ pub(crate) async fn by_itself(handle: Handle, retention: Retention) {
         // Compacting to revision 1 would free nothing.
         let upto =
             compactor.look(Instant::now(), view.revision()).filter(|upto| *upto > view.compact_revision().max(1));
-        if let Some(revision) = upto.filter(|_| leads(&handle)) {
+        if let Some(revision) = upto.filter(|_| leads(&handle) && view.catalog().site().is_primary()) {
             match handle.propose(&Command::Compact { revision }).await {
                 Ok(_) => tracing::info!(revision, "automatic compaction succeeded"),
                 Err(error) => tracing::warn!(revision, "automatic compaction failed and will be retried: {error}"),
@@ -115,8 +115,9 @@ pub(crate) async fn finish(handle: Handle) {
             let overview = handle.overview();
             let (steps, pause) = pace.round(Instant::now(), overview.revision());
             let again = Command::Compact { revision: overview.compact_revision() };
+            let may_step = leads(&handle) && overview.catalog().site().frees_compacted_versions();
             let are_done =
-                leads(&handle) && join_all((0..steps).map(|_| handle.propose(&again))).await.iter().all(Result::is_ok);
+                may_step && join_all((0..steps).map(|_| handle.propose(&again))).await.iter().all(Result::is_ok);
             if !are_done {
                 sleep(LEAD_POLL).await;
             } else if let Some(pause) = pause {

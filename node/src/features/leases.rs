@@ -41,12 +41,13 @@ impl LeaseKeeper {
         self.lessor.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs `act` on the countdowns if a majority confirms, after this call began, that this member is the leader.
+    /// Runs `act` on the countdowns if a majority confirms, after this call began, that this member is the leader of a primary.
     async fn as_leader<T>(&self, act: impl FnOnce(&mut Lessor) -> T) -> Option<T> {
         let term = self.handle.term_led()?;
         // If this member was deposed meanwhile, the new leader may have confirmed the read, so the term is checked again.
         let overview = timeout(PROOF_TIMEOUT, self.handle.linearizable_overview()).await.ok()?.ok()?;
-        if self.handle.term_led() != Some(term) {
+        // A promotion restarts every countdown, so a renewal that precedes the demotion in this way stays valid.
+        if self.handle.term_led() != Some(term) || !overview.catalog().site().is_primary() {
             return None;
         }
         let mut lessor = self.lock();
@@ -103,7 +104,11 @@ impl LeaseKeeper {
     }
 
     async fn check(&self, term: Term) {
-        if self.handle.overview().leases().is_empty() && self.lock().has_started(term) {
+        let is_idle = {
+            let overview = self.handle.overview();
+            !overview.catalog().site().is_primary() || (overview.leases().is_empty() && self.lock().has_started(term))
+        };
+        if is_idle {
             return;
         }
         let decide = |lessor: &mut Lessor| {
@@ -165,6 +170,9 @@ impl LeaseService {
                 },
                 None => LeaseAnswer::NotLeading,
             };
+            if matches!(answer, LeaseAnswer::NotLeading) {
+                handle.overview().catalog().site().require_primary().map_err(CallError::NotPrimary)?;
+            }
             match answer {
                 LeaseAnswer::Lives(time) => return Ok(Some(time)),
                 LeaseAnswer::NotFound => return Ok(None),

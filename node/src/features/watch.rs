@@ -185,6 +185,8 @@ struct WatchState {
     dispatched: i64,
     /// Always true while there are watchers.
     is_subscribed: bool,
+    /// See [`quorate_state::replica::ClusterSite::replaced_histories`].
+    replaced_histories: u64,
     keys: WatcherKey,
     watchers: BTreeMap<WatcherKey, Watcher>,
     index: WatcherIndex,
@@ -195,6 +197,7 @@ impl WatchState {
         WatchState {
             dispatched,
             is_subscribed: false,
+            replaced_histories: 0,
             keys: 0,
             watchers: BTreeMap::new(),
             index: WatcherIndex::default(),
@@ -261,6 +264,19 @@ impl WatchState {
         self.is_subscribed
     }
 
+    /// If a replica's seed has replaced the history, continues at `revision`, which may be lower than before. The watchers are sent to a
+    /// compacted revision, so that their clients list the keys again.
+    fn follow_history(&mut self, replaced_histories: u64, revision: i64) {
+        if replaced_histories <= self.replaced_histories {
+            return;
+        }
+        for (key, watcher) in &mut self.watchers {
+            watcher.is_live = false;
+            watcher.sink.push(QueuedItem::Behind { watcher: *key, from: i64::MIN });
+        }
+        (self.replaced_histories, self.dispatched) = (replaced_histories, revision);
+    }
+
     /// Skips to `revision` without batches. Watchers that needed them must read history.
     fn skip_to(&mut self, revision: i64) {
         let first = self.dispatched + 1;
@@ -318,6 +334,8 @@ pub struct Hub {
     state: Mutex<WatchState>,
     /// The latest dispatched revision.
     moved: watch::Sender<i64>,
+    /// Notified repeatedly while the hub has watchers and the cluster is not the primary.
+    not_primary: Notify,
     /// Passes a new subscription to the hub's task.
     subscriptions: mpsc::UnboundedSender<broadcast::Receiver<Arc<EventBatch>>>,
 }
@@ -328,7 +346,13 @@ impl Hub {
         let revision = handle.overview().revision();
         let (subscriptions, mut subscribed) = mpsc::unbounded_channel();
         let state = Mutex::new(WatchState::new(revision));
-        let hub = Arc::new(Hub { handle, state, moved: watch::Sender::new(revision), subscriptions });
+        let hub = Arc::new(Hub {
+            handle,
+            state,
+            moved: watch::Sender::new(revision),
+            not_primary: Notify::new(),
+            subscriptions,
+        });
         let running = hub.clone();
         tokio::spawn(async move {
             while let Some(batches) = subscribed.recv().await {
@@ -354,7 +378,14 @@ impl Hub {
                 _ = look.tick() => {
                     // The batches up to `seen` have had a whole interval to arrive, so any that are still missing will
                     // never come.
-                    self.act(|state| state.skip_to(seen));
+                    let overview = self.handle.overview();
+                    self.act(|state| {
+                        state.follow_history(overview.catalog().site().replaced_histories, overview.revision());
+                        state.skip_to(seen.min(overview.revision()));
+                    });
+                    if !overview.catalog().site().is_primary() {
+                        self.not_primary.notify_waiters();
+                    }
                     seen = self.handle.shared.revision_told.load(Ordering::Relaxed);
                 }
             }
@@ -379,6 +410,8 @@ impl Hub {
 
     pub(crate) fn begin(&self, range: KeyRange, filters: Filters, asked: i64, sink: Arc<Sink>) -> Begun {
         self.act(|state| {
+            let overview = self.handle.overview();
+            state.follow_history(overview.catalog().site().replaced_histories, overview.revision());
             if !std::mem::replace(&mut state.is_subscribed, true) {
                 // Subscribe before reading the revision, so that every later revision arrives as a batch.
                 let batches = self.handle.applied_events();
@@ -406,6 +439,11 @@ impl Hub {
         wanted: i64,
     ) -> ProgressAnswer {
         self.lock().progress(watchers, of, sink, wanted)
+    }
+
+    /// Returns shortly after the cluster stops being the primary. The caller must have a watcher.
+    pub(crate) async fn demoted(&self) {
+        self.not_primary.notified().await;
     }
 
     /// Subscribes to changes of the dispatched revision.

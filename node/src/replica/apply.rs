@@ -16,15 +16,14 @@ use quorate_member::{CallError, MemberInput, Proposal, decode_proposal};
 use quorate_proto::quorate::v1::LogMark;
 use quorate_raft::types::{ConfigId, Entry, Index, Membership, Payload, SnapshotMeta, Term, Time, Token};
 use quorate_state::request::provenance::{ChangeAuthor, TimeMark};
-use quorate_state::{
-    Applied, ClusterVersion, Command, KeyValue, Machine, RestoreCommand, StateTurn, StateWriter, View,
-};
+use quorate_state::{Applied, ClusterVersion, Command, KeyValue, Machine, StateTurn, StateWriter, View};
 use tokio::sync::oneshot;
 
 use crate::mailbox::channels::{ApplyInput, DriverInput, EventBatch};
 use crate::mailbox::inbox::Inbox;
 use crate::replica::journal;
 use crate::replica::shared::Shared;
+use crate::replica::timeline::RevisionTimeline;
 use crate::replica::transaction_news::TransactionNews;
 use crate::system::clock;
 
@@ -73,7 +72,7 @@ pub(crate) struct Applier {
     idle_pace: Option<CheckpointPace>,
     /// A compaction has completed since the last checkpoint.
     has_compacted: bool,
-    /// A restore replaced the keys since the last checkpoint, so a full one is due.
+    /// A restore or a seed replaced the keys since the last checkpoint, so a full one is due.
     was_restored: bool,
     /// An entry requires a newer release, so no further entries are applied.
     is_too_old: bool,
@@ -181,6 +180,11 @@ impl Applier {
     fn apply_batch(&mut self, entries: Vec<Entry>, turn: &mut StateTurn<'_>, owed: &mut Owed) {
         let (before, committed_us) = (turn.machine().applied_index(), journal::unix_us());
         let complete_us = journal::unix_us_at(Time(self.shared.current_at_us.load(Ordering::Acquire)));
+        if turn.machine().catalog().site().followed().is_some_and(|followed| followed.fence.is_some()) {
+            // This cluster may be about to be promoted. Its predecessor then needs the log from the promotion on.
+            let bytes_max = usize::try_from(self.shared.memory.bounds().checkpoint_bytes()).unwrap_or(usize::MAX);
+            self.shared.journal.lock().retain_entries(clock::now(), bytes_max);
+        }
         self.shared.journal.lock().begin(clock::now(), before, complete_us, &entries);
         for entry in entries {
             // After a restart, the Raft core redelivers entries that the checkpoint already contains.
@@ -191,7 +195,8 @@ impl Applier {
         let machine = turn.machine();
         let (index, revision, state_hash) = (machine.applied_index(), machine.revision(), machine.state_hash());
         if index > before && !self.is_too_old {
-            let mark = LogMark { index, term: self.term, revision, state_hash, committed_us, complete_us };
+            let (term, data_hash) = (self.term, machine.data_hash());
+            let mark = LogMark { index, term, revision, state_hash, committed_us, complete_us, data_hash };
             self.shared.journal.lock().finish(mark);
         }
     }
@@ -221,11 +226,15 @@ impl Applier {
                     }
                 }
                 let author = ChangeAuthor::of(&command, turn.machine().catalog());
+                let replaced_histories = turn.machine().catalog().site().replaced_histories;
                 let mut applied = turn.apply(index, term, Some(&command));
-                if matches!(command.without_caller(), Command::Restore(RestoreCommand::Install { .. }))
-                    && applied.outcome.is_ok()
-                {
-                    tracing::info!(revision = applied.revision, "installed a backup");
+                if command.replaces_keys() && applied.outcome.is_ok() {
+                    let what =
+                        if matches!(command, Command::Replica(_)) { "replica's seed or failover" } else { "backup" };
+                    tracing::info!(revision = applied.revision, "installed a {what}");
+                    if turn.machine().catalog().site().replaced_histories != replaced_histories {
+                        self.shared.journal.lock().timeline = RevisionTimeline::default();
+                    }
                     self.was_restored = true;
                     owed.transactions.push(TransactionNews::Jumped);
                 }
@@ -321,6 +330,9 @@ impl Applier {
         let mut turn = state.turn();
         let replaced = turn.replace(machine);
         let overview = turn.publish().overview;
+        if overview.catalog().site().replaced_histories != replaced.catalog().site().replaced_histories {
+            self.shared.journal.lock().timeline = RevisionTimeline::default();
+        }
         self.shared.revision_told.store(overview.revision(), Ordering::Relaxed);
         let installed = TimeMark { revision: overview.revision(), applied_us: journal::unix_us(), complete_us: 0 };
         self.shared.journal.lock().timeline.record_time(installed);

@@ -136,6 +136,24 @@ impl Handle {
         self.answer(receiver).await
     }
 
+    /// Proposes the commands together and in order, and returns their results. After a leader change, they may reach the log in another
+    /// order, and after an error any of them may take effect.
+    pub(crate) async fn propose_all(&self, commands: &[Command]) -> Result<Vec<Applied>, CallError> {
+        let mut waiting = Vec::with_capacity(commands.len());
+        for command in commands {
+            let token = self.next_token();
+            let payload = encode_proposal(self.shared.identity.member_id, token, command);
+            let receiver = self.shared.waiters.expect(token)?;
+            waiting.push((receiver, GiveUp { waiters: &self.shared.waiters, inbox: &self.inbox, token }));
+            self.inbox.send(MemberInput::Write { token, payload })?;
+        }
+        let mut results = Vec::with_capacity(waiting.len());
+        for (receiver, _give_up) in waiting {
+            results.push(self.answer(receiver).await?);
+        }
+        Ok(results)
+    }
+
     /// Proposes a write that is executed only if it is replicated as demanded within `timeout`, and is otherwise
     /// dropped.
     pub async fn propose_pending(

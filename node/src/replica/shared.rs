@@ -78,6 +78,10 @@ impl Drop for Reading<'_> {
 
 impl Shared {
     pub fn incarnation_of(&self, state: &quorate_state::Overview) -> u64 {
+        // A replica takes the incarnation of its source, which may be below the one in which its own log began.
+        if state.catalog().site().replica_id != 0 {
+            return state.catalog().incarnation();
+        }
         // A member that joined a restored cluster has no state until its first snapshot.
         state.catalog().incarnation().max(self.identity.incarnation)
     }

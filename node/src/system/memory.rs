@@ -2,7 +2,7 @@
 //!
 //! The limit is the lowest of the machine's memory and the limits of all enclosing cgroups (v1 or v2). Other processes
 //! in those cgroups count as usage; the reclaimable page cache does not. While memory is low, writes that add data are
-//! refused: see [`quorate_member::Quota`].
+//! refused: see [`quorate_member::StorageQuota`].
 
 pub mod budget;
 

@@ -24,7 +24,8 @@ impl Member {
     /// Starts tracking the pending writes applied since the last call. A new leader picks up those of its predecessors and
     /// restarts their timeouts.
     pub(crate) fn watch_pending(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
-        if !self.is_serving_leader() {
+        // The pending writes on a replica are those of its source, which decides them.
+        if !self.is_serving_leader() || self.overview.catalog().site().followed().is_some() {
             return;
         }
         let overview = self.overview.clone();

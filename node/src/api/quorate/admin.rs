@@ -197,6 +197,7 @@ impl Admin for Api {
             auth_revision: overview.catalog().auth().revision(),
             dataset_id: overview.catalog().dataset_id().unwrap_or_default(),
             last_restore: last_restore(&overview),
+            replica: self.replica_status(),
             registers: Some(self.register_status()),
             consistency_violation: self.handle().audit_findings().last(clock::now()),
             snapshot_chunks: self.handle().snapshot_chunks(),

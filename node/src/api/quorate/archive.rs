@@ -49,6 +49,7 @@ impl Archive for Api {
         request: Request<ArchiveSnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let (history, mark, view) = self.archive_position(request.metadata()).await?;
+        view.catalog().site().require_data().map_err(status::of_role)?;
         let (sender, receiver) = mpsc::channel(4);
         let runtime = tokio::runtime::Handle::current();
         let mut pacer = BackupPacer::new(self.handle().clone());
@@ -141,6 +142,7 @@ impl Api {
             state_hash: view.state_hash(),
             committed_us: recorded.map_or_else(unix_us, |mark| mark.committed_us),
             complete_us,
+            data_hash: view.to_machine().data_hash(),
         };
         Ok((LogHistory { cluster_id, incarnation: source.incarnation, dataset_id: source.dataset_id }, mark, view))
     }
@@ -150,7 +152,8 @@ impl Api {
         let recorded = self.handle().shared.journal.lock().marks(after.index, after.index).pop();
         let agrees = match recorded.or((end.index == after.index).then_some(end)) {
             _ if after.index > end.index => false,
-            Some(own) => (own.term, own.state_hash) == (after.term, after.state_hash),
+            // A replica knows only the term of its position, and compares the data at later marks.
+            Some(own) => own.term == after.term && [0, own.state_hash].contains(&after.state_hash),
             None => self.committed_entries(after.index, after.index).await?[0].term == after.term,
         };
         let index = after.index;

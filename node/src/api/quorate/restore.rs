@@ -9,6 +9,7 @@ use quorate_proto::quorate::v1::{
     StageRequest, StageResponse, WriteRegisterRequest, WriteRegisterResponse,
 };
 use quorate_state::lease::TTL_MAX;
+use quorate_state::quota::{QUOTA_SETTING, Quota};
 use quorate_state::restore::{SourceLabel, is_portable_setting, is_trust_setting};
 use quorate_state::{
     Command, Feature, ImageSource, KeyRange, KeyValue, Overview, RestoreCommand, RestoreImage, RestorePlan, View,
@@ -81,7 +82,9 @@ impl Api {
             auth_in_use: auth.is_in_use(),
             users: auth.user_names().cloned().collect(),
             roles: auth.role_names().cloned().collect(),
-            settings: catalog.settings("").map(|(name, _)| name.to_owned()).collect(),
+            settings: (catalog.settings("").map(|(name, _)| name.to_owned()))
+                .chain(catalog.quota_settings().map(|(name, _)| name))
+                .collect(),
             write_protected: catalog.is_write_protected(),
         })
     }
@@ -145,6 +148,20 @@ impl Restore for Api {
         };
         let mut warnings = Vec::new();
         for (name, value) in settings.into_iter().filter(|(name, _)| is_portable_setting(name)) {
+            if let Some(quota) = name.strip_prefix(QUOTA_SETTING) {
+                let quota = Quota::parse(quota, &value);
+                let quota = quota.map_err(|why| Status::invalid_argument(format!("settings: {name}: {why}")))?;
+                match overview.catalog().quotas().get(&quota.name) {
+                    _ if overview.require(Feature::Quotas).is_err() => {
+                        warnings.push(format!("{name} was not restored, because quotas need cluster version 0.4"));
+                    }
+                    Some(own) if **own != quota => {
+                        warnings.push(format!("{name} keeps this cluster's limits ({own}); the backup has {value}"));
+                    }
+                    _ => drop(part.settings.insert(name.into(), value.into())),
+                }
+                continue;
+            }
             settings::check(&name, &value).map_err(|why| Status::invalid_argument(format!("settings: {why}")))?;
             if is_trust_setting(&name) {
                 if overview.catalog().setting(&name) != Some(&value) {
@@ -208,6 +225,7 @@ impl Restore for Api {
         }
         drop(overview);
         let revision = self.propose(&command).await?.revision();
+        self.note(|record| record.revision = revision);
         Ok(Response::new(InstallResponse { revision, incarnation: self.handle().incarnation() }))
     }
 

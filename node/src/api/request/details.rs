@@ -5,6 +5,8 @@
 
 use quorate_member::replication::WriteEffect;
 use quorate_raft::io::Refusal;
+use quorate_state::quota::{QuotaRefusal, Resource};
+use quorate_state::replica::ReplicaRefusal;
 use quorate_state::{AuthError, StateError};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
@@ -76,6 +78,11 @@ pub(super) fn of_state(error: StateError, mut status: Status) -> Status {
             headers::tell(status.metadata_mut(), TRANSACTION, id.to_string());
             "KEY_LOCKED"
         }
+        StateError::Quota(refusal) => return of_quota(refusal, status),
+        StateError::Replica(refusal) if refusal.is_for_clients() => "REPLICA",
+        StateError::Replica(ReplicaRefusal::TokenNotReached | ReplicaRefusal::AwaitsPromotion) => "REPLICA_BEHIND",
+        StateError::Replica(ReplicaRefusal::TransactionsOpen) => "TRANSACTIONS_OPEN",
+        StateError::Replica(_) => "REPLICA_STATE",
         StateError::Compacted => "COMPACTED",
         StateError::LeaseNotFound => "LEASE_NOT_FOUND",
         StateError::NoSpace => "NO_SPACE",
@@ -92,11 +99,30 @@ pub(super) fn of_state(error: StateError, mut status: Status) -> Status {
     status.not_applied(reason)
 }
 
+fn of_quota(QuotaRefusal { quota, resource, limit, .. }: QuotaRefusal, mut status: Status) -> Status {
+    headers::tell(status.metadata_mut(), "quorate-resource", resource.name().to_owned());
+    if let Some(quota) = quota {
+        headers::tell(status.metadata_mut(), "quorate-quota", quota.as_str().to_owned());
+        headers::tell(status.metadata_mut(), "quorate-limit", limit.to_string());
+    }
+    status.not_applied(match resource {
+        // For this reason, the libraries of every release repeat a write without a request ID, so their deletes still work.
+        Resource::Leases | Resource::Sessions => "TOO_MANY_SESSIONS",
+        // A user's share of these tables frees itself, as a full table does.
+        Resource::PendingWrites | Resource::Transactions if quota.is_none() => "OVERLOADED",
+        // A user's share of the store also refuses lease grants, and the libraries go on without a request ID after this reason too.
+        Resource::Bytes if quota.is_none() => "NO_SPACE",
+        _ if resource.is_rate() => "RATE_LIMITED",
+        _ => "QUOTA_EXCEEDED",
+    })
+}
+
 pub(super) fn of_call(error: &CallError, status: Status) -> Status {
     let reason = match error {
         // `Stopped` is also returned if the driver ends without answering a write that it has proposed.
         CallError::Unknown | CallError::Timeout | CallError::Stopped => return status.outcome_unknown("UNAVAILABLE"),
         CallError::NoLeader => "NO_LEADER",
+        CallError::NotPrimary(_) => "REPLICA",
         CallError::Behind { .. } => "NOT_SERVING",
         CallError::NoSpace => "NO_SPACE",
         CallError::TooManyRequests | CallError::Refused(Refusal::Overloaded { .. } | Refusal::TooManyReads { .. }) => {

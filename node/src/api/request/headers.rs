@@ -36,6 +36,10 @@ pub(crate) const ON_TIMEOUT: &str = "quorate-on-timeout";
 pub(crate) const ACKED: &str = "quorate-acked";
 pub(crate) const DEGRADED: &str = "quorate-degraded";
 
+/// On a watch stream: the ID of the first cluster that served the data, if that is another cluster. Unlike the other response headers, it
+/// is sent before the first message.
+pub(crate) const ORIGIN: &str = "quorate-origin";
+
 /// Lets `Execute` return a commit that a participant has yet to apply. It lacks the prefix so that older members, which always
 /// behave this way, ignore it.
 pub(crate) const ALLOW_COMMITTING: &str = "allow-committing";
@@ -130,7 +134,8 @@ pub(crate) fn tell(metadata: &mut MetadataMap, name: &'static str, text: String)
 
 /// Removes Quorate's headers from a response, so that they can be sent as trailers.
 pub(crate) fn take_ours(headers: &mut HeaderMap) -> HeaderMap {
-    let names: Vec<HeaderName> = headers.keys().filter(|name| is_ours(name)).cloned().collect();
+    let names: Vec<HeaderName> =
+        headers.keys().filter(|name| is_ours(name) && name.as_str() != ORIGIN).cloned().collect();
     names.into_iter().filter_map(|name| Some((name.clone(), headers.remove(&name)?))).collect()
 }
 

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_member::{Consistency, ReadDefaults, ReadLevel, ReadWish, SessionToken};
-use quorate_raft::types::Index;
+use quorate_member::{Consistency, ReadDefaults, ReadLevel, ReadWish, SeenState, SessionToken};
 use quorate_state::View;
 use quorate_state::request::query::ReadQuery;
 use quorate_state::request::validation::{ReadStart, ReadValidation};
@@ -33,7 +32,12 @@ impl Api {
         is_serializable: bool,
         query: ReadQuery<'_>,
     ) -> Result<Arc<View>, Status> {
-        let wish = ReadWish { consistency: level_of(metadata)?, is_serializable, seen: self.seen_by(metadata)? };
+        let mut wish = ReadWish { consistency: level_of(metadata)?, is_serializable, seen: None };
+        match self.seen_by(metadata)? {
+            Some(SeenState::Own(index)) => wish.seen = Some(index),
+            Some(SeenState::Unknown) => wish.consistency = Some(Consistency::Linearizable),
+            None => {}
+        }
         let level = wish.level(if wish.uses_defaults() {
             consistency::defaults(self.handle().overview().catalog())
         } else {
@@ -53,8 +57,11 @@ impl Api {
         query: ReadQuery<'_>,
         metadata: &MetadataMap,
     ) -> Result<Arc<View>, Status> {
+        // A backup may be taken of any cluster that has data. A level that was raised only to confirm a denial does not make a read current.
+        let asked = if matches!(query, ReadQuery::Backup) { ReadLevel::From { from: 0 } } else { level };
         loop {
             let view = self.handle().view_at(level).await.map_err(status::of_call)?;
+            asked.check_role(view.catalog().site()).map_err(status::of_role)?;
             match level.start(query, self.caller(), view, || self.transactions().now_ms()) {
                 ReadStart::Answer(view) => return Ok(view),
                 ReadStart::Deny(denied) => return Err(status::of_auth(denied)),
@@ -63,6 +70,13 @@ impl Api {
                 ReadStart::Validate(validation) => return Box::pin(self.validate(validation, query, metadata)).await,
             }
         }
+    }
+
+    /// A view that contains every acknowledged write. Only a primary has one.
+    pub(crate) async fn primary_view(&self) -> Result<Arc<View>, Status> {
+        let view = self.handle().linearizable_view().await.map_err(status::of_call)?;
+        view.catalog().site().require_primary().map_err(status::of_role)?;
+        Ok(view)
     }
 
     async fn validate(
@@ -83,12 +97,12 @@ impl Api {
         level_of(metadata).map(drop)
     }
 
-    /// Returns the log position in the client's session token, if the request has a token.
-    pub(crate) fn seen_by(&self, metadata: &MetadataMap) -> Result<Option<Index>, Status> {
+    /// Returns the state that the client's session token stands for, if the request has a token.
+    pub(crate) fn seen_by(&self, metadata: &MetadataMap) -> Result<Option<SeenState>, Status> {
         let Some(text) = headers::text(metadata, SESSION)? else { return Ok(None) };
-        let own = self.handle().identity();
-        let seen =
-            text.parse().and_then(|token: SessionToken| token.index_in(own.cluster_id, self.handle().incarnation()));
+        let (own, overview) = (self.handle().identity().cluster_id, self.handle().overview());
+        let incarnation = self.handle().shared.incarnation_of(&overview);
+        let seen = text.parse().and_then(|token: SessionToken| token.seen_in(own, incarnation, &overview));
         seen.map(Some).map_err(|why| status::of_carried(SESSION, &why))
     }
 }

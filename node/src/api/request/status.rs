@@ -6,6 +6,7 @@
 use quorate_member::replication::WriteEffect;
 use quorate_member::{CarriedError, ReplicationReport};
 use quorate_raft::io::Refusal;
+use quorate_state::replica::ReplicaRefusal;
 use quorate_state::{AuthError, ClusterVersion, Feature, StateError};
 use tonic::{Code, Status};
 
@@ -59,6 +60,21 @@ fn auth_code(error: AuthError) -> Code {
         | AuthError::PermissionNotGranted
         | AuthError::RootUserMissing
         | AuthError::RootRoleMissing => Code::FailedPrecondition,
+    }
+}
+
+pub(crate) fn of_role(refusal: ReplicaRefusal) -> Status {
+    of_state(StateError::Replica(refusal))
+}
+
+/// A refusal that ends by itself during a switchover is `Unavailable`, so that etcd's clients retry their reads and watches.
+fn role_code(refusal: ReplicaRefusal) -> Code {
+    match refusal {
+        ReplicaRefusal::IsFenced
+        | ReplicaRefusal::IsCutOff
+        | ReplicaRefusal::TokenNotReached
+        | ReplicaRefusal::AwaitsPromotion => Code::Unavailable,
+        _ => Code::FailedPrecondition,
     }
 }
 
@@ -202,6 +218,7 @@ pub(crate) fn of_state(error: StateError) -> Status {
     let code = match error {
         StateError::Compacted | StateError::FutureRevision => Code::OutOfRange,
         StateError::Auth(error) => auth_code(error),
+        StateError::Replica(refusal) => role_code(refusal),
         StateError::LeaseNotFound => Code::NotFound,
         StateError::LeaseTtlTooLarge => Code::OutOfRange,
         StateError::EmptyKey
@@ -217,6 +234,7 @@ pub(crate) fn of_state(error: StateError) -> Status {
         | StateError::TooManyAlarms
         | StateError::TooManyTransactions
         | StateError::TooManyLeases
+        | StateError::Quota(_)
         | StateError::TooManyPendingWrites
         | StateError::TooManySessions => Code::ResourceExhausted,
         StateError::Corrupt => Code::DataLoss,
@@ -248,6 +266,7 @@ fn call_status(error: CallError) -> Status {
     match error {
         CallError::NoLeader => no_leader(),
         CallError::NotLeader => not_leader(),
+        CallError::NotPrimary(refusal) => of_role(refusal),
         // In etcd, this message means that the write may have taken effect.
         CallError::Unknown => Status::unavailable(TIMEOUT_LEADER_FAILED),
         CallError::Timeout => Status::unavailable(TIMEOUT),

@@ -27,7 +27,7 @@ impl Transactions {
         loop {
             sleep(Duration::from_millis(ASK_EVERY_MS)).await;
             settling.retain(|_, task| !task.is_finished());
-            if self.handle.term_led().is_none() {
+            if self.handle.term_led().is_none() || !self.handle.overview().catalog().site().is_primary() {
                 seen.clear();
                 continue;
             }

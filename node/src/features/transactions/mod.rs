@@ -112,6 +112,9 @@ impl Transactions {
     pub(crate) fn counts(&self) -> TransactionCounts {
         let overview = self.handle.overview();
         let catalog = overview.catalog();
+        if catalog.site().followed().is_some() {
+            return TransactionCounts::default();
+        }
         let open: Vec<_> = catalog.transactions(false, 0).take(COUNTED_MAX).map(|(_, record)| record).collect();
         let in_doubt: Vec<_> = catalog.in_doubt(TransactionId::default()).take(COUNTED_MAX).collect();
         let participants = open.iter().flat_map(|record| record.participants.iter().map(|one| one.name.clone()));
@@ -145,6 +148,8 @@ impl Transactions {
         loop {
             self.links.trust();
             let (term, overview) = (self.handle.term_led(), self.handle.overview());
+            // The records on a replica belong to its source, which drives them.
+            let term = term.filter(|_| overview.catalog().site().is_primary());
             let tenure = term.map(|term| CoordinatorTenure { term, incarnation: overview.catalog().incarnation() });
             if tenure != led {
                 (led, seen) = (tenure, 0);
@@ -163,8 +168,9 @@ impl Transactions {
     /// Returns the transaction's record, or `None` once the transaction has finished or this member's tenure as coordinator has ended.
     fn driven_record(&self, id: TransactionId, tenure: CoordinatorTenure) -> Option<TransactionRecord> {
         let overview = self.handle.overview();
-        let is_current =
-            self.handle.term_led() == Some(tenure.term) && overview.catalog().incarnation() == tenure.incarnation;
+        let is_current = self.handle.term_led() == Some(tenure.term)
+            && overview.catalog().incarnation() == tenure.incarnation
+            && overview.catalog().site().is_primary();
         let (record, _) = overview.catalog().transaction(id.number)?;
         (is_current && !record.state.is_over()).then_some(record)
     }

@@ -1,5 +1,6 @@
 //! `quorate.v1.Participant`, the service for other clusters.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_member::SessionToken;
@@ -8,6 +9,7 @@ use quorate_patterns::participant::still_waits;
 use quorate_patterns::{AbortKind, AbortReason, Addressed, Ballot, ClusterHistory, NoVote, Victim};
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::participant_server::Participant;
+use quorate_state::replica::ReplicaRefusal;
 use quorate_state::transaction::PARTICIPANTS_MAX;
 use quorate_state::{Feature, Overview, TransactionAnswer, TransactionCommand};
 use tonic::{Request, Response, Status};
@@ -15,7 +17,7 @@ use tonic::{Request, Response, Status};
 use super::messages::{history, id, share};
 use super::why_refused;
 use crate::api::etcd::kv;
-use crate::api::request::convert;
+use crate::api::request::{convert, status};
 use crate::api::{Api, ForLearner};
 use crate::config::synchronous;
 use crate::features::transactions::wire::{
@@ -35,6 +37,15 @@ impl Api {
             own = self.latest_overview().await?.catalog().own_history(cluster);
         }
         Ok(Addressed { id, to, own })
+    }
+
+    /// The latest state, unless the cluster is a replica: its records may lack a decision that its source has made.
+    async fn transaction_records(&self) -> Result<Arc<Overview>, Status> {
+        let overview = self.latest_overview().await?;
+        match overview.catalog().site().followed() {
+            Some(_) => Err(status::of_role(ReplicaRefusal::IsReplica)),
+            None => Ok(overview),
+        }
     }
 
     /// Waits until everything applied here meets the cluster's synchronous policy. Returns the reason if it does not.
@@ -92,6 +103,9 @@ fn waiting_for(vote: &NoVote) -> Option<pb::Waiting> {
 impl Participant for Api {
     async fn identify(&self, request: Request<pb::IdentifyRequest>) -> Result<Response<pb::ClusterHistory>, Status> {
         self.admit(request.metadata(), ForLearner::Allowed)?;
+        if self.handle().overview().catalog().site().followed().is_some() {
+            self.transaction_records().await?;
+        }
         Ok(Response::new(to_wire(self.transactions().own())))
     }
 
@@ -130,6 +144,15 @@ impl Participant for Api {
                 vote
             }
         };
+        self.note(|record| {
+            record.succeeded = Some(vote.is_ok());
+            // A denied share is a no vote, not an error.
+            if let Err(NoVote::Refused(why)) = &vote
+                && why.cause.as_ref().is_some_and(|cause| cause.kind == AbortKind::PermissionDenied)
+            {
+                record.code = tonic::Code::PermissionDenied;
+            }
+        });
         // After this no vote, the operations stay prepared until the coordinator aborts the transaction.
         if writes
             && vote.is_ok()
@@ -195,13 +218,14 @@ impl Participant for Api {
         {
             return Err(Status::unavailable(reason));
         }
+        self.note(|record| record.revision = revision);
         Ok(Response::new(pb::DecideResponse { revision }))
     }
 
     async fn inspect(&self, request: Request<pb::InspectRequest>) -> Result<Response<pb::InspectResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let id = id(&request.get_ref().id)?;
-        let overview = self.latest_overview().await?;
+        let overview = self.transaction_records().await?;
         Ok(Response::new(evidence_to_wire(overview.catalog().evidence(self.transactions().cluster(), id))))
     }
 
@@ -219,7 +243,7 @@ impl Participant for Api {
                 own.cluster, id.coordinator.cluster
             )));
         }
-        let fate = fate_to_wire(self.latest_overview().await?.fate(own.cluster, id, asker));
+        let fate = fate_to_wire(self.transaction_records().await?.fate(own.cluster, id, asker));
         Ok(Response::new(pb::FateResponse { fate: fate.into() }))
     }
 }

@@ -18,13 +18,17 @@ const LISTED_MAX: u32 = 10_000;
 impl Transactions for Api {
     async fn execute(&self, request: Request<pb::ExecuteRequest>) -> Result<Response<pb::Transaction>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
+        self.require_primary().await?;
         self.check_size(request.get_ref())?;
         let (metadata, _, request) = request.into_parts();
-        self.execute_transaction(&metadata, request).await.map(Response::new)
+        let transaction = self.execute_transaction(&metadata, request).await?;
+        self.note(|record| record.succeeded = Some(transaction.commit_decided));
+        Ok(Response::new(transaction))
     }
 
     async fn get(&self, request: Request<pb::GetTransactionRequest>) -> Result<Response<pb::Transaction>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
+        self.require_primary().await?;
         let id = id(&request.get_ref().id)?;
         let overview = self.latest_overview().await?;
         let transaction = details(overview.catalog(), id, &self.record(&overview, id)?);
@@ -36,6 +40,7 @@ impl Transactions for Api {
         request: Request<pb::ListTransactionsRequest>,
     ) -> Result<Response<pb::ListTransactionsResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
+        self.require_primary().await?;
         let pb::ListTransactionsRequest { over, limit } = request.into_inner();
         let limit = if limit == 0 { LISTED_UNLESS_TOLD } else { limit.min(LISTED_MAX) } as usize;
         let overview = self.latest_overview().await?;
@@ -67,6 +72,7 @@ impl Transactions for Api {
         request: Request<pb::WatchTransactionsRequest>,
     ) -> Result<Response<TransactionStates>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
+        self.require_primary().await?;
         let text = &request.get_ref().id;
         let wanted = if text.is_empty() { None } else { Some(id(text)?) };
         Ok(Response::new(TransactionWatch::begin(self, wanted).await?))
@@ -74,6 +80,7 @@ impl Transactions for Api {
 
     async fn resolve(&self, request: Request<pb::ResolveRequest>) -> Result<Response<pb::Transaction>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
+        self.require_primary().await?;
         self.resolve_transaction(request.into_inner()).await.map(Response::new)
     }
 }

@@ -1,0 +1,85 @@
+//! Turns one request of a follower into the commands that a replica proposes.
+//!
+//! Each command names the position that it continues. If one is lost or reordered, the commands after it have no effect, and the
+//! follower continues from the replica's position.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_state::replica::{
+    DataCheck, EtcdChange, FollowerReport, ReplicaCommand, ReplicaHalt, SourceIdentity, SourcePosition,
+};
+
+use crate::proposal::decode_proposal;
+
+/// The commands for the changes in one request, and the report that follows them.
+#[derive(Clone, Debug)]
+pub struct PushPlan {
+    commands: Vec<ReplicaCommand>,
+    /// Its position is the one after the last command.
+    pub report: FollowerReport,
+}
+
+impl PushPlan {
+    /// A plan without changes. `report.position` is the position that the request continues.
+    pub fn new(report: FollowerReport) -> PushPlan {
+        PushPlan { commands: Vec::new(), report }
+    }
+
+    fn start(&self) -> Result<(SourceIdentity, SourcePosition), String> {
+        self.report.source.zip(self.report.position).ok_or_else(|| "source or after is missing: set both".to_owned())
+    }
+
+    /// Adds entries of the source's log, as positions and payloads, except those up to the index `applied`. `checks` are by index.
+    ///
+    /// # Errors
+    /// The entries are not consecutive, or the report has no source or position.
+    pub fn add_entries(
+        &mut self,
+        entries: impl IntoIterator<Item = (SourcePosition, Bytes)>,
+        checks: &BTreeMap<u64, DataCheck>,
+        applied: u64,
+    ) -> Result<(), String> {
+        for (position @ SourcePosition { index, term }, payload) in entries {
+            let (source, after) = self.start()?;
+            if index.checked_sub(1) != Some(after.index) || term < after.term {
+                return Err(format!(
+                    "entries: entry {index} of term {term} follows entry {} of term {}: send consecutive entries",
+                    after.index, after.term
+                ));
+            }
+            if index > applied {
+                let has_command = !payload.is_empty();
+                let command = decode_proposal(payload).map(|proposal| proposal.command);
+                if has_command && command.is_none() {
+                    let problem = format!("this replica cannot decode the source's log entry {index}: upgrade it");
+                    (self.report.halt, self.report.problem) = (Some(ReplicaHalt::SourceNewer), problem.into());
+                    self.report.progress.complete_us = 0;
+                    break;
+                }
+                self.commands.push(ReplicaCommand::entry(source, after, term, command, checks.get(&index).copied()));
+            }
+            self.report.position = Some(position);
+        }
+        self.report.check = self.report.position.and_then(|end| checks.get(&end.index).copied());
+        Ok(())
+    }
+
+    /// Adds a change of an etcd source. `nonce` is the same for all changes of one request, so that they never continue the changes of
+    /// another follower.
+    ///
+    /// # Errors
+    /// The report has no source or position.
+    pub fn add_etcd_change(&mut self, change: EtcdChange, nonce: u64) -> Result<(), String> {
+        let (source, after) = self.start()?;
+        self.commands.push(ReplicaCommand::Etcd { source, after, term: nonce, change });
+        self.report.position = Some(SourcePosition { index: after.index.saturating_add(1), term: nonce });
+        Ok(())
+    }
+
+    /// The commands in the order in which they must be proposed.
+    pub fn into_commands(mut self) -> Vec<ReplicaCommand> {
+        self.commands.push(ReplicaCommand::Report { report: self.report });
+        self.commands
+    }
+}

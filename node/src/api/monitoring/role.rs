@@ -1,0 +1,41 @@
+//! Metrics of the cluster's role and of a replica's progress. Members use "replica" for each other too, so these names say "source".
+
+use quorate_state::View;
+use quorate_state::replica::{ClusterRole, ReplicaHalt};
+
+use super::page::Page;
+use crate::replica::journal::unix_us;
+use crate::system::durations::seconds;
+
+pub(super) fn add(page: &mut Page, view: &View) {
+    let site = view.catalog().site();
+    let role = match site.role {
+        ClusterRole::Primary => "primary",
+        ClusterRole::Fenced { .. } => "fenced",
+        ClusterRole::Replica { .. } => "replica",
+    };
+    page.gauges("quorate_cluster_role", "1 for the role of the cluster: primary, replica or fenced.")
+        .add(&[("role", role)], 1);
+    let Some(followed) = site.followed() else { return };
+    if let Some(lag_us) = followed.lag_us(unix_us()) {
+        let help = "Age of the newest write of the source that the replica is known to have, including the delay.";
+        page.gauge(&["quorate_source_lag_seconds"], help, seconds(lag_us));
+    }
+    let behind = followed.progress.source_revision.saturating_sub(view.revision()).max(0);
+    page.gauge(
+        &["quorate_source_lag_revisions"],
+        "Revisions that the follower has seen and the replica lacks.",
+        behind,
+    );
+    let delay_us = followed.progress.delay_ms.saturating_mul(1_000);
+    page.gauge(&["quorate_source_delay_seconds"], "The intended delay of the replica.", seconds(delay_us));
+    let halted = page.gauges("quorate_source_halted", "Whether the replica has stopped following for this reason.");
+    for (halt, reason) in [
+        (ReplicaHalt::Gap, "gap"),
+        (ReplicaHalt::Diverged, "diverged"),
+        (ReplicaHalt::SourceChanged, "source_changed"),
+        (ReplicaHalt::SourceNewer, "source_newer"),
+    ] {
+        halted.add(&[("reason", reason)], u8::from(followed.halt == Some(halt)));
+    }
+}

@@ -1,0 +1,210 @@
+//! `quorate.v1.Replica`: feeds a replica and changes the cluster's role. The state machine makes the decisions; see
+//! [`quorate_state::replica`].
+
+mod push;
+mod status;
+mod wire;
+
+use std::sync::Arc;
+
+use quorate_proto::quorate::v1 as pb;
+use quorate_proto::quorate::v1::replica_demote_request::Successor;
+use quorate_proto::quorate::v1::replica_promote_request::Proof;
+use quorate_proto::quorate::v1::replica_server::Replica;
+use quorate_state::replica::{ClusterRole, FollowRequest, RejoinTicket, ReplicaCommand};
+use quorate_state::{Command, Feature, Overview};
+use tonic::metadata::MetadataMap;
+use tonic::{Request, Response, Status};
+
+use crate::api::request::details::ErrorDetails;
+use crate::api::request::status::{not_all_members_can, of_call, of_role, of_state};
+use crate::api::{Api, ForLearner};
+use crate::recovery;
+
+/// The size limit of a request. One log entry or one revision of etcd must fit, whatever `--max-request-bytes` is.
+pub(crate) const REQUEST_BYTES_MAX: usize = 20 << 20;
+const PART_BYTES_MAX: usize = 4 << 20;
+
+type Reply = Result<Response<pb::ReplicaResponse>, Status>;
+
+fn nonce() -> Result<u64, Status> {
+    crate::random().map(|random| random.max(1)).map_err(|error| Status::internal(error.to_string()))
+}
+
+fn refused(why: String) -> Status {
+    Status::failed_precondition(why).not_applied("REPLICA_STATE")
+}
+
+impl Api {
+    /// Returns the latest state. The operator makes a new cluster a replica before it activates the first member, so these calls do not
+    /// wait for the activation.
+    async fn admit_replica_call(&self, metadata: &MetadataMap) -> Result<Arc<Overview>, Status> {
+        if self.handle().status().is_activated {
+            self.admit(metadata, ForLearner::Refused)?;
+        }
+        let overview = self.await_feature(Feature::Replicas).await?;
+        if overview.require(Feature::Replicas).is_err() {
+            let refusal =
+                not_all_members_can("a replica or a switchover", Feature::Replicas, overview.cluster_version());
+            return Err(Status::unimplemented(refusal.message()));
+        }
+        Ok(overview)
+    }
+
+    /// Fails on a cluster that is not the primary. A refusal is confirmed on the latest state, because this member may not have applied
+    /// a promotion yet.
+    pub(crate) async fn require_primary(&self) -> Result<(), Status> {
+        if self.handle().overview().catalog().site().is_primary() {
+            return Ok(());
+        }
+        let overview = Box::pin(self.latest_overview()).await?;
+        overview.catalog().site().require_primary().map_err(of_role)
+    }
+
+    async fn commit_replica_command(&self, command: ReplicaCommand) -> Result<pb::ReplicaResponse, Status> {
+        self.handle().propose(&command.into()).await.map_err(of_call)?.outcome.map_err(of_state)?;
+        Ok(self.replica_response())
+    }
+
+    fn replica_response(&self) -> pb::ReplicaResponse {
+        pb::ReplicaResponse { status: self.replica_status(), ..Default::default() }
+    }
+
+    async fn check_no_registers(&self) -> Result<(), Status> {
+        let count = match self.registers().desk().count() {
+            0 => self.registers().export().await.map_err(|why| Status::unavailable(why.to_string()))?.len(),
+            count => count,
+        };
+        let why =
+            format!("replica: the cluster has {count} registers, which are not replicated: agree to leave them behind");
+        if count == 0 { Ok(()) } else { Err(refused(why)) }
+    }
+}
+
+#[tonic::async_trait]
+impl Replica for Api {
+    async fn status(&self, request: Request<pb::ReplicaStatusRequest>) -> Reply {
+        let overview = self.admit_replica_call(request.metadata()).await?;
+        let leases = overview.leases().iter().take_while(|_| request.get_ref().with_leases);
+        let leases = leases.map(|(id, lease)| (id, lease.ttl)).collect();
+        Ok(Response::new(pb::ReplicaResponse { leases, ..self.replica_response() }))
+    }
+
+    async fn follow(&self, request: Request<pb::ReplicaFollowRequest>) -> Reply {
+        self.admit_replica_call(request.metadata()).await?;
+        let pb::ReplicaFollowRequest { source, source_name, rejoin_ticket, etcd_revision, discard_revision } =
+            request.into_inner();
+        let source = source.map(wire::source_of).transpose()?;
+        let own = self.handle().identity().cluster_id;
+        if source.is_some_and(|source| source.cluster_id == own) {
+            return Err(refused(format!(
+                "replica: the source has this cluster's own ID {own:x}: name another cluster, or create the replica with another \
+                 --initial-cluster-token"
+            )));
+        }
+        let ticket = RejoinTicket::decode(rejoin_ticket);
+        let name = wire::shortened(source_name);
+        let request = FollowRequest { source, name, replica_id: nonce()?, ticket, etcd_revision, discard_revision };
+        let command = ReplicaCommand::Follow { request };
+        // Idle followers repeat this call, so it reaches the log only if it has an effect.
+        let view = self.handle().view();
+        let mut copy = view.to_machine();
+        let rehearsed =
+            copy.apply(view.applied_index() + 1, view.applied_term(), Some(&Command::from(command.clone())));
+        rehearsed.outcome.map_err(of_state)?;
+        if copy.catalog().site() == view.catalog().site() {
+            return Ok(Response::new(self.replica_response()));
+        }
+        drop((view, copy));
+        self.commit_replica_command(command).await.map(Response::new)
+    }
+
+    async fn seed(&self, request: Request<pb::ReplicaSeedRequest>) -> Reply {
+        let overview = self.admit_replica_call(request.metadata()).await?;
+        let pb::ReplicaSeedRequest { source, upload, number, data, install, reseed } = request.into_inner();
+        let source = wire::source_of(source.ok_or_else(|| wire::missing("source"))?)?;
+        let bytes_max = if install { 0 } else { PART_BYTES_MAX };
+        if upload == 0 || data.len() > bytes_max {
+            return Err(Status::invalid_argument(format!(
+                "upload is {upload} and data has {} bytes: use a nonzero upload and at most {bytes_max} bytes",
+                data.len()
+            )));
+        }
+        let command = if install {
+            ReplicaCommand::Install { source, upload, parts: number, reseed }
+        } else {
+            // The seed replaces the present data, so only the seed has to fit.
+            let staged = overview.catalog().site().followed().filter(|followed| followed.upload.id == upload);
+            self.check_replica_space(staged.map_or(0, |followed| followed.upload.bytes) + data.len() as u64)?;
+            ReplicaCommand::Stage { source, upload, number, reseed, part: data }
+        };
+        drop(overview);
+        self.commit_replica_command(command).await.map(Response::new)
+    }
+
+    async fn apply(&self, request: Request<pb::ReplicaApplyRequest>) -> Reply {
+        self.admit_replica_call(request.metadata()).await?;
+        let accepted = self.push_changes(request.into_inner()).await?;
+        Ok(Response::new(pb::ReplicaResponse { accepted, ..self.replica_response() }))
+    }
+
+    async fn demote(&self, request: Request<pb::ReplicaDemoteRequest>) -> Reply {
+        let overview = self.admit_replica_call(request.metadata()).await?;
+        let (site, request) = (overview.catalog().site(), request.into_inner());
+        let successor = match request.successor {
+            Some(Successor::Etcd(true)) => 0,
+            Some(Successor::ReplicaId(id)) if id != 0 && id != site.replica_id => id,
+            _ => return Err(Status::invalid_argument("successor: give the replica_id from the status of the replica")),
+        };
+        if site.is_primary() && !request.leave_registers {
+            self.check_no_registers().await?;
+        }
+        let cluster_id = self.handle().identity().cluster_id;
+        let demote = ReplicaCommand::Demote { nonce: nonce()?, successor, cluster_id };
+        self.commit_replica_command(demote).await.map(Response::new)
+    }
+
+    async fn promote(&self, request: Request<pb::ReplicaPromoteRequest>) -> Reply {
+        self.admit_replica_call(request.metadata()).await?;
+        let pb::ReplicaPromoteRequest { proof, cutover } = request.into_inner();
+        let command = match proof.ok_or_else(|| wire::missing("token, etcd_revision or failover_revision"))? {
+            Proof::Token(text) => ReplicaCommand::Promote { token: wire::token_of(&text)? },
+            Proof::EtcdRevision(revision) => ReplicaCommand::FinishCutover { cutover, revision },
+            Proof::FailoverRevision(revision) => {
+                let stamp = recovery::stamp().map_err(|error| Status::unavailable(error.to_string()))?;
+                ReplicaCommand::Failover { revision, cluster_id: self.handle().identity().cluster_id, stamp }
+            }
+        };
+        self.commit_replica_command(command).await.map(Response::new)
+    }
+
+    async fn decline(&self, request: Request<pb::ReplicaDeclineRequest>) -> Reply {
+        self.admit_replica_call(request.metadata()).await?;
+        let text = request.into_inner().token;
+        if text.is_empty() {
+            let cutover = nonce()?;
+            let mut response = self.commit_replica_command(ReplicaCommand::BeginCutover { cutover }).await?;
+            // Another call may have begun a later cutover, whose number this caller must not learn.
+            response.status.iter_mut().for_each(|status| status.cutover = cutover);
+            return Ok(Response::new(response));
+        }
+        let token = wire::token_of(&text)?;
+        let response = self.commit_replica_command(ReplicaCommand::Decline { token }).await?;
+        Ok(Response::new(pb::ReplicaResponse { receipt: token.receipt(), ..response }))
+    }
+
+    async fn resume(&self, request: Request<pb::ReplicaResumeRequest>) -> Reply {
+        let overview = self.admit_replica_call(request.metadata()).await?;
+        let pb::ReplicaResumeRequest { token: text, receipt, force } = request.into_inner();
+        if text.is_empty() && !matches!(overview.catalog().site().role, ClusterRole::Fenced { .. }) {
+            return self.commit_replica_command(ReplicaCommand::Abandon).await.map(Response::new);
+        }
+        let token = wire::token_of(&text)?;
+        if token.successor != 0 && !force && receipt != token.receipt() {
+            return Err(refused(format!(
+                "replica: the receipt {receipt:?} does not prove that the successor has declined this token: decline it there first"
+            )));
+        }
+        self.commit_replica_command(ReplicaCommand::Resume { token }).await.map(Response::new)
+    }
+}

@@ -1,0 +1,91 @@
+//! `Replica.Apply`: proposes one log entry for each change of the source, many at a time.
+
+use quorate_member::PushPlan;
+use quorate_proto::quorate::v1 as pb;
+use quorate_state::Command;
+use quorate_state::replica::{
+    DataCheck, FollowedSource, FollowerReport, ReplicaCommand, ReplicaSourceKind, SourcePosition, SourceProgress,
+};
+use tonic::Status;
+
+use super::{nonce, wire};
+use crate::api::Api;
+use crate::api::request::details::ErrorDetails;
+use crate::api::request::status::of_call;
+use crate::replica::journal::unix_us;
+
+/// The number of entries that one call has in flight. A window takes one round of replication, whatever its size.
+const WINDOW_ENTRIES: usize = 2_048;
+
+fn plan_of(request: pb::ReplicaApplyRequest, own: &FollowedSource) -> Result<PushPlan, Status> {
+    let pb::ReplicaApplyRequest { source_revision, complete_us, delay_ms, entries, marks, changes, .. } = request;
+    let source = request.source.map(wire::source_of).transpose()?;
+    let is_etcd = source.is_some_and(|source| source.kind == ReplicaSourceKind::Etcd);
+    if (is_etcd && !entries.is_empty()) || (!is_etcd && !changes.is_empty()) {
+        return Err(Status::invalid_argument("source.kind: send entries for QUORATE, and changes for ETCD"));
+    }
+    let mut plan = PushPlan::new(FollowerReport {
+        source,
+        position: request.after.map(|after| SourcePosition { index: after.index, term: after.term }),
+        check: None,
+        progress: SourceProgress { source_revision, complete_us, contact_us: unix_us(), delay_ms },
+        halt: wire::halt_of(request.halt)?,
+        problem: wire::shortened(request.problem),
+    });
+    let checks =
+        marks.iter().map(|mark| (mark.index, DataCheck { revision: mark.revision, data_hash: mark.data_hash }));
+    let entries =
+        entries.into_iter().map(|entry| (SourcePosition { index: entry.index, term: entry.term }, entry.proposal));
+    let applied = own.position.filter(|_| own.source == source).map_or(0, |position| position.index);
+    plan.add_entries(entries, &checks.collect(), applied).map_err(Status::invalid_argument)?;
+    let nonce = nonce()?;
+    for change in changes {
+        plan.add_etcd_change(wire::etcd_change_of(change)?, nonce).map_err(Status::invalid_argument)?;
+    }
+    Ok(plan)
+}
+
+impl Api {
+    /// Returns whether the replica now has every change of the request.
+    pub(super) async fn push_changes(&self, request: pb::ReplicaApplyRequest) -> Result<bool, Status> {
+        let followed = || self.handle().overview().catalog().site().followed().cloned();
+        let Some(before) = followed() else { return Ok(false) };
+        let plan = plan_of(request, &before)?;
+        let (source, end) = (plan.report.source, plan.report.position);
+        let mut commands = plan.into_commands().into_iter().peekable();
+        let mut is_complete = true;
+        while is_complete && commands.peek().is_some() {
+            let window: Vec<ReplicaCommand> = commands.by_ref().take(WINDOW_ENTRIES).collect();
+            if window.iter().any(ReplicaCommand::adds_data) {
+                let overview = self.handle().overview();
+                let staged = overview.catalog().site().followed().map_or(0, |followed| followed.upload.bytes);
+                self.check_replica_space(overview.size_bytes().saturating_sub(staged))?;
+            }
+            let window: Vec<Command> = window.into_iter().map(Command::from).collect();
+            let applied = self.handle().propose_all(&window).await.map_err(of_call)?;
+            is_complete = applied.iter().all(|applied| applied.outcome.is_ok());
+        }
+        let Some(after) = followed().filter(|after| after.source == source && after.halt.is_none()) else {
+            return Ok(false);
+        };
+        // Another follower may have pushed the same entries. For etcd, the position does not tell what it has pushed.
+        let has_passed =
+            !after.follows_etcd() && after.position.zip(end).is_some_and(|(own, end)| own.index >= end.index);
+        Ok(is_complete || has_passed)
+    }
+
+    /// A replica may exceed its quota by an eighth, so that it can follow a source that has filled the same quota.
+    pub(super) fn check_replica_space(&self, size_bytes: u64) -> Result<(), Status> {
+        let quota_bytes = self.handle().memory().quota_bytes();
+        let why = if size_bytes > quota_bytes.saturating_add(quota_bytes / 8) {
+            format!(
+                "needs more than its quota of {quota_bytes} bytes: raise --quota-backend-bytes to that of the source"
+            )
+        } else if self.handle().memory().is_low() || self.handle().disk().is_low() {
+            "is low on memory or disk space: give its members as much as those of the source".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(Status::resource_exhausted(format!("replica: the replica {why}")).not_applied("NO_SPACE"))
+    }
+}

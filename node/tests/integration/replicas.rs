@@ -1,0 +1,141 @@
+//! What clients and followers see of the Replica service on real members. The tests of `quoratectl replica` cover whole switchovers.
+
+#![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
+
+use futures::{StreamExt, stream};
+use quorate_proto::etcdserverpb as etcd;
+use quorate_proto::etcdserverpb::lease_client::LeaseClient;
+use quorate_proto::etcdserverpb::watch_client::WatchClient;
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::quorate::v1 as pb;
+use quorate_proto::quorate::v1::archive_client::ArchiveClient;
+use quorate_proto::quorate::v1::replica_client::ReplicaClient;
+use quorate_proto::quorate::v1::replica_demote_request::Successor;
+use quorate_proto::quorate::v1::replica_promote_request::Proof;
+use quorate_proto::v3lockpb::LockRequest;
+use quorate_proto::v3lockpb::lock_client::LockClient;
+use tonic::transport::Channel;
+use tonic::{Code, Request, Status, Streaming};
+
+use crate::common::{Cluster, Member, http, until};
+
+fn service(member: &Member) -> ReplicaClient<Channel> {
+    ReplicaClient::new(member.client_channel())
+}
+
+async fn status(member: &Member) -> pb::ReplicaStatus {
+    until("the member reports its role", || async { member.status().await?.replica }).await
+}
+
+#[track_caller]
+fn assert_refused<T>(result: Result<T, Status>, code: Code, reason: &str) {
+    let error = result.map(drop).expect_err("the call is refused");
+    let given = error.metadata().get("quorate-reason").and_then(|reason| reason.to_str().ok());
+    assert_eq!((error.code(), given), (code, Some(reason)), "{error:?}");
+}
+
+async fn copy(from: &Member, to: &Member, discard_revision: Option<i64>) {
+    let snapshot = ArchiveClient::new(from.client_channel()).snapshot(pb::ArchiveSnapshotRequest {}).await;
+    let messages: Vec<_> = snapshot.unwrap().into_inner().map(Result::unwrap).collect().await;
+    let pb::LogHistory { cluster_id, incarnation, dataset_id } = messages[0].history.unwrap();
+    let source = Some(pb::ReplicaSource { kind: 0, cluster_id, incarnation, dataset_id });
+    service(to).follow(pb::ReplicaFollowRequest { source, discard_revision, ..Default::default() }).await.unwrap();
+    let data = messages.iter().flat_map(|message| message.chunk.iter().copied()).collect();
+    let part = pb::ReplicaSeedRequest { source, upload: 1, ..Default::default() };
+    service(to).seed(pb::ReplicaSeedRequest { data, ..part.clone() }).await.unwrap();
+    service(to).seed(pb::ReplicaSeedRequest { number: 1, install: true, ..part }).await.unwrap();
+}
+
+/// Pushes the rest of the source's log. Each request is sent twice, as by two followers.
+async fn push(from: &Member, to: &Member) {
+    let pb::ReplicaStatus { source, position: mut after, .. } = status(to).await;
+    let mark = after.map(|after| pb::LogMark { index: after.index, term: after.term, ..Default::default() });
+    let read = pb::ReadLogRequest { history: status(from).await.history, after: mark };
+    let mut log = ArchiveClient::new(from.client_channel()).read_log(read).await.unwrap().into_inner();
+    while let Some(pb::ReadLogResponse { entries, marks, .. }) = log.message().await.unwrap() {
+        let request =
+            pb::ReplicaApplyRequest { source, after, entries, marks, source_revision: 1, ..Default::default() };
+        for _ in 0..2 {
+            let response = service(to).apply(request.clone()).await.unwrap().into_inner();
+            assert!(response.accepted, "{response:?}");
+            after = response.status.unwrap().position;
+        }
+    }
+}
+
+async fn watch(member: &Member, needs_leader: bool) -> Streaming<etcd::WatchResponse> {
+    let create = etcd::WatchCreateRequest { key: "key".into(), ..Default::default() };
+    let create = etcd::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let mut request = Request::new(stream::iter([create]).chain(stream::pending()));
+    request.metadata_mut().insert("hasleader", needs_leader.to_string().parse().unwrap());
+    let mut responses = WatchClient::new(member.client_channel()).watch(request).await.unwrap().into_inner();
+    assert!(responses.message().await.unwrap().unwrap().created);
+    responses
+}
+
+async fn keep_alive(member: &Member, id: i64) -> Result<i64, Status> {
+    let requests = stream::iter([etcd::LeaseKeepAliveRequest { id }]);
+    let mut responses = LeaseClient::new(member.client_channel()).lease_keep_alive(requests).await?.into_inner();
+    Ok(responses.message().await?.unwrap().ttl)
+}
+
+async fn read_after(member: &Member, token: &str) -> Result<i64, Status> {
+    let mut request = Request::new(etcd::RangeRequest { key: "key".into(), serializable: true, ..Default::default() });
+    request.metadata_mut().insert("quorate-session", token.parse().unwrap());
+    Ok(member.kv().range(request).await?.into_inner().kvs[0].version)
+}
+
+#[tokio::test]
+async fn clients_are_refused_by_name_or_continue_at_each_step_of_a_switchover() {
+    let clusters = [Cluster::start(1, &[]), Cluster::start(1, &[])];
+    let [old, new] = clusters.each_ref().map(|cluster| &cluster.members[0]);
+    old.put_surely("other", "1").await;
+    for id in [7, 8] {
+        LeaseClient::new(old.client_channel()).lease_grant(etcd::LeaseGrantRequest { id, ttl: 600 }).await.unwrap();
+    }
+    let lock = |lease| {
+        let mut client = LockClient::new(old.client_channel());
+        async move { client.lock(LockRequest { name: "lock".into(), lease }).await }
+    };
+    lock(7).await.unwrap();
+    old.put("key", "1").await.unwrap();
+
+    // A seed that lowers the revision ends the watchers of the discarded history, and later watchers miss nothing.
+    for _ in 0..9 {
+        new.put_surely("key", "discarded").await;
+    }
+    let mut discarded = watch(new, false).await;
+    copy(old, new, Some(status(new).await.revision)).await;
+    assert!(discarded.message().await.unwrap().unwrap().canceled);
+    let mut events = watch(new, false).await;
+    let written = old.kv().put(etcd::PutRequest { key: "key".into(), ..Default::default() }).await.unwrap();
+    let token = written.metadata().get("quorate-session").unwrap().to_str().unwrap().to_owned();
+    assert_refused(read_after(new, &token).await, Code::FailedPrecondition, "REPLICA");
+    push(old, new).await;
+    assert_eq!(read_after(new, &token).await.unwrap(), 2);
+    assert_eq!(events.message().await.unwrap().unwrap().events[0].kv.as_ref().unwrap().version, 2);
+    assert_refused(new.put("key", "3").await, Code::FailedPrecondition, "REPLICA");
+    assert_refused(new.get("key").await, Code::FailedPrecondition, "REPLICA");
+    assert_refused(keep_alive(new, 7).await, Code::FailedPrecondition, "REPLICA");
+    assert!(http(new.client_address(), "/metrics").unwrap().1.contains("quorate_cluster_role{role=\"replica\"} 1"));
+
+    let (before, waiter, mut leader_watch) =
+        (status(old).await.revision, tokio::spawn(lock(8)), watch(old, true).await);
+    until("the waiter is queued", || async { (status(old).await.revision > before).then_some(()) }).await;
+    let successor = Some(Successor::ReplicaId(status(new).await.replica_id));
+    let demoted = service(old).demote(pb::ReplicaDemoteRequest { successor, leave_registers: false }).await.unwrap();
+    let handover = demoted.into_inner().status.unwrap().token;
+    assert_refused(waiter.await.unwrap(), Code::Unavailable, "REPLICA");
+    assert_refused(leader_watch.message().await, Code::Unavailable, "REPLICA");
+    assert_refused(old.get("key").await, Code::Unavailable, "REPLICA");
+    assert_refused(keep_alive(old, 7).await, Code::Unavailable, "REPLICA");
+    let resume = pb::ReplicaResumeRequest { token: handover.clone(), ..Default::default() };
+    assert_refused(service(old).resume(resume).await, Code::FailedPrecondition, "REPLICA_STATE");
+
+    let promote = pb::ReplicaPromoteRequest { proof: Some(Proof::Token(handover)), cutover: 0 };
+    assert_refused(service(new).promote(promote.clone()).await, Code::Unavailable, "REPLICA_BEHIND");
+    push(old, new).await;
+    service(new).promote(promote).await.unwrap();
+    assert_eq!((keep_alive(new, 7).await.unwrap(), read_after(new, &token).await.unwrap()), (600, 2));
+    assert_eq!(new.put("key", "3").await.unwrap(), before + 2);
+}
