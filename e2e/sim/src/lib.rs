@@ -3,8 +3,8 @@
 //! A run is single-threaded and takes all randomness from its seed, so equal seeds give equal trace hashes. `quorate_raft::Node` and
 //! `quorate_log::Log`, including its recovery, are the production code. The network, disk, clocks and storage engine are simulated.
 //! Invariants are checked throughout the run (`oracle` and `watch`; `promises` lists them). At the end, faults are healed and a quorum must
-//! serve requests and converge. One seed in twenty runs cross-cluster transactions (`transactions`), and one in ten uses registers
-//! (`registers`).
+//! serve requests and converge. One seed in twenty runs cross-cluster transactions (`transactions`), one in ten uses registers
+//! (`registers`), and one in twenty moves the primary role between replica clusters (`switchover`).
 
 mod bounds;
 mod clients;
@@ -31,6 +31,7 @@ mod room;
 pub mod run;
 pub mod shrink;
 pub mod storage;
+mod switchover;
 mod transactions;
 pub mod watch;
 mod watchers;

@@ -65,6 +65,9 @@ struct Cli {
     /// Simulate registers. By default, one seed in ten does
     #[arg(long, conflicts_with = "transactions")]
     registers: bool,
+    /// Simulate replica clusters and switchovers. By default, one seed in twenty does
+    #[arg(long, conflicts_with_all = ["profile", "transactions", "registers"])]
+    switchovers: bool,
     /// Print a trace of every message
     #[arg(long)]
     trace: bool,
@@ -101,7 +104,19 @@ impl Cli {
             clients_max: self.clients_max,
             transactions: self.transactions,
             registers: self.registers,
+            switchovers: self.switchovers,
         }
+    }
+
+    /// The flags that force a scenario. A replay must repeat them.
+    fn forcing_flags(&self) -> String {
+        let flags = [
+            (self.transactions, " --transactions"),
+            (self.registers, " --registers"),
+            (self.switchovers, " --switchovers"),
+        ];
+        let profile = self.profile.map(|profile| format!(" --profile {profile}")).unwrap_or_default();
+        flags.into_iter().filter(|(is_set, _)| *is_set).fold(profile, |text, (_, flag)| text + flag)
     }
 
     fn range(&self) -> (u64, u64) {
@@ -122,14 +137,15 @@ fn main() -> ExitCode {
     let started = Instant::now();
     let sum = run_seeds(&cli, first, count);
     let seconds = started.elapsed().as_secs_f64();
-    sum.print(seconds);
+    sum.print(seconds, &cli.forcing_flags());
     if let Some(file) = &cli.ledger
         && let Err(problem) = enter(file, &sum, first, count, seconds)
     {
         println!("RED: {problem}");
         return ExitCode::FAILURE;
     }
-    if sum.is_red(count) { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+    // The switchover scenario has none of the fault classes of single clusters.
+    if sum.is_red(if cli.switchovers { 0 } else { count }) { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
 /// Totals over a range of seeds.
@@ -165,7 +181,7 @@ impl Sum {
         self.simulated_us as f64 / 1e6 / seconds.max(0.001)
     }
 
-    fn print(&self, seconds: f64) {
+    fn print(&self, seconds: f64, forcing_flags: &str) {
         let simulated = self.simulated_us as f64 / 1e6;
         println!(
             "{} seeds, {:.2} simulated hours ({:.2} count: at least 20 calls a second and a fault every 10 s), \
@@ -184,7 +200,7 @@ impl Sum {
         for outcome in &self.violations {
             let text = described(outcome.violation.as_deref().unwrap_or_default());
             println!("VIOLATION seed {} ({}): {text}", outcome.seed, outcome.profile);
-            println!("  replay: cargo xtask sim --seed {} --trace", outcome.seed);
+            println!("  replay: cargo xtask sim --seed {} --trace{forcing_flags}", outcome.seed);
         }
         println!("{} passed, {} failed", self.seeds - self.violations.len() as u64, self.violations.len());
     }
@@ -257,7 +273,8 @@ fn shrunk(cli: &Cli, seed: u64) -> ExitCode {
     let skip: Vec<String> = skip.iter().map(u64::to_string).collect();
     let option = |name: &str, value: Option<u64>| value.map(|v| format!(" --{name} {v}")).unwrap_or_default();
     println!(
-        "  replay: cargo xtask sim --seed {seed} --trace{}{}{}",
+        "  replay: cargo xtask sim --seed {seed} --trace{}{}{}{}",
+        cli.forcing_flags(),
         option("faults-until-us", faults_until_us),
         option("clients-max", clients_max),
         if skip.is_empty() { String::new() } else { format!(" --skip {}", skip.join(",")) }

@@ -2,7 +2,7 @@
 //! The name is for people who read the report.
 
 /// The ID, name and description of each invariant.
-pub const PROMISES: [(&str, &str, &str); 17] = [
+pub const PROMISES: [(&str, &str, &str); 19] = [
     (
         "I1",
         "AcknowledgedWritesSurvive",
@@ -38,6 +38,12 @@ pub const PROMISES: [(&str, &str, &str); 17] = [
         "I21",
         "PermissionsHold",
         "a call is permitted or denied according to the permissions at some instant during the call",
+    ),
+    ("I22", "OnePrimary", "of the clusters that share their data, at most one accepts writes"),
+    (
+        "I23",
+        "ReplicasCopyExactly",
+        "a replica has its source's data and events, and a switchover keeps every acknowledged write and lease",
     ),
     ("I18", "HealthyClustersServe", "when nothing is wrong, requests are answered and members catch up"),
 ];

@@ -6,6 +6,7 @@ use crate::faults::{self, Faults, Profile};
 use crate::oracle::BrokenPromise;
 use crate::registers::SimRegisters;
 use crate::rng::Rng;
+use crate::switchover::Sites;
 use crate::transactions::{Federation, FederationReport, FederationWorkload};
 use crate::world::World;
 
@@ -61,6 +62,8 @@ pub struct Options {
     pub transactions: bool,
     /// Forces registers. Otherwise one in [`REGISTERS_EVERY`] seeds has them.
     pub registers: bool,
+    /// Forces replica clusters. Otherwise one in [`SWITCHOVERS_EVERY`] seeds has them.
+    pub switchovers: bool,
 }
 
 /// One seed in this many simulates several clusters.
@@ -68,6 +71,9 @@ const TRANSACTIONS_EVERY: u64 = 20;
 /// One seed in this many simulates registers.
 const REGISTERS_EVERY: u64 = 10;
 const REGISTERS_AT: u64 = 3;
+/// One seed in this many simulates replica clusters.
+const SWITCHOVERS_EVERY: u64 = 20;
+const SWITCHOVERS_AT: u64 = 11;
 const FEDERATED_US: (u64, u64) = (8_000_000, 25_000_000);
 
 /// Runs clusters without faults, in which clients read one range while 200 transactions per second write to it.
@@ -106,6 +112,14 @@ fn run_federation(seed: u64, mut rng: Rng, workload: FederationWorkload, duratio
     }
 }
 
+/// The simulated time of these runs is not counted, because they do not run Raft.
+fn run_switchovers(seed: u64, trace: bool) -> RunOutcome {
+    let mut sites = Sites::new(Rng::new(seed), trace);
+    let violation = guarded(|| sites.run()).err().map(|v| v.0);
+    let (trace_hash, operations, counts) = (sites.trace_hash(), sites.acknowledged_count(), sites.counts);
+    RunOutcome { seed, profile: "switchovers", violation, trace_hash, counts, operations, ..RunOutcome::default() }
+}
+
 /// Returns `None` if this run does not use registers.
 fn registers(seed: u64, options: &Options) -> Option<Box<SimRegisters>> {
     let has_registers = options.registers || options.profile.is_none() && seed % REGISTERS_EVERY == REGISTERS_AT;
@@ -114,6 +128,10 @@ fn registers(seed: u64, options: &Options) -> Option<Box<SimRegisters>> {
 
 /// Runs a seed from start to end.
 pub fn run(seed: u64, options: &Options) -> RunOutcome {
+    let is_unconstrained = options.profile.is_none() && !options.transactions && !options.registers;
+    if options.switchovers || (is_unconstrained && seed % SWITCHOVERS_EVERY == SWITCHOVERS_AT) {
+        return run_switchovers(seed, options.trace);
+    }
     let has_transactions =
         options.transactions || (options.profile.is_none() && seed.is_multiple_of(TRANSACTIONS_EVERY));
     if has_transactions {

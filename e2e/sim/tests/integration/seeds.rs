@@ -54,6 +54,21 @@ fn transactions_across_clusters_are_atomic() {
     assert!(unseen.is_empty(), "no seed had {unseen:?}");
 }
 
+/// Runs each seed twice. The primary role moves between three clusters while followers and administrators fail and repeat themselves.
+#[test]
+fn switchovers_lose_no_write_and_never_leave_two_primaries() {
+    let options = Options { switchovers: true, ..Options::default() };
+    let mut unseen = vec!["promotions", "rejoins", "cancelled switchovers", "seeds installed", "leases expired"];
+    for seed in 1..=6 {
+        let outcome = run(seed, &options);
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        assert!(outcome.operations > 50, "seed {seed}: {outcome:?}");
+        assert_eq!(outcome.trace_hash, run(seed, &options).trace_hash, "seed {seed}");
+        unseen.retain(|event| !outcome.counts.contains_key(event));
+    }
+    assert!(unseen.is_empty(), "no seed had {unseen:?}");
+}
+
 /// All times are simulated. A read needs a few round trips between clusters, however long the transactions go on.
 #[test]
 fn neither_reads_nor_transactions_starve_on_a_contended_range() {

@@ -1,0 +1,240 @@
+//! Simulates three clusters that pass the primary role between them, under load.
+//!
+//! The other scenarios check that Raft gives each cluster one durable log. Here a cluster is just that log with the production state
+//! machine, lessor and [`quorate_member::PushPlan`]. Followers and administrators keep no state between their steps, as if each were
+//! killed after every call, and several act at once. Their proposals are lost, repeated, reordered and delayed by up to several
+//! switchovers. Clusters crash, change leaders and truncate their logs.
+
+mod actors;
+mod cluster;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_state::replica::{FollowRequest, HandoverToken, ReplicaCommand};
+use quorate_state::{Applied, Command, Event, RestoreCommand, StateError};
+
+use crate::oracle::{BrokenPromise, hold};
+use crate::rng::Rng;
+use cluster::SiteCluster;
+
+const SITES: usize = 3;
+const STEP_US: u64 = 10_000;
+const FAULTY_STEPS: u64 = 3_000;
+/// After the faults have ended, all clusters follow one primary within this many steps.
+const SETTLING_STEPS: u64 = 1_500;
+/// The longest delay of a proposal.
+const STRAGGLER_STEPS: u64 = 400;
+/// The lease under which the writer's requests are executed once. It does not expire during a run.
+const SESSION: i64 = 1;
+const SHORT_TTL: i64 = 2;
+
+/// What the sender of a command does with its outcome.
+#[derive(Clone, Debug)]
+enum Reaction {
+    Ignore,
+    /// The writer's request with this number.
+    Acknowledge(u64),
+    /// A successful decline lets an administrator resume this cluster.
+    Resume(usize, HandoverToken),
+}
+
+#[derive(Debug)]
+pub(crate) struct Sites {
+    rng: Rng,
+    trace: bool,
+    step: u64,
+    has_faults: bool,
+    clusters: Vec<SiteCluster>,
+    /// Proposals by their step of arrival and their order of sending.
+    in_flight: BTreeMap<(u64, u64), (usize, Command, Reaction)>,
+    sent: u64,
+    /// The revision of each request of the writer, in the order of their numbers.
+    acknowledged: Vec<i64>,
+    /// The time before which each renewed lease must not expire.
+    promised_us: BTreeMap<i64, u64>,
+    /// The events of each revision, from the first cluster that applied it.
+    events: BTreeMap<i64, Vec<Event>>,
+    pub counts: BTreeMap<&'static str, u64>,
+}
+
+fn written_key(number: u64) -> Bytes {
+    format!("written/{number}").into()
+}
+
+impl Sites {
+    pub(crate) fn new(mut rng: Rng, trace: bool) -> Sites {
+        let mut clusters: Vec<SiteCluster> =
+            (1..=SITES as u64).map(|id| SiteCluster::new(id, rng.between(1, 9), rng.below(300))).collect();
+        clusters[0].commit(Some(&Command::Restore(RestoreCommand::Identify { dataset_id: 7 })));
+        clusters[0].commit(Some(&Command::LeaseGrant { id: SESSION, ttl: 1 << 20 }));
+        for replica in &mut clusters[1..] {
+            let request = FollowRequest { replica_id: replica.id, ..FollowRequest::default() };
+            replica.commit(Some(&ReplicaCommand::Follow { request }.into()));
+        }
+        Sites {
+            rng,
+            trace,
+            step: 0,
+            has_faults: true,
+            clusters,
+            in_flight: BTreeMap::new(),
+            sent: 0,
+            acknowledged: Vec::new(),
+            promised_us: BTreeMap::new(),
+            events: BTreeMap::new(),
+            counts: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn trace_hash(&self) -> u64 {
+        self.clusters.iter().fold(self.sent, |hash, cluster| hash.rotate_left(7) ^ cluster.machine.state_hash())
+    }
+
+    pub(crate) fn acknowledged_count(&self) -> u64 {
+        self.acknowledged.len() as u64
+    }
+
+    pub(crate) fn run(&mut self) -> Result<(), BrokenPromise> {
+        while self.step < FAULTY_STEPS {
+            self.take_step()?;
+        }
+        self.has_faults = false;
+        while self.step < FAULTY_STEPS + STRAGGLER_STEPS || !self.is_settled() {
+            let roles = || self.clusters.iter().map(SiteCluster::site).collect::<Vec<_>>();
+            hold!(self.step < FAULTY_STEPS + SETTLING_STEPS, "I18 the clusters do not settle: {:?}", roles());
+            self.take_step()?;
+        }
+        (0..SITES).try_for_each(|site| self.check_writes(site))
+    }
+
+    fn now_us(&self) -> u64 {
+        self.step * STEP_US
+    }
+
+    fn count(&mut self, what: &'static str) {
+        *self.counts.entry(what).or_default() += 1;
+    }
+
+    fn primary(&self) -> Option<usize> {
+        self.clusters.iter().position(|cluster| cluster.site().is_primary())
+    }
+
+    fn is_settled(&self) -> bool {
+        self.primary().map(|primary| &self.clusters[primary]).is_some_and(|primary| {
+            let follows = |cluster: &SiteCluster| {
+                let followed = cluster.site().followed().filter(|followed| followed.halt.is_none());
+                followed.is_some_and(|followed| followed.source == Some(primary.identity()))
+                    && cluster.machine.data_hash() == primary.machine.data_hash()
+            };
+            self.clusters.iter().filter(|cluster| follows(cluster)).count() == SITES - 1
+        })
+    }
+
+    fn take_step(&mut self) -> Result<(), BrokenPromise> {
+        self.step += 1;
+        self.act()?;
+        while let Some(due) = self.in_flight.first_entry().filter(|due| due.key().0 <= self.step) {
+            let (site, command, reaction) = due.remove();
+            let applied = self.commit(site, &command)?;
+            self.react(reaction, applied);
+        }
+        Ok(())
+    }
+
+    /// Sends the commands as one request.
+    fn send(&mut self, site: usize, commands: Vec<Command>, reaction: &Reaction) {
+        let copies = if self.has_faults { 1 + u64::from(self.rng.chance(100)) } else { 1 };
+        for _ in 0..copies {
+            let is_late = self.has_faults && self.rng.chance(60);
+            let mut arrival = self.step + self.rng.below(if is_late { STRAGGLER_STEPS } else { 4 });
+            for command in &commands {
+                self.sent += 1;
+                arrival += u64::from(self.rng.chance(50));
+                if !(self.has_faults && self.rng.chance(20)) {
+                    self.in_flight.insert((arrival, self.sent), (site, command.clone(), reaction.clone()));
+                }
+            }
+        }
+    }
+
+    fn react(&mut self, reaction: Reaction, applied: Applied) {
+        let is_lost = self.has_faults && self.rng.chance(150);
+        match (reaction, applied.outcome) {
+            _ if is_lost => {}
+            (Reaction::Acknowledge(number), Ok(response)) if number == self.acknowledged_count() + 1 => {
+                self.acknowledged.push(response.revision());
+            }
+            (Reaction::Acknowledge(_), Err(StateError::Replica(_))) => self.count("writes refused by role"),
+            (Reaction::Resume(site, token), Ok(_)) => {
+                self.send(site, vec![ReplicaCommand::Resume { token }.into()], &Reaction::Ignore);
+            }
+            _ => {}
+        }
+    }
+
+    /// Commits a command, and checks every invariant that it could break.
+    fn commit(&mut self, site: usize, command: &Command) -> Result<Applied, BrokenPromise> {
+        let before = self.clusters[site].site().clone();
+        let applied = self.clusters[site].commit(Some(command));
+        if self.trace {
+            eprintln!("{:>6} cluster {site} entry {}: {command:?} -> {:?}", self.step, applied.index, applied.outcome);
+        }
+        let after = self.clusters[site].site().clone();
+        let primaries = self.clusters.iter().filter(|cluster| cluster.site().is_primary()).count();
+        hold!(primaries <= 1, "I22 {primaries} clusters are primaries after {command:?}");
+        if !applied.events.is_empty() {
+            hold!(before.is_primary() || matches!(command, Command::Replica(_)), "I22 {before:?} accepted {command:?}");
+            let first = self.events.entry(applied.revision).or_insert_with(|| applied.events.clone());
+            hold!(*first == applied.events, "I23 revision {} has other events on cluster {site}", applied.revision);
+        }
+        if let (Command::LeaseExpire { id, .. }, Ok(_)) = (command, &applied.outcome) {
+            let (now_us, promised_us) = (self.now_us(), self.promised_us.remove(id).unwrap_or_default());
+            hold!(
+                now_us >= promised_us,
+                "I23 lease {id} expired at {now_us} µs, but was renewed until {promised_us} µs"
+            );
+            self.count("leases expired");
+        }
+        if let Some(followed) = after.followed() {
+            hold!(!followed.has_diverged(), "I23 cluster {site} has diverged: {:?}", followed.problem);
+            if let (Some(source), Some(position)) = (followed.source, followed.position) {
+                let source = self.clusters.iter().find(|cluster| cluster.id == source.cluster_id);
+                let expected =
+                    source.and_then(|source| source.log.get(&position.index)).map(|entry| entry.check.data_hash);
+                let own = self.clusters[site].machine.data_hash();
+                hold!(
+                    expected == Some(own),
+                    "I23 cluster {site} differs from its source at {position:?} after {command:?}"
+                );
+            }
+            if before.fence().is_some()
+                && before.peer_cluster_id != after.peer_cluster_id
+                && followed.position.is_some()
+            {
+                self.count("rejoins");
+            }
+            if before.followed().is_some_and(|before| before.upload.installed != followed.upload.installed) {
+                self.count("seeds installed");
+            }
+        }
+        if after.is_primary() && !before.is_primary() {
+            self.count(if before.followed().is_some() { "promotions" } else { "cancelled switchovers" });
+            self.check_writes(site)?;
+        }
+        Ok(applied)
+    }
+
+    /// Every acknowledged write must have been executed exactly once, at the revision that its writer was told.
+    fn check_writes(&self, site: usize) -> Result<(), BrokenPromise> {
+        let view = self.clusters[site].machine.view();
+        for (number, revision) in (1..).zip(&self.acknowledged) {
+            let found = view.get(&written_key(number)).map(|kv| (kv.mod_revision, kv.version));
+            hold!(
+                found == Some((*revision, 1)),
+                "I23 write {number} of revision {revision} is {found:?} on cluster {site}"
+            );
+        }
+        Ok(())
+    }
+}
