@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::user::{ClusterAuthentication, DeclaredAccess, DeclaredPermission};
 
+use super::names::PREFIX;
+pub(super) use super::names::role_name;
+use super::quota::ObservedQuota;
 use super::spec::{RoleGrants, ValidatedUser, combined, grants};
 
-/// Kubernetes names have no underscore, so derived names are unambiguous.
-pub(super) const PREFIX: &str = "k8s_";
 /// Prefix of the marker role: an empty role that ends in a namespace UID and records which namespace declared a login.
 const MARKER: &str = "k8s_namespace_";
 const ANY_CALLER: &str = "*";
@@ -46,10 +47,6 @@ pub fn login_name(user: &str, nonce: u32) -> String {
 pub fn user_of(login: &str) -> Option<&str> {
     let (user, nonce) = login.strip_prefix(PREFIX)?.split_once('_')?;
     (nonce.len() == 8 && nonce.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(user)
-}
-
-pub(super) fn role_name(user: &str) -> String {
-    format!("{PREFIX}{user}")
 }
 
 impl UserCatalog {
@@ -142,6 +139,22 @@ impl UserCatalog {
         unused.sort_by_key(|role| role.starts_with(MARKER));
         let logins = deleted.into_iter().map(CatalogChange::DeleteLogin);
         (logins.chain(unused.into_iter().map(CatalogChange::DeleteRole)).collect(), inherited)
+    }
+
+    /// The quotas whose resource was deleted. A quota that came with restored data stays for as long as its logins do.
+    pub fn orphaned_quotas(
+        &self,
+        quotas: &BTreeMap<String, ObservedQuota>,
+        declared: &BTreeSet<String>,
+    ) -> Vec<String> {
+        let is_orphaned = |name: &str, quota: &ObservedQuota| {
+            name.strip_prefix(PREFIX).is_some_and(|user| {
+                quota.limits.users == [name.as_bytes()]
+                    && !declared.contains(user)
+                    && !self.logins_of(user).any(|login| self.is_inherited(login))
+            })
+        };
+        quotas.iter().filter(|(name, quota)| is_orphaned(name, quota)).map(|(name, _)| name.clone()).collect()
     }
 
     /// Maintains the roles `CALLER@PARTICIPANT`, by which members authorize transactions of other clusters.

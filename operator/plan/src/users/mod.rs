@@ -4,6 +4,7 @@
 //! password never changes. Rotation adds a login and deletes the old one later, which also revokes certificates.
 
 mod catalog;
+mod names;
 mod quota;
 mod replica;
 mod rotation;

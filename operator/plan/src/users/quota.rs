@@ -1,11 +1,11 @@
 //! The quota of a ConsistentUser. It is named after the user's role, and members count all logins of the user against it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use quorate_api::units;
 use quorate_api::user::{DeclaredAccess, DeclaredPermission, UserQuota, UserQuotaStatus};
 
-use super::catalog::{PREFIX, UserCatalog, role_name};
+use super::names::role_name;
 
 /// Usage is written to the status at most this often. Each write triggers another pass, which would otherwise find new usage and repeat.
 const USAGE_INTERVAL_MS: u64 = 10_000;
@@ -89,24 +89,6 @@ impl QuotaLimits {
             }
         }
         QuotaLimits { users: vec![quota_name(user).into_bytes()], prefixes, limits, report_only: quota.report_only }
-    }
-}
-
-impl UserCatalog {
-    /// The quotas whose resource was deleted. A quota that came with restored data stays for as long as its logins do.
-    pub fn orphaned_quotas(
-        &self,
-        quotas: &BTreeMap<String, ObservedQuota>,
-        declared: &BTreeSet<String>,
-    ) -> Vec<String> {
-        let is_orphaned = |name: &str, quota: &ObservedQuota| {
-            name.strip_prefix(PREFIX).is_some_and(|user| {
-                quota.limits.users == [name.as_bytes()]
-                    && !declared.contains(user)
-                    && !self.logins_of(user).any(|login| self.is_inherited(login))
-            })
-        };
-        quotas.iter().filter(|(name, quota)| is_orphaned(name, quota)).map(|(name, _)| name.clone()).collect()
     }
 }
 
