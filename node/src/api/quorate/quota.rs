@@ -6,7 +6,8 @@ use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::quotas_server::Quotas;
 use quorate_state::quota::{QUOTAS_MAX, Quota, QuotaName, Resource, tenant_name};
 use quorate_state::request::rate::BreachAction;
-use quorate_state::{Command, Feature, KeyAccess, KeyRange, Overview, SettingChange, View};
+use quorate_state::{Caller, Command, Feature, KeyAccess, KeyRange, Overview, SettingChange, View};
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use crate::api::request::{details, status};
@@ -59,6 +60,11 @@ fn warnings(state: &Overview, quota: &Quota) -> Vec<String> {
 }
 
 impl Api {
+    /// The operator manages users and their quotas through the admin port, also before it has activated a new cluster.
+    fn admit_quota_call(&self, metadata: &MetadataMap) -> Result<(), Status> {
+        if *self.caller() == Caller::System { Ok(()) } else { self.admit(metadata, ForLearner::Refused) }
+    }
+
     async fn quota_state(&self) -> Result<std::sync::Arc<Overview>, Status> {
         let state = self.await_feature(Feature::Quotas).await?;
         match state.require(Feature::Quotas) {
@@ -93,7 +99,7 @@ impl Api {
 #[tonic::async_trait]
 impl Quotas for Api {
     async fn set(&self, request: Request<pb::SetQuotaRequest>) -> Result<Response<pb::SetQuotaResponse>, Status> {
-        self.admit(request.metadata(), ForLearner::Refused)?;
+        self.admit_quota_call(request.metadata())?;
         let quota = from_wire(request.into_inner().quota.unwrap_or_default()).map_err(invalid)?;
         let state = self.quota_state().await?;
         let quotas = state.catalog().quotas();
@@ -108,7 +114,7 @@ impl Quotas for Api {
         &self,
         request: Request<pb::DeleteQuotaRequest>,
     ) -> Result<Response<pb::DeleteQuotaResponse>, Status> {
-        self.admit(request.metadata(), ForLearner::Refused)?;
+        self.admit_quota_call(request.metadata())?;
         let name = QuotaName::new(&request.get_ref().name).map_err(invalid)?;
         let existed = self.quota_state().await?.catalog().quotas().get(&name).is_some();
         if existed {
@@ -118,7 +124,7 @@ impl Quotas for Api {
     }
 
     async fn list(&self, request: Request<pb::ListQuotasRequest>) -> Result<Response<pb::ListQuotasResponse>, Status> {
-        self.admit(request.metadata(), ForLearner::Refused)?;
+        self.admit_quota_call(request.metadata())?;
         let name = request.into_inner().name;
         let view = self.handle().linearizable_view().await.map_err(status::of_call)?;
         let breaches = self.tenants().meter().breaches(&self.handle().overview());
@@ -143,7 +149,7 @@ impl Quotas for Api {
     }
 
     async fn holders(&self, request: Request<pb::HoldersRequest>) -> Result<Response<pb::HoldersResponse>, Status> {
-        self.admit(request.metadata(), ForLearner::Refused)?;
+        self.admit_quota_call(request.metadata())?;
         let state = self.latest_overview().await?;
         let mut held: BTreeMap<_, _> = state.holders();
         for ((user, resource), count) in self.tenants().slots() {
