@@ -12,7 +12,7 @@ use quorate_raft::types::{Index, Token};
 /// # Invariants
 /// - `coming` is the sum over `taken` and `committed`: all growth that `size` does not hold yet.
 #[derive(Debug)]
-pub struct Quota {
+pub struct StorageQuota {
     limit: u64,
     /// The size of the state at the last index seen.
     size: u64,
@@ -26,9 +26,9 @@ pub struct Quota {
     missing: u64,
 }
 
-impl Quota {
-    pub fn new(limit: u64) -> Quota {
-        Quota { limit, size: 0, taken: BTreeMap::new(), committed: VecDeque::new(), coming: 0, missing: 0 }
+impl StorageQuota {
+    pub fn new(limit: u64) -> StorageQuota {
+        StorageQuota { limit, size: 0, taken: BTreeMap::new(), committed: VecDeque::new(), coming: 0, missing: 0 }
     }
 
     pub fn set_limit(&mut self, limit: u64) {
@@ -102,7 +102,7 @@ impl Quota {
 mod tests {
     use super::*;
 
-    impl Quota {
+    impl StorageQuota {
         fn take(&mut self, token: Token, growth: u64) -> bool {
             let fits = self.admits(growth);
             if fits {
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn proposals_count_until_they_are_applied() {
-        let mut quota = Quota::new(100);
+        let mut quota = StorageQuota::new(100);
         quota.see(1, 50);
         assert!(quota.take(Token(1), 30));
         assert!(quota.take(Token(2), 20), "exactly full");
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn inherited_entries_count_until_applied_or_the_leader_steps_down() {
-        let mut quota = Quota::new(100);
+        let mut quota = StorageQuota::new(100);
         quota.see(1, 50);
         assert!(quota.take(Token(1), 5));
         quota.inherit([(2, 20), (3, 20)]);
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn growth_stays_refused_until_the_refused_command_would_fit() {
-        let mut quota = Quota::new(100);
+        let mut quota = StorageQuota::new(100);
         quota.see(1, 70);
         assert!(!quota.take(Token(1), 40));
         assert!(!quota.take(Token(2), 1), "as under an alarm");
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn an_oversized_state_is_detected_without_a_proposal() {
-        let mut quota = Quota::new(100);
+        let mut quota = StorageQuota::new(100);
         quota.see(1, 100);
         assert!(!quota.is_exceeded());
         quota.see(2, 101);
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn a_command_larger_than_the_quota_does_not_block_others() {
-        let mut quota = Quota::new(100);
+        let mut quota = StorageQuota::new(100);
         assert!(!quota.take(Token(1), 1_000));
         quota.see(1, 10);
         assert!(quota.take(Token(2), 10));
@@ -184,7 +184,7 @@ mod tests {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (random >> 33) % below
         };
-        let (limit, mut quota) = (10_000, Quota::new(10_000));
+        let (limit, mut quota) = (10_000, StorageQuota::new(10_000));
         let (mut size, mut applied, mut last) = (0, 0, 0);
         let (mut pending, mut log) = (Vec::new(), VecDeque::new());
         for number in 0..100_000 {

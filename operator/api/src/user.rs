@@ -123,7 +123,7 @@ pub struct ConsistentUserSpec {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct UserQuota {
-    /// The keys that bytes, historyBytes and registerBytes apply to, whoever writes them. Defaults to the prefixes that the user may write.
+    /// The keys that bytes, historyBytes and registerBytes apply to, for all writers. Defaults to the prefixes that the user may write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64), inner(length(max = 1024)))]
     pub prefixes: Option<Vec<String>>,

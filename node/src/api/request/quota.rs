@@ -51,8 +51,8 @@ impl Api {
         self.tenants().take_slot(&self.handle().overview(), self.caller(), resource)
     }
 
-    /// Delays or refuses a command before it is proposed. The command must be authorized and carry its caller, so that nobody can use
-    /// up the allowance of keys that they may not write.
+    /// Delays or refuses a command before it is proposed. The command must be authorized and carry its caller, so that a caller cannot use
+    /// up the allowance of keys that it may not write.
     pub(crate) async fn admit_quotas(&self, command: &Command, is_pending: bool) -> Result<(), Status> {
         let assessed = {
             let state = self.handle().overview();

@@ -54,7 +54,7 @@ impl DeskFiles {
 type Measurement = (Vec<KeyRange>, oneshot::Sender<u64>);
 
 /// A request in the worker's queue, and the channel for its result.
-enum Waiting {
+enum DeskRequest {
     Question(Asked, oneshot::Sender<Reply>),
     Measurement(Measurement),
 }
@@ -69,7 +69,7 @@ struct Batch {
 
 #[derive(Clone, Debug)]
 pub(crate) struct RegisterDesk {
-    questions: Sender<Waiting>,
+    questions: Sender<DeskRequest>,
     told: Arc<DeskStatus>,
 }
 
@@ -107,14 +107,14 @@ impl RegisterDesk {
     /// Sends a request to the local replica. Returns `None` if it has stopped serving.
     pub(crate) async fn ask(&self, asked: Asked) -> Option<Reply> {
         let (sender, reply) = oneshot::channel();
-        self.questions.send(Waiting::Question(asked, sender)).ok()?;
+        self.questions.send(DeskRequest::Question(asked, sender)).ok()?;
         reply.await.ok()
     }
 
     /// The size of the local registers in ranges that do not overlap. Returns `None` if the replica has stopped serving.
     pub(crate) async fn measure(&self, ranges: Vec<KeyRange>) -> Option<u64> {
         let (sender, bytes) = oneshot::channel();
-        self.questions.send(Waiting::Measurement((ranges, sender))).ok()?;
+        self.questions.send(DeskRequest::Measurement((ranges, sender))).ok()?;
         bytes.await.ok()
     }
 
@@ -171,7 +171,7 @@ impl DeskStatus {
         let _ = self.why_silent.set(why.to_owned());
     }
 
-    fn serve(&self, mut keeper: Keeper<RealDisk>, waiting: &Receiver<Waiting>) {
+    fn serve(&self, mut keeper: Keeper<RealDisk>, waiting: &Receiver<DeskRequest>) {
         self.tell(&keeper);
         let mut sizes = RangeSizes::default();
         while let Ok(first) = waiting.recv() {
@@ -201,16 +201,16 @@ impl DeskStatus {
 }
 
 /// Collects queued requests up to the batch limits.
-fn batch(first: Waiting, waiting: &Receiver<Waiting>) -> Batch {
+fn batch(first: DeskRequest, waiting: &Receiver<DeskRequest>) -> Batch {
     let (mut batch, mut bytes) = (Batch::default(), 0);
     for request in std::iter::once(first).chain(waiting.try_iter()).take(BATCH_MAX) {
         match request {
-            Waiting::Question(asked, sender) => {
+            DeskRequest::Question(asked, sender) => {
                 bytes += asked.size_bytes();
                 batch.asked.push(asked);
                 batch.senders.push(sender);
             }
-            Waiting::Measurement(measurement) => batch.measurements.push(measurement),
+            DeskRequest::Measurement(measurement) => batch.measurements.push(measurement),
         }
         if bytes >= BATCH_BYTES_MAX {
             break;

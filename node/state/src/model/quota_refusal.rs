@@ -59,7 +59,7 @@ impl Resource {
         })
     }
 
-    /// Whether the resource is measured under the prefixes of a quota, whoever wrote the keys.
+    /// Whether the resource is measured under the prefixes of a quota, regardless of which user wrote the keys.
     pub fn is_size(self) -> bool {
         matches!(self, Resource::Bytes | Resource::HistoryBytes | Resource::RegisterBytes)
     }

@@ -292,7 +292,7 @@ impl<S> View<S> {
         Some(ranges_of(&self.rights(caller).ok()?.writable()).collect())
     }
 
-    /// Whether a user without the root role may write keys that the caller may not. If none may, nobody needs a reserve.
+    /// Whether a user without the root role may write keys that the caller may not. Otherwise no user needs a reserve.
     pub fn has_other_writers(&self, caller: &Caller) -> bool {
         let (store, Ok(rights)) = (self.catalog().auth(), self.rights(caller)) else { return false };
         let roles = store.users.values().filter(|user| !user.roles.contains(ROOT)).flat_map(|user| &user.roles);
