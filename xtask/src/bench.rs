@@ -18,11 +18,14 @@ Benchmarks:
   --redraw       Regenerates docs/costs.md from the stored figures
   control-plane  Large lists, sorted scans, many watchers and memory per key, compared with etcd
   auth           The cost of authentication and of concurrent logins
+  quota          The cost of quotas, and one user's latency while another exceeds its limits
   backup         Put latency and member memory during a backup
   archive        The cost and lag of log archiving, and the speed of replay
+  replica        The lag of a replica behind a slow link, its cost to the primary, and the pause of a switchover
   clients        The put rate of the Rust and Go clients
   transactions   Range reads while transactions across clusters write to their keys
   contention     The commit rate of competing transactions with PostgreSQL, compared with two clusters
+  du             The duration of quoratectl du on stores with a million keys
   failover       The write outage when a leader is killed, moved or stopped, compared with etcd; needs root
 
 Flags that this command handles:

@@ -8,7 +8,7 @@ use clap::Args;
 use serde_json::Value;
 
 use crate::build::BuildProfile;
-use crate::cmd;
+use crate::{cmd, console};
 
 pub fn check_format() -> Result<()> {
     cmd::run(cmd::cargo().args(["fmt", "--all", "--check"]))
@@ -37,7 +37,8 @@ fn diagnostics(messages: &str) -> std::collections::BTreeSet<String> {
 
 pub fn verify() -> Result<()> {
     check_format()?;
-    cmd::run(cmd::cargo().args(["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"]))
+    cmd::run(cmd::cargo().args(["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"]))?;
+    console::lint()
 }
 
 pub fn fix() -> Result<()> {
@@ -49,7 +50,8 @@ pub fn fix() -> Result<()> {
         "--allow-dirty",
         "--allow-staged",
     ]))?;
-    cmd::run(cmd::cargo().args(["fmt", "--all"]))
+    cmd::run(cmd::cargo().args(["fmt", "--all"]))?;
+    console::format()
 }
 
 /// Runs the tests that compare generated files with their sources, and lets them rewrite the files.

@@ -12,6 +12,7 @@ mod clients;
 mod cmd;
 mod compatibility;
 mod conformance;
+mod console;
 mod fuzz;
 mod guard_mutants;
 mod kind;
@@ -71,6 +72,8 @@ enum Command {
         /// The version, such as 0.3, or its short commit
         release: String,
     },
+    /// Regenerates docs/console.png, the screenshot of the web console in the README
+    Screenshot,
     /// Checks formatting and lints without building
     Verify,
     /// Formats the code and applies automatic lint fixes
@@ -106,6 +109,7 @@ fn main() -> anyhow::Result<()> {
         Command::Generate => chores::generate(),
         Command::Release(args) => release::release(&args),
         Command::Fixtures { release } => compatibility::record_fixtures(&release),
+        Command::Screenshot => console::screenshot(),
         Command::Verify => chores::verify(),
         Command::Fix => chores::fix(),
         Command::Tools(args) => tools::command::install(&args),

@@ -27,6 +27,9 @@ pub struct UpArgs {
     /// The manifest to run
     #[arg(short, long, default_value = "examples/orders.yaml")]
     file: PathBuf,
+    /// Port of 127.0.0.1 for the web console, or 0 for a free port
+    #[arg(long, value_name = "PORT", default_value_t = 0, conflicts_with_all = ["kubernetes", "example"])]
+    console_port: u16,
     /// Run an example instead, which starts its own clusters and exits when it is done
     #[arg(long, value_enum, conflicts_with_all = ["kubernetes", "fresh", "file"])]
     example: Option<Example>,
@@ -89,6 +92,7 @@ fn local(args: &UpArgs) -> Result<()> {
     let mut command = Command::new(programs.operator());
     command.current_dir(cmd::root()).arg("local").arg("-f").arg(&args.file);
     command.arg("--data-dir").arg(&data).arg("--node-bin").arg(programs.node());
+    command.arg("--console-port").arg(args.console_port.to_string());
     let cached = Some(cmd::cache_dir().join("bin/etcdctl")).filter(|path| path.is_file());
     if let Some(etcdctl) = tools::found("etcdctl").or(cached) {
         command.arg("--etcdctl").arg(etcdctl);
@@ -119,6 +123,7 @@ fn kubernetes(args: &UpArgs) -> Result<()> {
     println!("\nTry:");
     println!("  export KUBECONFIG={}", target.kubeconfig.display());
     println!("  kubectl get qcc orders -w");
+    println!("  {} console", programs.plugin().display());
     println!("  kubectl scale qcc/orders --replicas=5");
     println!("  kubectl delete pod \"$(kubectl get qcc orders -o jsonpath='{{.status.leader.name}}')-0\"");
     println!("  cargo xtask down");

@@ -140,7 +140,7 @@ describe("quoratectl console", () => {
     await page.getByRole("link", { name: "Show the current value" }).click();
     assert.equal(await page.locator("pre").textContent(), `</pre>${markup}\\x1b`);
     assert.equal(await page.locator("main img, main script").count(), 0);
-    await versions.nth(1).click();
+    await versions.last().click();
     await sees("old secret");
     await visit("Load");
     await sees(/^evil\/<img/);

@@ -78,9 +78,12 @@ export async function cleanUp() {
 export const quoratectl = (...args) => promisify(execFile)(program("quoratectl"), args, { env });
 
 /** Calls the JSON gateway. @param {string} url @param {string} path @param {object} body @returns {Promise<Record<string, string>>} */
-export async function gateway(url, path, body) {
+export async function gateway(url, path, body, attempts = 20) {
   const response = await fetch(`${url}/v3/${path}`, { method: "POST", body: JSON.stringify(body) });
   const result = await response.json();
+  // A busy machine can cause an election at any time.
+  if ([503, 504].includes(response.status) && attempts > 1)
+    return sleep(500).then(() => gateway(url, path, body, attempts - 1));
   if (!response.ok) throw new Error(`${path}: ${result.message}`);
   return result;
 }

@@ -36,7 +36,7 @@ const browser = await startBrowser();
 const load = new AbortController();
 try {
   const { operator, dataDir } = startLocalMode(3);
-  const { page } = await open(browser, await operator.link(), { viewport: { width: 1240, height: 900 } });
+  const { page } = await open(browser, await operator.link(), { viewport: { width: 1240, height: 876 } });
   await page.getByText("3 of 3 voters available").waitFor();
   await verdict(page, "Healthy");
   for (const endpoint of readFileSync(join(dataDir, "endpoints"), "utf8").trim().split(",")) {

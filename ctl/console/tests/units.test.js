@@ -141,7 +141,7 @@ test("a former leader is never shown as the leader", () => {
   ];
   const killed = probe("a", old, { error: "refused", failingSinceMs: NOW_MS - 600 });
   const successor = probe("b", elected, { roleSinceMs: NOW_MS - 100 });
-  assert.equal(assess(probe("a", old), successor, probe("c", elected)), "detached leader follower: Degraded");
+  assert.equal(assess(probe("a", old), successor, probe("c", elected)), "unknown leader follower: Serving");
   assert.equal(assess(killed, successor, probe("c", elected)), "down leader follower: Degraded");
   // The followers still name the killed leader, but have not heard from it since the console lost it.
   const waiting = { ...old, extra: "quorate_heartbeat_age_seconds 0.7" };
@@ -158,10 +158,25 @@ test("a member that only the console cannot reach is not shown as down", () => {
   );
 });
 
+test("a slow first connection or a sample from before an election is not a lost quorum", () => {
+  const elected = probe("a", { term: 3, leader: "a", silence: { b: 0.05, c: 0.05 } }, { roleSinceMs: NOW_MS });
+  const connecting = (/** @type {string} */ id) =>
+    probe(id, { term: 0 }, { sample: undefined, timeMs: 0, pendingSinceMs: NOW_MS - 2000 });
+  assert.equal(assess(elected, connecting("b"), connecting("c")), "leader unknown unknown: Serving");
+  const killed = probe("c", { term: 2, leader: "c" }, { error: "refused", failingSinceMs: NOW_MS - 300 });
+  assert.equal(
+    assess(elected, probe("b", { term: 2 }, { timeMs: NOW_MS - 100 }), killed),
+    "leader unknown down: Degraded",
+  );
+});
+
 test("old samples and a leader without followers do not count as healthy", () => {
   const state = { term: 2, leader: "a" };
   const frozen = { timeMs: NOW_MS - 3000, pendingSinceMs: NOW_MS - 2500 };
-  assert.equal(assess(...["a", "b", "c"].map((id) => probe(id, state, frozen))), "down down down: Unreachable");
+  assert.equal(
+    assess(...["a", "b", "c"].map((id) => probe(id, state, frozen))),
+    "unknown unknown unknown: Unreachable",
+  );
   assert.equal(assess(probe("a", { ...state, silence: { b: 4, c: 4 } })), "leader down down: No quorum");
 });
 

@@ -6,11 +6,12 @@ use anyhow::{Result, ensure};
 
 use super::parts::Needs;
 use crate::baseline::{PRERELEASE, RELEASE_0_1, RELEASE_0_3};
-use crate::{build, cmd, kind, tools};
+use crate::{build, cmd, console, kind, tools};
 
 /// Go 1.21 and later download the newer toolchain that a module asks for.
 const GO_MIN: (u32, u32) = (1, 21);
 const PYTHON_MIN: (u32, u32) = (3, 11);
+const NODE_MIN: (u32, u32) = (20, 0);
 /// Programs that the tests expect, with their Debian packages.
 const BUILD_PROGRAMS: [(&str, &str); 6] =
     [("cc", "gcc"), ("make", "make"), ("strip", "binutils"), ("tar", "tar"), ("bash", "bash"), ("git", "git")];
@@ -26,6 +27,9 @@ struct HostFacts {
     has_clippy: bool,
     go: Option<(u32, u32)>,
     python: Option<(u32, u32)>,
+    /// The version of Node.js, if npm is present too.
+    node: Option<(u32, u32)>,
+    has_browser: bool,
     has_history: bool,
     is_root: bool,
     can_install_packages: bool,
@@ -53,6 +57,8 @@ impl HostFacts {
             has_clippy: build::clippy_driver().is_ok_and(|driver| cmd::output(Command::new(driver).arg("-V")).is_ok()),
             go: output("go", &["version"]).as_deref().and_then(version_in),
             python: output("python3", &["--version"]).as_deref().and_then(version_in),
+            node: tools::found("npm").and_then(|_| output("node", &["--version"])).as_deref().and_then(version_in),
+            has_browser: console::find_browser().is_some(),
             has_history: [RELEASE_0_3, RELEASE_0_1, PRERELEASE].iter().all(|baseline| baseline.is_in(&cmd::root())),
             is_root,
             can_install_packages: tools::found("apt-get").is_some()
@@ -92,6 +98,12 @@ fn missing(needs: &[Needs], host: &HostFacts) -> Vec<String> {
         host.python >= Some(PYTHON_MIN),
         "python3 is missing or too old: install Python 3.11 or later",
     );
+    require(Needs::Browser, host.node >= Some(NODE_MIN), console::NODE_MISSING);
+    require(
+        Needs::Browser,
+        host.has_browser || host.can_install_packages,
+        "Chromium is missing: install it or Google Chrome, or set QUORATE_BROWSER to its path",
+    );
     require(
         Needs::Kind,
         host.has_docker_engine || host.can_install_packages,
@@ -114,9 +126,11 @@ mod tests {
     fn all_missing_prerequisites_are_reported_together() {
         let host =
             HostFacts { absent_programs: vec!["make", "pg_createcluster"], go: Some((1, 19)), ..HostFacts::default() };
-        let needs = [Needs::Build, Needs::Servers, Needs::Go, Needs::Python, Needs::Kind, Needs::History];
+        let needs =
+            [Needs::Build, Needs::Servers, Needs::Go, Needs::Python, Needs::Browser, Needs::Kind, Needs::History];
         let report = missing(&needs, &host);
-        let expected = ["Clippy", "make", "postgresql", "Go 1.26", "Python", "Docker", "--unshallow"];
+        let expected =
+            ["Clippy", "make", "postgresql", "Go 1.26", "Python", "Node.js", "Chromium", "Docker", "--unshallow"];
         assert!(report.iter().zip(expected).all(|(line, word)| line.contains(word)), "{report:?}");
         assert_eq!(report.len(), expected.len());
     }

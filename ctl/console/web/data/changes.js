@@ -19,8 +19,6 @@ export class ChangeLog {
   observe(members, verdict, timeMs) {
     /** @param {string} reason @param {string} message */
     const add = (reason, message, isWarning = false) => this.events.unshift({ timeMs, reason, message, isWarning });
-    // If no member responds, the fault may be the console's own connection.
-    if (!members.some((member) => member.sample)) return;
     for (const { id, name, state } of members.filter((member) => member.state !== "unknown")) {
       const [wasDown, isDown] = [this.#isDown.get(id), state === "down"];
       if (isDown && wasDown === false) add("MemberDown", `${name} stopped responding`, true);

@@ -74,7 +74,7 @@ export interface Schedule {
   status: {
     nextScheduleTime?: string;
     overdueTime?: string;
-    lastVerifiedBackup?: { time: string };
+    lastVerifiedBackup?: { backupName: string; time: string };
     conditions?: Condition[];
   } | null;
 }

@@ -53,7 +53,12 @@ export function reportedVerdict(cluster, nowMs) {
   if (writable?.status === "False" && role === "Primary")
     return { tone: "bad", label: "Writes refused", detail: writable.message };
   if (degraded?.status === "True") return { tone: "warn", label: "Degraded", detail: degraded.message };
-  if (ready.status !== "True") return { tone: "warn", label: ready.reason, detail: ready.message };
+  if (ready.status !== "True")
+    return {
+      tone: "warn",
+      label: ready.reason === "OperationInProgress" ? "Changing" : ready.reason,
+      detail: ready.message,
+    };
   return { tone: "good", label: role === "Primary" ? "Healthy" : role, detail: ready.message };
 }
 
@@ -150,7 +155,8 @@ export function liveVerdicts({ members, alarms, failures, reported }) {
     ];
   }
   const unknown = members.filter((member) => member.state === "unknown");
-  if (!leader || active + unknown.length < required) {
+  // Only the leader's own view can show that a leader has no quorum.
+  if (!leader || members.filter((member) => member.isVoter && !member.isSilent).length < required) {
     const detail = `${leader ? active : responding} of ${count(voters, "voter")} available. ${needed} Writes and linearizable reads fail.`;
     return [{ tone: "bad", label: "No quorum", detail }];
   }

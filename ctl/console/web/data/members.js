@@ -22,6 +22,7 @@
  * @property {string} zone
  * @property {boolean} isVoter
  * @property {MemberState} state
+ * @property {boolean} [isSilent] The leader has lost contact with it.
  * @property {Sample} [sample] Set only if it is current. Without it, the state is known from other members.
  * @property {Probe} [probe]
  * @property {number} [lagBytes]
@@ -32,6 +33,10 @@
 const CURRENT_MS = 2000;
 /** A member whose heartbeats stop for this long has lost contact. */
 const SILENCE_SECONDS_MAX = 1.5;
+/** The first request to an endpoint may take this long, because it opens a connection. */
+const CONNECT_MS = 4000;
+/** Allows for the time that a sample takes to arrive. */
+const MARGIN_MS = 200;
 
 /** @param {Probe} probe @param {number} nowMs */
 export const currentSample = (probe, nowMs) =>
@@ -43,7 +48,9 @@ export const currentSample = (probe, nowMs) =>
  * @param {number} nowMs
  */
 export function failureOf(probe, nowMs) {
-  const isOverdue = nowMs - (probe.pendingSinceMs ?? nowMs) > CURRENT_MS / 2 && !currentSample(probe, nowMs);
+  const isOverdue =
+    nowMs - (probe.pendingSinceMs ?? nowMs) > (probe.sample ? CURRENT_MS / 2 : CONNECT_MS) &&
+    !currentSample(probe, nowMs);
   return probe.error ?? (isOverdue ? "no response" : undefined);
 }
 
@@ -66,18 +73,18 @@ function membership(probes, listed, status, nowMs) {
 }
 
 /**
- * Whether `witness` has received a message from a member that the console cannot read. The message must be later than the console's
- * failure, or a killed member would appear alive for a moment. It must also be later than the witness's current role, because a new
- * leader measures silence from its election.
+ * Whether `witness` has received a message from a member that the console cannot read. The message must be later than the console's loss
+ * of that member, or a killed member would appear alive for a moment. If the witness leads, the message must also be later than its
+ * election, because a new leader measures silence from then.
  * @param {Member} member
  * @param {Probe} witness
  * @param {number | undefined} silenceSeconds
  */
-function hasHeard(member, witness, silenceSeconds) {
+function hasHeard({ probe }, witness, silenceSeconds) {
   if (silenceSeconds === undefined || silenceSeconds > SILENCE_SECONDS_MAX) return false;
-  return (
-    witness.timeMs - silenceSeconds * 1000 > Math.max(witness.roleSinceMs, member.probe?.failingSinceMs ?? 0) + 200
-  );
+  const lostMs = probe?.sample ? (probe.failingSinceMs ?? 0) : 0;
+  const electedMs = witness.sample?.isLeader ? witness.roleSinceMs : 0;
+  return witness.timeMs - silenceSeconds * 1000 > Math.max(lostMs, electedMs) + MARGIN_MS;
 }
 
 /** The leader of the highest term, as it reports itself or as a follower in contact with it reports. @param {Member[]} members */
@@ -98,16 +105,17 @@ function findLeader(members) {
 
 /** @param {Member} member @param {Member | undefined} leader @param {number} nowMs @returns {MemberState} */
 function stateOf(member, leader, nowMs) {
+  const { sample, probe, isSilent } = member;
   if (member === leader) return "leader";
+  if (!leader) return sample ? "detached" : probe && failureOf(probe, nowMs) ? "down" : "unknown";
+  if (isSilent) return sample ? "detached" : "down";
   const following = member.isVoter ? "follower" : "learner";
-  const silence = leader?.sample?.silenceSeconds.get(member.name);
-  const isSilent = (silence ?? 0) > SILENCE_SECONDS_MAX;
-  if (member.sample)
-    return leader && member.sample.hasLeader && !member.sample.isLeader && !isSilent ? following : "detached";
-  if (leader?.probe && hasHeard(member, leader.probe, silence)) return following;
-  // If only the followers report the leader, the console's own failure says nothing about a member.
-  const hasFailed = member.probe && failureOf(member.probe, nowMs) && !(leader && !leader.sample);
-  return isSilent || hasFailed ? "down" : "unknown";
+  if (sample?.hasLeader && !sample.isLeader) return following;
+  // A sample from before the election says nothing about contact with the new leader.
+  if (sample) return (probe?.timeMs ?? 0) > (leader.probe?.roleSinceMs ?? 0) + MARGIN_MS ? "detached" : "unknown";
+  if (!leader.sample || !leader.probe) return "unknown";
+  if (hasHeard(member, leader.probe, leader.sample.silenceSeconds.get(member.name))) return following;
+  return probe?.sample && probe.error ? "down" : "unknown";
 }
 
 /**
@@ -137,8 +145,11 @@ export function assessMembers(probes, listed, status, nowMs) {
     return member;
   });
   const leader = findLeader(members);
+  // If no member responds, the fault may be the console's own connection or permissions.
+  const isAnyRead = members.some((member) => member.sample);
   for (const member of members) {
-    member.state = stateOf(member, leader, nowMs);
+    member.isSilent = (leader?.sample?.silenceSeconds.get(member.name) ?? 0) > SILENCE_SECONDS_MAX;
+    member.state = isAnyRead ? stateOf(member, leader, nowMs) : "unknown";
     member.lagBytes = leader?.sample?.lagBytes.get(member.name);
     member.lagSeconds = leader?.sample?.lagSeconds.get(member.name);
   }

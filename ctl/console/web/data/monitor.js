@@ -212,8 +212,7 @@ export class Monitor {
         this.#counted.set(id, { ...later, load });
         return load ?? [];
       });
-      const isVisible = members.some((member) => member.sample);
-      const states = new Map(members.map(({ name, state }) => [name, isVisible ? state : "unknown"]));
+      const states = new Map(members.map(({ name, state }) => [name, state]));
       this.points.push({ timeMs: Date.now(), load: combine(loads, 1), states });
       this.points.splice(0, this.points.length - POINTS_MAX);
     }

@@ -24,9 +24,23 @@ const TONES = {
   damaged: "bad",
 };
 
-const createdMs = (/** @type {Backup} */ backup) => Date.parse(backup.createdAt ?? "") || 0;
+const createdMs = (/** @type {Pick<Backup, "createdAt">} */ backup) => Date.parse(backup.createdAt ?? "") || 0;
 
-/** A time axis from the oldest restorable state until now. @param {RestorableWindow[]} windows @param {Backup[]} verified */
+/**
+ * Newest first. A schedule still knows its last backup after that backup's resource was deleted.
+ * @param {Backup[]} backups
+ * @param {import("../data/documents.js").Schedule[]} schedules
+ */
+function verifiedBackups(backups, schedules) {
+  const scheduled = schedules
+    .flatMap(({ status }) => status?.lastVerifiedBackup ?? [])
+    .map(({ backupName, time }) => ({ name: backupName, createdAt: time }));
+  return [...backups.filter((backup) => backup.status === "verified"), ...scheduled].sort(
+    (a, b) => createdMs(b) - createdMs(a),
+  );
+}
+
+/** A time axis from the oldest restorable state until now. @param {RestorableWindow[]} windows @param {ReturnType<typeof verifiedBackups>} verified */
 function restorableCard(windows, verified) {
   const times = [...windows.map((window) => Date.parse(window.fromTime)), ...verified.map(createdMs)];
   if (times.length === 0) return notice("bad", "There is no verified backup and no log archive to restore from.");
@@ -132,10 +146,7 @@ export function backups({ monitor, poll, platform }) {
     ];
     return [
       warnings.map((warning) => notice("warn", warning)),
-      restorableCard(
-        windows,
-        all.filter((backup) => backup.status === "verified"),
-      ),
+      restorableCard(windows, verifiedBackups(all, schedules)),
       schedules.length > 0 &&
         card(
           "Schedules",

@@ -64,7 +64,9 @@ export function charts(context) {
       monitor.points.filter((point) => point.timeMs >= fromMs),
       stepMs,
     ),
-    marks: monitor.changes.events.filter((event) => event.reason === "Election").map((event) => event.timeMs),
+    marks: monitor.changes.events
+      .filter((event) => event.reason === "Election" && event.timeMs >= fromMs)
+      .map((event) => event.timeMs),
     cursorMs,
     moveCursor: (timeMs) => {
       cursorMs = timeMs;
@@ -81,6 +83,7 @@ export function charts(context) {
       {},
       h("h2", {}, "Activity"),
       read < members.length && muted(`from ${read} of ${members.length} members`),
+      axis.marks.length > 0 && h("span.mark", {}, "Election"),
       choice(context, "Period", "period", PERIODS),
     ),
     h(

@@ -29,10 +29,10 @@ function absence({ state, probe }) {
   const failure = probe
     ? (failureOf(probe, Date.now()) ?? "waiting for a response")
     : "the console has no endpoint for it";
-  // The card has little room, and already names the member.
+  // The card already names the member. Advice about settings does not apply to a member that has responded before.
   const cause = failure.replace(/^endpoint \S+ /, "");
   if (state !== "down" && state !== "unknown") return `As other members report. Direct access fails: ${cause}`;
-  return probe?.sample ? `Last seen ${relative(probe.timeMs)}: ${cause}` : `Not seen: ${cause}`;
+  return probe?.sample ? `Last seen ${relative(probe.timeMs)}: ${cause.split("; ")[0]}` : `Not seen: ${cause}`;
 }
 
 /** @param {Member} member */

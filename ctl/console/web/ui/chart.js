@@ -74,7 +74,6 @@ export function chart(title, axis, lines, format, lowestTop) {
 
   const isShown = (/** @type {(typeof drawn)[number]} */ { line, parts }) =>
     !line.isRare || parts.flat().some(({ value }) => value > 0);
-  const marks = axis.marks.filter((at) => at >= fromMs);
   const paths = drawn.filter(isShown).map(({ line, parts }) => {
     const outlines = parts.map((part) => `M${part.map(({ timeMs, value }) => `${x(timeMs)} ${y(value)}`).join("L")}h0`);
     const areas = parts.map((part, at) => `${outlines[at]}V100H${x(part[0]?.timeMs ?? 0)}Z`);
@@ -117,18 +116,12 @@ export function chart(title, axis, lines, format, lowestTop) {
       h(
         "svg",
         { viewBox: "0 0 100 100", preserveAspectRatio: "none" },
-        marks.map((at) => vertical("election", Math.min(at, toMs))),
+        axis.marks.map((at) => vertical("election", Math.min(at, toMs))),
         paths.reverse(),
         cursorMs !== undefined && vertical("cursor", selected?.timeMs ?? cursorMs),
       ),
       values.length === 0 && h("span.no-data", {}, points.length < 3 ? "Collecting data…" : "No data in this period"),
     ),
-    h(
-      "div.axis",
-      {},
-      h("span", {}, clock(fromMs)),
-      marks.length > 0 && h("span.election", {}, "election"),
-      h("span", {}, "now"),
-    ),
+    h("div.axis", {}, h("span", {}, clock(fromMs)), h("span", {}, "now")),
   );
 }

@@ -1,0 +1,132 @@
+//! Checks the web console's scripts, tests the console in a browser, and takes the README's screenshot.
+//!
+//! The Node.js tools are installed in the cache, and run on a copy of the sources beside them. The checkout gets no `node_modules`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use tempfile::TempDir;
+
+use crate::cmd::{self, Programs};
+use crate::tools;
+use crate::tools::run::step;
+
+pub const NODE_MISSING: &str = "Node.js or npm is missing or too old: install Node.js 20 or later";
+const BROWSERS: [&str; 3] = ["google-chrome", "chromium", "chromium-browser"];
+/// The files and directories in `ctl/console` that the tools format and check.
+const SOURCES: [&str; 5] = ["web", "tests", "eslint.config.js", "package.json", "tsconfig.json"];
+const SCREENSHOT: &str = "docs/console.png";
+
+fn source_dir() -> PathBuf {
+    cmd::root().join("ctl/console")
+}
+
+pub fn find_browser() -> Option<PathBuf> {
+    let chosen = std::env::var_os("QUORATE_BROWSER").filter(|path| !path.is_empty());
+    chosen.map(PathBuf::from).or_else(|| BROWSERS.into_iter().find_map(tools::found))
+}
+
+/// Installs Debian's Chromium if there is no browser.
+fn browser() -> Result<PathBuf> {
+    if find_browser().is_none() {
+        tools::apt(&[("chromium", "chromium fonts-inter")])?;
+    }
+    find_browser().context("Chromium is not in PATH: set QUORATE_BROWSER to its path")
+}
+
+/// Installs the packages of the lock file once, and returns the directory that contains `node_modules`.
+fn node_tools() -> Result<PathBuf> {
+    ensure!(tools::found("node").and(tools::found("npm")).is_some(), NODE_MISSING);
+    let _lock = tools::lock("node")?;
+    let locked = fs::read(source_dir().join("package-lock.json"))?;
+    let dir = cmd::cache_dir().join(format!("node-{}", tools::content_hash([&locked[..]])));
+    if !dir.join("complete").exists() {
+        tools::write(&dir.join("package-lock.json"), locked)?;
+        fs::copy(source_dir().join("package.json"), dir.join("package.json"))?;
+        let install = ["ci", "--ignore-scripts", "--no-audit", "--no-fund"];
+        step("console", "npm ci", || cmd::run(Command::new("npm").args(install).current_dir(&dir)))?;
+        tools::write(&dir.join("complete"), "")?;
+    }
+    Ok(dir)
+}
+
+pub fn install() -> Result<()> {
+    node_tools().and_then(|_| browser()).map(drop)
+}
+
+/// A copy of the sources in a directory from which Node.js finds the installed packages.
+struct ConsoleSources {
+    tools: PathBuf,
+    copy: TempDir,
+}
+
+impl ConsoleSources {
+    fn copy() -> Result<ConsoleSources> {
+        let tools = node_tools()?;
+        let copy = tempfile::Builder::new().prefix("run-").tempdir_in(&tools)?;
+        cmd::run(Command::new("cp").arg("-R").args(SOURCES).arg(copy.path()).current_dir(source_dir()))?;
+        Ok(ConsoleSources { tools, copy })
+    }
+
+    fn lint(&self) -> Result<()> {
+        let run = |name: &str, args: &[&str]| {
+            step("console", name, || cmd::run(tool(&self.tools, name).args(args).current_dir(self.copy.path())))
+        };
+        run("prettier", &["--log-level=warn", "--check", "."]).context("run `cargo xtask fix`")?;
+        run("tsc", &[])?;
+        run("eslint", &["--max-warnings=0", "."])
+    }
+
+    fn node(&self, programs: &Programs) -> Result<Command> {
+        let mut command = Command::new("node");
+        command.current_dir(self.copy.path()).env("QUORATE_CHECKOUT", cmd::root());
+        command.env("QUORATE_PROGRAMS", &programs.dir).env("QUORATE_BROWSER", browser()?);
+        Ok(command)
+    }
+}
+
+fn tool(tools: &Path, name: &str) -> Command {
+    Command::new(tools.join("node_modules/.bin").join(name))
+}
+
+/// Checks the format, the types and the lints of all scripts.
+pub fn lint() -> Result<()> {
+    ConsoleSources::copy()?.lint()
+}
+
+pub fn format() -> Result<()> {
+    let mut prettier = tool(&node_tools()?, "prettier");
+    cmd::run(prettier.args(["--log-level=warn", "--write"]).args(SOURCES).current_dir(source_dir()))
+}
+
+/// Tests the page's logic, and then the page in a browser with real members.
+pub fn suite(programs: &Programs) -> Result<()> {
+    let sources = ConsoleSources::copy()?;
+    ["tests/units.test.js", "tests/browser.test.js"]
+        .into_iter()
+        .try_for_each(|file| cmd::run(sources.node(programs)?.args(["--test-reporter=spec", file])))
+}
+
+pub fn screenshot() -> Result<()> {
+    let programs = cmd::build_programs(&["quorate-node", "quorate-operator"])?;
+    let sources = ConsoleSources::copy()?;
+    cmd::run(sources.node(&programs)?.arg("tests/screenshot.js").arg(cmd::root().join(SCREENSHOT)))?;
+    println!("{SCREENSHOT}");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lock_file_names_no_registry() {
+        let locked = fs::read_to_string(source_dir().join("package-lock.json")).unwrap();
+        assert!(
+            locked.contains("\"integrity\"") && !locked.contains("\"resolved\""),
+            "run npm in ctl/console, with its .npmrc"
+        );
+    }
+}
