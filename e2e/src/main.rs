@@ -10,6 +10,7 @@ mod chaos;
 mod hosted;
 mod kubernetes;
 mod local;
+mod migration;
 mod monitoring;
 mod poll;
 mod probe;
@@ -48,6 +49,8 @@ enum Command {
     Transfers(transfers::TransfersArgs),
     /// Writes to and watches a primary and its replica until told to stop, then checks that nothing was lost or repeated
     SwitchoverLoad(switchover_load::SwitchoverLoadArgs),
+    /// Moves between a real etcd and Quorate with `quoratectl migrate`, under load and with kills
+    Migration(migration::MigrationArgs),
     /// Runs a hundred clusters under one operator, on the Kubernetes cluster that KUBECONFIG names; their members share one pod
     Hosted(hosted::HostedArgs),
     /// Runs members as processes, controlled by JSON lines on standard input (used by `hosted`)
@@ -88,6 +91,7 @@ async fn main() -> anyhow::Result<()> {
         Command::StopWriter { stop_file } => Ok(std::fs::write(stop_file, b"stop")?),
         Command::Transfers(args) => transfers::run(args).await,
         Command::SwitchoverLoad(args) => switchover_load::run(args).await,
+        Command::Migration(args) => migration::run(args).await,
         Command::Hosted(args) => hosted::run(args).await,
         Command::Host(args) => hosted::host::run(args).await,
         Command::Upgrade(args) => upgrade::rolling::run(args).await,
