@@ -23,7 +23,7 @@ use super::args::{SourceArgs, replica_config};
 use super::decide::{FollowPolicy, FollowStep, SourceState, follow_step, halt_error};
 use super::failure::{FollowError, FollowReason};
 use super::pending::PendingLog;
-use super::progress::Progress;
+use super::progress::{FollowerPhase, Progress};
 use super::seed::upload_seed;
 use super::service::{Refusal, ReplicaCall, connect, replica_status};
 use super::source::{LogSource, SourceCluster, display_name, history_of, is_restored};
@@ -40,8 +40,8 @@ const STANDBY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// If another follower's upload advances within this time, this follower does not start its own.
 const UPLOAD_OBSERVATION: Duration = Duration::from_secs(3);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The longest pause after an error that needs an administrator. Each attempt may copy all data.
-const PERMANENT_RETRY_PAUSE_MAX: Duration = Duration::from_secs(15);
+/// The longest pause after a failed copy or a refused login, because these attempts put load on the source.
+const COSTLY_RETRY_PAUSE_MAX: Duration = Duration::from_secs(15);
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 enum SourceKind {
@@ -186,9 +186,10 @@ impl Follower {
                     if !keeps_running && !error.is_transient() && earlier == previous {
                         return error;
                     }
+                    let is_costly = self.progress.status().phase == FollowerPhase::Seeding
+                        || error.reason == FollowReason::AccessDenied;
                     self.progress.failing(&error);
-                    pause =
-                        (pause * 2).min(if error.is_transient() { RETRY_PAUSE_MAX } else { PERMANENT_RETRY_PAUSE_MAX });
+                    pause = (pause * 2).min(if is_costly { COSTLY_RETRY_PAUSE_MAX } else { RETRY_PAUSE_MAX });
                 }
             }
             sleep(pause).await;
