@@ -282,6 +282,26 @@ fn a_declined_token_never_promotes_and_the_replica_follows_the_resumed_primary()
     assert!(replica.machine.view().get(b"a").is_some());
 }
 
+#[test]
+fn a_successor_that_is_still_fenced_can_decline_but_one_that_has_failed_over_cannot() {
+    let mut first = TestSite::primary(1);
+    let mut second = TestSite::replica_of(2, &first);
+    first.hand_over_to(&mut second);
+    let token = second.demote(1);
+    first.catch_up(&second);
+    first.must(ReplicaCommand::Promote { token });
+    let token = first.demote(2);
+    second.must(ReplicaCommand::Decline { token });
+    first.must(ReplicaCommand::Resume { token });
+
+    second.follow(&first, None).unwrap();
+    let token = first.demote(2);
+    second.must(ReplicaCommand::Failover { revision: 2, cluster_id: 2, stamp: STAMP });
+    assert_eq!(second.run(ReplicaCommand::Decline { token }), refusal(NotReplica));
+    second.demote(1);
+    assert_eq!(second.run(ReplicaCommand::Decline { token }), refusal(NotReplica));
+}
+
 fn begin_transaction(site: &mut TestSite) -> u64 {
     let history = ClusterHistory { cluster: 9, incarnation: 1 };
     let participants = vec![Enlisted { name: "a".into(), history, operations: "share".into(), ..Enlisted::default() }];

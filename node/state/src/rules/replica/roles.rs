@@ -175,15 +175,18 @@ impl<S: Store> State<S> {
     }
 
     /// Checks that this cluster is the token's successor and is still free to use or decline it.
-    fn followed_for(&self, token: &HandoverToken) -> Result<FollowedSource, ReplicaRefusal> {
+    fn check_successor(&self, token: &HandoverToken) -> Result<(), ReplicaRefusal> {
         ensure(self.token_fate(token).is_none(), ReplicaRefusal::TokenSpent)?;
-        let followed = self.followed()?;
-        ensure(token.successor == self.catalog.site().replica_id, ReplicaRefusal::OtherSuccessor).map(|()| followed)
+        ensure(token.successor == self.catalog.site().replica_id, ReplicaRefusal::OtherSuccessor)
     }
 
     pub(super) fn decline(&mut self, token: &HandoverToken) -> Result<(), ReplicaRefusal> {
         if self.token_fate(token) != Some(DECLINED) {
-            self.followed_for(token)?;
+            self.check_successor(token)?;
+            // A successor that is still fenced from an earlier switchover may decline too, or both clusters would stay fenced. After a
+            // failover it may not, because its own incarnation has taken over.
+            let site = self.catalog.site();
+            ensure(!site.is_primary() && site.promoted_at.is_none(), ReplicaRefusal::NotReplica)?;
             self.set_entry(Table::Site, &token.nonce.to_be_bytes(), Some(Bytes::from_static(DECLINED)));
         }
         Ok(())
@@ -194,7 +197,8 @@ impl<S: Store> State<S> {
         if site.is_primary() && site.ticket.as_ref().is_some_and(|ticket| ticket.token == *token) {
             return Ok(());
         }
-        let followed = self.followed_for(token)?;
+        self.check_successor(token)?;
+        let followed = self.followed()?;
         ensure(!followed.has_diverged(), ReplicaRefusal::Diverged)?;
         ensure(
             followed.source.is_some_and(|source| source.cluster_id == token.cluster_id),
