@@ -37,8 +37,13 @@ fn with_remedy(error: anyhow::Error) -> anyhow::Error {
 }
 
 impl Migration {
-    /// Runs until a move back is committed, or until it fails.
-    pub async fn keep_in_step(&self, guard: &mut Guard, monitor: Option<RenewalMonitor>) -> Result<Report> {
+    /// Runs until a move back is committed, or until it fails. `is_compared` is set directly after the move, which compared every key.
+    pub async fn keep_in_step(
+        &self,
+        guard: &mut Guard,
+        monitor: Option<RenewalMonitor>,
+        is_compared: bool,
+    ) -> Result<Report> {
         match check(&self.clusters).await?.relation {
             Relation::Promoted | Relation::Unrelated | Relation::MovingBack => {}
             Relation::Empty | Relation::Following | Relation::Occupied => {
@@ -46,6 +51,9 @@ impl Migration {
             }
         }
         let mut sync = EtcdSync::start(self, monitor).await.map_err(with_remedy)?;
+        if !is_compared {
+            sync.compare().await.map_err(with_remedy)?;
+        }
         let mut notes = ProgressNotes::every(Duration::from_secs(30));
         while step(&mut sync, guard, &mut notes).await?.is_some() {
             sync.wait_for_changes().await;
@@ -72,6 +80,7 @@ impl Migration {
             return Ok(Report::new("etcd is already the primary."));
         }
         let mut sync = EtcdSync::start(self, None).await.map_err(with_remedy)?;
+        sync.compare().await.map_err(with_remedy)?;
         guard.start().await?;
         let mut notes = ProgressNotes::every(Duration::from_secs(2));
         loop {

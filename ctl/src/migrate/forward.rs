@@ -132,7 +132,7 @@ impl Migration {
         }
         if self.sync {
             report.print(self.format)?;
-            return Box::pin(self.keep_in_step(guard, Some(monitor))).await;
+            return Box::pin(self.keep_in_step(guard, Some(monitor), checked.relation != Relation::Promoted)).await;
         }
         self.wait_for_clients_to_leave(&mut monitor).await;
         report.text +=

@@ -72,7 +72,7 @@ enum MigrateAction {
     Abort,
 }
 
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 #[command(after_help = HELP)]
 pub struct MigrateArgs {
     /// What to do [default: move from etcd to Quorate]
@@ -221,7 +221,7 @@ impl Migration {
             match action {
                 None => Box::pin(self.move_forward(&mut guard)).await,
                 Some(MigrateAction::Check) => Box::pin(self.check()).await,
-                Some(MigrateAction::Sync) => Box::pin(self.keep_in_step(&mut guard, None)).await,
+                Some(MigrateAction::Sync) => Box::pin(self.keep_in_step(&mut guard, None, false)).await,
                 Some(MigrateAction::Back) => Box::pin(self.move_back(&mut guard)).await,
                 Some(MigrateAction::Abort) => Box::pin(recovery::abort(&self.clusters)).await.map(Report::new),
             }

@@ -26,6 +26,7 @@ use super::recovery::{REPLAY_LEASE, release_replay_lease};
 use super::renewals::RenewalMonitor;
 use super::store::{Side, Store, call};
 use super::{Migration, fence, lapsed, replay, snapshot, users};
+use crate::replica::FollowReason;
 
 const REPLAY_LEASE_TTL: i64 = 10;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,7 +51,7 @@ pub(super) struct EtcdSync<'a> {
 }
 
 impl<'a> EtcdSync<'a> {
-    /// Compares every key. The data of etcd changes only after that, so a wrong endpoint does no harm.
+    /// Starts to read the changes of both clusters from the revision of etcd.
     pub async fn start(migration: &'a Migration, monitor: Option<RenewalMonitor>) -> Result<EtcdSync<'a>> {
         let (clusters, etcd) = (&migration.clusters, &migration.clusters.etcd);
         let revision = etcd.revision().await?;
@@ -60,7 +61,7 @@ impl<'a> EtcdSync<'a> {
         }
         let is_unattended =
             !fence::fences(clusters).await?.is_empty() || etcd.lease(REPLAY_LEASE, false).await?.is_none();
-        let sync = EtcdSync {
+        Ok(EtcdSync {
             migration,
             quorate_feed: ChangeFeed::open(&clusters.quorate, revision),
             etcd_feed: ChangeFeed::open(etcd, revision),
@@ -72,13 +73,23 @@ impl<'a> EtcdSync<'a> {
             monitor: monitor.or_else(|| is_unattended.then(|| RenewalMonitor::start(clusters, true))),
             is_writer: false,
             polled_at: None,
-        };
-        let mut comparison = Comparison::new();
+        })
+    }
+
+    /// Compares every key. Call it before the first step, which changes etcd, so that a wrong endpoint does no harm.
+    pub async fn compare(&self) -> Result<()> {
+        let (clusters, mut comparison) = (&self.migration.clusters, Comparison::new());
         while !comparison.is_done() {
-            comparison.next_page(clusters, revision).await?;
+            // If another process replays, each page is read at its newest revision, so that compactions do not overtake the comparison.
+            let revision = clusters.etcd.revision().await?;
+            if let Err(error) = comparison.next_page(clusters, revision).await
+                && (error.reason != FollowReason::LogGap || clusters.etcd.revision().await? == revision)
+            {
+                return Err(error.into());
+            }
         }
-        note(&format!("compared {} keys at revision {revision}", comparison.compared));
-        Ok(sync)
+        note(&format!("compared all {} keys", comparison.compared));
+        Ok(())
     }
 
     /// The last revision that is confirmed to be the same in both clusters.
@@ -247,11 +258,19 @@ impl<'a> EtcdSync<'a> {
         let (etcd, quorate) = (&self.migration.clusters.etcd, &self.migration.clusters.quorate);
         let auth_version = quorate.auth_version().await?;
         if self.auth_version != Some(auth_version) {
-            let changes = users::changes(&snapshot::users(etcd).await?, &snapshot::users(quorate).await?);
-            if self.is_writer || changes.is_empty() {
+            let wanted = snapshot::users(quorate).await?;
+            let mut changes = users::changes(&snapshot::users(etcd).await?, &wanted);
+            if self.is_writer && !changes.is_empty() {
                 for command in changes {
                     users::apply(etcd, command).await?;
                 }
+                changes = users::changes(&snapshot::users(etcd).await?, &wanted);
+                ensure!(
+                    changes.is_empty(),
+                    "etcd did not store the users of Quorate. These changes remain: {changes:?}"
+                );
+            }
+            if changes.is_empty() {
                 self.auth_version = Some(auth_version);
             }
         }

@@ -1,5 +1,7 @@
 //! Gives etcd the users, roles and passwords that Quorate has.
 
+use std::hash::{BuildHasher, RandomState};
+
 use base64::Engine;
 use bytes::Bytes;
 use quorate_backup::permission_to_wire;
@@ -60,8 +62,10 @@ fn text(name: &Bytes) -> String {
     String::from_utf8_lossy(name).into_owned()
 }
 
-fn encoded(hash: Option<PasswordHash>) -> String {
-    hash.map(|hash| base64::engine::general_purpose::STANDARD.encode(hash.0)).unwrap_or_default()
+async fn set_password(etcd: &Store, user: &Bytes, hash: PasswordHash) -> Result<()> {
+    let hashed_password = base64::engine::general_purpose::STANDARD.encode(hash.0);
+    let request = pb::AuthUserChangePasswordRequest { name: text(user), password: String::new(), hashed_password };
+    etcd.check(call!(etcd, AuthClient::user_change_password, request)).map(drop)
 }
 
 pub(super) async fn apply(etcd: &Store, command: AuthCommand) -> Result<()> {
@@ -75,17 +79,19 @@ pub(super) async fn apply(etcd: &Store, command: AuthCommand) -> Result<()> {
         AuthCommand::Disable => send!(auth_disable, pb::AuthDisableRequest {}),
         AuthCommand::AddUser { user, password } => {
             let options = Some(UserAddOptions { no_password: password.is_none() });
-            let (name, hashed_password) = (text(&user), encoded(password));
-            send!(user_add, pb::AuthUserAddRequest { name, password: String::new(), options, hashed_password })
+            // etcd ignores a hash in this request, so the user has a random password until the hash is set.
+            let random = |part: u8| format!("{:016x}", RandomState::new().hash_one(part));
+            let temporary = password.as_ref().map(|_| random(0) + &random(1)).unwrap_or_default();
+            let request =
+                pb::AuthUserAddRequest { name: text(&user), password: temporary, options, ..Default::default() };
+            send!(user_add, request)?;
+            match password {
+                Some(password) => set_password(etcd, &user, password).await,
+                None => Ok(()),
+            }
         }
         AuthCommand::DeleteUser { user } => send!(user_delete, pb::AuthUserDeleteRequest { name: text(&user) }),
-        AuthCommand::SetPassword { user, password } => {
-            let (name, hashed_password) = (text(&user), encoded(Some(password)));
-            send!(
-                user_change_password,
-                pb::AuthUserChangePasswordRequest { name, password: String::new(), hashed_password }
-            )
-        }
+        AuthCommand::SetPassword { user, password } => set_password(etcd, &user, password).await,
         AuthCommand::GrantRole { user, role } => {
             send!(user_grant_role, pb::AuthUserGrantRoleRequest { user: text(&user), role: text(&role) })
         }
