@@ -128,6 +128,13 @@ pub fn monitoring_suite(programs: &Programs) -> Result<()> {
     cmd::run(&mut command)
 }
 
+/// Moves between a real etcd and Quorate. The suite finds `quoratectl` and the member beside its own program.
+pub fn migration_suite(programs: &Programs) -> Result<()> {
+    let mut command = Command::new(programs.e2e());
+    command.arg("migration").arg("--etcd").arg(tools::etcd()?).arg("--etcdctl").arg(tools::etcdctl()?);
+    cmd::run(command.arg("--kube-apiserver").arg(tools::kube_apiserver()?))
+}
+
 pub fn kubernetes_suite(programs: &Programs, args: &E2eArgs) -> Result<()> {
     let mut tools = vec![tools::etcdctl()?];
     if args.all {

@@ -1,0 +1,147 @@
+//! Clients that must not notice a move: a writer, and etcd's own client with a watch and a lock.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use quorate_client::{Client, KeyValue, Keys, Txn};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::rig::{HANG_LIMIT, LoggedProcess, MigrationRig, POLL, connect, transact};
+use crate::poll;
+
+const WRITE_INTERVAL: Duration = Duration::from_millis(20);
+const ATTEMPT_LIMIT: Duration = Duration::from_secs(10);
+
+/// Writes the numbers from 0 in order, and repeats each write until it is acknowledged.
+#[derive(Debug)]
+pub struct SequenceWriter {
+    acknowledged: Arc<Mutex<Vec<Instant>>>,
+    task: JoinSet<()>,
+}
+
+impl SequenceWriter {
+    /// `write` must succeed without a second effect if an earlier attempt took effect.
+    pub fn start<F>(write: impl Fn(usize) -> F + Send + 'static) -> SequenceWriter
+    where
+        F: Future<Output = Result<()>> + Send + 'static,
+    {
+        let (acknowledged, mut task) = (Arc::new(Mutex::new(Vec::new())), JoinSet::new());
+        let times = acknowledged.clone();
+        task.spawn(async move {
+            let mut number = 0;
+            loop {
+                let attempt = write(number);
+                if matches!(timeout(ATTEMPT_LIMIT, attempt).await, Ok(Ok(()))) {
+                    times.lock().unwrap_or_else(PoisonError::into_inner).push(Instant::now());
+                    number += 1;
+                }
+                sleep(WRITE_INTERVAL).await;
+            }
+        });
+        SequenceWriter { acknowledged, task }
+    }
+
+    fn times(&self) -> MutexGuard<'_, Vec<Instant>> {
+        self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn count(&self) -> usize {
+        self.times().len()
+    }
+
+    pub async fn makes_progress(&self) -> Result<()> {
+        let wanted = self.count() + 10;
+        let has_progressed = async || {
+            ensure!(self.count() >= wanted, "only {} of {wanted} writes were acknowledged", self.count());
+            Ok(())
+        };
+        poll::until("the writer", HANG_LIMIT, POLL, has_progressed).await
+    }
+
+    /// The longest time between two acknowledgements, from write number `first` on.
+    pub fn longest_gap_ms(&self, first: usize) -> u128 {
+        self.times()[first.saturating_sub(1)..]
+            .windows(2)
+            .map(|pair| (pair[1] - pair[0]).as_millis())
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// Returns the number of acknowledged writes.
+    pub async fn stop(&mut self) -> usize {
+        self.task.shutdown().await;
+        self.count()
+    }
+}
+
+/// Checks that `found` has the numbers from 0 in order, each once, and at least `acknowledged` of them.
+pub fn ensure_sequence(what: &str, found: &[usize], acknowledged: usize) -> Result<()> {
+    let wrong = found.iter().enumerate().find(|(at, number)| at != *number);
+    ensure!(wrong.is_none(), "{what} has write number {wrong:?} (position, number) out of sequence");
+    ensure!(found.len() >= acknowledged, "{what} has only {} of {acknowledged} acknowledged writes", found.len());
+    Ok(())
+}
+
+/// The numbers of the lines that consist of `prefix` and a number.
+fn numbers<'a>(lines: impl Iterator<Item = &'a str>, prefix: &str) -> Vec<usize> {
+    lines.filter_map(|line| line.strip_prefix(prefix)?.parse().ok()).collect()
+}
+
+#[derive(Debug)]
+pub struct AddressClients {
+    pub writer: SequenceWriter,
+    client: Client,
+    watch: LoggedProcess,
+    /// The writes that earlier watches have delivered.
+    watched: Vec<usize>,
+    holder: LoggedProcess,
+    lock: KeyValue,
+}
+
+impl AddressClients {
+    pub async fn start(rig: &MigrationRig, lock_ttl: &str) -> Result<AddressClients> {
+        let url = &rig.address.url;
+        let client = connect(url).await?;
+        let mut holder = rig.start_etcdctl(url, &["lock", "/lock", "--ttl", lock_ttl])?;
+        holder.prints("/lock/").await?;
+        let lock = client.range(Keys::prefix("/lock/")).await?.kvs.pop().context("the lock has no key")?;
+        let watch = rig.start_etcdctl(url, &["watch", "--prefix", "/w/", "--rev", &lock.mod_revision.to_string()])?;
+        let writing = client.clone();
+        let writer = SequenceWriter::start(move |number| {
+            let (client, key) = (writing.clone(), format!("/w/{number:07}"));
+            async move { transact(&client, Txn::new().if_absent(&key).put(&key, "v")).await }
+        });
+        writer.makes_progress().await?;
+        Ok(AddressClients { writer, client, watch, watched: Vec::new(), holder, lock })
+    }
+
+    /// etcdctl ends its watch if a member has no leader. Call this after killing a server, to watch on from the last event.
+    pub async fn resume_watch(&mut self, rig: &MigrationRig) -> Result<()> {
+        if self.watch.is_running() {
+            return Ok(());
+        }
+        self.watched.extend(numbers(self.watch.output().lines(), "/w/"));
+        let last = format!("/w/{:07}", self.watched.last().context("the watch has delivered no event")?);
+        let next = self.client.get(&last).await?.context("a watched key is missing")?.mod_revision + 1;
+        self.watch = rig.start_etcdctl(&rig.address.url, &["watch", "--prefix", "/w/", "--rev", &next.to_string()])?;
+        Ok(())
+    }
+
+    /// Stops the writer, and checks its writes, the watch and the lock.
+    pub async fn verify(mut self) -> Result<usize> {
+        self.writer.makes_progress().await?;
+        let acknowledged = self.writer.stop().await;
+        let keys = self.client.range(Keys::prefix("/w/")).await?.kvs;
+        let stored = numbers(keys.iter().filter_map(|kv| std::str::from_utf8(&kv.key).ok()), "/w/");
+        ensure_sequence("the store", &stored, acknowledged)?;
+        self.watch.prints(&format!("/w/{:07}", acknowledged - 1)).await?;
+        self.watched.extend(numbers(self.watch.output().lines(), "/w/"));
+        ensure_sequence("the watch", &self.watched, acknowledged)?;
+        ensure!(self.holder.is_running(), "the lock holder has exited: {}", self.holder.output());
+        let lock = self.client.get(&self.lock.key).await?;
+        ensure!(lock.as_ref() == Some(&self.lock), "the lock's key was {:?}, and is now {lock:?}", self.lock);
+        Ok(acknowledged)
+    }
+}

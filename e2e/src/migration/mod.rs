@@ -1,0 +1,54 @@
+//! Moves between a real etcd and Quorate with `quoratectl migrate`, while clients use one address.
+
+mod apiserver;
+mod clients;
+mod kills;
+mod proxy;
+mod rig;
+mod scenarios;
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::Args;
+
+use crate::scenario::ScenarioReport;
+
+const SCENARIOS: [&str; 5] = ["refusals", "following", "left-behind", "kills", "kube-apiserver"];
+
+#[derive(Args, Debug)]
+pub struct MigrationArgs {
+    /// Path of etcd
+    #[arg(long)]
+    etcd: PathBuf,
+    /// Path of etcdctl
+    #[arg(long)]
+    etcdctl: PathBuf,
+    /// Path of kube-apiserver
+    #[arg(long)]
+    kube_apiserver: PathBuf,
+    /// Number of keys that etcd holds in the kube-apiserver scenario, in addition to the API server's own
+    #[arg(long, default_value = "100000")]
+    keys: usize,
+    /// Scenarios to run [default: all]
+    #[arg(long, value_delimiter = ',', value_parser = SCENARIOS)]
+    only: Vec<String>,
+}
+
+pub async fn run(args: MigrationArgs) -> Result<()> {
+    let mut report = ScenarioReport::default();
+    for name in SCENARIOS.into_iter().filter(|name| args.only.is_empty() || args.only.iter().any(|only| only == name)) {
+        let body = async {
+            match name {
+                "refusals" => Box::pin(scenarios::refusals(&args)).await,
+                "following" => Box::pin(scenarios::following(&args)).await,
+                "left-behind" => Box::pin(scenarios::left_behind(&args)).await,
+                "kills" => Box::pin(kills::run(&args)).await,
+                _ => Box::pin(apiserver::run(&args)).await,
+            }
+        };
+        // Each scenario has its own clusters, so the others can run after a failure. The report keeps the result.
+        let _ = report.scenario(name, body).await;
+    }
+    report.print()
+}
