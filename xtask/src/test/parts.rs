@@ -7,7 +7,7 @@ use anyhow::Result;
 use crate::baseline::{RELEASE_0_1, RELEASE_0_3};
 use crate::build::{BuildProfile, Programs};
 use crate::suite::{self, E2eArgs, PROGRAMS};
-use crate::{chores, clients, cmd, compatibility, guard_mutants, kind, linearizability, tools};
+use crate::{chores, clients, cmd, compatibility, console, guard_mutants, kind, linearizability, tools};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Tier {
@@ -26,6 +26,8 @@ pub enum Needs {
     Servers,
     Go,
     Python,
+    /// Node.js with the tools that check the console, and Chromium.
+    Browser,
     Kind,
     /// The commits of earlier releases.
     History,
@@ -41,6 +43,7 @@ impl Needs {
                 tools::minio().and_then(|_| tools::etcdctl()).map(drop)
             }
             Needs::Python => crate::release::packages::python_tools().map(drop),
+            Needs::Browser => console::install(),
             Needs::Kind => kind::prepare(),
             Needs::Rustfmt | Needs::Build | Needs::Go | Needs::History | Needs::Root => Ok(()),
         }
@@ -81,13 +84,14 @@ const fn full(name: &'static str, needs: &'static [Needs], run: PartBody) -> Tes
 /// In the order in which they start within their lanes.
 pub static PARTS: &[TestPart] = {
     use Lane::{Background, Foreground};
-    use Needs::{Build, Go, History, Kind, Python, Root, Rustfmt, Servers};
+    use Needs::{Browser, Build, Go, History, Kind, Python, Root, Rustfmt, Servers};
     use Tier::{Default, Fast};
     &[
         part("format", Fast, Background, &[Rustfmt], |_| chores::check_format()),
         part("lints", Fast, Background, &[Build], |_| chores::lints()),
         part("unit", Fast, Background, &[Build], |_| super::cargo::unit_tests()),
         part("simulation", Fast, Background, &[Build], simulation),
+        part("console-lints", Default, Background, &[Browser], |_| console::lint()),
         part("local", Fast, Foreground, &[Build, Go], |run| suite::local_suite(&run.programs()?)),
         part("fixtures", Fast, Foreground, &[Build, Servers, Go], |run| {
             compatibility::check_fixtures(&run.programs()?)
@@ -98,6 +102,7 @@ pub static PARTS: &[TestPart] = {
         part("clients", Default, Foreground, &[Build, Servers, Go, Python], |run| {
             clients::suite(&run.programs()?).and(linearizability::check_model())
         }),
+        part("console", Default, Foreground, &[Build, Browser], |run| console::suite(&run.programs()?)),
         part("integration", Fast, Foreground, &[Build, Servers, Go], |_| super::cargo::integration_tests()),
         part("install", Default, Foreground, &[Build, History, Kind, Go, Python], |run| {
             suite::release_suite(&run.programs()?, &RELEASE_0_3, false)
@@ -128,6 +133,7 @@ pub static PARTS: &[TestPart] = {
         full("guard-mutants", &[], |_| guard_mutants::run()),
         full("fuzz", &[], |_| xtask(&["fuzz", "--seconds", "60"])),
         full("chaos", &[Root], |_| xtask(&["chaos"])),
+        full("migration", &[Go], |_| suite::migration_suite(&optimized()?)),
         full("conformance", &[Go], |_| xtask(&["conformance", "--fresh"])),
         // Last, because its build replaces the programs of the other parts.
         full("up", &[Go], |_| {
