@@ -120,7 +120,7 @@ spec:
                     nullable: true
                     type: integer
                   prefixes:
-                    description: The keys that bytes, historyBytes and registerBytes apply to, whoever writes them. Defaults to the prefixes that the user may write.
+                    description: The keys that bytes, historyBytes and registerBytes apply to, for all writers. Defaults to the prefixes that the user may write.
                     items:
                       maxLength: 1024
                       type: string
