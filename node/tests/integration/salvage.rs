@@ -78,11 +78,14 @@ async fn after_any_flipped_byte_recovery_returns_everything_or_names_the_loss() 
         let bytes = fs::read(&path).expect("the file is readable");
         // Most bytes are unused space or the padding of values, so most flips are drawn from the others.
         let structure: Vec<usize> = (0..bytes.len()).filter(|offset| ![0, b'x'].contains(&bytes[*offset])).collect();
+        // Random flips can all miss the entries that no checkpoint covers, so one flip always hits such an entry.
+        let value = format!("value-{}-", FIRST_UNCOVERED + 5);
+        let mut offsets = Vec::from_iter(bytes.windows(value.len()).position(|window| window == value.as_bytes()));
         for round in 0..FLIPS_PER_FILE.min(bytes.len()).min(structure.len() + 2) {
-            let offset = random
-                .choice(&structure)
-                .filter(|_| !round.is_multiple_of(4))
-                .map_or_else(|| random.usize(..bytes.len()), |at| *at);
+            let structural = random.choice(&structure).filter(|_| !round.is_multiple_of(4));
+            offsets.push(structural.map_or_else(|| random.usize(..bytes.len()), |at| *at));
+        }
+        for offset in offsets {
             let (mask, place) = (random.u8(1..), format!("seed {seed}, {} at byte {offset}", path.display()));
             flip(&path, offset, mask);
             match Survivor::read_with(&data_dir, DataLoss::Accept) {
