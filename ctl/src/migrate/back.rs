@@ -18,8 +18,10 @@ use super::sync::EtcdSync;
 use super::{Migration, ProgressNotes, Report, fence, is_transient};
 use crate::replica::{FollowError, FollowReason, ReplicaCall};
 
-/// Quorate is demoted only while etcd is at most this many revisions behind.
+/// Quorate is demoted when etcd has caught up, because writes pause while the backlog is replayed. If etcd has not caught up after
+/// [`CATCH_UP_STEPS`] steps, a backlog of this many revisions is accepted.
 const BACKLOG_MAX: i64 = 20;
+const CATCH_UP_STEPS: usize = 100;
 /// etcd executes one revision at a time, so it can be slower than Quorate.
 const BACKLOG_HIGH: i64 = 5_000;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -83,10 +85,11 @@ impl Migration {
         sync.compare().await.map_err(with_remedy)?;
         guard.start().await?;
         let mut notes = ProgressNotes::every(Duration::from_secs(2));
-        loop {
+        for steps in 0.. {
             let backlog =
                 step(&mut sync, guard, &mut notes).await?.context("another command has moved back to etcd")?;
-            let is_ready = backlog <= BACKLOG_MAX && sync.has_current_users().await?;
+            let accepted = if steps < CATCH_UP_STEPS { 0 } else { BACKLOG_MAX };
+            let is_ready = backlog <= accepted && sync.has_current_users().await?;
             if is_ready && fence::fences(clusters).await?.is_empty() {
                 break;
             }
