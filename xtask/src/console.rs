@@ -39,7 +39,7 @@ fn browser() -> Result<PathBuf> {
 /// Installs the packages of the lock file once, and returns the directory that contains `node_modules`.
 fn node_tools() -> Result<PathBuf> {
     ensure!(tools::found("node").and(tools::found("npm")).is_some(), NODE_MISSING);
-    let _lock = tools::lock("node")?;
+    let _lock = tools::lock("npm")?;
     let locked = fs::read(source_dir().join("package-lock.json"))?;
     let dir = cmd::cache_dir().join(format!("node-{}", tools::content_hash([&locked[..]])));
     if !dir.join("complete").exists() {

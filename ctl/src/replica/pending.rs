@@ -65,7 +65,8 @@ impl PendingLog {
     pub fn push(&mut self, entries: Vec<CommittedEntry>, marks: &[LogMark]) -> Result<(), FollowError> {
         // A source that was rolled back can reach the same index and term again. Its entries must not reach the replica's data.
         let (index, hash) = self.last_hash;
-        if marks.iter().any(|mark| mark.index == index && mark.data_hash != hash) {
+        // An archiver of release 0.3 stores 0 in place of the hash.
+        if hash != 0 && marks.iter().any(|mark| mark.index == index && ![0, hash].contains(&mark.data_hash)) {
             return Err(FollowReason::Diverged.error(format!("the source has other data at log entry {index}")));
         }
         for entry in entries {
@@ -157,7 +158,7 @@ mod tests {
     #[test]
     fn overlaps_are_skipped_but_gaps_and_other_histories_are_errors() {
         let mut log = log();
-        log.push(entries(5..=12, 1), &[mark(7, 1), mark(12, 2)]).unwrap();
+        log.push(entries(5..=12, 1), &[mark(7, 1), LogMark { data_hash: 5, ..mark(12, 2) }]).unwrap();
         log.push(entries(11..=13, 1), &[mark(12, 3)]).unwrap();
         assert_eq!(log.push(entries(15..=15, 1), &[]).unwrap_err().reason, FollowReason::LogGap);
         let other = CommittedEntry { index: 13, term: 2, ..CommittedEntry::default() };

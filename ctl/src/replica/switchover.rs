@@ -72,19 +72,17 @@ impl SwitchoverArgs {
         loop {
             let old = replica_status(&switchover.source).await.map_err(|error| FollowError::of_source(&error))?;
             let new = replica_status(&switchover.successor).await.map_err(|error| FollowError::of_replica(&error))?;
-            let step = switchover_step(&old, &new).map_err(|why| anyhow!("cannot switch over: {why}"))?;
-            match step {
-                SwitchoverStep::Rejoin | SwitchoverStep::Done if self.cancel => {
-                    bail!(
-                        "too late to cancel: cluster {:x} is already the primary; switch back instead",
-                        new.cluster_id
-                    )
+            let step = switchover_step(&old, &new);
+            // A successor that can no longer take over, for example because it has diverged, can still decline the token.
+            if self.cancel && (step.is_ok() || old.role() == Role::Fenced) {
+                if new.role() == Role::Primary {
+                    bail!("too late to cancel: cluster {:x} is already a primary", new.cluster_id);
                 }
-                _ if self.cancel => {
-                    switchover.cancel(&new).await?;
-                    let text = format!("cluster {:x} is the primary", old.cluster_id);
-                    return invocation.print([text], json!({"primary": hex(old.cluster_id)}));
-                }
+                switchover.cancel(&new).await?;
+                let text = format!("cluster {:x} is the primary", old.cluster_id);
+                return invocation.print([text], json!({"primary": hex(old.cluster_id)}));
+            }
+            match step.map_err(|why| anyhow!("cannot switch over: {why}"))? {
                 SwitchoverStep::Attach => attach(&switchover.successor, &old, display_name(&source_config)).await?,
                 SwitchoverStep::HandOver(position) => {
                     pause = Box::pin(switchover.hand_over(&old, &new, position)).await?

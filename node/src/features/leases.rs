@@ -46,7 +46,7 @@ impl LeaseKeeper {
         let term = self.handle.term_led()?;
         // If this member was deposed meanwhile, the new leader may have confirmed the read, so the term is checked again.
         let overview = timeout(PROOF_TIMEOUT, self.handle.linearizable_overview()).await.ok()?.ok()?;
-        // A promotion restarts every countdown, so a renewal that precedes the demotion in this way stays valid.
+        // A renewal that is confirmed before a demotion stays valid, because the promotion restarts every countdown.
         if self.handle.term_led() != Some(term) || !overview.catalog().site().is_primary() {
             return None;
         }

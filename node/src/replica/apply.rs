@@ -228,7 +228,7 @@ impl Applier {
                 let author = ChangeAuthor::of(&command, turn.machine().catalog());
                 let replaced_histories = turn.machine().catalog().site().replaced_histories;
                 let mut applied = turn.apply(index, term, Some(&command));
-                if command.replaces_keys() && applied.outcome.is_ok() {
+                if command.as_on_primary().replaces_keys() && applied.outcome.is_ok() {
                     let what =
                         if matches!(command, Command::Replica(_)) { "replica's seed or failover" } else { "backup" };
                     tracing::info!(revision = applied.revision, "installed a {what}");

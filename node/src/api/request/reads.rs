@@ -57,7 +57,8 @@ impl Api {
         query: ReadQuery<'_>,
         metadata: &MetadataMap,
     ) -> Result<Arc<View>, Status> {
-        // A backup may be taken of any cluster that has data. A level that was raised only to confirm a denial does not make a read current.
+        // A backup may be taken of any cluster that has data. The role is checked against the level
+        // that the client asked for, not against one that was raised to confirm a denial.
         let asked = if matches!(query, ReadQuery::Backup) { ReadLevel::From { from: 0 } } else { level };
         loop {
             let view = self.handle().view_at(level).await.map_err(status::of_call)?;
