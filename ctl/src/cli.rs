@@ -12,7 +12,7 @@ use crate::accounting::{DuArgs, TopArgs};
 use crate::changes::archive::{ReadArchiveArgs, RemoteArchive};
 use crate::invocation::Invocation;
 use crate::output::{FormatParser, OutputFailed};
-use crate::replica::{FollowError, ReplicaCommand};
+use crate::replica::{FollowError, ReplicaSubcommand};
 use crate::undo::PartlyUndone;
 use crate::usage::UsageError;
 use crate::{
@@ -110,7 +110,7 @@ enum CtlCommand {
     Backup(Box<backup::BackupCommand>),
     /// Keep a replica of a cluster, and switch over or fail over to it
     #[command(subcommand)]
-    Replica(Box<ReplicaCommand>),
+    Replica(Box<ReplicaSubcommand>),
     /// Move from a running etcd cluster to this cluster, or back
     Migrate(Box<MigrateArgs>),
     /// Check a recorded history for consistency violations
@@ -136,7 +136,7 @@ impl Quoratectl {
         Quoratectl { write_out, connection, command: CtlCommand::Top(args), remote_archive: None }
     }
 
-    pub fn replica(command: ReplicaCommand, connection: ConnectionArgs, write_out: OutputFormat) -> Quoratectl {
+    pub fn replica(command: ReplicaSubcommand, connection: ConnectionArgs, write_out: OutputFormat) -> Quoratectl {
         Quoratectl { write_out, connection, command: CtlCommand::Replica(Box::new(command)), remote_archive: None }
     }
 

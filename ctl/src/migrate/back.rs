@@ -10,12 +10,12 @@ use tokio::time::{sleep, timeout};
 
 use super::check::{Relation, check};
 use super::guard::Guard;
-use super::recovery::{Step, Unfinished, open_etcd, settle_demotion};
+use super::recovery::{MigrationStep, Unfinished, open_etcd, settle_demotion};
 use super::renewals::RenewalMonitor;
-use super::store::Side;
+use super::store::ClusterKind;
 use super::switch::switch_clients;
 use super::sync::EtcdSync;
-use super::{Migration, ProgressNotes, Report, fence, is_transient};
+use super::{Migration, MigrationResult, ProgressNotes, fence, is_transient};
 use crate::replica::{FollowError, FollowReason, ReplicaCall};
 
 /// Quorate is demoted when etcd has caught up, because writes pause while the backlog is replayed. If etcd has not caught up after
@@ -45,7 +45,7 @@ impl Migration {
         guard: &mut Guard,
         monitor: Option<RenewalMonitor>,
         is_compared: bool,
-    ) -> Result<Report> {
+    ) -> Result<MigrationResult> {
         match check(&self.clusters).await?.relation {
             Relation::Promoted | Relation::Unrelated | Relation::MovingBack => {}
             Relation::Empty | Relation::Following | Relation::Occupied => {
@@ -61,10 +61,10 @@ impl Migration {
             sync.wait_for_changes().await;
         }
         guard.reduce_to(Unfinished::default()).await;
-        Ok(Report::new("etcd is the primary again, so it is no longer kept in step."))
+        Ok(MigrationResult::new("etcd is the primary again, so it is no longer kept in step."))
     }
 
-    pub async fn move_back(&self, guard: &mut Guard) -> Result<Report> {
+    pub async fn move_back(&self, guard: &mut Guard) -> Result<MigrationResult> {
         let (clusters, quorate) = (&self.clusters, &self.clusters.quorate);
         let checked = check(clusters).await?;
         let has_moved = match checked.relation {
@@ -78,8 +78,8 @@ impl Migration {
         if has_moved {
             fence::cancel_cutovers(clusters).await?;
             open_etcd(clusters).await?;
-            switch_clients(self.switch_command.as_deref(), Side::Etcd).await?;
-            return Ok(Report::new("etcd is already the primary."));
+            switch_clients(self.switch_command.as_deref(), ClusterKind::Etcd).await?;
+            return Ok(MigrationResult::new("etcd is already the primary."));
         }
         let mut sync = EtcdSync::start(self, None).await.map_err(with_remedy)?;
         sync.compare().await.map_err(with_remedy)?;
@@ -96,7 +96,7 @@ impl Migration {
             sync.wait_for_changes().await;
         }
 
-        guard.announce(Step::Demoting).await?;
+        guard.announce(MigrationStep::Demoting).await?;
         let paused_at = Instant::now();
         let demote =
             ReplicaDemoteRequest { successor: Some(Successor::Etcd(true)), leave_registers: self.leave_registers };
@@ -121,7 +121,7 @@ impl Migration {
         );
         // The clients renew their own leases from here on.
         drop(sync);
-        self.complete(guard, Side::Etcd, revision, paused_at).await
+        self.complete(guard, ClusterKind::Etcd, revision, paused_at).await
     }
 }
 

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Request;
 use tonic::metadata::MetadataValue;
 
-use super::store::{Result, Side, Store, ZERO};
+use super::store::{ClusterConnection, ClusterKind, Result, ZERO};
 use crate::replica::FollowReason;
 
 /// The feed reads ahead by this much, so that a compaction during a long download does not remove changes that are still needed.
@@ -61,7 +61,7 @@ type Buffered = Result<(Revision, OwnedSemaphorePermit)>;
 /// Reads in the background, and reconnects by itself.
 #[derive(Debug)]
 pub(super) struct ChangeFeed {
-    side: Side,
+    side: ClusterKind,
     receiver: mpsc::UnboundedReceiver<Buffered>,
     peeked: Option<Buffered>,
     /// The last revision that was returned.
@@ -72,7 +72,7 @@ pub(super) struct ChangeFeed {
 
 impl ChangeFeed {
     /// Starts with the revision that follows `after`.
-    pub fn open(store: &Store, after: i64) -> ChangeFeed {
+    pub fn open(store: &ClusterConnection, after: i64) -> ChangeFeed {
         let (sender, receiver) = mpsc::unbounded_channel();
         let space = Arc::new(Semaphore::new(BUFFER_BYTES as usize));
         let mut tasks = JoinSet::new();
@@ -118,7 +118,7 @@ impl ChangeFeed {
 }
 
 struct FeedReader {
-    store: Store,
+    store: ClusterConnection,
     next: i64,
     sender: mpsc::UnboundedSender<Buffered>,
     space: Arc<Semaphore>,
@@ -143,7 +143,7 @@ impl FeedReader {
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let mut request = Request::new(stream::iter([create]).chain(stream::pending()));
         // A fenced Quorate cluster would end a watch with this header before the last revisions have been read.
-        if side == Side::Etcd {
+        if side == ClusterKind::Etcd {
             request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         }
         let mut isolation = self.store.check(connection.isolation().await)?;

@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use quorate_proto::quorate::v1::ReplicaDeclineRequest;
 
-use super::store::{Clusters, Result, Store, call};
+use super::store::{ClusterConnection, Clusters, Result, call};
 use crate::replica::{FollowReason, ReplicaCall};
 
 /// The upper 24 bits of every fence, "QRT" in ASCII. 20 bits of the target's cluster ID and 20 bits of the attempt follow.
@@ -33,18 +33,18 @@ impl EtcdFence {
         self.0 >> FIELD_BITS == EtcdFence::new(target_id, 0).0 >> FIELD_BITS
     }
 
-    pub async fn raise(self, etcd: &Store) -> Result<()> {
+    pub async fn raise(self, etcd: &ClusterConnection) -> Result<()> {
         // The read confirms that the endpoint still leads to etcd.
         etcd.revision().await?;
         alarm(etcd, AlarmAction::Activate, self.0).await.map(drop)
     }
 
-    pub async fn lift(self, etcd: &Store) -> Result<()> {
+    pub async fn lift(self, etcd: &ClusterConnection) -> Result<()> {
         alarm(etcd, AlarmAction::Deactivate, self.0).await.map(drop)
     }
 }
 
-async fn alarm(etcd: &Store, action: AlarmAction, member_id: u64) -> Result<Vec<AlarmMember>> {
+async fn alarm(etcd: &ClusterConnection, action: AlarmAction, member_id: u64) -> Result<Vec<AlarmMember>> {
     let request = AlarmRequest { action: action.into(), member_id, alarm: AlarmType::Corrupt.into() };
     let response = etcd.check(call!(etcd, MaintenanceClient::alarm, request))?;
     etcd.check_header(response.header)?;
@@ -56,7 +56,7 @@ async fn alarm(etcd: &Store, action: AlarmAction, member_id: u64) -> Result<Vec<
 pub(super) struct CorruptAlarms(Vec<u64>);
 
 impl CorruptAlarms {
-    pub async fn read(etcd: &Store) -> Result<CorruptAlarms> {
+    pub async fn read(etcd: &ClusterConnection) -> Result<CorruptAlarms> {
         let alarms = alarm(etcd, AlarmAction::Get, 0).await?.into_iter();
         Ok(CorruptAlarms(
             alarms.filter(|alarm| alarm.alarm() == AlarmType::Corrupt).map(|alarm| alarm.member_id).collect(),
@@ -90,7 +90,7 @@ pub(super) async fn fences(clusters: &Clusters) -> Result<Vec<EtcdFence>> {
     Ok(CorruptAlarms::read(&clusters.etcd).await?.fences_for(clusters.quorate.cluster_id))
 }
 
-pub(super) async fn lift_all(etcd: &Store, fences: &[EtcdFence]) -> Result<()> {
+pub(super) async fn lift_all(etcd: &ClusterConnection, fences: &[EtcdFence]) -> Result<()> {
     for fence in fences {
         fence.lift(etcd).await?;
     }
@@ -99,7 +99,7 @@ pub(super) async fn lift_all(etcd: &Store, fences: &[EtcdFence]) -> Result<()> {
 
 /// Returns the number that the next promotion must present. No earlier attempt can promote the replica afterwards, even if its
 /// request is still in flight. Fails if the replica has been promoted.
-pub(super) async fn new_cutover(quorate: &Store) -> Result<u64> {
+pub(super) async fn new_cutover(quorate: &ClusterConnection) -> Result<u64> {
     Ok(quorate.send(ReplicaCall::Decline(ReplicaDeclineRequest::default())).await?.cutover)
 }
 

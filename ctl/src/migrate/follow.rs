@@ -9,8 +9,8 @@ use super::check::{Relation, check, ensure_can_replace, not_empty};
 use super::compare::Comparison;
 use super::fence::{self, EtcdFence};
 use super::follower::EtcdFollower;
-use super::store::{Clusters, Result, Store};
-use crate::replica::{FollowReason, Progress};
+use super::store::{ClusterConnection, Clusters, Result};
+use crate::replica::{FollowReason, FollowerProgress};
 
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(3_600);
 /// A fence that is up for this long while the cluster is still a replica belongs to a migration whose machine has failed.
@@ -21,9 +21,12 @@ pub(crate) async fn follow_etcd(
     source: &ClientConfig,
     replica: &Client,
     reseed: bool,
-    progress: &Progress,
+    progress: &FollowerProgress,
 ) -> Result<()> {
-    let clusters = Clusters { etcd: Store::etcd(source).await?, quorate: Store::quorate(replica.clone()).await? };
+    let clusters = Clusters {
+        etcd: ClusterConnection::etcd(source).await?,
+        quorate: ClusterConnection::quorate(replica.clone()).await?,
+    };
     let checked = check(&clusters).await?;
     match checked.relation {
         Relation::Promoted | Relation::MovingBack => return Ok(()),
@@ -43,7 +46,7 @@ pub(crate) async fn follow_etcd(
     }
 }
 
-async fn follow(clusters: &Clusters, reseed: bool, progress: &Progress) -> Result<()> {
+async fn follow(clusters: &Clusters, reseed: bool, progress: &FollowerProgress) -> Result<()> {
     let mut follower = EtcdFollower::start(clusters, reseed, progress).await?;
     // The first comparison detects an etcd that was restored while no follower ran.
     let (mut comparison, mut compared_at) = (Comparison::new(), Instant::now());

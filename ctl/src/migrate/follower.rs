@@ -15,8 +15,8 @@ use quorate_proto::quorate::v1::{EtcdChange, EtcdUsers, ReplicaApplyRequest, Rep
 use super::compare::{Comparison, compare_keys};
 use super::feed::{ChangeFeed, Revision};
 use super::snapshot;
-use super::store::{Clusters, Result, Side};
-use crate::replica::{FollowError, FollowReason, Progress, ReplicaCall, upload_seed};
+use super::store::{ClusterKind, Clusters, Result};
+use crate::replica::{FollowError, FollowReason, FollowerProgress, ReplicaCall, upload_seed};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -30,7 +30,7 @@ pub(super) const ENDED_LEASE_TTL: i64 = 60;
 #[derive(Debug)]
 pub(super) struct EtcdFollower<'a> {
     clusters: &'a Clusters,
-    progress: &'a Progress,
+    progress: &'a FollowerProgress,
     feed: ChangeFeed,
     status: ReplicaStatus,
     /// The TTLs of the leases that the replica has.
@@ -44,7 +44,11 @@ pub(super) struct EtcdFollower<'a> {
 impl<'a> EtcdFollower<'a> {
     /// Attaches the replica, and copies etcd's data if the replica has none. With `reseed`, it also replaces the data of a replica
     /// that cannot continue.
-    pub async fn start(clusters: &'a Clusters, reseed: bool, progress: &'a Progress) -> Result<EtcdFollower<'a>> {
+    pub async fn start(
+        clusters: &'a Clusters,
+        reseed: bool,
+        progress: &'a FollowerProgress,
+    ) -> Result<EtcdFollower<'a>> {
         let Clusters { etcd, quorate } = clusters;
         let (source, before) = (etcd.as_source(), quorate.status().await?);
         let replaces_source = reseed && before.role() == Role::Replica && before.source != Some(source);
@@ -125,7 +129,7 @@ impl<'a> EtcdFollower<'a> {
         let count = keys.len();
         let result = match compare_keys(self.clusters, self.revision(), keys).await {
             Err(error) if error.reason == FollowReason::LogGap => {
-                Err(Side::Etcd.unavailable("a compaction interrupted the comparison"))
+                Err(ClusterKind::Etcd.unavailable("a compaction interrupted the comparison"))
             }
             result => result,
         };
@@ -143,7 +147,7 @@ impl<'a> EtcdFollower<'a> {
         // A lease that still has keys is kept, so the replica's own list is the proof.
         let (etcd_leases, (_, leases)) = tokio::try_join!(etcd.lease_ids(), quorate.status_with_leases())?;
         match etcd_leases.iter().find(|id| !leases.contains_key(id)) {
-            Some(id) => Err(Side::Quorate.unavailable(format_args!("lease {id:x} has not been copied"))),
+            Some(id) => Err(ClusterKind::Quorate.unavailable(format_args!("lease {id:x} has not been copied"))),
             None => Ok(self.revision()),
         }
     }
@@ -185,7 +189,7 @@ impl<'a> EtcdFollower<'a> {
             // Another follower may have applied some of the revisions.
             batch.retain(|revision| revision.number > self.status.revision);
             if batch.first().is_some_and(|first| first.number != self.status.revision + 1) {
-                return Err(Side::Quorate.unavailable("another follower has replaced the replica's data"));
+                return Err(ClusterKind::Quorate.unavailable("another follower has replaced the replica's data"));
             }
             if let Some(large) = batch.iter().find(|revision| revision.size_bytes() > REVISION_BYTES_MAX) {
                 let problem = format!("revision {} of etcd changes too many keys to be copied by itself", large.number);
@@ -277,10 +281,14 @@ impl<'a> EtcdFollower<'a> {
 /// Explains why a replica did not accept changes. Returns `None` if another follower was merely faster.
 fn refusal(status: &ReplicaStatus, has_moved: bool) -> Option<FollowError> {
     match (status.role(), status.halt()) {
-        (Role::Primary | Role::Fenced, _) => Some(Side::Quorate.unavailable("the cluster is no longer a replica")),
+        (Role::Primary | Role::Fenced, _) => {
+            Some(ClusterKind::Quorate.unavailable("the cluster is no longer a replica"))
+        }
         (_, Halt::Diverged) => Some(FollowReason::Diverged.error(&status.problem)),
         _ if has_moved && status.position.is_some() => None,
         (_, Halt::Gap) => Some(FollowReason::LogGap.error(&status.problem)),
-        _ => Some(Side::Quorate.unavailable(format_args!("the replica refused the changes. {}", status.problem))),
+        _ => {
+            Some(ClusterKind::Quorate.unavailable(format_args!("the replica refused the changes. {}", status.problem)))
+        }
     }
 }

@@ -17,12 +17,12 @@ use super::compare::Comparison;
 use super::fence::{self, CorruptAlarms, EtcdFence};
 use super::follower::EtcdFollower;
 use super::guard::Guard;
-use super::recovery::{REPLAY_LEASE, Step, settle_promotion};
+use super::recovery::{MigrationStep, REPLAY_LEASE, settle_promotion};
 use super::renewals::RenewalMonitor;
-use super::store::{Side, call};
+use super::store::{ClusterKind, call};
 use super::switch::switch_clients;
-use super::{Migration, ProgressNotes, Report, store};
-use crate::replica::{FollowReason, Progress, ReplicaCall};
+use super::{Migration, MigrationResult, ProgressNotes, store};
+use crate::replica::{FollowReason, FollowerProgress, ReplicaCall};
 
 const COPY_ATTEMPTS: usize = 5;
 /// etcd is fenced once a round of comparison has at most this many keys, or after [`ROUNDS_MAX`] rounds.
@@ -42,11 +42,11 @@ fn megabytes(bytes: i64) -> String {
 }
 
 impl Migration {
-    pub async fn check(&self) -> Result<Report> {
+    pub async fn check(&self) -> Result<MigrationResult> {
         let checked = check(&self.clusters).await?;
         self.ensure_can_copy(&checked).await?;
         let Checked { etcd_version, etcd_bytes, .. } = checked;
-        Ok(Report {
+        Ok(MigrationResult {
             text: format!("etcd {etcd_version} with {} of data can be migrated.", megabytes(etcd_bytes)),
             fields: json!({"etcd_version": etcd_version, "etcd_bytes": etcd_bytes}),
         })
@@ -89,7 +89,7 @@ impl Migration {
         Ok(())
     }
 
-    pub async fn move_forward(&self, guard: &mut Guard) -> Result<Report> {
+    pub async fn move_forward(&self, guard: &mut Guard) -> Result<MigrationResult> {
         let clusters = &self.clusters;
         let checked = check(clusters).await?;
         let (mut report, mut monitor);
@@ -100,12 +100,12 @@ impl Migration {
                     is_replayed,
                     "Quorate has taken over from this etcd, but etcd is not fenced: stop etcd, or run `migrate sync` to compare the clusters"
                 );
-                return Ok(Report::new("Quorate is already the primary, and etcd is being kept in step."));
+                return Ok(MigrationResult::new("Quorate is already the primary, and etcd is being kept in step."));
             }
             guard.has_moved = true;
             monitor = RenewalMonitor::start(clusters, self.sync);
-            switch_clients(self.switch_command.as_deref(), Side::Quorate).await?;
-            report = Report::new("Quorate is already the primary.");
+            switch_clients(self.switch_command.as_deref(), ClusterKind::Quorate).await?;
+            report = MigrationResult::new("Quorate is already the primary.");
         } else {
             if checked.relation == Relation::Following && fence::cancel_cutovers(clusters).await? {
                 note("lifted the fence that an earlier attempt had left on etcd");
@@ -114,7 +114,7 @@ impl Migration {
             note(&format!("copying {} from etcd {}", megabytes(checked.etcd_bytes), checked.etcd_version));
             let Promotion { revision, paused_at, auth_version } = Box::pin(self.copy_and_promote(guard)).await?;
             monitor = RenewalMonitor::start(clusters, self.sync);
-            report = self.complete(guard, Side::Quorate, revision, paused_at).await?;
+            report = self.complete(guard, ClusterKind::Quorate, revision, paused_at).await?;
             // The fence does not stop changes of users. The switch command may have stopped etcd.
             if clusters
                 .etcd
@@ -141,7 +141,7 @@ impl Migration {
     }
 
     async fn copy_and_promote(&self, guard: &mut Guard) -> Result<Promotion> {
-        let (clusters, progress) = (&self.clusters, Progress::new(Duration::ZERO));
+        let (clusters, progress) = (&self.clusters, FollowerProgress::new(Duration::ZERO));
         let mut attempt = 1;
         let mut follower = loop {
             let error = match self.copy(&progress).await {
@@ -168,7 +168,7 @@ impl Migration {
         }
 
         let cutover = fence::new_cutover(&clusters.quorate).await?;
-        guard.announce(Step::Fencing(cutover)).await?;
+        guard.announce(MigrationStep::Fencing(cutover)).await?;
         let (own, paused_at) = (EtcdFence::new(clusters.quorate.cluster_id, cutover), Instant::now());
         let drain = async {
             own.raise(&clusters.etcd).await?;
@@ -177,7 +177,7 @@ impl Migration {
             follower.finish().await
         };
         let revision = timeout(self.max_pause, drain).await.map_err(|_| self.pause_exceeded())??;
-        guard.announce(Step::Promoting(cutover)).await?;
+        guard.announce(MigrationStep::Promoting(cutover)).await?;
         let promote = ReplicaPromoteRequest { proof: Some(Proof::EtcdRevision(revision)), cutover };
         if let Err(error) = clusters.quorate.with_timeout(self.max_pause).send(ReplicaCall::Promote(promote)).await
             && settle_promotion(clusters, cutover).await?.is_none()
@@ -188,7 +188,7 @@ impl Migration {
     }
 
     /// Copies etcd, and compares every key while etcd serves.
-    async fn copy<'a>(&'a self, progress: &'a Progress) -> store::Result<EtcdFollower<'a>> {
+    async fn copy<'a>(&'a self, progress: &'a FollowerProgress) -> store::Result<EtcdFollower<'a>> {
         let mut follower = EtcdFollower::start(&self.clusters, self.reseed, progress).await?;
         note(&format!("following etcd from revision {}", progress.status().revision.max(follower.revision())));
         follower.step().await?;

@@ -14,7 +14,7 @@ use tokio::process::{Child, ChildStdin, Command};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
-use super::recovery::{Recovered, Step, Unfinished, settle_demotion, settle_promotion};
+use super::recovery::{MigrationStep, Recovered, Unfinished, settle_demotion, settle_promotion};
 use super::store::Clusters;
 use super::switch::{GUARD_VARIABLE, SwitchFailed};
 
@@ -59,7 +59,7 @@ impl Guard {
         Ok(())
     }
 
-    pub async fn announce(&mut self, step: Step) -> Result<()> {
+    pub async fn announce(&mut self, step: MigrationStep) -> Result<()> {
         self.send(Unfinished { step, ..self.unfinished }).await
     }
 
@@ -96,9 +96,11 @@ pub(super) async fn serve(clusters: &Clusters, switch_command: Option<&str>, max
             Ok(_) => break,
             // The migration may wake up, so only actions that Quorate's log orders against its commit are safe.
             Err(_) => match unfinished.step {
-                Step::Idle => {}
-                Step::Fencing(cutover) | Step::Promoting(cutover) => drop(settle_promotion(clusters, cutover).await),
-                Step::Demoting => drop(settle_demotion(clusters).await),
+                MigrationStep::Idle => {}
+                MigrationStep::Fencing(cutover) | MigrationStep::Promoting(cutover) => {
+                    drop(settle_promotion(clusters, cutover).await)
+                }
+                MigrationStep::Demoting => drop(settle_demotion(clusters).await),
             },
         }
     }

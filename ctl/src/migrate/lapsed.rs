@@ -11,18 +11,18 @@ use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{MemberListRequest, MoveLeaderRequest};
 
-use super::store::{Store, call};
+use super::store::{ClusterConnection, call};
 
 /// A renewal of an expired lease never returns.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) async fn revive_leases(etcd: &Store, config: &ClientConfig) -> Result<()> {
+pub(super) async fn revive_leases(etcd: &ClusterConnection, config: &ClientConfig) -> Result<()> {
     if lapsed_lease(etcd).await?.is_none() {
         return Ok(());
     }
     for url in config.urls()? {
         // A member that is down is not the leader.
-        if let Ok(member) = Store::etcd(&ClientConfig { endpoints: vec![url], ..config.clone() }).await
+        if let Ok(member) = ClusterConnection::etcd(&ClientConfig { endpoints: vec![url], ..config.clone() }).await
             && member.cluster_id == etcd.cluster_id
             && resign(&member).await?
         {
@@ -38,7 +38,7 @@ pub(super) async fn revive_leases(etcd: &Store, config: &ClientConfig) -> Result
 }
 
 /// Returns a lease that has keys and can no longer be renewed.
-async fn lapsed_lease(etcd: &Store) -> Result<Option<i64>> {
+async fn lapsed_lease(etcd: &ClusterConnection) -> Result<Option<i64>> {
     let leases = etcd.leases(etcd.lease_ids().await?.into_iter().collect()).await?;
     for (id, _) in leases.into_iter().filter(|(_, lease)| lease.ttl <= 0) {
         let has_keys = etcd.lease(id, true).await?.is_some_and(|lease| !lease.keys.is_empty());
@@ -50,7 +50,7 @@ async fn lapsed_lease(etcd: &Store) -> Result<Option<i64>> {
 }
 
 /// If this member is the leader and there is another voter, transfers the leadership and returns true.
-async fn resign(member: &Store) -> Result<bool> {
+async fn resign(member: &ClusterConnection) -> Result<bool> {
     let status = member.member_status().await?;
     if status.header.unwrap_or_default().member_id != status.leader {
         return Ok(false);

@@ -39,14 +39,14 @@ use tokio::signal::unix::{SignalKind, signal};
 
 pub(crate) use self::follow::follow_etcd;
 use self::guard::Guard;
-use self::recovery::{Recovered, Step, Unfinished};
+use self::recovery::{MigrationStep, Recovered, Unfinished};
 use self::renewals::RenewalMonitor;
-use self::store::{Clusters, Side, Store};
+use self::store::{ClusterConnection, ClusterKind, Clusters};
 use self::switch::{SwitchFailed, switch_clients};
 use crate::OutputFormat;
 use crate::cli::{EXIT_APPLIED, EXIT_UNKNOWN};
 use crate::invocation::Invocation;
-use crate::replica::{FollowError, SourceArgs, replica_config};
+use crate::replica::{FollowError, ReplicaSourceArgs, replica_config};
 use crate::usage::UsageError;
 
 const HELP: &str = "\
@@ -99,7 +99,7 @@ pub struct MigrateArgs {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    source: SourceArgs,
+    source: ReplicaSourceArgs,
 }
 
 impl MigrateArgs {
@@ -122,14 +122,14 @@ impl MigrateArgs {
         self.validate()?;
         let etcd_config = self.source.config()?;
         let quorate_config = replica_config(&invocation.connection, Some(&etcd_config))?;
-        let etcd = Store::etcd(&etcd_config).await.map_err(|error| anyhow!(error.message))?;
+        let etcd = ClusterConnection::etcd(&etcd_config).await.map_err(|error| anyhow!(error.message))?;
         if self.force {
-            Report::new(recovery::force_open(&etcd).await?).print(invocation.format)?;
+            MigrationResult::new(recovery::force_open(&etcd).await?).print(invocation.format)?;
             return Ok(ExitCode::SUCCESS);
         }
         let quorate = async {
             let client = Box::pin(Client::connect(quorate_config)).await;
-            Store::quorate(client.map_err(|error| Side::Quorate.error(&error))?).await
+            ClusterConnection::quorate(client.map_err(|error| ClusterKind::Quorate.error(&error))?).await
         };
         let quorate = quorate.await.map_err(|error| anyhow!(error.message))?;
         let MigrateArgs { action, switch_command, sync, max_pause, drain_timeout, reseed, leave_registers, .. } = self;
@@ -154,14 +154,14 @@ impl MigrateArgs {
 
 /// The result of an action.
 #[derive(Debug)]
-struct Report {
+struct MigrationResult {
     text: String,
     fields: Value,
 }
 
-impl Report {
-    fn new(text: impl Into<String>) -> Report {
-        Report { text: text.into(), fields: json!({}) }
+impl MigrationResult {
+    fn new(text: impl Into<String>) -> MigrationResult {
+        MigrationResult { text: text.into(), fields: json!({}) }
     }
 
     fn print(&self, format: OutputFormat) -> Result<()> {
@@ -223,7 +223,7 @@ impl Migration {
                 Some(MigrateAction::Check) => Box::pin(self.check()).await,
                 Some(MigrateAction::Sync) => Box::pin(self.keep_in_step(&mut guard, None, false)).await,
                 Some(MigrateAction::Back) => Box::pin(self.move_back(&mut guard)).await,
-                Some(MigrateAction::Abort) => Box::pin(recovery::abort(&self.clusters)).await.map(Report::new),
+                Some(MigrateAction::Abort) => Box::pin(recovery::abort(&self.clusters)).await.map(MigrationResult::new),
             }
         };
         let error = tokio::select! {
@@ -251,9 +251,9 @@ impl Migration {
         }
         // An interruption is the normal end of a replay.
         let is_replay =
-            unfinished.step == Step::Idle && (unfinished.is_replaying || action == Some(MigrateAction::Sync));
+            unfinished.step == MigrationStep::Idle && (unfinished.is_replaying || action == Some(MigrateAction::Sync));
         if error.is::<Interrupted>() && is_replay && status != EXIT_UNKNOWN {
-            return Report::new(format!("Stopped. {outcome}").trim_end())
+            return MigrationResult::new(format!("Stopped. {outcome}").trim_end())
                 .print(self.format)
                 .map(|()| ExitCode::SUCCESS);
         }
@@ -277,7 +277,13 @@ impl Migration {
     }
 
     /// Switches the clients after a commit, and reports the pause.
-    async fn complete(&self, guard: &mut Guard, to: Side, revision: i64, paused_at: Instant) -> Result<Report> {
+    async fn complete(
+        &self,
+        guard: &mut Guard,
+        to: ClusterKind,
+        revision: i64,
+        paused_at: Instant,
+    ) -> Result<MigrationResult> {
         let committed_ms = paused_at.elapsed().as_millis();
         guard.has_moved = true;
         note(&format!("{to} accepts writes from revision {}, after a pause of {committed_ms} ms", revision + 1));
@@ -286,7 +292,7 @@ impl Migration {
         switched?;
         let pause_ms = paused_at.elapsed().as_millis();
         let included = if self.switch_command.is_some() { "including" } else { "without" };
-        Ok(Report {
+        Ok(MigrationResult {
             text: format!(
                 "Moved to {to} at revision {revision}. Writes were paused for {pause_ms} ms, {included} the switch of clients."
             ),
@@ -331,10 +337,13 @@ mod tests {
     fn the_exit_status_tells_which_cluster_accepts_writes() {
         let status =
             |step, recovered, has_moved| ending(Unfinished { step, is_replaying: false }, recovered, has_moved).0;
-        assert_eq!(status(Step::Idle, Ok(Recovered::Undone), false), 1);
-        assert_eq!(status(Step::Fencing(3), Ok(Recovered::Undone), false), 1);
-        assert_eq!(status(Step::Promoting(3), Err(anyhow!("no leader")), false), EXIT_UNKNOWN);
-        assert_eq!(status(Step::Promoting(3), Ok(Recovered::Completed(Side::Quorate)), false), EXIT_APPLIED);
-        assert_eq!(status(Step::Idle, Ok(Recovered::Undone), true), EXIT_APPLIED);
+        assert_eq!(status(MigrationStep::Idle, Ok(Recovered::Undone), false), 1);
+        assert_eq!(status(MigrationStep::Fencing(3), Ok(Recovered::Undone), false), 1);
+        assert_eq!(status(MigrationStep::Promoting(3), Err(anyhow!("no leader")), false), EXIT_UNKNOWN);
+        assert_eq!(
+            status(MigrationStep::Promoting(3), Ok(Recovered::Completed(ClusterKind::Quorate)), false),
+            EXIT_APPLIED
+        );
+        assert_eq!(status(MigrationStep::Idle, Ok(Recovered::Undone), true), EXIT_APPLIED);
     }
 }

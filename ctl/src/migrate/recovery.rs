@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::check::{Relation, relation};
 use super::fence::{self, CorruptAlarms, EtcdFence};
-use super::store::{Clusters, Side, Store, call};
+use super::store::{ClusterConnection, ClusterKind, Clusters, call};
 use super::switch::switch_clients;
 use crate::replica::ReplicaCall;
 
@@ -25,7 +25,7 @@ const IN_FLIGHT: Duration = Duration::from_secs(2);
 
 /// The step that a process has announced. The step may or may not have taken effect.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-pub(super) enum Step {
+pub(super) enum MigrationStep {
     #[default]
     Idle,
     /// Fencing etcd for this cutover. No promotion has been requested.
@@ -37,7 +37,7 @@ pub(super) enum Step {
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub(super) struct Unfinished {
-    pub step: Step,
+    pub step: MigrationStep,
     /// The process keeps etcd in step, so etcd is not fenced.
     pub is_replaying: bool,
 }
@@ -48,7 +48,7 @@ pub(super) enum Recovered {
     /// The clients' cluster serves as before.
     Undone,
     /// The move had been committed, and the clients have been switched to this side.
-    Completed(Side),
+    Completed(ClusterKind),
 }
 
 impl Unfinished {
@@ -56,13 +56,15 @@ impl Unfinished {
     pub async fn recover(self, clusters: &Clusters, switch_command: Option<&str>) -> Result<Recovered> {
         let Clusters { etcd, quorate } = clusters;
         let primary = match self.step {
-            Step::Idle => None,
+            MigrationStep::Idle => None,
             // Quorate is not needed here, so its failure cannot keep etcd fenced.
-            Step::Fencing(cutover) => EtcdFence::new(quorate.cluster_id, cutover).lift(etcd).await.map(|()| None)?,
-            Step::Promoting(cutover) => settle_promotion(clusters, cutover).await?,
-            Step::Demoting => settle_demotion(clusters).await?,
+            MigrationStep::Fencing(cutover) => {
+                EtcdFence::new(quorate.cluster_id, cutover).lift(etcd).await.map(|()| None)?
+            }
+            MigrationStep::Promoting(cutover) => settle_promotion(clusters, cutover).await?,
+            MigrationStep::Demoting => settle_demotion(clusters).await?,
         };
-        if self.is_replaying && primary != Some(Side::Etcd) {
+        if self.is_replaying && primary != Some(ClusterKind::Etcd) {
             stop_replaying(clusters).await?;
         }
         let Some(side) = primary else { return Ok(Recovered::Undone) };
@@ -73,9 +75,9 @@ impl Unfinished {
     /// Undoes the step again after a while, because its fence or demotion may have been in flight during the first recovery.
     pub async fn undo_late_request(self, clusters: &Clusters) -> Result<()> {
         let fence = match self.step {
-            Step::Idle | Step::Promoting(_) => return Ok(()),
-            Step::Fencing(cutover) => Some(EtcdFence::new(clusters.quorate.cluster_id, cutover)),
-            Step::Demoting => None,
+            MigrationStep::Idle | MigrationStep::Promoting(_) => return Ok(()),
+            MigrationStep::Fencing(cutover) => Some(EtcdFence::new(clusters.quorate.cluster_id, cutover)),
+            MigrationStep::Demoting => None,
         };
         tokio::time::sleep(IN_FLIGHT).await;
         match fence {
@@ -86,11 +88,11 @@ impl Unfinished {
 
     pub fn describe(self, recovered: Recovered) -> &'static str {
         match (recovered, self.step) {
-            (Recovered::Completed(Side::Etcd), _) => "etcd is the primary.",
-            (Recovered::Completed(Side::Quorate), _) => {
+            (Recovered::Completed(ClusterKind::Etcd), _) => "etcd is the primary.",
+            (Recovered::Completed(ClusterKind::Quorate), _) => {
                 "Quorate is the primary, and etcd is fenced. Run the command again to check for clients that are left on etcd."
             }
-            (Recovered::Undone, Step::Fencing(_) | Step::Promoting(_)) => {
+            (Recovered::Undone, MigrationStep::Fencing(_) | MigrationStep::Promoting(_)) => {
                 "The fence is lifted, and etcd serves as before."
             }
             (Recovered::Undone, _) if self.is_replaying => {
@@ -102,7 +104,7 @@ impl Unfinished {
 }
 
 /// Returns the new primary if the promotion took effect. Otherwise makes sure that it never will, and lifts the fence.
-pub(super) async fn settle_promotion(clusters: &Clusters, cutover: u64) -> Result<Option<Side>> {
+pub(super) async fn settle_promotion(clusters: &Clusters, cutover: u64) -> Result<Option<ClusterKind>> {
     let Clusters { etcd, quorate } = clusters;
     let mut status = quorate.status().await?;
     if relation(&status, etcd.cluster_id) == Relation::Following && status.cutover == cutover {
@@ -114,14 +116,14 @@ pub(super) async fn settle_promotion(clusters: &Clusters, cutover: u64) -> Resul
         }
     }
     match relation(&status, etcd.cluster_id) {
-        Relation::Promoted => Ok(Some(Side::Quorate)),
+        Relation::Promoted => Ok(Some(ClusterKind::Quorate)),
         Relation::Following => Ok(EtcdFence::new(quorate.cluster_id, cutover).lift(etcd).await.map(|()| None)?),
         _ => bail!("another command has changed the role of the Quorate cluster to {:?}", status.role()),
     }
 }
 
 /// Returns the new primary if Quorate has been attached to etcd. Otherwise makes Quorate the primary again.
-pub(super) async fn settle_demotion(clusters: &Clusters) -> Result<Option<Side>> {
+pub(super) async fn settle_demotion(clusters: &Clusters) -> Result<Option<ClusterKind>> {
     let Clusters { etcd, quorate } = clusters;
     let related = |status: &ReplicaStatus| relation(status, etcd.cluster_id);
     let mut status = quorate.status().await?;
@@ -137,10 +139,10 @@ pub(super) async fn settle_demotion(clusters: &Clusters) -> Result<Option<Side>>
         return Ok(None);
     }
     open_etcd(clusters).await?;
-    Ok(Some(Side::Etcd))
+    Ok(Some(ClusterKind::Etcd))
 }
 
-pub(super) async fn release_replay_lease(etcd: &Store) -> super::store::Result<()> {
+pub(super) async fn release_replay_lease(etcd: &ClusterConnection) -> super::store::Result<()> {
     match call!(etcd, LeaseClient::lease_revoke, LeaseRevokeRequest { id: REPLAY_LEASE }) {
         Err(error) if error.reason() == quorate_client::Reason::LeaseNotFound => Ok(()),
         result => etcd.check(result).map(drop),
@@ -201,7 +203,7 @@ pub(super) async fn abort(clusters: &Clusters) -> Result<&'static str> {
 }
 
 /// `migrate abort --force`, for a Quorate cluster that is lost.
-pub(super) async fn force_open(etcd: &Store) -> Result<String> {
+pub(super) async fn force_open(etcd: &ClusterConnection) -> Result<String> {
     let fences = CorruptAlarms::read(etcd).await?.fences();
     fence::lift_all(etcd, &fences).await?;
     let (revision, done) =

@@ -15,16 +15,16 @@ use quorate_state::{KeyValue, Machine};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::store::{Result, Side, Store, call};
+use super::store::{ClusterConnection, ClusterKind, Result, call};
 use crate::replica::{FollowError, FollowReason};
 
-fn unreadable(side: Side, error: impl Into<anyhow::Error>) -> FollowError {
+fn unreadable(side: ClusterKind, error: impl Into<anyhow::Error>) -> FollowError {
     FollowReason::Failed.error(format!("cannot use the snapshot of {side}: {:#}", error.into()))
 }
 
 /// The file has no name, so a killed process leaves no data behind. Call this after a linearizable read, which brings the member
 /// up to date.
-async fn download(store: &Store) -> Result<BackupFile> {
+async fn download(store: &ClusterConnection) -> Result<BackupFile> {
     let side = store.side;
     let unwritable = |error: std::io::Error| {
         let directory = std::env::temp_dir();
@@ -44,7 +44,7 @@ async fn download(store: &Store) -> Result<BackupFile> {
 }
 
 /// Reads the users and roles. It downloads a snapshot only if there are any.
-pub(super) async fn users(store: &Store) -> Result<AuthImage> {
+pub(super) async fn users(store: &ClusterConnection) -> Result<AuthImage> {
     let users = store.check(call!(store, AuthClient::user_list, AuthUserListRequest {}))?.users;
     let roles = store.check(call!(store, AuthClient::role_list, AuthRoleListRequest {}))?.roles;
     if users.is_empty() && roles.is_empty() {
@@ -54,13 +54,13 @@ pub(super) async fn users(store: &Store) -> Result<AuthImage> {
 }
 
 /// Returns etcd's state, with all versions that it retains, as the chunks of a checkpoint.
-pub(super) async fn checkpoint(etcd: &Store) -> Result<impl Iterator<Item = Bytes> + Send + use<>> {
+pub(super) async fn checkpoint(etcd: &ClusterConnection) -> Result<impl Iterator<Item = Bytes> + Send + use<>> {
     // The version is read first, so that a change during the download causes another read of the users.
     let auth_revision = etcd.auth_version().await?;
     let file = download(etcd).await?;
     let convert = move || Ok::<_, anyhow::Error>(Machine::from_etcd(history(&file, auth_revision)?)?);
-    let machine = spawn_blocking(convert).await.map_err(|error| unreadable(Side::Etcd, error))?;
-    Ok(machine.map_err(|error| unreadable(Side::Etcd, error))?.view().snapshot_chunks(b""))
+    let machine = spawn_blocking(convert).await.map_err(|error| unreadable(ClusterKind::Etcd, error))?;
+    Ok(machine.map_err(|error| unreadable(ClusterKind::Etcd, error))?.view().snapshot_chunks(b""))
 }
 
 fn history(file: &BackupFile, auth_revision: u64) -> Result<EtcdHistory, BackupError> {

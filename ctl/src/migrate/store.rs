@@ -26,7 +26,7 @@ pub(super) const ZERO: Bytes = Bytes::from_static(b"\0");
 /// The number of small calls in flight at once.
 pub(super) const CONCURRENT_CALLS: usize = 32;
 
-/// Calls a method of a generated stub on a [`Store`]. The call is retried after transient errors, so it must be safe to repeat.
+/// Calls a method of a generated stub on a [`ClusterConnection`]. The call is retried after transient errors, so it must be safe to repeat.
 macro_rules! call {
     ($store:expr, $stub:ident::$method:ident, $request:expr) => {{
         let (store, request) = (&$store, $request);
@@ -40,30 +40,30 @@ macro_rules! call {
 pub(super) use call;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Side {
+pub(super) enum ClusterKind {
     Etcd,
     Quorate,
 }
 
-impl fmt::Display for Side {
+impl fmt::Display for ClusterKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if *self == Side::Etcd { "etcd" } else { "Quorate" })
+        f.write_str(if *self == ClusterKind::Etcd { "etcd" } else { "Quorate" })
     }
 }
 
-impl Side {
+impl ClusterKind {
     pub fn error(self, error: &quorate_client::Error) -> FollowError {
         let reason = match self {
             _ if error.reason() == Reason::Compacted => FollowReason::LogGap,
-            Side::Etcd => FollowError::of_source(error).reason,
-            Side::Quorate => FollowError::of_replica(error).reason,
+            ClusterKind::Etcd => FollowError::of_source(error).reason,
+            ClusterKind::Quorate => FollowError::of_replica(error).reason,
         };
         let remedy = match (self, reason) {
-            (Side::Etcd, FollowReason::AccessDenied) => "; use the credentials of a user with etcd's root role",
-            (Side::Quorate, FollowReason::AccessDenied) => {
+            (ClusterKind::Etcd, FollowReason::AccessDenied) => "; use the credentials of a user with etcd's root role",
+            (ClusterKind::Quorate, FollowReason::AccessDenied) => {
                 "; use a user with the root role. Once the data is copied, Quorate has etcd's users and passwords"
             }
-            (Side::Quorate, FollowReason::Unsupported) => {
+            (ClusterKind::Quorate, FollowReason::Unsupported) => {
                 "; --endpoints must name a Quorate cluster at version 0.4 or later, and --source-endpoints must name etcd"
             }
             _ => "",
@@ -74,38 +74,44 @@ impl Side {
     /// An error that a later attempt may not meet.
     pub fn unavailable(self, message: impl fmt::Display) -> FollowError {
         let reason =
-            if self == Side::Etcd { FollowReason::SourceUnavailable } else { FollowReason::ReplicaUnavailable };
+            if self == ClusterKind::Etcd { FollowReason::SourceUnavailable } else { FollowReason::ReplicaUnavailable };
         reason.error(format!("{self}: {message}"))
     }
 }
 
 /// A connection to the etcd cluster or to the Quorate cluster.
 #[derive(Clone, Debug)]
-pub(super) struct Store {
+pub(super) struct ClusterConnection {
     pub client: Client,
-    pub side: Side,
+    pub side: ClusterKind,
     pub cluster_id: u64,
     /// The configured endpoints, for messages.
     pub name: String,
 }
 
-impl Store {
-    pub async fn etcd(config: &ClientConfig) -> Result<Store> {
-        let client = Box::pin(Client::connect(config.clone())).await.map_err(|error| Side::Etcd.error(&error))?;
-        let mut store =
-            Store { client, side: Side::Etcd, cluster_id: 0, name: config.urls().unwrap_or_default().join(",") };
+impl ClusterConnection {
+    pub async fn etcd(config: &ClientConfig) -> Result<ClusterConnection> {
+        let client =
+            Box::pin(Client::connect(config.clone())).await.map_err(|error| ClusterKind::Etcd.error(&error))?;
+        let mut store = ClusterConnection {
+            client,
+            side: ClusterKind::Etcd,
+            cluster_id: 0,
+            name: config.urls().unwrap_or_default().join(","),
+        };
         store.cluster_id = store.member_status().await?.header.unwrap_or_default().cluster_id;
         Ok(store)
     }
 
-    pub async fn quorate(client: Client) -> Result<Store> {
-        let mut store = Store { client, side: Side::Quorate, cluster_id: 0, name: "the target".to_owned() };
+    pub async fn quorate(client: Client) -> Result<ClusterConnection> {
+        let mut store =
+            ClusterConnection { client, side: ClusterKind::Quorate, cluster_id: 0, name: "the target".to_owned() };
         store.cluster_id = store.status().await?.cluster_id;
         Ok(store)
     }
 
-    pub fn with_timeout(&self, timeout: Duration) -> Store {
-        Store { client: self.client.with_timeout(timeout), ..self.clone() }
+    pub fn with_timeout(&self, timeout: Duration) -> ClusterConnection {
+        ClusterConnection { client: self.client.with_timeout(timeout), ..self.clone() }
     }
 
     /// Converts the error of a call to this cluster.
@@ -137,10 +143,10 @@ impl Store {
 
     /// Reads at a fixed revision. Quorate is read locally, because a replica refuses linearizable reads.
     pub async fn range_at(&self, revision: i64, request: RangeRequest) -> Result<RangeResponse> {
-        let request = RangeRequest { revision, serializable: self.side == Side::Quorate, ..request };
+        let request = RangeRequest { revision, serializable: self.side == ClusterKind::Quorate, ..request };
         let result = match self.side {
-            Side::Etcd => self.client.range(request).await,
-            Side::Quorate => self.client.with_consistency(Consistency::Eventual).range(request).await,
+            ClusterKind::Etcd => self.client.range(request).await,
+            ClusterKind::Quorate => self.client.with_consistency(Consistency::Eventual).range(request).await,
         };
         match result {
             Err(error) if error.status().code() == Code::OutOfRange && error.reason() != Reason::Compacted => {
@@ -180,7 +186,7 @@ impl Store {
         Ok((response.granted_ttl > 0).then_some(response))
     }
 
-    /// Like [`Store::lease`] for several leases. Revoked leases are omitted.
+    /// Like [`ClusterConnection::lease`] for several leases. Revoked leases are omitted.
     pub async fn leases(&self, ids: Vec<i64>) -> Result<BTreeMap<i64, LeaseTimeToLiveResponse>> {
         let calls = stream::iter(ids).map(|id| self.lease(id, false)).buffer_unordered(CONCURRENT_CALLS);
         let found: Vec<_> = calls.try_collect().await?;
@@ -240,6 +246,6 @@ impl Store {
 /// Both clusters of a migration.
 #[derive(Clone, Debug)]
 pub(super) struct Clusters {
-    pub etcd: Store,
-    pub quorate: Store,
+    pub etcd: ClusterConnection,
+    pub quorate: ClusterConnection,
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::store::Side;
+use super::store::ClusterKind;
 
 /// Set for the guard process. A switch command that calls `quoratectl` must not inherit it.
 pub(super) const GUARD_VARIABLE: &str = "QUORATE_MIGRATE_GUARD";
@@ -19,12 +19,12 @@ const TIME_LIMIT: Duration = Duration::from_secs(120);
     "{to} is the primary, but --switch-command failed: {cause:#}. Point the clients at {to}, or run the command again"
 )]
 pub(super) struct SwitchFailed {
-    to: Side,
+    to: ClusterKind,
     cause: anyhow::Error,
 }
 
 /// Without a command, asks the user to switch the clients.
-pub(super) async fn switch_clients(command: Option<&str>, to: Side) -> Result<(), SwitchFailed> {
+pub(super) async fn switch_clients(command: Option<&str>, to: ClusterKind) -> Result<(), SwitchFailed> {
     let Some(command) = command else {
         quorate_process::note(&format!(
             "Point the clients at {to} now, and close their connections to the other cluster."

@@ -24,7 +24,7 @@ use super::follower::ENDED_LEASE_TTL;
 use super::guard::Guard;
 use super::recovery::{REPLAY_LEASE, release_replay_lease};
 use super::renewals::RenewalMonitor;
-use super::store::{Side, Store, call};
+use super::store::{ClusterConnection, ClusterKind, call};
 use super::{Migration, fence, lapsed, replay, snapshot, users};
 use crate::replica::FollowReason;
 
@@ -230,7 +230,7 @@ impl<'a> EtcdSync<'a> {
             let response = match call!(etcd, KvClient::txn, replay::transaction(&revision, span)) {
                 Err(error) if error.reason() == Reason::LeaseNotFound => {
                     self.etcd_leases.clear();
-                    return Err(Side::Etcd.unavailable(error).into());
+                    return Err(ClusterKind::Etcd.unavailable(error).into());
                 }
                 Err(error) if !error.is_transient() && error.reason() != Reason::Unauthenticated => {
                     bail!(
@@ -324,7 +324,7 @@ fn lease_changes(present: &BTreeSet<i64>, wanted: &BTreeMap<i64, i64>) -> (Vec<(
 }
 
 /// Returns false if the lease exists.
-async fn grant(etcd: &Store, id: i64, ttl: i64) -> Result<bool> {
+async fn grant(etcd: &ClusterConnection, id: i64, ttl: i64) -> Result<bool> {
     match call!(etcd, LeaseClient::lease_grant, LeaseGrantRequest { id, ttl }) {
         Err(error) if error.status().code() == Code::FailedPrecondition && error.reason() == Reason::Other => Ok(false),
         result => Ok(etcd.check(result).map(|_| true)?),

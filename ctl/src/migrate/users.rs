@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_state::auth::{AuthCommand, AuthImage, PasswordHash};
 
-use super::store::{Result, Store, call};
+use super::store::{ClusterConnection, Result, call};
 
 /// The commands that turn `from` into `to`. Users lose roles and get new passwords last, so that the caller stays logged in for as
 /// long as possible.
@@ -62,13 +62,13 @@ fn text(name: &Bytes) -> String {
     String::from_utf8_lossy(name).into_owned()
 }
 
-async fn set_password(etcd: &Store, user: &Bytes, hash: PasswordHash) -> Result<()> {
+async fn set_password(etcd: &ClusterConnection, user: &Bytes, hash: PasswordHash) -> Result<()> {
     let hashed_password = base64::engine::general_purpose::STANDARD.encode(hash.0);
     let request = pb::AuthUserChangePasswordRequest { name: text(user), password: String::new(), hashed_password };
     etcd.check(call!(etcd, AuthClient::user_change_password, request)).map(drop)
 }
 
-pub(super) async fn apply(etcd: &Store, command: AuthCommand) -> Result<()> {
+pub(super) async fn apply(etcd: &ClusterConnection, command: AuthCommand) -> Result<()> {
     macro_rules! send {
         ($method:ident, $request:expr) => {
             etcd.check(call!(etcd, AuthClient::$method, $request)).map(drop)

@@ -10,7 +10,7 @@ use crate::usage::UsageError;
 const HEADING: &str = "Source cluster";
 
 #[derive(Args, Clone, Default)]
-pub struct SourceArgs {
+pub struct ReplicaSourceArgs {
     /// Client URLs of the source, comma-separated
     #[arg(long, help_heading = HEADING, env = "QUORATE_SOURCE_ENDPOINTS", value_name = "URLS", value_delimiter = ',')]
     source_endpoints: Vec<String>,
@@ -40,13 +40,13 @@ pub struct SourceArgs {
     prepared: Option<Box<ConnectionArgs>>,
 }
 
-impl From<ConnectionArgs> for SourceArgs {
-    fn from(connection: ConnectionArgs) -> SourceArgs {
-        SourceArgs { prepared: Some(Box::new(connection)), ..SourceArgs::default() }
+impl From<ConnectionArgs> for ReplicaSourceArgs {
+    fn from(connection: ConnectionArgs) -> ReplicaSourceArgs {
+        ReplicaSourceArgs { prepared: Some(Box::new(connection)), ..ReplicaSourceArgs::default() }
     }
 }
 
-impl SourceArgs {
+impl ReplicaSourceArgs {
     pub fn is_given(&self) -> bool {
         self.prepared.is_some()
             || self.source_endpoints.iter().chain(&self.source_secret_dir).any(|text| !text.is_empty())
@@ -90,8 +90,8 @@ pub(crate) fn replica_config(connection: &ConnectionArgs, source: Option<&Client
     Ok(config)
 }
 
-impl std::fmt::Debug for SourceArgs {
+impl std::fmt::Debug for ReplicaSourceArgs {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("SourceArgs").field("endpoints", &self.source_endpoints).finish_non_exhaustive()
+        f.debug_struct("ReplicaSourceArgs").field("endpoints", &self.source_endpoints).finish_non_exhaustive()
     }
 }

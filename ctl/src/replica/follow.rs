@@ -19,11 +19,11 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::OnceCell;
 use tokio::time::sleep;
 
-use super::args::{SourceArgs, replica_config};
+use super::args::{ReplicaSourceArgs, replica_config};
 use super::decide::{FollowPolicy, FollowStep, SourceState, follow_step, halt_error};
 use super::failure::{FollowError, FollowReason};
 use super::pending::PendingLog;
-use super::progress::{FollowerPhase, Progress};
+use super::progress::{FollowerPhase, FollowerProgress};
 use super::seed::upload_seed;
 use super::service::{Refusal, ReplicaCall, connect, replica_status};
 use super::source::{LogSource, SourceCluster, display_name, history_of, is_restored};
@@ -73,7 +73,7 @@ pub struct FollowArgs {
     #[arg(long)]
     history: Option<HistoryId>,
     #[command(flatten)]
-    source: SourceArgs,
+    source: ReplicaSourceArgs,
     #[command(flatten)]
     repository: RepositoryOptions,
 }
@@ -90,7 +90,7 @@ struct Follower {
     client: OnceCell<Client>,
     policy: FollowPolicy,
     delay: Duration,
-    progress: Arc<Progress>,
+    progress: Arc<FollowerProgress>,
 }
 
 impl FollowArgs {
@@ -101,8 +101,8 @@ impl FollowArgs {
         if let Some(address) = self.listen_status {
             let routes = Router::new()
                 .route("/livez", get(async || "ok\n"))
-                .route("/status", get(async |progress: State<Arc<Progress>>| Json(progress.status())))
-                .route("/metrics", get(async |progress: State<Arc<Progress>>| progress.status().metrics()));
+                .route("/status", get(async |progress: State<Arc<FollowerProgress>>| Json(progress.status())))
+                .route("/metrics", get(async |progress: State<Arc<FollowerProgress>>| progress.status().metrics()));
             serve_status(address, routes.with_state(follower.progress.clone())).await.map_err(UsageError::new)?;
         }
         tokio::select! {
@@ -152,7 +152,7 @@ impl FollowArgs {
                 discard_revision: self.discard_revision,
             },
             delay: self.delay,
-            progress: Arc::new(Progress::logging(self.delay, quorate_process::note)),
+            progress: Arc::new(FollowerProgress::logging(self.delay, quorate_process::note)),
         })
     }
 }

@@ -25,17 +25,17 @@ use clap::Subcommand;
 use crate::ConnectionArgs;
 use crate::invocation::Invocation;
 
-pub use args::SourceArgs;
+pub use args::ReplicaSourceArgs;
 pub(crate) use args::replica_config;
 pub use failure::{FollowError, FollowReason};
-pub use progress::{FollowerPhase, FollowerStatus, Progress, SourceSummary};
+pub use progress::{FollowerPhase, FollowerProgress, FollowerStatus, SourceSummary};
 pub use roles::FailoverArgs;
 pub(crate) use seed::upload_seed;
 pub(crate) use service::{ReplicaCall, replica_status};
 pub use switchover::SwitchoverArgs;
 
 #[derive(Subcommand, Debug)]
-pub enum ReplicaCommand {
+pub enum ReplicaSubcommand {
     /// Make an empty cluster a replica of a cluster or a log archive, and keep it current
     Follow(Box<follow::FollowArgs>),
     /// Show the role of the cluster, and the lag of a replica
@@ -54,24 +54,24 @@ pub enum ReplicaCommand {
     Failover(FailoverArgs),
 }
 
-impl ReplicaCommand {
-    pub fn switchover(source: ConnectionArgs) -> ReplicaCommand {
-        ReplicaCommand::Switchover(Box::new(SourceArgs::from(source).into()))
+impl ReplicaSubcommand {
+    pub fn switchover(source: ConnectionArgs) -> ReplicaSubcommand {
+        ReplicaSubcommand::Switchover(Box::new(ReplicaSourceArgs::from(source).into()))
     }
 
     pub(crate) async fn run(&self, invocation: &Invocation) -> Result<()> {
         match self {
-            ReplicaCommand::Follow(args) => args.run(&invocation.connection).await,
-            ReplicaCommand::Status => {
+            ReplicaSubcommand::Follow(args) => args.run(&invocation.connection).await,
+            ReplicaSubcommand::Status => {
                 let status = replica_status(invocation.client().await?).await?;
                 invocation.print(report::status_lines(&status), report::status_json(&status))
             }
-            ReplicaCommand::Switchover(args) => args.run(invocation).await,
-            ReplicaCommand::Demote(args) => args.run(invocation).await,
-            ReplicaCommand::Promote(args) => args.run(invocation).await,
-            ReplicaCommand::Decline(args) => args.run(invocation).await,
-            ReplicaCommand::Resume(args) => args.run(invocation).await,
-            ReplicaCommand::Failover(args) => args.run(invocation).await,
+            ReplicaSubcommand::Switchover(args) => args.run(invocation).await,
+            ReplicaSubcommand::Demote(args) => args.run(invocation).await,
+            ReplicaSubcommand::Promote(args) => args.run(invocation).await,
+            ReplicaSubcommand::Decline(args) => args.run(invocation).await,
+            ReplicaSubcommand::Resume(args) => args.run(invocation).await,
+            ReplicaSubcommand::Failover(args) => args.run(invocation).await,
         }
     }
 }

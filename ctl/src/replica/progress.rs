@@ -77,21 +77,21 @@ impl From<&ReplicaStatus> for SourceSummary {
 }
 
 #[derive(Debug)]
-pub struct Progress {
+pub struct FollowerProgress {
     /// The status, and the time up to which the replica has every write of the source.
     state: Mutex<(FollowerStatus, Option<Instant>)>,
     log: fn(&str),
 }
 
-impl Progress {
-    pub fn new(delay: Duration) -> Progress {
-        Progress::logging(delay, |_| ())
+impl FollowerProgress {
+    pub fn new(delay: Duration) -> FollowerProgress {
+        FollowerProgress::logging(delay, |_| ())
     }
 
     /// Also passes each change of the phase or of the error's reason to `log`.
-    pub(super) fn logging(delay: Duration, log: fn(&str)) -> Progress {
+    pub(super) fn logging(delay: Duration, log: fn(&str)) -> FollowerProgress {
         let status = FollowerStatus { delay_seconds: delay.as_secs_f64(), ..FollowerStatus::default() };
-        Progress { state: Mutex::new((status, None)), log }
+        FollowerProgress { state: Mutex::new((status, None)), log }
     }
 
     pub fn seeding(&self) {

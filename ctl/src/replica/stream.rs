@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::decide::halt_error;
 use super::failure::{FollowError, FollowReason};
 use super::pending::PendingLog;
-use super::progress::Progress;
+use super::progress::FollowerProgress;
 use super::service::{Refusal, ReplicaCall, identity};
 use super::source::{LogSource, SourceCluster, history_of, is_restored, newest_successor};
 use super::{locked, unix_us};
@@ -47,7 +47,7 @@ pub(super) struct LogStream<'a> {
     replica: &'a Client,
     id: ReplicaSource,
     timing: StreamTiming,
-    progress: &'a Progress,
+    progress: &'a FollowerProgress,
     state: Mutex<StreamState>,
     received: Notify,
 }
@@ -79,7 +79,7 @@ impl<'a> LogStream<'a> {
         id: ReplicaSource,
         log: PendingLog,
         timing: StreamTiming,
-        progress: &'a Progress,
+        progress: &'a FollowerProgress,
     ) -> LogStream<'a> {
         let state = Mutex::new(StreamState {
             log,

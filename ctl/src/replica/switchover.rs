@@ -13,11 +13,11 @@ use quorate_proto::quorate::v1::{
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::args::{SourceArgs, replica_config};
+use super::args::{ReplicaSourceArgs, replica_config};
 use super::decide::{SwitchoverStep, switchover_step};
 use super::failure::FollowError;
 use super::pending::PendingLog;
-use super::progress::{FollowerPhase, Progress};
+use super::progress::{FollowerPhase, FollowerProgress};
 use super::roles::{RETRY_INTERVAL, demote, promote};
 use super::service::{Refusal, ReplicaCall, connect, identity, replica_status};
 use super::source::{LogSource, SourceCluster, display_name};
@@ -41,11 +41,11 @@ pub struct SwitchoverArgs {
     #[arg(long, conflicts_with = "leave_registers")]
     pub cancel: bool,
     #[command(flatten)]
-    pub source: SourceArgs,
+    pub source: ReplicaSourceArgs,
 }
 
-impl From<SourceArgs> for SwitchoverArgs {
-    fn from(source: SourceArgs) -> SwitchoverArgs {
+impl From<ReplicaSourceArgs> for SwitchoverArgs {
+    fn from(source: ReplicaSourceArgs) -> SwitchoverArgs {
         SwitchoverArgs { leave_registers: false, timeout: DEFAULT_TIMEOUT, cancel: false, source }
     }
 }
@@ -130,7 +130,7 @@ impl Switchover<'_> {
         position: ReplicaPosition,
     ) -> Result<Option<Duration>> {
         // The command copies the log itself, so it needs no running follower and ignores a follower's delay.
-        let progress = Progress::new(Duration::ZERO);
+        let progress = FollowerProgress::new(Duration::ZERO);
         let timing = StreamTiming { delay: Duration::ZERO, poll_interval: RETRY_INTERVAL };
         let stream = LogStream::new(
             &self.successor,
@@ -172,7 +172,7 @@ impl Switchover<'_> {
         &self,
         old: &ReplicaStatus,
         new: &ReplicaStatus,
-        progress: &Progress,
+        progress: &FollowerProgress,
     ) -> Result<Option<Duration>> {
         let limit = self.args.timeout;
         if old.role() == Role::Fenced {
