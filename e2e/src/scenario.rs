@@ -18,7 +18,7 @@ struct ScenarioResult {
     /// The longest gap between acknowledged writes, if a writer was running.
     gap_ms: Option<u64>,
     /// The longest delay before the status reflected a change.
-    told_ms: Option<u64>,
+    status_delay_ms: Option<u64>,
     remark: String,
 }
 
@@ -55,7 +55,14 @@ impl ScenarioReport {
             ScenarioOutcome::Failed => eprintln!("    FAILED after {seconds:.1} s: {remark}"),
             ScenarioOutcome::Ok | ScenarioOutcome::LeftOut => eprintln!("    ok in {seconds:.1} s  {remark}"),
         }
-        self.rows.push(ScenarioResult { name: name.to_owned(), outcome, seconds, gap_ms: None, told_ms: None, remark });
+        self.rows.push(ScenarioResult {
+            name: name.to_owned(),
+            outcome,
+            seconds,
+            gap_ms: None,
+            status_delay_ms: None,
+            remark,
+        });
         result.map(drop)
     }
 
@@ -68,23 +75,23 @@ impl ScenarioReport {
             outcome: ScenarioOutcome::LeftOut,
             seconds: 0.0,
             gap_ms: None,
-            told_ms: None,
+            status_delay_ms: None,
             remark,
         });
     }
 
     /// Records the longest write gap and the longest status delay of the last scenario.
-    pub fn measured(&mut self, gap_ms: u64, told_ms: u64) {
+    pub fn measured(&mut self, gap_ms: u64, status_delay_ms: u64) {
         if let Some(row) = self.rows.last_mut() {
-            (row.gap_ms, row.told_ms) = (Some(gap_ms), Some(told_ms));
-            eprintln!("    worst write gap {gap_ms} ms, status at most {told_ms} ms late");
+            (row.gap_ms, row.status_delay_ms) = (Some(gap_ms), Some(status_delay_ms));
+            eprintln!("    worst write gap {gap_ms} ms, status at most {status_delay_ms} ms late");
         }
     }
 
     pub fn print(&self) -> Result<()> {
         println!("\n{:<58} {:<8} {:>7} {:>9} {:>9}  remark", "scenario", "result", "time", "gap", "status");
-        for ScenarioResult { name, outcome, seconds, gap_ms, told_ms, remark } in &self.rows {
-            let (gap, told) = (shown(*gap_ms), shown(*told_ms));
+        for ScenarioResult { name, outcome, seconds, gap_ms, status_delay_ms, remark } in &self.rows {
+            let (gap, told) = (shown(*gap_ms), shown(*status_delay_ms));
             println!("{name:<58} {:<8} {seconds:>6.1}s {gap:>9} {told:>9}  {remark}", outcome.as_str());
         }
         let count = |outcome| self.rows.iter().filter(|row| row.outcome == outcome).count();
@@ -114,8 +121,8 @@ impl ScenarioReport {
 
 impl ScenarioResult {
     fn markdown(&self) -> String {
-        let ScenarioResult { name, outcome, seconds, gap_ms, told_ms, remark } = self;
-        let (gap, told) = (shown(*gap_ms), shown(*told_ms));
+        let ScenarioResult { name, outcome, seconds, gap_ms, status_delay_ms, remark } = self;
+        let (gap, told) = (shown(*gap_ms), shown(*status_delay_ms));
         let remark = remark.replace('|', "\\|").replace('\n', " ");
         format!("| `{name}` | {} | {seconds:.1} s | {gap} | {told} | {remark} |", outcome.as_str())
     }

@@ -21,7 +21,7 @@ const UNCERTAINTY_MAX_US: u64 = 10_000_000;
 
 pub(crate) fn check_version(machine: &Machine) -> Result<(), ArchiveError> {
     let version = machine.cluster_version();
-    if version > ClusterVersion::SPOKEN {
+    if version > ClusterVersion::SUPPORTED {
         Err(ArchiveError::Newer(format!("cluster version {version}")))
     } else {
         Ok(())

@@ -127,7 +127,7 @@ impl Repository {
 
     /// Uploads a backup. If the storage is full and the backups that have already expired are at least as large as
     /// the new one, this removes them and tries again.
-    pub async fn upload_making_room(
+    pub async fn upload_or_prune(
         &self,
         file: &Path,
         manifest: BackupManifest,

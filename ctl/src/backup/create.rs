@@ -55,7 +55,7 @@ impl CreateBackupArgs {
             Some(backup) => backup.clone(),
             None => {
                 repository
-                    .upload_making_room(&file, manifest, self.retention, &mut warnings, progress("uploading"))
+                    .upload_or_prune(&file, manifest, self.retention, &mut warnings, progress("uploading"))
                     .await?
             }
         };

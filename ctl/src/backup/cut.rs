@@ -216,7 +216,7 @@ impl CutBackupArgs {
         let mut backups = Vec::new();
         for (cluster, manifest) in clusters.iter().zip(manifests) {
             let (repository, progress) = (root.child(&cluster.name), progress("uploading"));
-            let upload = repository.upload_making_room(&cluster.file, manifest, self.retention, warnings, progress);
+            let upload = repository.upload_or_prune(&cluster.file, manifest, self.retention, warnings, progress);
             backups.push(upload.await?);
         }
         Ok(backups)

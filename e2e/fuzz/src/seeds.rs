@@ -179,7 +179,7 @@ fn commands() -> Vec<Command> {
         Command::Txn(txn),
         Command::Compact { revision: 3 },
         Command::BumpRevision { revision: 1_000_000_000 },
-        Command::ClusterVersion(quorate_state::ClusterVersion::SPOKEN),
+        Command::ClusterVersion(quorate_state::ClusterVersion::SUPPORTED),
         Command::Alarm { member: 7, is_raised: true },
         Command::LeaseGrant { id: 7, ttl: 60 },
         Command::LeaseRevoke { id: 7 },

@@ -6,7 +6,7 @@ use crate::oracle::{BrokenPromise, hold};
 use crate::world::{World, WorldEvent};
 
 /// Interval between checks of the bounds.
-const LOOK_US: u64 = 250_000;
+const CHECK_INTERVAL_US: u64 = 250_000;
 /// The longest allowed gap between acknowledged writes while no fault is active: ten election timeouts plus one client timeout.
 const OUTAGE_US: u64 = 10 * 300_000 + 1_500_000;
 const OUTAGE_MIXED_US: u64 = 10 * 600_000 + 1_500_000;
@@ -25,12 +25,12 @@ const OTHER_BATCHES: u64 = 400;
 
 impl World {
     pub(crate) fn look(&mut self) -> Result<(), BrokenPromise> {
-        self.at(self.now + LOOK_US, WorldEvent::Look);
+        self.at(self.now + CHECK_INTERVAL_US, WorldEvent::Look);
         for id in self.ids() {
             self.memory_is_bounded(id)?;
             self.disk_is_bounded(id)?;
         }
-        self.look_at_rooms();
+        self.measure_volumes();
         self.forgetful_are_told()?;
         self.terms_are_bounded()?;
         self.outage_is_bounded()?;

@@ -65,7 +65,7 @@ struct OpenCall {
     /// The call's position in the history.
     at: usize,
     /// The lowest revision that the response may have.
-    owed: i64,
+    pending_replies: i64,
     /// The command that is proposed for the call, or `None` for a read.
     command: Option<Command>,
     /// Whether the call has a request ID, so that it may be resent.
@@ -99,7 +99,7 @@ impl Calls {
         let at = self.operations.len();
         self.open.insert(
             ticket,
-            OpenCall { at, owed: 1, command: None, is_repeatable: false, sent_again: 0, is_in_doubt: false },
+            OpenCall { at, pending_replies: 1, command: None, is_repeatable: false, sent_again: 0, is_in_doubt: false },
         );
         self.operations.push(Operation { id: ticket.0, client, call, invoked, outcome: Outcome::Unknown });
     }
@@ -217,12 +217,12 @@ impl World {
 
     /// Starts a read at the requested consistency level, using the member's own rules.
     fn read(&mut self, client: u64, ticket: Ticket, call: Call, leader: MemberId) -> Result<(), BrokenPromise> {
-        let (level, owed) = self.draw_level(client);
+        let (level, pending_replies) = self.draw_level(client);
         let is_latest = matches!(level, ReadLevel::Latest(_));
         let Call::Range { key, range_end, revision, limit, .. } = call else { unreachable!("it is a read") };
         self.calls.invoke(ticket, client, Call::Range { key, range_end, revision, limit, serializable: !is_latest });
         if let Some(open) = self.calls.open.get_mut(&ticket) {
-            open.owed = owed;
+            open.pending_replies = pending_replies;
         }
         let mut up = self.up();
         if up.iter().any(|id| self.config().contains(*id)) {
@@ -417,8 +417,12 @@ impl World {
             let Some(process) = self.process(id) else { return Ok(()) };
             let answer = process.machine.read(&key);
             hold!(answer.revision() >= 1, "I3 {id} answers at revision {}", answer.revision());
-            let owed = self.calls.open.get(&ticket).map_or(1, |open| open.owed);
-            hold!(answer.revision() >= owed, "I8 {id} answers at revision {}, and owes {owed}", answer.revision());
+            let pending_replies = self.calls.open.get(&ticket).map_or(1, |open| open.pending_replies);
+            hold!(
+                answer.revision() >= pending_replies,
+                "I8 {id} answers at revision {}, and owes {pending_replies}",
+                answer.revision()
+            );
             self.count("reads answered");
             self.answered(id, ticket, answer);
         }

@@ -10,7 +10,7 @@ use crate::oracle::{BrokenPromise, hold};
 use crate::world::{Forgot, World, WorldEvent};
 
 /// The leader must notify the member within this time, which includes the member's restart.
-const TOLD_US: u64 = 3_000_000;
+const NOTIFIED_WITHIN_US: u64 = 3_000_000;
 
 impl World {
     /// Restarts a member with a truncated log, if no other fault is active and the leader can detect the loss. Returns whether the fault
@@ -84,8 +84,8 @@ impl World {
         for (id, member) in self.members.iter().filter(|(_, member)| !member.is_dead) {
             let since = member.forgot.as_ref().map_or(self.now, |forgot| forgot.since);
             hold!(
-                self.now - since <= TOLD_US,
-                "I14 {id} lost acknowledged entries and was not notified within {TOLD_US} µs; {}",
+                self.now - since <= NOTIFIED_WITHIN_US,
+                "I14 {id} lost acknowledged entries and was not notified within {NOTIFIED_WITHIN_US} µs; {}",
                 self.describe()
             );
         }

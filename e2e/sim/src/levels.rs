@@ -30,7 +30,7 @@ impl World {
         let newest = self.client_mut(client).map_or((0, 1), |client| client.newest);
         let level = draw_wish(&mut self.rng, newest.0).level(ReadDefaults::default());
         let seen_at = |from| if from > 0 { newest.1 } else { 1 };
-        let owed = match level {
+        let pending_replies = match level {
             // The linearizability check at the end of the run covers these reads.
             ReadLevel::Latest(_) => 1,
             ReadLevel::From { from } => seen_at(from),
@@ -39,6 +39,6 @@ impl World {
                 seen_at(from).max(self.calls.acknowledged_by(self.now.saturating_sub(age_us)))
             }
         };
-        (level, owed)
+        (level, pending_replies)
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use quorate_log::{Boot, ErrorVerdict, LogError, RepairStatus};
 use quorate_member::disk_space::DISK_SPACE_REPORT_EVERY_US;
-use quorate_member::{Lessor, Member, MemberInput, MemberSettings, OWN_TOKENS, Patience};
+use quorate_member::{Lessor, Member, MemberInput, MemberSettings, OWN_TOKENS, RequestTimeouts};
 use quorate_raft::Node;
 use quorate_raft::types::{Entry, Index, MemberId, Payload, Recovered, SnapshotMeta, Time, WriteSeq};
 
@@ -28,7 +28,7 @@ const EDQUOT: i32 = 122;
 const REPAIR_ROUNDS_MAX: u32 = 3;
 
 /// Request timeouts are shorter than the client timeout, so that most clients receive a response.
-const PATIENCE: Patience = Patience { whole_us: 1_200_000, leaderless_us: 600_000 };
+const TIME_ALLOWED: RequestTimeouts = RequestTimeouts { whole_us: 1_200_000, leaderless_us: 600_000 };
 
 impl SimMember {
     /// Treats a member on a stale copy or a truncated log as replaced. Repeated restarts would eventually make it indistinguishable from
@@ -216,7 +216,7 @@ impl World {
         let (meta, machine) = member.storage.engine.clone();
         let settings = MemberSettings {
             first_token: OWN_TOKENS + (nonce >> 2),
-            patience: PATIENCE,
+            patience: TIME_ALLOWED,
             ..MemberSettings::of(cfg.election_us.0)
         };
         let time = member.clock.read(now);

@@ -229,7 +229,7 @@ impl World {
     }
 
     /// Runs the leader's periodic check for expired leases.
-    pub(crate) fn look_at_leases(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
+    pub(crate) fn check_lease_expiry(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
         match self.term_served(id) {
             Some(term) => self.ask_leader(id, LeaderWord::Expired { term }),
             None => {

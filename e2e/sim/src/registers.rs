@@ -15,8 +15,8 @@ use quorate_member::{MemberInput, Proposal, decode_proposal, encode_proposal};
 use quorate_raft::io::Change;
 use quorate_raft::types::{ConfigId, MemberId, Payload, Time};
 use quorate_register::{
-    Ask, Asked, Done, Epoch, Handover, Keeper, Operation, RegisterOwner, RegisterQuestion, Reply, Tag, Task, Unreached,
-    epoch,
+    Ask, Asked, Done, DurableReplica, Epoch, Handover, Operation, RegisterOwner, RegisterQuestion, Reply, Tag, Task,
+    Unreached, epoch,
 };
 use quorate_state::{Command, Feature, View};
 
@@ -31,7 +31,7 @@ const CLIENTS: usize = 3;
 const READER: usize = CLIENTS;
 const PAUSE_US: (u64, u64) = (5_000, 100_000);
 /// Interval at which a member checks whether the epoch is current.
-const LOOK_US: (u64, u64) = (100_000, 400_000);
+const CHECK_INTERVAL_US: (u64, u64) = (100_000, 400_000);
 const FLUSH_US: (u64, u64) = (100, 4_000);
 const CALL_US: u64 = 3_000_000;
 /// Retry delay for events addressed to a paused member.
@@ -63,10 +63,10 @@ pub(crate) struct AskUnderway {
 
 /// The replica of one member.
 #[derive(Debug)]
-struct SimDesk {
+struct SimRegisterWorker {
     disk: FaultyDisk,
     /// `None` while the member is down, and permanently once its volume has been replaced.
-    keeper: Option<Keeper<FaultyDisk>>,
+    durable_replica: Option<DurableReplica<FaultyDisk>>,
     /// Whether the replica's file exists, in which case it may have acknowledged requests.
     has_file: bool,
     /// The newest epoch that this member knows.
@@ -96,7 +96,7 @@ struct OpenRegisterCall {
 #[derive(Debug)]
 pub(crate) struct SimRegisters {
     rng: Rng,
-    desks: BTreeMap<MemberId, SimDesk>,
+    workers: BTreeMap<MemberId, SimRegisterWorker>,
     calls: BTreeMap<u64, OpenRegisterCall>,
     /// Each client's outstanding call and its start time.
     clients: [Option<(u64, u64)>; CLIENTS + 1],
@@ -129,7 +129,7 @@ impl RegisterEvent {
     }
 }
 
-impl SimDesk {
+impl SimRegisterWorker {
     fn learn(&mut self, epoch: &Arc<Epoch>) {
         if epoch.number > self.epoch.number {
             self.epoch = epoch.clone();
@@ -141,7 +141,7 @@ impl SimRegisters {
     pub(crate) fn new(seed: u64) -> SimRegisters {
         SimRegisters {
             rng: Rng::new(!seed),
-            desks: BTreeMap::new(),
+            workers: BTreeMap::new(),
             calls: BTreeMap::new(),
             clients: [None; CLIENTS + 1],
             numbers: 0,
@@ -158,9 +158,9 @@ impl SimRegisters {
 
     fn open(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
         let (disk_seed, salt) = (self.rng.next_u64(), self.rng.next_u64());
-        let desk = self.desks.entry(id).or_insert_with(|| SimDesk {
+        let worker = self.workers.entry(id).or_insert_with(|| SimRegisterWorker {
             disk: FaultyDisk::new(disk_seed),
-            keeper: None,
+            durable_replica: None,
             has_file: false,
             epoch: Arc::default(),
             told: 0,
@@ -169,28 +169,29 @@ impl SimRegisters {
             handover: None,
         });
         let owner = RegisterOwner { cluster_id: 1, member_id: id.0, salt };
-        let keeper = Keeper::open(desk.disk.clone(), owner, BYTES_MAX, !desk.has_file);
-        let keeper = keeper.map_err(|error| BrokenPromise(format!("I1 {id} does not find {error}")))?;
+        let durable_replica = DurableReplica::open(worker.disk.clone(), owner, BYTES_MAX, !worker.has_file);
+        let durable_replica =
+            durable_replica.map_err(|error| BrokenPromise(format!("I1 {id} does not find {error}")))?;
         // Until it hears from a leader, the member knows only the epoch on its disk.
-        (desk.has_file, desk.told, desk.epoch) = (true, 0, keeper.replica().epoch().clone());
-        desk.keeper = Some(keeper);
+        (worker.has_file, worker.told, worker.epoch) = (true, 0, durable_replica.replica().epoch().clone());
+        worker.durable_replica = Some(durable_replica);
         Ok(())
     }
 
     /// Crashes a replica. A write in flight stops at a random disk operation and is not acknowledged.
     fn close(&mut self, id: MemberId, power: bool) {
-        let Some(desk) = self.desks.get_mut(&id) else { return };
-        let under_way: Vec<Asked> = desk.flushing.drain(..).map(|question| question.ask.asked).collect();
-        if let Some(mut keeper) = desk.keeper.take().filter(|_| !under_way.is_empty()) {
-            desk.disk.crash_at(desk.disk.op_count() + 1 + self.rng.below(3));
-            let _ = keeper.answer(&under_way);
+        let Some(worker) = self.workers.get_mut(&id) else { return };
+        let under_way: Vec<Asked> = worker.flushing.drain(..).map(|question| question.ask.asked).collect();
+        if let Some(mut durable_replica) = worker.durable_replica.take().filter(|_| !under_way.is_empty()) {
+            worker.disk.crash_at(worker.disk.op_count() + 1 + self.rng.below(3));
+            let _ = durable_replica.answer(&under_way);
         }
-        desk.waiting.clear();
-        desk.handover = None;
+        worker.waiting.clear();
+        worker.handover = None;
         let survivals = [Survival::Nothing, Survival::Subset, Survival::Everything];
         match self.rng.pick(&survivals).filter(|_| power) {
-            Some(survival) => desk.disk.power_loss(*survival),
-            None => desk.disk.process_crash(),
+            Some(survival) => worker.disk.power_loss(*survival),
+            None => worker.disk.process_crash(),
         }
         let lost: BTreeSet<u64> = self.calls.iter().filter(|(_, call)| call.at == id).map(|(id, _)| *id).collect();
         self.calls.retain(|number, _| !lost.contains(number));
@@ -286,17 +287,19 @@ impl World {
     fn register_asked(&mut self, question: AskUnderway) {
         let id = question.ask.to;
         let Some(registers) = self.registers.as_mut() else { return };
-        let Some(desk) = registers.desks.get_mut(&id).filter(|desk| desk.keeper.is_some()) else { return };
-        desk.waiting.push(question);
+        let Some(worker) = registers.workers.get_mut(&id).filter(|worker| worker.durable_replica.is_some()) else {
+            return;
+        };
+        worker.waiting.push(question);
         self.flush_registers(id);
     }
 
     fn flush_registers(&mut self, id: MemberId) {
         let life = self.members.get(&id).map_or(0, |member| member.life);
         let Some(registers) = self.registers.as_mut() else { return };
-        let Some(desk) = registers.desks.get_mut(&id) else { return };
-        if desk.flushing.is_empty() && !desk.waiting.is_empty() {
-            desk.flushing = std::mem::take(&mut desk.waiting);
+        let Some(worker) = registers.workers.get_mut(&id) else { return };
+        if worker.flushing.is_empty() && !worker.waiting.is_empty() {
+            worker.flushing = std::mem::take(&mut worker.waiting);
             let took = registers.rng.between(FLUSH_US.0, FLUSH_US.1);
             self.register_later(took, RegisterEvent::Flushed { member: id, life });
         }
@@ -304,15 +307,17 @@ impl World {
 
     fn registers_flushed(&mut self, id: MemberId, life: u64) -> Result<(), BrokenPromise> {
         let Some(boot) = self.alive(id, life).map(|process| process.boot) else { return Ok(()) };
-        let desk = self.registers.as_mut().and_then(|registers| registers.desks.get_mut(&id));
-        let Some((desk, mut keeper)) = desk.and_then(|desk| desk.keeper.take().map(|keeper| (desk, keeper))) else {
+        let worker = self.registers.as_mut().and_then(|registers| registers.workers.get_mut(&id));
+        let Some((worker, mut durable_replica)) =
+            worker.and_then(|worker| worker.durable_replica.take().map(|durable_replica| (worker, durable_replica)))
+        else {
             return Ok(());
         };
-        let questions = std::mem::take(&mut desk.flushing);
+        let questions = std::mem::take(&mut worker.flushing);
         let asked: Vec<Asked> = questions.iter().map(|question| question.ask.asked.clone()).collect();
-        let replies = keeper.answer(&asked);
-        desk.learn(keeper.replica().epoch());
-        desk.keeper = Some(keeper);
+        let replies = durable_replica.answer(&asked);
+        worker.learn(durable_replica.replica().epoch());
+        worker.durable_replica = Some(durable_replica);
         let replies = replies.map_err(|error| BrokenPromise(format!("I18 {id} cannot write {error}")))?;
         for (AskUnderway { call, from, ask, .. }, reply) in questions.into_iter().zip(replies) {
             self.post(id, from, &RegisterEvent::Replied { call, from: id, to: from, boot, round: ask.round, reply });
@@ -371,13 +376,13 @@ impl World {
         let newest = Arc::new(epoch_of(&view)?);
         let Some(registers) = self.registers.as_mut() else { return Ok(()) };
         registers.newest = looked;
-        let wait = registers.rng.between(LOOK_US.0, LOOK_US.1);
-        let Some(desk) = registers.desks.get_mut(&id) else { return Ok(()) };
-        let has_news = newest.number > desk.told;
-        let is_handing_over = desk.handover.is_some();
-        if has_news {
-            desk.told = newest.number;
-            desk.learn(&newest);
+        let wait = registers.rng.between(CHECK_INTERVAL_US.0, CHECK_INTERVAL_US.1);
+        let Some(worker) = registers.workers.get_mut(&id) else { return Ok(()) };
+        let has_changes = newest.number > worker.told;
+        let is_handing_over = worker.handover.is_some();
+        if has_changes {
+            worker.told = newest.number;
+            worker.learn(&newest);
             let asked = Asked { epoch: newest.clone(), question: RegisterQuestion::Epoch };
             self.register_asked(AskUnderway { call: 0, from: id, boot, ask: Ask { to: id, round: 0, asked } });
         }
@@ -389,9 +394,10 @@ impl World {
         match newest.following(&config.voters, &[]) {
             Some(next) => self.begin_epoch(id, newest.number, &next),
             None if newest.is_moving() => {
-                let desk = self.registers.as_mut().and_then(|registers| registers.desks.get_mut(&id));
-                desk.into_iter()
-                    .for_each(|desk| desk.handover = Some((newest.clone(), Handover::begin(BTreeSet::new()))));
+                let worker = self.registers.as_mut().and_then(|registers| registers.workers.get_mut(&id));
+                worker
+                    .into_iter()
+                    .for_each(|worker| worker.handover = Some((newest.clone(), Handover::begin(BTreeSet::new()))));
                 self.begin_handover_tasks(id)
             }
             None => Ok(()),
@@ -410,7 +416,7 @@ impl World {
     fn begin_handover_tasks(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
         loop {
             let Some(registers) = self.registers.as_mut() else { return Ok(()) };
-            let handover = registers.desks.get_mut(&id).and_then(|desk| desk.handover.as_mut());
+            let handover = registers.workers.get_mut(&id).and_then(|worker| worker.handover.as_mut());
             let task = handover.and_then(|(epoch, handover)| Some((epoch.clone(), handover.next_task()?)));
             let Some((epoch, task)) = task else { return Ok(()) };
             let number = registers.number();
@@ -420,11 +426,11 @@ impl World {
 
     fn handover_goes_on(&mut self, id: MemberId, outcome: Result<Done, Unreached>) -> Result<(), BrokenPromise> {
         let Some(registers) = self.registers.as_mut() else { return Ok(()) };
-        let Some(desk) = registers.desks.get_mut(&id) else { return Ok(()) };
-        let Some((epoch, handover)) = desk.handover.as_mut() else { return Ok(()) };
+        let Some(worker) = registers.workers.get_mut(&id) else { return Ok(()) };
+        let Some((epoch, handover)) = worker.handover.as_mut() else { return Ok(()) };
         let Ok(done) = outcome else {
             // The next check restarts the handover.
-            desk.handover = None;
+            worker.handover = None;
             registers.calls.retain(|_, call| call.at != id || call.purpose != CallPurpose::Handover);
             return Ok(());
         };
@@ -433,7 +439,7 @@ impl World {
             return self.begin_handover_tasks(id);
         }
         let epoch = epoch.clone();
-        desk.handover = None;
+        worker.handover = None;
         self.count("registers moved");
         self.begin_epoch(id, epoch.number, &epoch.arrived())
     }
@@ -455,7 +461,7 @@ impl World {
     fn call_register(&mut self, client: usize, at: MemberId, key: &str, writes: bool) -> Result<(), BrokenPromise> {
         let now = self.now;
         let Some(registers) = self.registers.as_mut() else { return Ok(()) };
-        let epoch = registers.desks.get(&at).map(|desk| desk.epoch.clone()).unwrap_or_default();
+        let epoch = registers.workers.get(&at).map(|worker| worker.epoch.clone()).unwrap_or_default();
         if epoch.number == 0 {
             return Ok(());
         }
@@ -509,7 +515,7 @@ impl World {
         let Some(outcome) = outcome else { return Ok(()) };
         let Some(registers) = self.registers.as_mut() else { return Ok(()) };
         let Some(call) = registers.calls.remove(&number) else { return Ok(()) };
-        registers.desks.get_mut(&at).into_iter().for_each(|desk| desk.learn(call.operation.epoch()));
+        registers.workers.get_mut(&at).into_iter().for_each(|worker| worker.learn(call.operation.epoch()));
         match call.purpose {
             CallPurpose::Client => {
                 registers.ended(number, outcome);

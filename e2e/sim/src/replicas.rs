@@ -80,7 +80,8 @@ impl World {
     /// Proposes a client's write. Once the cluster version allows it, some writes are proposed as pending writes, which can be rolled
     /// back.
     pub(crate) fn write(&mut self, target: MemberId, token: Token, command: Command) -> Result<(), BrokenPromise> {
-        let can_keep = self.process(target).is_some_and(|process| process.machine.version() >= ClusterVersion::SPOKEN);
+        let can_keep =
+            self.process(target).is_some_and(|process| process.machine.version() >= ClusterVersion::SUPPORTED);
         // Lease commands are never pending.
         let is_kept =
             matches!(command, Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::Guarded { .. });

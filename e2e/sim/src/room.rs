@@ -28,13 +28,13 @@ impl World {
         }
         let mut versions = PeerVersions::default();
         for peer in process.admitted.keys() {
-            versions.connected(*peer, ClusterVersion::SPOKEN);
+            versions.connected(*peer, ClusterVersion::SUPPORTED);
         }
         self.say(|| format!("{id} measures {space:?}"));
         self.at(now + DISK_SPACE_REPORT_EVERY_US, WorldEvent::Measure { member: id, life });
         self.input(id, MemberInput::Space(OwnSpace { is_disk_low: space.is_low, ..OwnSpace::default() }))?;
         self.input(id, MemberInput::Versions(versions))?;
-        self.look_at_leases(id)
+        self.check_lease_expiry(id)
     }
 
     /// Checks entries that a leader appends. They must not grow the store if the leader has had time to learn that its own volume is nearly
@@ -48,7 +48,7 @@ impl World {
             return Ok(());
         }
         // Space may have been freed since the last check.
-        self.look_at_rooms();
+        self.measure_volumes();
         let low = |id: &MemberId| {
             let process = self.members.get(id).filter(|member| !member.paused).and_then(|m| m.process.as_ref());
             process.is_some_and(|process| is_known(process.low_since))
@@ -74,7 +74,7 @@ impl World {
     }
 
     /// Measures the volumes independently of the members.
-    pub(crate) fn look_at_rooms(&mut self) {
+    pub(crate) fn measure_volumes(&mut self) {
         let now = self.now;
         self.net_calm_since = self.net.is_calm(now).then(|| self.net_calm_since.unwrap_or(now));
         for member in self.members.values_mut() {

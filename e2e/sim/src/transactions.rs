@@ -48,7 +48,7 @@ const ACCOUNT_PREFIX: &str = "account/";
 const ACCOUNTS: u64 = 12;
 const OPENING_BALANCE: i64 = 100;
 /// The length of a tick.
-const LOOK_US: u64 = 5_000;
+const CHECK_INTERVAL_US: u64 = 5_000;
 /// The timeout of a call between clusters.
 const ANSWER_US: u64 = 2_500_000;
 const BETWEEN_CUTS_US: (u64, u64) = (500_000, 4_000_000);
@@ -383,7 +383,7 @@ impl Federation {
     }
 
     fn tick(&mut self) -> Result<(), BrokenPromise> {
-        self.now += LOOK_US;
+        self.now += CHECK_INTERVAL_US;
         for Federated { world, faults, .. } in &mut self.clusters {
             world.run(self.now, &mut |world| if self.has_faults { faults.next(world) } else { Ok(()) })?;
         }
@@ -412,7 +412,7 @@ impl Federation {
         if self.has_faults {
             self.cut();
         }
-        if self.now.is_multiple_of(100 * LOOK_US) { self.check_agreement() } else { Ok(()) }
+        if self.now.is_multiple_of(100 * CHECK_INTERVAL_US) { self.check_agreement() } else { Ok(()) }
     }
 
     /// Returns a reader of the process's local state, or `None` if the process has exited.
@@ -632,7 +632,7 @@ impl Federation {
             // Remove the leader's state from the map temporarily, so that `self` can be borrowed to send calls.
             let mut leader = self.clusters[at].leaders.remove(&by).unwrap_or_default();
             self.drive(at, by, &mut leader, &view);
-            self.look_at_doubts(at, by, &mut leader, &view);
+            self.check_in_doubt(at, by, &mut leader, &view);
             self.forget_waiting(at, by, &view);
             self.clusters[at].leaders.insert(by, leader);
         }
@@ -703,7 +703,7 @@ impl Federation {
         }
     }
 
-    fn look_at_doubts(&mut self, at: usize, by: Leadership, leader: &mut LeaderMemory, view: &View) {
+    fn check_in_doubt(&mut self, at: usize, by: Leadership, leader: &mut LeaderMemory, view: &View) {
         let now_ms = self.now / 1_000;
         let own = history(at);
         let ids: Vec<TransactionId> = leader.doubts.keys().copied().collect();

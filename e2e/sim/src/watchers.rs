@@ -13,7 +13,7 @@ use crate::rng::Rng;
 use crate::world::{World, WorldEvent};
 
 /// Interval between a watcher's polls.
-const LOOK_US: (u64, u64) = (20_000, 400_000);
+const CHECK_INTERVAL_US: (u64, u64) = (20_000, 400_000);
 /// One in this many events finds the watcher's queue full.
 const BEHIND_EVERY: u64 = 24;
 
@@ -84,7 +84,7 @@ impl World {
     }
 
     fn watcher_later(&mut self, at: usize) {
-        let wait = self.watchers[at].rng.between(LOOK_US.0, LOOK_US.1);
+        let wait = self.watchers[at].rng.between(CHECK_INTERVAL_US.0, CHECK_INTERVAL_US.1);
         self.at(self.now + wait, WorldEvent::Watcher { watcher: at });
     }
 

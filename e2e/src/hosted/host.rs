@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
 /// The interval of readiness probes and of checks for exited processes.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout of a readiness probe.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 const CLIENT_PORT: u16 = 2379;
@@ -70,7 +70,7 @@ struct HostedMember {
 pub async fn run(args: HostArgs) -> Result<()> {
     let mut orders = BufReader::new(tokio::io::stdin()).lines();
     let mut members = BTreeMap::<String, HostedMember>::new();
-    let mut look = tokio::time::interval(LOOK_EVERY);
+    let mut look = tokio::time::interval(POLL_INTERVAL);
     look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tokio::select! {

@@ -26,7 +26,7 @@ pub const RANGE: &str = "10.99.0.0/16";
 const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 /// Well below the time after which Kubernetes marks a node without heartbeats as not ready.
 const RENEW_EVERY: Duration = Duration::from_secs(2);
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Label selector for member pods.
 const SELECTOR: &str = "quorate.dev/cluster";
 
@@ -114,7 +114,7 @@ impl Kubelet {
 
     /// Runs until the future is dropped or the host exits.
     pub async fn run(mut self, mut asked: tokio::sync::mpsc::UnboundedReceiver<KubeletRequest>) -> Result<()> {
-        let mut look = tokio::time::interval(LOOK_EVERY);
+        let mut look = tokio::time::interval(POLL_INTERVAL);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let api = self.api.clone();
         let _renewing = tokio::task::JoinSet::from_iter([async move {

@@ -10,7 +10,7 @@ use serde_json::Value;
 /// The timeout of a read request. A healthy API server responds much sooner.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 /// How long reads are retried, because a busy API server can be briefly unresponsive.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIME_ALLOWED: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(200);
 /// Writes have a longer timeout, because the API server retries an eviction internally while its disruption budget changes.
 const WRITE_LIMIT: Duration = Duration::from_secs(30);
@@ -35,7 +35,9 @@ impl KubeApi {
         let started = Instant::now();
         loop {
             match self.get_once(path).await {
-                Err(error) if is_unanswered(&error) && started.elapsed() < PATIENCE => tokio::time::sleep(PAUSE).await,
+                Err(error) if is_unanswered(&error) && started.elapsed() < TIME_ALLOWED => {
+                    tokio::time::sleep(PAUSE).await
+                }
                 answer => return answer,
             }
         }

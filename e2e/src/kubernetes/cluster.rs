@@ -267,8 +267,9 @@ impl Cluster {
     pub async fn nodes(&self) -> Result<Vec<String>> {
         let mut nodes = self.api.items("/api/v1/nodes").await?;
         let name = |node: &Value| node["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-        let is_plane = |node: &Value| node["metadata"]["labels"].get("node-role.kubernetes.io/control-plane").is_some();
-        nodes.sort_by_key(|node| (is_plane(node), name(node)));
+        let is_control_plane =
+            |node: &Value| node["metadata"]["labels"].get("node-role.kubernetes.io/control-plane").is_some();
+        nodes.sort_by_key(|node| (is_control_plane(node), name(node)));
         Ok(nodes.iter().map(name).collect())
     }
 

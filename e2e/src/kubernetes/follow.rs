@@ -16,7 +16,7 @@ use super::api::{KubeApi, is_code};
 use super::timeline::{self, LOG_ENDED, MemberEvent};
 
 /// Interval for discovering new pods. It is shorter than the time that a member needs to become leader.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_AFTER: Duration = Duration::from_millis(300);
 
 /// The newest leader, by `namespace/cluster`.
@@ -105,7 +105,7 @@ async fn look(api: KubeApi, path: String, dir: PathBuf, leaders: Leaders) {
                 tasks.spawn(follow(api.clone(), pod, dir.clone(), leaders.clone()));
             }
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

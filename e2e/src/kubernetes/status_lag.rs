@@ -13,7 +13,7 @@ use super::follow::{Leaders, Leading};
 use super::{KubernetesArgs, api::KubeApi};
 
 /// The poll interval, which limits the precision of the measurements.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The worst delay of each kind so far, in milliseconds.
 #[derive(Debug, Default, Clone)]
@@ -67,10 +67,10 @@ async fn watch(api: KubeApi, namespace: String, leaders: Leaders, delays: Arc<Mu
     // The highest term that the status has shown, and when it last showed it.
     let mut shown = (0, seen);
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let (Ok(found), Ok(pods)) = tokio::join!(api.get(&resource), api.items(&pods)) else { continue };
         // Time during which the API server is unavailable does not count as lag.
-        let unanswered = seen.elapsed().saturating_sub(2 * LOOK_EVERY);
+        let unanswered = seen.elapsed().saturating_sub(2 * POLL_INTERVAL);
         seen = Instant::now();
         untrue.values_mut().for_each(|since| *since += unanswered);
         let mut now = generation(&found);

@@ -102,7 +102,7 @@ impl BackupExtension {
         let damaged = |what| BackupError::Damaged { page, what };
         if key == ORIGIN {
             let origin = BackupOrigin::decode(value).map_err(|_| damaged("the origin cannot be decoded"))?;
-            let ClusterVersion { major, minor } = ClusterVersion::SPOKEN;
+            let ClusterVersion { major, minor } = ClusterVersion::SUPPORTED;
             if origin.format > FORMAT || (origin.major, origin.minor) > (major.into(), minor.into()) {
                 let (version, format) = (format!("{}.{}", origin.major, origin.minor), origin.format);
                 return Err(BackupError::Newer(format!("cluster version {version}, format {format}")));

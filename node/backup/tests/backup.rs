@@ -43,7 +43,7 @@ fn view_after(changes: &[Change]) -> View {
         index += 1;
         machine.apply(index, 1, Some(&command));
     };
-    apply(&mut machine, Command::ClusterVersion(quorate_state::ClusterVersion::SPOKEN));
+    apply(&mut machine, Command::ClusterVersion(quorate_state::ClusterVersion::SUPPORTED));
     apply(&mut machine, Command::LeaseGrant { id: -1, ttl: 60 });
     for id in [1, 2] {
         apply(&mut machine, Command::LeaseGrant { id, ttl: 60 * id });

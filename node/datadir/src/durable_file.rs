@@ -20,12 +20,12 @@ const OWN_NAMES: [&str; 14] = [
     "forced",
     "restore",
     "before-recovery",
-    ROOM,
+    RESERVE_FILE,
 ];
 const GROUP_AND_OTHERS: u32 = 0o077;
 /// A file that reserves space, so that small files can be written on a full volume.
-const ROOM: &str = "room";
-const ROOM_BYTES: usize = 64 << 10;
+const RESERVE_FILE: &str = "room";
+const RESERVE_FILE_BYTES: usize = 64 << 10;
 
 /// Creates the data directory and restricts the member's files to its user, including files from earlier releases. If
 /// the directory also has other files, those and the directory itself keep their permissions.
@@ -76,13 +76,13 @@ fn close_one(path: &Path) {
 }
 
 /// Reserves space in a data directory. If that fails, small files can be written only while the volume has free space.
-pub fn set_room_aside(data_dir: &Path) {
-    let file = data_dir.join(ROOM);
-    if fs::metadata(&file).is_ok_and(|found| found.len() == ROOM_BYTES as u64) {
+pub fn reserve_space(data_dir: &Path) {
+    let file = data_dir.join(RESERVE_FILE);
+    if fs::metadata(&file).is_ok_and(|found| found.len() == RESERVE_FILE_BYTES as u64) {
         return;
     }
     let made = File::create(&file).and_then(|mut file| {
-        file.write_all(&[0; ROOM_BYTES])?;
+        file.write_all(&[0; RESERVE_FILE_BYTES])?;
         file.sync_all()
     });
     if let Err(error) = made {
@@ -95,13 +95,14 @@ pub fn set_room_aside(data_dir: &Path) {
 pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let written = write_at_once(path, bytes);
     let is_full = |error: &io::Error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
-    let Some(dir) = path.parent().filter(|dir| written.as_ref().is_err_and(is_full) && dir.join(ROOM).exists()) else {
+    let Some(dir) = path.parent().filter(|dir| written.as_ref().is_err_and(is_full) && dir.join(RESERVE_FILE).exists())
+    else {
         return written;
     };
-    fs::remove_file(dir.join(ROOM))?;
+    fs::remove_file(dir.join(RESERVE_FILE))?;
     let written = write_at_once(path, bytes);
     // Replacing the old file has freed space for a new reserve.
-    set_room_aside(dir);
+    reserve_space(dir);
     written
 }
 

@@ -37,11 +37,11 @@ fn parse(text: &[u8]) -> Option<ClusterVersion> {
 
 /// Returns an error message if this program does not support the cluster version.
 pub fn why_too_old(agreed: ClusterVersion) -> Option<String> {
-    (agreed > ClusterVersion::SPOKEN).then(|| {
+    (agreed > ClusterVersion::SUPPORTED).then(|| {
         format!(
             "the cluster has agreed on version {agreed}, and this program understands {} at most: \
              run a release of {agreed} or later; nothing is lost",
-            ClusterVersion::SPOKEN
+            ClusterVersion::SUPPORTED
         )
     })
 }
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn only_a_newer_cluster_version_is_rejected() {
-        assert_eq!(why_too_old(ClusterVersion::SPOKEN), None);
+        assert_eq!(why_too_old(ClusterVersion::SUPPORTED), None);
         let why = why_too_old(ClusterVersion::new(7, 2)).expect("too new");
         assert!(why.contains("7.2"), "{why}");
     }

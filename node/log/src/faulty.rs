@@ -503,12 +503,12 @@ impl FaultyState {
             && end > len
             && self.used_bytes() + (end - len) > capacity
         {
-            return Err(self.no_room());
+            return Err(self.no_space());
         }
         Ok(())
     }
 
-    fn no_room(&self) -> io::Error {
+    fn no_space(&self) -> io::Error {
         match self.shortage {
             Some(code) => io::Error::from_raw_os_error(code),
             None => io::Error::new(io::ErrorKind::StorageFull, "the simulated disk is full"),
@@ -534,7 +534,7 @@ impl FaultyState {
     }
 
     /// Whether a flush must fail because the file grew beyond the disk's capacity.
-    fn lacks_room(&mut self, inode: u64) -> io::Result<bool> {
+    fn is_over_capacity(&mut self, inode: u64) -> io::Result<bool> {
         let file = self.inode(inode)?;
         let has_grown = file.cache.len() > file.medium.len();
         let is_full = self.capacity_bytes.is_some_and(|capacity| self.used_bytes() > capacity);
@@ -628,7 +628,7 @@ impl Disk for FaultyDisk {
         if state.copies_on_write && state.capacity_bytes.is_some_and(|capacity| used_bytes > capacity) {
             // A write that runs out of space may be partially applied.
             state.write(inode, offset_bytes, &bytes[..len_bytes / 2])?;
-            return Err(state.no_room());
+            return Err(state.no_space());
         }
         // A crash during a write leaves a prefix of it in the page cache.
         let handed = if dies {
@@ -650,10 +650,10 @@ impl Disk for FaultyDisk {
             state.fail_sync(inode)?;
             return Err(io::Error::other("simulated EIO"));
         }
-        if !dies && state.lacks_room(inode)? {
+        if !dies && state.is_over_capacity(inode)? {
             state.refused_late += 1;
             state.fail_sync(inode)?;
-            return Err(state.no_room());
+            return Err(state.no_space());
         }
         if lies && !dies {
             state.inode(inode)?.lie();

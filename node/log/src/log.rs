@@ -393,7 +393,7 @@ impl<D: Disk> Log<D> {
     fn write_inside(&mut self, file: FileId, offset_bytes: u64, bytes: &[u8]) -> io::Result<()> {
         loop {
             match self.disk.write_at(file, offset_bytes, bytes) {
-                Err(error) if is_shortage(&error) && self.give_up_room()? => {}
+                Err(error) if is_shortage(&error) && self.release_reserve()? => {}
                 written => return written,
             }
         }

@@ -117,7 +117,7 @@ impl Repair {
         self.identity = Some(newest.identity);
         let ids = live_segments(&names)?;
         let mut known = KnownLog::new(&options, &meta, newest, self);
-        let (mut mended, mut rebuilt, mut damaged) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut rewritten, mut rebuilt, mut damaged) = (Vec::new(), Vec::new(), Vec::new());
         let mut before: Option<End> = None;
         let mut next = ids.first().map(|id| read_segment(disk, *id)).transpose()?;
         for (position, id) in ids.iter().enumerate() {
@@ -128,15 +128,20 @@ impl Repair {
             next = ids.get(position + 1).map(|id| read_segment(disk, *id)).transpose()?;
             let after = next.as_ref().map(|bytes| After::of(bytes, *id + 1, &known));
             let (name, lost_before) = (segment_name(*id), known.lost.len());
-            let mut walk =
-                MendingWalk { name: name.clone(), id: *id, bytes: &mut bytes, known: &mut known, mended: Vec::new() };
+            let mut walk = MendingWalk {
+                name: name.clone(),
+                id: *id,
+                bytes: &mut bytes,
+                known: &mut known,
+                rewritten: Vec::new(),
+            };
             let end = walk.mend(before.as_ref(), after.as_ref())?;
-            let found = std::mem::take(&mut walk.mended);
+            let found = std::mem::take(&mut walk.rewritten);
             if !found.is_empty() || known.lost.len() > lost_before {
                 damaged.push(name.clone());
             }
             if !found.is_empty() {
-                mended.extend(found);
+                rewritten.extend(found);
                 rebuilt.push((name, bytes));
             }
             before = Some(end);
@@ -159,10 +164,10 @@ impl Repair {
         };
         for forgotten in &lost {
             let what = format!("batch {} is no longer needed: the snapshot mark covers all of it", forgotten.seq);
-            mended.push(RepairNote { file: forgotten.file.clone(), offset_bytes: forgotten.at as u64, what });
+            rewritten.push(RepairNote { file: forgotten.file.clone(), offset_bytes: forgotten.at as u64, what });
         }
         (self.rebuilt, self.rewrite) = (rebuilt, rewrite);
-        Ok(if mended.is_empty() { RepairStatus::Intact } else { RepairStatus::Repairable(mended) })
+        Ok(if rewritten.is_empty() { RepairStatus::Intact } else { RepairStatus::Repairable(rewritten) })
     }
 
     /// Saves a copy of each damaged file and atomically replaces it with the rebuilt version.
@@ -495,7 +500,7 @@ struct MendingWalk<'a, 'k> {
     id: u64,
     bytes: &'a mut Vec<u8>,
     known: &'a mut KnownLog<'k>,
-    mended: Vec<RepairNote>,
+    rewritten: Vec<RepairNote>,
 }
 
 /// An unreadable batch and the facts known about it.
@@ -521,7 +526,7 @@ impl MendingWalk<'_, '_> {
     }
 
     fn note(&mut self, at: usize, what: String) {
-        self.mended.push(RepairNote { file: self.name.clone(), offset_bytes: at as u64, what });
+        self.rewritten.push(RepairNote { file: self.name.clone(), offset_bytes: at as u64, what });
     }
 
     fn mend(&mut self, before: Option<&End>, after: Option<&After>) -> Result<End, LogError> {

@@ -33,7 +33,7 @@ pub(crate) fn start_segment<D: Disk>(
     place: &SegmentStart,
     hard: &HardState,
     mark: &SnapshotMeta,
-    room_bytes: u64,
+    preallocated_bytes: u64,
     ahead: (&mut Option<Spare>, &mut bool),
 ) -> Result<Tail, LogError> {
     let salt = SegmentHeader::salt_of(options.boot_nonce, place.segment_id);
@@ -60,7 +60,7 @@ pub(crate) fn start_segment<D: Disk>(
     let batch_bytes = batch_len_bytes(batch.len() - HEADER_BYTES);
     batch.resize(batch_bytes, 0);
     tail.chain = batch_header.encode_into(&mut batch, &tail.header);
-    let needed_bytes = (BLOCK_BYTES + batch_bytes) as u64 + room_bytes;
+    let needed_bytes = (BLOCK_BYTES + batch_bytes) as u64 + preallocated_bytes;
     tail.len_bytes = needed_bytes.max(options.segment_bytes);
     let mut front = BytesMut::from(&tail.header.encode()[..]);
     front.extend_from_slice(&batch);

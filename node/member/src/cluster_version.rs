@@ -51,14 +51,14 @@ impl PeerVersions {
     /// The lowest version of these members, or `None` if one of them is unknown.
     pub fn lowest<'a>(&self, own: MemberId, members: impl IntoIterator<Item = &'a MemberId>) -> Option<ClusterVersion> {
         let others = members.into_iter().filter(|member| **member != own).map(|member| self.of(*member));
-        others.chain([Some(ClusterVersion::SPOKEN)]).min().flatten()
+        others.chain([Some(ClusterVersion::SUPPORTED)]).min().flatten()
     }
 
     /// The first version of a cluster, chosen by the connected members. `None` if they are not a majority of the voters.
     ///
     /// An absent member may run any release or be configured with a lower version, so it is assumed to support only the first release.
     pub fn for_new_cluster(&self, own: MemberId, config: &Membership) -> Option<ClusterVersion> {
-        let of = |id: MemberId| if id == own { Some(ClusterVersion::SPOKEN) } else { self.of(id) };
+        let of = |id: MemberId| if id == own { Some(ClusterVersion::SUPPORTED) } else { self.of(id) };
         let connected = config.voters.iter().filter_map(|id| of(*id)).count();
         let versions = config.members.keys().map(|id| of(*id).unwrap_or(FIRST_RELEASE));
         versions.min().filter(|_| 2 * connected > config.voters.len())
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn one_older_or_unknown_member_limits_the_version() {
         let mut versions = PeerVersions::default();
-        assert_eq!(versions.lowest(OWN, [&OWN]), Some(ClusterVersion::SPOKEN));
+        assert_eq!(versions.lowest(OWN, [&OWN]), Some(ClusterVersion::SUPPORTED));
         versions.connected(MemberId(2), ClusterVersion::new(9, 0));
         assert_eq!(versions.lowest(OWN, &ALL), None, "the third version is unknown");
         let third = versions.connected(MemberId(3), OLD);
@@ -115,10 +115,10 @@ mod tests {
         let config = Membership { voters: ALL.into(), members, ..Membership::default() };
         let mut versions = PeerVersions::default();
         assert_eq!(versions.for_new_cluster(OWN, &config), None, "a minority does not choose");
-        versions.connected(ALL[1], ClusterVersion::SPOKEN);
+        versions.connected(ALL[1], ClusterVersion::SUPPORTED);
         assert_eq!(versions.for_new_cluster(OWN, &config), Some(FIRST_RELEASE));
-        versions.connected(ALL[2], ClusterVersion::SPOKEN);
-        assert_eq!(versions.for_new_cluster(OWN, &config), Some(ClusterVersion::SPOKEN));
+        versions.connected(ALL[2], ClusterVersion::SUPPORTED);
+        assert_eq!(versions.for_new_cluster(OWN, &config), Some(ClusterVersion::SUPPORTED));
     }
 
     /// An abandoned connection attempt can be accepted after the one that replaced it.
@@ -126,10 +126,10 @@ mod tests {
     fn closing_one_connection_keeps_the_version_of_another() {
         for ends_first in [0, 1] {
             let mut versions = PeerVersions::default();
-            let both = [ClusterVersion::SPOKEN, OLD].map(|version| versions.connected(MemberId(2), version));
+            let both = [ClusterVersion::SUPPORTED, OLD].map(|version| versions.connected(MemberId(2), version));
             assert_eq!(versions.of(MemberId(2)), Some(OLD), "the lowest counts while both live");
             versions.disconnected(both[ends_first]);
-            assert_eq!(versions.of(MemberId(2)), Some([OLD, ClusterVersion::SPOKEN][ends_first]));
+            assert_eq!(versions.of(MemberId(2)), Some([OLD, ClusterVersion::SUPPORTED][ends_first]));
             versions.disconnected(both[1 - ends_first]);
             assert_eq!(versions.of(MemberId(2)), None);
         }

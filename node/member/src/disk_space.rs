@@ -49,8 +49,8 @@ impl DiskSpaceReports {
     pub fn must_refuse_growth(&self, leader: MemberId, config: &Membership) -> bool {
         let is_low = |id: &MemberId| self.is_low(*id);
         let lacks = |voters: &BTreeSet<MemberId>| {
-            let with_room = voters.iter().filter(|id| !is_low(id)).count();
-            !voters.is_empty() && with_room < majority(voters.len())
+            let with_space = voters.iter().filter(|id| !is_low(id)).count();
+            !voters.is_empty() && with_space < majority(voters.len())
         };
         is_low(&leader) || lacks(&config.voters) || lacks(&config.voters_outgoing)
     }
@@ -126,7 +126,7 @@ impl Space {
 impl Member {
     /// Whether a command may be proposed or forwarded. This runs before it gets an index, so a refused command never
     /// takes effect. On the leader, an admitted command is charged to the quota.
-    pub(crate) fn has_room_for(&mut self, token: Token, payload: &Bytes) -> bool {
+    pub(crate) fn has_capacity_for(&mut self, token: Token, payload: &Bytes) -> bool {
         let Some(growth) = growth(&self.state, payload) else { return true };
         let is_leader = self.node().is_leader();
         let is_short = is_leader && (self.space.limits.is_disk_short || self.space.full.is_any_low(&self.config));

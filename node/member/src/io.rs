@@ -232,7 +232,7 @@ pub enum PeerMessage {
     AppliedAsked {
         upto: Index,
     },
-    AppliedTold {
+    ApplyReported {
         index: Index,
     },
     /// The leader's [`quorate_raft::Node::sealed_indexes`]. Sent from cluster version 0.4.

@@ -94,7 +94,7 @@ pub use disk_space::{DiskSpaceReports, GrowthLimits, OwnSpace};
 pub use identity::{IdentityError, check_identity, is_beyond_lineage};
 pub use io::{CallError, ChangeAnswer, ForwardRefusal, MemberEffect, MemberInput, PeerMessage};
 pub use lessor::{LeaseTime, Lessor, Renewal};
-pub use member::{Member, MemberSettings, NextLook, OWN_TOKENS, Patience};
+pub use member::{Member, MemberSettings, OWN_TOKENS, RequestTimeouts, WakeCondition};
 pub use proposal::{Proposal, decode_proposal, encode_proposal};
 pub use push_plan::PushPlan;
 pub use quota::StorageQuota;

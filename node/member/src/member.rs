@@ -30,7 +30,7 @@ pub struct MemberSettings {
     /// The first token for the member's own requests. It must be at least [`OWN_TOKENS`], and far from the tokens of earlier runs,
     /// whose entries may still be applied.
     pub first_token: u64,
-    pub patience: Patience,
+    pub patience: RequestTimeouts,
     pub batches: BatchLimits,
     pub space: OwnSpace,
     /// The highest cluster version that this member proposes as the leader.
@@ -44,10 +44,10 @@ impl MemberSettings {
             incarnation: 1,
             election_us,
             first_token: OWN_TOKENS,
-            patience: Patience::of(election_us),
+            patience: RequestTimeouts::of(election_us),
             batches: BatchLimits::default(),
             space: OwnSpace::default(),
-            version_max: ClusterVersion::SPOKEN,
+            version_max: ClusterVersion::SUPPORTED,
         }
     }
 }
@@ -60,23 +60,23 @@ impl Default for MemberSettings {
 
 /// The timeouts of client requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Patience {
+pub struct RequestTimeouts {
     pub whole_us: u64,
     /// The timeout while there is no leader. It is shorter, because many clients give up after five seconds and would
     /// never see the reason.
     pub leaderless_us: u64,
 }
 
-impl Patience {
-    pub fn of(election_us: u64) -> Patience {
+impl RequestTimeouts {
+    pub fn of(election_us: u64) -> RequestTimeouts {
         let whole_us = 5_000_000 + 2 * election_us;
-        Patience { whole_us, leaderless_us: (3 * election_us).clamp(3_000_000, whole_us) }
+        RequestTimeouts { whole_us, leaderless_us: (3 * election_us).clamp(3_000_000, whole_us) }
     }
 }
 
 /// When the driver should next wake up for client requests. Waking earlier would cost CPU time without advancing them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct NextLook {
+pub struct WakeCondition {
     /// Wake once this many writes have arrived.
     pub writes: usize,
     /// Wake for the next read. False if a read would only wait for an outstanding confirmation.
@@ -85,9 +85,9 @@ pub struct NextLook {
     pub due: Option<Time>,
 }
 
-impl NextLook {
+impl WakeCondition {
     /// Wake for every request.
-    pub const AT_ONCE: NextLook = NextLook { writes: 1, reads: true, due: None };
+    pub const AT_ONCE: WakeCondition = WakeCondition { writes: 1, reads: true, due: None };
 }
 
 /// The consensus core together with the member's requests, space limits, cluster version and shutdown.
@@ -212,9 +212,9 @@ impl Member {
     /// Client requests can stay queued in the shell while they could not advance: writes until their batch is full, and
     /// reads while a read index request is outstanding. The response to that request triggers the next one, so pass
     /// queued reads before the response.
-    pub fn next_look(&self, now: Time) -> NextLook {
+    pub fn wake_condition(&self, now: Time) -> WakeCondition {
         let (writes, due) = self.batches.lacks(now, self.queue.len()).map_or((1, None), |(n, due)| (n, Some(due)));
-        NextLook { writes, reads: !self.node.is_confirming_reads(), due }
+        WakeCondition { writes, reads: !self.node.is_confirming_reads(), due }
     }
 
     fn tick(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
@@ -232,7 +232,7 @@ impl Member {
         self.send_batch(now, out);
         self.report_sealed_indexes(now, out);
         // The passing of time can make a replica count as unreachable.
-        self.watching.note_news();
+        self.watching.note_change();
         if self.end_due().is_some_and(|due| now >= due) {
             out.push(MemberEffect::End);
         }
@@ -254,7 +254,7 @@ impl Member {
             }
             PeerMessage::ReplicasAnswer { number, report } => self.on_replicas_answer(Token(number), report, out),
             PeerMessage::AppliedAsked { upto } => self.on_applied_asked(from, upto, out),
-            PeerMessage::AppliedTold { index } => self.watching.note_applied(now, from, index),
+            PeerMessage::ApplyReported { index } => self.watching.note_applied(now, from, index),
             PeerMessage::SealedIndexes(indexes) => self.step_core(now, core::Input::SealedIndexes { indexes }, out),
         }
     }
@@ -274,7 +274,7 @@ impl Member {
         self.release_applied_reads(out);
         self.step_core(now, core::Input::Applied { index }, out);
         self.note_fullness(now, out);
-        self.tell_applied(out);
+        self.report_applied(out);
         if self.node.is_leader() {
             self.watching.note_applied(now, self.node.id(), index);
             self.watch_pending(now, out);

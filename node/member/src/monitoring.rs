@@ -37,10 +37,10 @@ pub struct ReplicaLags {
 impl ReplicaLags {
     /// `status.progress` is empty unless this member is the leader.
     pub fn look(&mut self, now: Time, status: &Status) {
-        self.look_at(now, (status.term, status.last_index), &status.progress);
+        self.examine(now, (status.term, status.last_index), &status.progress);
     }
 
-    fn look_at(&mut self, now: Time, (term, end): (Term, Index), peers: &[PeerStatus]) {
+    fn examine(&mut self, now: Time, (term, end): (Term, Index), peers: &[PeerStatus]) {
         if term != std::mem::replace(&mut self.term, term) || peers.is_empty() {
             *self = ReplicaLags { term, ..ReplicaLags::default() };
         }

@@ -41,12 +41,12 @@ impl StorageQuota {
         while let Some((_, growth)) = self.committed.pop_front_if(|(at, _)| *at <= index) {
             self.coming -= growth;
         }
-        if self.has_room_for(self.missing) {
+        if self.has_capacity_for(self.missing) {
             self.missing = 0;
         }
     }
 
-    fn has_room_for(&self, growth: u64) -> bool {
+    fn has_capacity_for(&self, growth: u64) -> bool {
         self.size.saturating_add(self.coming).saturating_add(growth) <= self.limit
     }
 
@@ -58,7 +58,7 @@ impl StorageQuota {
 
     /// Whether a command that adds at most `growth` fits, counting all commands in flight.
     pub fn admits(&mut self, growth: u64) -> bool {
-        let fits = !self.is_exceeded() && self.has_room_for(growth);
+        let fits = !self.is_exceeded() && self.has_capacity_for(growth);
         if !fits {
             // Without this cap, a command larger than the quota would block all others forever.
             self.missing = self.missing.max(growth.min(self.limit / 2));

@@ -334,7 +334,7 @@ impl Member {
                 // The caller has cancelled this request.
                 _ => continue,
             };
-            if !self.has_room_for(token, &payload) {
+            if !self.has_capacity_for(token, &payload) {
                 self.refuse_for_space(token, out);
                 continue;
             }
@@ -381,7 +381,7 @@ impl Member {
             }
             _ => return,
         };
-        if !self.has_room_for(token, &payload) {
+        if !self.has_capacity_for(token, &payload) {
             return self.fail(token, CallError::NoSpace, out);
         }
         let (term, leader) = (self.node().term(), self.node().leader());

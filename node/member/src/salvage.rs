@@ -91,7 +91,7 @@ fn tail(log: &Recovered, index: Index, term: Term) -> &[Entry] {
 
 fn check_version(machine: &Machine) -> Result<(), SalvageError> {
     let version = machine.cluster_version();
-    if version > ClusterVersion::SPOKEN { Err(SalvageError::Newer(version)) } else { Ok(()) }
+    if version > ClusterVersion::SUPPORTED { Err(SalvageError::Newer(version)) } else { Ok(()) }
 }
 
 fn succeeded(response: &Response) -> bool {

@@ -37,7 +37,7 @@ const AHEAD_BYTES: u64 = 64 << 10;
 /// The read size when scanning for valid batches after the last one.
 const SCAN_BYTES: usize = 1 << 20;
 /// Free space reserved on the volume for the Raft log and for epoch records.
-const ROOM_BYTES_MIN: u64 = 32 << 20;
+const FREE_BYTES_MIN: u64 = 32 << 20;
 
 /// The member that owns a register file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -177,7 +177,7 @@ impl<D: Disk> RegisterFile<D> {
             }
             self.end = end;
         }
-        self.look_behind_end()
+        self.scan_tail()
     }
 
     /// Returns the batch at offset `at` and the offset of the next one, or `None` if there is no valid batch.
@@ -200,7 +200,7 @@ impl<D: Disk> RegisterFile<D> {
     }
 
     /// Scans the bytes after the last valid batch. Nonzero bytes are a torn write; another valid batch means corruption.
-    fn look_behind_end(&mut self) -> Result<(), RegisterError> {
+    fn scan_tail(&mut self) -> Result<(), RegisterError> {
         let mut at = self.end;
         let left = usize::try_from(self.allocated.saturating_sub(at)).unwrap_or(usize::MAX);
         let mut chunk = vec![0; left.min(SCAN_BYTES)];
@@ -228,8 +228,8 @@ impl<D: Disk> RegisterFile<D> {
     }
 
     /// Whether the volume has at least the reserved free space.
-    pub(crate) fn has_room(&mut self) -> Result<bool, RegisterError> {
-        Ok(self.disk.free_bytes()? >= ROOM_BYTES_MIN)
+    pub(crate) fn has_capacity(&mut self) -> Result<bool, RegisterError> {
+        Ok(self.disk.free_bytes()? >= FREE_BYTES_MIN)
     }
 
     /// Appends a batch, which is durable after [`RegisterFile::flush`]. The caller must flush before the next append:

@@ -1,6 +1,6 @@
 //! Leaderless atomic registers: one value per key, read and written through quorums of members.
 //!
-//! The crate does no I/O except through a disk that is passed in. A [`Replica`] is one member's state, and a [`Keeper`]
+//! The crate does no I/O except through a disk that is passed in. A [`Replica`] is one member's state, and a [`DurableReplica`]
 //! persists it. An [`Operation`] is the coordinator's state for one call. An [`Epoch`] says which members store the
 //! registers.
 //!
@@ -75,25 +75,25 @@
 //!
 //! A replica that lost its state would break these guarantees if it replied as an empty one. Its file is therefore
 //! created only by a member that cannot have acknowledged anything yet, and a member whose file is missing serves no
-//! registers; see [`Keeper::open`]. A member with a new ID counts as new.
+//! registers; see [`DurableReplica::open`]. A member with a new ID counts as new.
 //!
 //! Registers cannot support compare-and-set: two quorums could both find the expected value and both succeed. Choosing
 //! between them requires consensus, so use a transaction instead.
 
 mod codec;
+mod durable_replica;
 pub mod epoch;
 mod file;
 mod handover;
-mod keeper;
 mod operation;
 pub mod quorum;
 mod replica;
 
 pub use codec::{CodecError, KEY_BYTES_MAX, VALUE_BYTES_MAX, samples};
+pub use durable_replica::{DurableReplica, RegisterFileState, read_registers};
 pub use epoch::Epoch;
 pub use file::{RegisterError, RegisterOwner};
 pub use handover::Handover;
-pub use keeper::{Keeper, RegisterFileState, read_registers};
 pub use operation::{Ask, Count, Done, Operation, Task, Unreached};
 pub use quorum::FixedQuorum;
 pub use replica::{Asked, RegisterQuestion, RegisterRecord, Replica, Reply, Stamped, Tag, check_key, register_bytes};

@@ -334,8 +334,8 @@ impl Operation {
             }
         }
         let count = self.count();
-        let is_in_vain = count.missing.is_empty() && count.have < count.need;
-        (is_in_vain || now >= self.ends_at).then(|| {
+        let is_hopeless = count.missing.is_empty() && count.have < count.need;
+        (is_hopeless || now >= self.ends_at).then(|| {
             Err(match (&self.task, &self.phase) {
                 (Task::Write { .. }, Phase::Asking) => Unreached::NotWritten(count),
                 (Task::Write { .. }, Phase::Storing(_)) => Unreached::Unknown(count),

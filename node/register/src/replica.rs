@@ -124,7 +124,7 @@ pub struct Replica {
 
 impl Stamped {
     /// Whether replacing this value with `value` needs no additional space. Always false for a register that was never written.
-    pub fn has_room_for(&self, value: &[u8]) -> bool {
+    pub fn has_capacity_for(&self, value: &[u8]) -> bool {
         self.tag != Tag::default() && value.len() <= self.value.len()
     }
 }
@@ -292,8 +292,8 @@ mod tests {
         assert_eq!(take(&mut replica, &asked(1, store("k", 2, "")), 0).0, Reply::Done);
         assert_eq!(replica.size_bytes(), room - 4);
         let held = Stamped { tag: Tag { counter: 1, nonce: 1 }, value: "1234".into() };
-        assert!(held.has_room_for(b"") && held.has_room_for(b"4321") && !held.has_room_for(b"12345"));
-        assert!(!Stamped::default().has_room_for(b""), "a new key needs space even for an empty value");
+        assert!(held.has_capacity_for(b"") && held.has_capacity_for(b"4321") && !held.has_capacity_for(b"12345"));
+        assert!(!Stamped::default().has_capacity_for(b""), "a new key needs space even for an empty value");
     }
 
     #[test]

@@ -10,12 +10,12 @@ use quorate_state::Caller;
 use tonic::service::Routes;
 
 use super::{Api, client_routes, with_http};
-use crate::tls::{Listener, Mode, Plane};
+use crate::tls::{Listener, ListenerGroup, Mode};
 
 const REMEDY: &str = "require certificates with --admin-trusted-ca-file, or listen on loopback";
 
 /// Whether other hosts can connect to any of the sockets without a certificate.
-fn is_exposed(plane: &Plane, sockets: &[(Listener, Mode)]) -> io::Result<bool> {
+fn is_exposed(plane: &ListenerGroup, sockets: &[(Listener, Mode)]) -> io::Result<bool> {
     for (socket, mode) in sockets {
         let needs_certificate = *mode == Mode::Required && plane.verifies_callers();
         if !needs_certificate && !socket.is_local()? {

@@ -319,7 +319,7 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
     let connections = listeners.connections;
     let api = Api::new(handle, services, options, tls.clone(), connections.clone());
     let probing = tokio::spawn(health::probe(api.clone()));
-    let (handle, door) = AcceptGate::closed();
+    let (handle, accept_gate) = AcceptGate::closed();
     tokio::spawn(open(api.clone(), handle));
     tokio::spawn(cluster::ask_for_vote(api.clone()));
     tokio::spawn(api.0.transactions.clone().coordinate());
@@ -345,12 +345,12 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
             let calls = if is_for_clients { api.calls().clone() } else { Arc::default() };
             let (gateway, recorder, is_admin_port) = (gateway.clone(), recorder.clone(), what == "admin");
             let routes = Gated { routes, calls, shared: shared.clone(), gateway, recorder, is_admin_port };
-            let (door, seats) = if is_for_clients {
-                (door.clone(), &connections.clients)
+            let (accept_gate, slots) = if is_for_clients {
+                (accept_gate.clone(), &connections.clients)
             } else {
                 (AcceptGate::open(), &connections.others)
             };
-            let incoming = tls::incoming(socket, (plane.clone(), mode), KEEPALIVE_EVERY, door, seats.clone());
+            let incoming = tls::incoming(socket, (plane.clone(), mode), KEEPALIVE_EVERY, accept_gate, slots.clone());
             if is_for_clients {
                 clients.push(tokio::spawn(serve_on(
                     incoming,
@@ -372,7 +372,7 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
 
 /// Accepts client connections once this member can serve them. Until then, clients that know other members use those instead of
 /// waiting here. After [`OPENS_WITHIN`] connections are accepted anyway, so that clients get an error.
-async fn open(api: Api, door: tokio::sync::watch::Sender<bool>) {
+async fn open(api: Api, accept_gate: tokio::sync::watch::Sender<bool>) {
     let serves = async {
         loop {
             let is_no_voter = health::why_no_voter(&api.handle().status()).is_some();
@@ -384,7 +384,7 @@ async fn open(api: Api, door: tokio::sync::watch::Sender<bool>) {
     };
     let mut serves = std::pin::pin!(futures::future::maybe_done(serves));
     tokio::select! { () = &mut serves => {}, () = tokio::time::sleep(OPENS_WITHIN) => {}, () = api.handle().shared.left() => {} }
-    door.send_replace(true);
+    accept_gate.send_replace(true);
     if let Some(socket) = &api.options().notify_socket
         && let Err(error) = crate::system::notify::ready(socket)
     {

@@ -39,11 +39,11 @@ impl<T> PasswordQueue<T> {
     /// Returns false if the queue is full.
     pub fn push(&mut self, lane: JobLane, job: T) -> bool {
         let JobLane::Login(name) = lane else {
-            let has_room = self.new_passwords.len() < QUEUE_MAX;
-            if has_room {
+            let has_capacity = self.new_passwords.len() < QUEUE_MAX;
+            if has_capacity {
                 self.new_passwords.push_back(job);
             }
-            return has_room;
+            return has_capacity;
         };
         let position = self.logins.iter().position(|(known, _)| *known == name);
         let is_short = position.is_none_or(|at| self.logins[at].1.len() < SHORT_LANE);

@@ -193,7 +193,7 @@ mod tests {
 
     fn catalog(settings: &[(&str, &str)]) -> Catalog {
         let mut machine = Machine::new();
-        machine.apply(1, 1, Some(&Command::ClusterVersion(ClusterVersion::SPOKEN)));
+        machine.apply(1, 1, Some(&Command::ClusterVersion(ClusterVersion::SUPPORTED)));
         let changes = settings.iter().map(|(name, value)| SettingChange::new(name, Some(value))).collect();
         machine.apply(2, 1, Some(&Command::Configure(changes))).outcome.expect("settings");
         machine.view().catalog().clone()

@@ -24,11 +24,11 @@ const PAUSE_WHILE_BUSY: Duration = Duration::from_millis(3);
 const BUSY_AFTER_WRITE: Duration = Duration::from_millis(100);
 /// How often a follower checks whether it has become the leader while a compaction is pending.
 const LEAD_POLL: Duration = Duration::from_millis(250);
-/// The revision is sampled this many times per retention period, at an interval between `LOOK_MIN` and `LOOK_MAX`.
-const LOOKS: u32 = 10;
-const LOOK_MIN: Duration = Duration::from_millis(100);
-const LOOK_MAX: Duration = Duration::from_secs(360);
-const REVISIONS_LOOK: Duration = Duration::from_secs(10);
+/// The revision is sampled this many times per retention period, at an interval between `SAMPLE_INTERVAL_MIN` and `SAMPLE_INTERVAL_MAX`.
+const SAMPLES_PER_PERIOD: u32 = 10;
+const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(100);
+const SAMPLE_INTERVAL_MAX: Duration = Duration::from_secs(360);
+const REVISION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Chooses the revision to compact to. Every member runs it, so that a new leader already has the samples.
 #[derive(Debug)]
@@ -43,10 +43,10 @@ impl Compactor {
         Compactor { retention, seen: VecDeque::new() }
     }
 
-    fn look_every(&self) -> Duration {
+    fn sample_interval(&self) -> Duration {
         match self.retention {
-            Retention::Time(kept) => (kept / LOOKS).clamp(LOOK_MIN, LOOK_MAX),
-            Retention::Revisions(_) => REVISIONS_LOOK,
+            Retention::Time(kept) => (kept / SAMPLES_PER_PERIOD).clamp(SAMPLE_INTERVAL_MIN, SAMPLE_INTERVAL_MAX),
+            Retention::Revisions(_) => REVISION_CHECK_INTERVAL,
         }
     }
 
@@ -102,7 +102,7 @@ pub(crate) async fn by_itself(handle: Handle, retention: Retention) {
                 Err(error) => tracing::warn!(revision, "automatic compaction failed and will be retried: {error}"),
             }
         }
-        sleep(compactor.look_every()).await;
+        sleep(compactor.sample_interval()).await;
     }
 }
 
@@ -135,13 +135,17 @@ mod tests {
     fn periodic_compaction_keeps_the_full_retention_period() {
         let (begin, kept) = (Instant::now(), Duration::from_secs(600));
         let mut compactor = Compactor::new(Retention::Time(kept));
-        let step = compactor.look_every();
+        let step = compactor.sample_interval();
         for tick in 0..100_u32 {
             // The revision rises by one with each tick.
             let upto = compactor.look(begin + step * tick, i64::from(tick) + 1);
-            assert_eq!(upto, (tick >= LOOKS).then(|| i64::from(tick - LOOKS) + 1), "tick {tick}");
+            assert_eq!(
+                upto,
+                (tick >= SAMPLES_PER_PERIOD).then(|| i64::from(tick - SAMPLES_PER_PERIOD) + 1),
+                "tick {tick}"
+            );
         }
-        assert!(compactor.seen.len() <= LOOKS as usize + 2);
+        assert!(compactor.seen.len() <= SAMPLES_PER_PERIOD as usize + 2);
     }
 
     #[test]

@@ -31,12 +31,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// The part of the lease service that runs on the leader.
 #[derive(Debug)]
-pub(crate) struct LeaseKeeper {
+pub(crate) struct LeaseManager {
     handle: Handle,
     lessor: Mutex<Lessor>,
 }
 
-impl LeaseKeeper {
+impl LeaseManager {
     fn lock(&self) -> MutexGuard<'_, Lessor> {
         self.lessor.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -79,7 +79,7 @@ impl LeaseKeeper {
     }
 
     /// Expires leases and records their remaining TTLs whenever this member is the leader. Never returns.
-    pub(crate) async fn end_expired(self: Arc<LeaseKeeper>) {
+    pub(crate) async fn end_expired(self: Arc<LeaseManager>) {
         let (mut changes, own) = (self.handle.shared.leader.subscribe(), self.handle.identity().member_id);
         loop {
             let KnownLeader { leader, since } = *changes.borrow_and_update();
@@ -131,24 +131,26 @@ pub struct LeaseService(Arc<LeaseServiceInner>);
 
 #[derive(Debug)]
 struct LeaseServiceInner {
-    keeper: Arc<LeaseKeeper>,
+    durable_replica: Arc<LeaseManager>,
     leader: LeaderLink,
 }
 
 impl LeaseService {
     pub(crate) fn new(handle: Handle, local: Arc<Local>) -> LeaseService {
-        let keeper = Arc::new(LeaseKeeper { handle, lessor: Mutex::default() });
-        local.handlers.leases.set(keeper.clone(), |keeper, question| async move { keeper.answer(question).await });
-        LeaseService(Arc::new(LeaseServiceInner { keeper, leader: LeaderLink::new(local) }))
+        let durable_replica = Arc::new(LeaseManager { handle, lessor: Mutex::default() });
+        local.handlers.leases.set(durable_replica.clone(), |durable_replica, question| async move {
+            durable_replica.answer(question).await
+        });
+        LeaseService(Arc::new(LeaseServiceInner { durable_replica, leader: LeaderLink::new(local) }))
     }
 
-    pub(crate) fn keeper(&self) -> &Arc<LeaseKeeper> {
-        &self.0.keeper
+    pub(crate) fn durable_replica(&self) -> &Arc<LeaseManager> {
+        &self.0.durable_replica
     }
 
     /// Asks the current leader. Returns `None` if the lease does not exist or is expiring.
     pub(crate) async fn ask(&self, question: LeaseQuestion) -> Result<Option<LeaseTime>, CallError> {
-        let handle = &self.0.keeper.handle;
+        let handle = &self.0.durable_replica.handle;
         // A member that has just restarted may not have applied the cluster version yet.
         if handle.overview().require(Feature::Leases).is_err()
             && handle.current_overview().await?.require(Feature::Leases).is_err()
@@ -161,7 +163,7 @@ impl LeaseService {
         loop {
             let leader = changes.borrow_and_update().leader;
             let answer = match leader.map(|(leader, _)| leader) {
-                Some(leader) if leader == own => self.0.keeper.answer(question).await,
+                Some(leader) if leader == own => self.0.durable_replica.answer(question).await,
                 // Stop waiting if the leader changes: a partitioned leader never responds, and a short lease could expire before the
                 // timeout.
                 Some(id) => tokio::select! {
@@ -176,7 +178,7 @@ impl LeaseService {
             match answer {
                 LeaseAnswer::Lives(time) => return Ok(Some(time)),
                 LeaseAnswer::NotFound => return Ok(None),
-                LeaseAnswer::NotLeading if handle.is_in_vain_since(began) => return Err(CallError::NoLeader),
+                LeaseAnswer::NotLeading if handle.has_waited_too_long(began) => return Err(CallError::NoLeader),
                 LeaseAnswer::NotLeading if began.elapsed() >= handle.request_timeout() => {
                     return Err(CallError::Timeout);
                 }

@@ -26,7 +26,7 @@ const QUEUED_MAX: usize = 1024;
 /// Maximum size of the values queued for one stream. Queued batches keep even compacted values in memory.
 const QUEUED_BYTES_MAX: usize = 8 << 20;
 /// How often the hub checks whether a snapshot has advanced the revision without producing events.
-const LOOK_FOR_JUMPS: Duration = Duration::from_millis(100);
+const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Identifies a watcher within this process. Keys are never reused.
 pub type WatcherKey = u64;
@@ -132,15 +132,15 @@ impl Sink {
     /// Queues the events, or a `Behind` marker if the queue is full. Returns whether the events were queued.
     fn offer(&self, watcher: WatcherKey, batch: &Arc<EventBatch>, span: Range<usize>) -> bool {
         let mut queue = self.lock();
-        let has_room = queue.items.len() < QUEUED_MAX && queue.bytes < QUEUED_BYTES_MAX;
-        queue.push(if has_room {
+        let has_capacity = queue.items.len() < QUEUED_MAX && queue.bytes < QUEUED_BYTES_MAX;
+        queue.push(if has_capacity {
             QueuedItem::Events { watcher, batch: batch.clone(), span }
         } else {
             QueuedItem::Behind { watcher, from: batch.revision }
         });
         drop(queue);
         self.wake.notify_one();
-        has_room
+        has_capacity
     }
 }
 
@@ -364,7 +364,7 @@ impl Hub {
 
     async fn dispatch_while_watched(&self, mut batches: broadcast::Receiver<Arc<EventBatch>>) {
         let mut seen = 0;
-        let mut look = tokio::time::interval(LOOK_FOR_JUMPS);
+        let mut look = tokio::time::interval(SNAPSHOT_CHECK_INTERVAL);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while self.act(WatchState::keep_subscription) {
             tokio::select! {
@@ -386,7 +386,7 @@ impl Hub {
                     if !overview.catalog().site().is_primary() {
                         self.not_primary.notify_waiters();
                     }
-                    seen = self.handle.shared.revision_told.load(Ordering::Relaxed);
+                    seen = self.handle.shared.published_revision.load(Ordering::Relaxed);
                 }
             }
         }

@@ -14,7 +14,7 @@ static SAMPLE: LazyLock<(Vec<u8>, Vec<usize>)> = LazyLock::new(|| {
         ..Put::default()
     };
     let mut commands = vec![
-        Command::ClusterVersion(ClusterVersion::SPOKEN),
+        Command::ClusterVersion(ClusterVersion::SUPPORTED),
         Command::LeaseGrant { id: 7, ttl: 60 },
         Command::Configure(vec![SettingChange::new("consistency", Some("lease"))]),
     ];

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_member::{CallError, NextLook};
+use quorate_member::{CallError, WakeCondition};
 
 use crate::mailbox::channels::{DriverInput, Haste};
 
@@ -34,7 +34,7 @@ struct Queues {
     requests: VecDeque<DriverInput>,
     requests_arrived: Arrived,
     /// The driver's wakeup condition, while it is waiting.
-    awaited: Option<NextLook>,
+    awaited: Option<WakeCondition>,
     is_over: bool,
 }
 
@@ -69,7 +69,7 @@ impl Arrived {
 }
 
 impl Queues {
-    fn is_worth(&self, look: NextLook) -> bool {
+    fn is_worth(&self, look: WakeCondition) -> bool {
         let (a, b) = (self.urgent_arrived, self.requests_arrived);
         a.pressing + b.pressing > 0 || a.writes + b.writes >= look.writes.max(1) || look.reads && a.reads + b.reads > 0
     }
@@ -132,7 +132,7 @@ impl Drop for Inputs {
 
 impl Inputs {
     /// Waits until the queued inputs satisfy `look`, or until `limit` has passed.
-    pub(crate) fn wait(&self, limit: Duration, look: NextLook) {
+    pub(crate) fn wait(&self, limit: Duration, look: WakeCondition) {
         let mut queues = self.0.lock();
         if queues.is_worth(look) {
             return;
@@ -160,7 +160,7 @@ impl Inputs {
     /// Waits up to `limit` for the next input of any kind. For tests that replace the driver.
     #[cfg(test)]
     pub(crate) fn next(&self, limit: Duration) -> Option<DriverInput> {
-        self.wait(limit, NextLook::AT_ONCE);
+        self.wait(limit, WakeCondition::AT_ONCE);
         let mut queues = self.0.lock();
         if queues.urgent.is_empty() {
             drop(queues);
@@ -185,7 +185,7 @@ mod tests {
     const LONG: Duration = Duration::from_secs(30);
 
     /// Whether the wait ends before its timeout.
-    fn is_woken(inputs: &Inputs, look: NextLook) -> bool {
+    fn is_woken(inputs: &Inputs, look: WakeCondition) -> bool {
         let began = std::time::Instant::now();
         inputs.wait(LONG, look);
         began.elapsed() < LONG
@@ -202,7 +202,7 @@ mod tests {
             inbox.tell(MemberInput::GiveUp { token: Token(number) });
         }
         inbox.tell(MemberInput::DiskStalled);
-        assert!(is_woken(&inputs, NextLook::AT_ONCE));
+        assert!(is_woken(&inputs, WakeCondition::AT_ONCE));
         assert!(matches!(inputs.urgent()[..], [DriverInput::Member(MemberInput::DiskStalled)]));
         for wanted in 0..3 {
             assert!(
@@ -213,7 +213,7 @@ mod tests {
         inbox.tell(MemberInput::DiskStalled);
         assert!(inputs.request().is_none());
         inbox.tell(MemberInput::DiskStalled);
-        assert!(is_woken(&inputs, NextLook { writes: 100, reads: false, due: None }));
+        assert!(is_woken(&inputs, WakeCondition { writes: 100, reads: false, due: None }));
         assert_eq!(inputs.urgent().len(), 2);
         inbox.tell(MemberInput::DiskStalled);
         // The driver stops with an input still queued. Later sends must fail instead of waiting forever.
@@ -226,11 +226,11 @@ mod tests {
     fn the_driver_wakes_only_when_its_condition_is_met() {
         let (inbox, inputs) = channel();
         let is_worth = |look| inputs.0.lock().is_worth(look);
-        let company = NextLook { writes: 3, reads: false, due: None };
+        let company = WakeCondition { writes: 3, reads: false, due: None };
         (1..=2).for_each(|number| inbox.tell(write(number)));
         inbox.tell(DriverInput::Read { level: ReadLevel::Latest(ReadMode::Index), sender: oneshot::channel().0 });
         assert!(!is_worth(company));
-        assert!(is_worth(NextLook { reads: true, ..company }) && is_worth(NextLook { writes: 2, ..company }));
+        assert!(is_worth(WakeCondition { reads: true, ..company }) && is_worth(WakeCondition { writes: 2, ..company }));
         let waiting = std::thread::spawn({
             let inputs = Inputs(inputs.0.clone());
             move || {
@@ -246,7 +246,7 @@ mod tests {
         inbox.tell(write(3));
         assert!(waiting.join().expect("the thread does not panic"), "the third write should wake the driver");
         while inputs.request().is_some() {}
-        assert!(!is_worth(NextLook::AT_ONCE), "inputs that were taken no longer cause a wakeup");
+        assert!(!is_worth(WakeCondition::AT_ONCE), "inputs that were taken no longer cause a wakeup");
         inbox.tell(MemberInput::GiveUp { token: Token(1) });
         assert!(is_worth(company), "other inputs wake the driver at once");
     }

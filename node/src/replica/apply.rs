@@ -24,7 +24,7 @@ use crate::mailbox::inbox::Inbox;
 use crate::replica::journal;
 use crate::replica::shared::Shared;
 use crate::replica::timeline::RevisionTimeline;
-use crate::replica::transaction_news::TransactionNews;
+use crate::replica::transaction_notices::TransactionNotice;
 use crate::system::clock;
 
 /// What an entry occupies in memory besides its command.
@@ -82,10 +82,10 @@ pub(crate) struct Applier {
 
 /// The responses and notifications to send after the state is published.
 #[derive(Default)]
-struct Owed {
+struct PendingReplies {
     answers: Vec<(Token, Applied)>,
     batches: Vec<EventBatch>,
-    transactions: Vec<TransactionNews>,
+    transactions: Vec<TransactionNotice>,
 }
 
 impl Applier {
@@ -150,14 +150,14 @@ impl Applier {
 
     /// Processes the queued inputs up to the next snapshot in one turn.
     fn take_turn(&mut self, state: &mut StateWriter, coming: &mut Peekable<impl Iterator<Item = ApplyInput>>) {
-        let (mut turn, mut owed) = (state.turn(), Owed::default());
+        let (mut turn, mut pending_replies) = (state.turn(), PendingReplies::default());
         let compaction = |machine: &Machine| (machine.compaction_pending(), machine.compact_revision());
         let (before, compacted) = (turn.machine().applied_index(), compaction(turn.machine()));
         while let Some(input) = coming.next_if(|input| !matches!(input, ApplyInput::Install(_))) {
-            self.take(input, &mut turn, &mut owed);
+            self.take(input, &mut turn, &mut pending_replies);
         }
         let now_compacted = compaction(turn.machine());
-        self.settle(turn, before, owed);
+        self.settle(turn, before, pending_replies);
         if now_compacted.0 {
             self.shared.compacting.notify_one();
         } else if compacted != now_compacted {
@@ -165,19 +165,19 @@ impl Applier {
         }
     }
 
-    fn take(&mut self, input: ApplyInput, turn: &mut StateTurn<'_>, owed: &mut Owed) {
+    fn take(&mut self, input: ApplyInput, turn: &mut StateTurn<'_>, pending_replies: &mut PendingReplies) {
         if self.is_too_old {
             return;
         }
         match input {
-            ApplyInput::Entries(entries) => self.apply_batch(entries, turn, owed),
+            ApplyInput::Entries(entries) => self.apply_batch(entries, turn, pending_replies),
             ApplyInput::ReadAt { index, sender } => self.reads.push(ReadAt { index, sender }),
             ApplyInput::CheckpointDone => self.is_checkpointing = false,
             ApplyInput::Install(_) => unreachable!("a turn ends before a snapshot"),
         }
     }
 
-    fn apply_batch(&mut self, entries: Vec<Entry>, turn: &mut StateTurn<'_>, owed: &mut Owed) {
+    fn apply_batch(&mut self, entries: Vec<Entry>, turn: &mut StateTurn<'_>, pending_replies: &mut PendingReplies) {
         let (before, committed_us) = (turn.machine().applied_index(), journal::unix_us());
         let complete_us = journal::unix_us_at(Time(self.shared.current_at_us.load(Ordering::Acquire)));
         if turn.machine().catalog().site().followed().is_some_and(|followed| followed.fence.is_some()) {
@@ -189,7 +189,7 @@ impl Applier {
         for entry in entries {
             // After a restart, the Raft core redelivers entries that the checkpoint already contains.
             if entry.index > turn.machine().applied_index() && !self.is_too_old {
-                self.apply(entry, turn, owed);
+                self.apply(entry, turn, pending_replies);
             }
         }
         let machine = turn.machine();
@@ -201,7 +201,7 @@ impl Applier {
         }
     }
 
-    fn apply(&mut self, entry: Entry, turn: &mut StateTurn<'_>, owed: &mut Owed) {
+    fn apply(&mut self, entry: Entry, turn: &mut StateTurn<'_>, pending_replies: &mut PendingReplies) {
         let Entry { term, index, payload } = entry;
         self.term = term;
         match payload {
@@ -236,7 +236,7 @@ impl Applier {
                         self.shared.journal.lock().timeline = RevisionTimeline::default();
                     }
                     self.was_restored = true;
-                    owed.transactions.push(TransactionNews::Jumped);
+                    pending_replies.transactions.push(TransactionNotice::Jumped);
                 }
                 if let Command::Audit { .. } = command {
                     self.shared.audit.note_hash(index, turn.machine().state_hash());
@@ -246,16 +246,16 @@ impl Applier {
                     let events = std::mem::take(&mut applied.events);
                     self.shared.key_changes.note(&events);
                     self.changes.extend(events.iter().map(|event| event.kv.clone()));
-                    owed.batches.push(EventBatch::new(applied.revision, events));
+                    pending_replies.batches.push(EventBatch::new(applied.revision, events));
                 }
                 let changed = turn.machine().changed_transaction(&command, &applied);
-                owed.transactions.extend(changed.map(|(number, state)| TransactionNews::Changed {
+                pending_replies.transactions.extend(changed.map(|(number, state)| TransactionNotice::Changed {
                     at: index,
                     number,
                     state,
                 }));
                 if origin == self.shared.identity.member_id {
-                    owed.answers.push((token, applied));
+                    pending_replies.answers.push((token, applied));
                 }
             }
         }
@@ -263,22 +263,22 @@ impl Applier {
 
     /// Publishes the state, then notifies the driver, then answers the callers. A caller can thus read its own write from any
     /// later view, and the driver checks its next request against the new state, for example after a compaction freed space.
-    fn settle(&mut self, turn: StateTurn<'_>, before: Index, owed: Owed) {
+    fn settle(&mut self, turn: StateTurn<'_>, before: Index, pending_replies: PendingReplies) {
         let published = turn.publish();
         let (overview, index) = (published.overview.clone(), published.overview.applied_index());
         if index != before {
-            let answered = owed.answers.iter().map(|(token, _)| *token).collect();
+            let answered = pending_replies.answers.iter().map(|(token, _)| *token).collect();
             self.inbox.tell(MemberInput::Applied { overview, answered });
         }
-        for (token, applied) in owed.answers {
+        for (token, applied) in pending_replies.answers {
             self.shared.waiters.answer(token, Ok(applied));
         }
-        for batch in owed.batches {
+        for batch in pending_replies.batches {
             // Sending fails only if there are no subscribers.
             let _ = self.shared.events.send(Arc::new(batch));
         }
-        self.shared.revision_told.store(published.overview.revision(), Ordering::Relaxed);
-        for news in owed.transactions {
+        self.shared.published_revision.store(published.overview.revision(), Ordering::Relaxed);
+        for news in pending_replies.transactions {
             // Sending fails only if there are no subscribers.
             let _ = self.shared.transactions.send(news);
         }
@@ -333,7 +333,7 @@ impl Applier {
         if overview.catalog().site().replaced_histories != replaced.catalog().site().replaced_histories {
             self.shared.journal.lock().timeline = RevisionTimeline::default();
         }
-        self.shared.revision_told.store(overview.revision(), Ordering::Relaxed);
+        self.shared.published_revision.store(overview.revision(), Ordering::Relaxed);
         let installed = TimeMark { revision: overview.revision(), applied_us: journal::unix_us(), complete_us: 0 };
         self.shared.journal.lock().timeline.record_time(installed);
         // Free the replaced state on another thread, because freeing a large state is slow.
@@ -347,7 +347,7 @@ impl Applier {
         // Stop throttling: a checkpoint in progress now keeps the replaced state in memory.
         self.idle_pace = None;
         // Sending fails only if there are no subscribers.
-        let _ = self.shared.transactions.send(TransactionNews::Jumped);
+        let _ = self.shared.transactions.send(TransactionNotice::Jumped);
         self.inbox.tell(MemberInput::Installed { overview });
         self.inbox.tell(MemberInput::Persisted { meta });
         self.answer_reads(index);

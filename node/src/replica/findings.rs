@@ -8,7 +8,7 @@ use quorate_raft::types::{Index, Time};
 use crate::system::clock;
 
 /// How long the latest violation is reported in the status.
-const TOLD_FOR_US: u64 = 600_000_000;
+const REPORTED_FOR_US: u64 = 600_000_000;
 
 /// Number of probe writes whose state hash is kept. A few suffice, because reads follow their probe immediately.
 const HASHES_KEPT: usize = 8;
@@ -60,7 +60,10 @@ impl AuditFindings {
     /// The text of the latest violation, or an empty string if there was none recently.
     pub(crate) fn last(&self, now: Time) -> String {
         let last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        last.as_ref().filter(|(at, _)| now.since(*at) < TOLD_FOR_US).map(|(_, text)| text.clone()).unwrap_or_default()
+        last.as_ref()
+            .filter(|(at, _)| now.since(*at) < REPORTED_FOR_US)
+            .map(|(_, text)| text.clone())
+            .unwrap_or_default()
     }
 
     /// Time since the last audit, or [`u64::MAX`] if there was none.

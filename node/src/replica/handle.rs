@@ -30,7 +30,7 @@ use crate::transport::Traffic;
 
 pub(crate) use super::shared::Shared;
 pub use super::status::{Identity, NodeStatus};
-pub(crate) use super::transaction_news::TransactionNews;
+pub(crate) use super::transaction_notices::TransactionNotice;
 pub use crate::mailbox::channels::EventBatch;
 pub use quorate_member::CallError;
 
@@ -73,12 +73,12 @@ impl Handle {
     }
 
     /// Whether there is no leader, and a call that started at `began` has waited long enough for one.
-    pub fn is_in_vain_since(&self, began: tokio::time::Instant) -> bool {
-        self.is_leaderless() && began.elapsed() >= self.leaderless_patience()
+    pub fn has_waited_too_long(&self, began: tokio::time::Instant) -> bool {
+        self.is_leaderless() && began.elapsed() >= self.leaderless_timeout()
     }
 
     /// How long a request waits while there is no leader. A normal election takes much less.
-    pub fn leaderless_patience(&self) -> Duration {
+    pub fn leaderless_timeout(&self) -> Duration {
         Duration::from_micros(self.shared.patience.leaderless_us)
     }
 
@@ -261,7 +261,7 @@ impl Handle {
     /// The first linearizable read after startup also performs this wait, as does [`Handle::current_overview`].
     pub(crate) async fn initialized(&self) {
         let mut initialized = self.shared.initialized.subscribe();
-        let waited = tokio::time::timeout(self.leaderless_patience(), initialized.wait_for(|done| *done));
+        let waited = tokio::time::timeout(self.leaderless_timeout(), initialized.wait_for(|done| *done));
         // After a timeout, the request itself reports what is missing.
         let _ = Box::pin(waited).await;
     }
@@ -337,7 +337,7 @@ impl Handle {
     }
 
     /// Subscribes to notifications with the number of each transaction whose record changes.
-    pub(crate) fn transaction_news(&self) -> broadcast::Receiver<TransactionNews> {
+    pub(crate) fn transaction_notices(&self) -> broadcast::Receiver<TransactionNotice> {
         self.shared.transactions.subscribe()
     }
 

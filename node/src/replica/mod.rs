@@ -15,5 +15,5 @@ pub(crate) mod status;
 #[cfg(test)]
 mod tests;
 pub(crate) mod timeline;
-mod transaction_news;
+mod transaction_notices;
 pub(crate) mod waiters;

@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use crate::mailbox::channels::DriverInput;
 use crate::mailbox::inbox::Inbox;
 use crate::replica::shared::Shared;
-use crate::tls::Plane;
+use crate::tls::ListenerGroup;
 use crate::transport::{self, ConnectionPurpose, Hello};
 
 /// The number of attempts before the log counts as beyond repair. It allows for members that restart at the same time.
@@ -55,7 +55,7 @@ pub(crate) async fn at_start(
     mut disk: RealDisk,
     options: &Options,
     hints: Vec<SnapshotMeta>,
-    plane: &Plane,
+    plane: &ListenerGroup,
     urls: &[String],
     token_hash: u64,
     found: LogError,
@@ -68,9 +68,9 @@ pub(crate) async fn at_start(
             RepairStatus::Intact if found.is_of_reading() => return Ok(disk),
             // This kind of damage cannot be repaired.
             RepairStatus::Intact => return Err(for_good(found)),
-            RepairStatus::Repairable(mended) => {
+            RepairStatus::Repairable(rewritten) => {
                 repair.write(&mut disk)?;
-                tell(&mended);
+                tell(&rewritten);
                 return Ok(disk);
             }
             RepairStatus::NeedsEntries(_) if urls.is_empty() => break,
@@ -99,7 +99,7 @@ fn hello(identity: DirectoryOwner, token_hash: u64) -> Hello {
 }
 
 /// Fetches the range from every member. Their entries can differ, and the log's checksums decide.
-async fn ask(urls: &[String], plane: &Plane, hello: &Hello, range: MissingEntries) -> Vec<Entry> {
+async fn ask(urls: &[String], plane: &ListenerGroup, hello: &Hello, range: MissingEntries) -> Vec<Entry> {
     let mut entries = Vec::new();
     for url in urls {
         match transport::ask_entries(url, plane, hello, range).await {
@@ -110,8 +110,8 @@ async fn ask(urls: &[String], plane: &Plane, hello: &Hello, range: MissingEntrie
     entries
 }
 
-fn tell(mended: &[RepairNote]) {
-    for RepairNote { file, offset_bytes, what } in mended {
+fn tell(rewritten: &[RepairNote]) {
+    for RepairNote { file, offset_bytes, what } in rewritten {
         tracing::warn!("repaired {file} at byte {offset_bytes}: {what}; the damaged file is kept beside it");
     }
 }
@@ -197,9 +197,9 @@ impl Scrubber {
         for _ in 0..2 {
             match repair.look(disk, Some(&self.identity))? {
                 RepairStatus::Intact => return Ok(()),
-                RepairStatus::Repairable(mended) => {
+                RepairStatus::Repairable(rewritten) => {
                     repair.write(disk)?;
-                    tell(&mended);
+                    tell(&rewritten);
                     return Ok(());
                 }
                 RepairStatus::NeedsEntries(wanted) => {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use quorate_datadir::checkpoints::Snapshots;
-use quorate_member::{CallError, Patience, ReplicationReport};
+use quorate_member::{CallError, ReplicationReport, RequestTimeouts};
 use quorate_state::{Applied, StateReader};
 use tokio::sync::broadcast;
 
@@ -15,7 +15,7 @@ use super::findings::AuditFindings;
 use super::journal::SharedJournal;
 use super::leader_watch::LeaderWatch;
 use super::status::{Identity, KeyChanges, NodeStatus};
-use super::transaction_news::TransactionNews;
+use super::transaction_notices::TransactionNotice;
 use super::waiters::{REQUESTS_WAITING_MAX, Waiters};
 use crate::mailbox::channels::EventBatch;
 use crate::replica::disk::{DiskHealth, Fullness};
@@ -35,14 +35,14 @@ pub(crate) struct Shared {
     pub leader: LeaderWatch,
     pub events: broadcast::Sender<Arc<EventBatch>>,
     /// All events up to this revision have been sent, or were skipped by a snapshot.
-    pub revision_told: AtomicI64,
+    pub published_revision: AtomicI64,
     /// Changes of transaction records.
-    pub transactions: broadcast::Sender<TransactionNews>,
+    pub transactions: broadcast::Sender<TransactionNotice>,
     pub waiters: Waiters<Applied>,
     /// Callers that wait for the replicas of a write. `None` means that no leader reported them.
     pub replicas: Waiters<Option<ReplicationReport>>,
     pub numbers: AtomicU64,
-    pub patience: Patience,
+    pub patience: RequestTimeouts,
     pub election_timeout: Duration,
     pub flushes: Durations,
     pub traffic: Arc<Traffic>,
@@ -109,12 +109,12 @@ impl Shared {
             status: ArcSwap::from_pointee(status),
             leader: LeaderWatch::default(),
             events: broadcast::channel(1).0,
-            revision_told: AtomicI64::new(0),
+            published_revision: AtomicI64::new(0),
             transactions: broadcast::channel(1).0,
             waiters: Waiters::default(),
             replicas: Waiters::default(),
             numbers: AtomicU64::new(1),
-            patience: Patience::of(150_000),
+            patience: RequestTimeouts::of(150_000),
             election_timeout: Duration::from_millis(150),
             flushes: Durations::default(),
             traffic: Arc::default(),

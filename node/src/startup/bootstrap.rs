@@ -15,7 +15,7 @@ use crate::config::args::{Args, ClusterState, TOKEN_DEFAULT};
 use crate::config::urls::{authority, parse_cluster};
 use crate::hash;
 use crate::replica::repair;
-use crate::tls::Plane;
+use crate::tls::ListenerGroup;
 use crate::transport::{self, ConnectionPurpose, Frame, Hello};
 
 /// The subdirectory that identifies an etcd data directory.
@@ -113,7 +113,7 @@ async fn own_urls(args: &Args, members: &BTreeMap<String, Vec<String>>) -> Vec<S
 /// Repairs and opens a damaged log. If the repair fails, nothing is changed and the error describes the loss.
 async fn mend(
     args: &Args,
-    plane: &Plane,
+    plane: &ListenerGroup,
     dir: &Path,
     options: Options,
     engine: Option<&SnapshotMeta>,
@@ -145,7 +145,7 @@ async fn mend(
 /// before, it cannot join, and the reason is published on `lost`.
 pub(crate) async fn open(
     args: &Args,
-    plane: &Plane,
+    plane: &ListenerGroup,
     boot_nonce: u64,
     engine: Option<&SnapshotMeta>,
     lost: &watch::Sender<String>,
@@ -197,7 +197,7 @@ fn opened(log: Log<RealDisk>, recovered: Recovered, known: Membership) -> Opened
 
 async fn create(
     args: &Args,
-    plane: &Plane,
+    plane: &ListenerGroup,
     dir: &Path,
     options: Options,
     lost: &watch::Sender<String>,
@@ -245,7 +245,11 @@ fn are_of_one(some: &[String], others: &[String]) -> bool {
 }
 
 /// Polls the other members until one has this member in its committed configuration.
-async fn join(args: &Args, plane: &Plane, lost: &watch::Sender<String>) -> Result<(DirectoryOwner, Membership)> {
+async fn join(
+    args: &Args,
+    plane: &ListenerGroup,
+    lost: &watch::Sender<String>,
+) -> Result<(DirectoryOwner, Membership)> {
     let members = parse_cluster(&args.initial_cluster)?;
     let named = members.iter().filter(|(name, _)| **name != args.name).flat_map(|(_, urls)| urls.clone());
     let others: Vec<String> = named.chain(args.join_urls.iter().cloned()).collect();
@@ -339,7 +343,7 @@ mod tests {
             &format!("--initial-cluster=a={named}"),
             &format!("--initial-advertise-peer-urls={announced}"),
         ]);
-        open(&args, &Plane::plain(Role::Peer), 1, None, &watch::Sender::new(String::new())).await
+        open(&args, &ListenerGroup::plain(Role::Peer), 1, None, &watch::Sender::new(String::new())).await
     }
 
     #[tokio::test]

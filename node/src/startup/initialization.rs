@@ -34,6 +34,6 @@ fn is_complete(handle: &Handle, local: &Local, registers: &Registers) -> bool {
     let has_urls = |id: &MemberId| config.members.get(id).is_some_and(|info| !info.client_urls.is_empty());
     let mut connected = config.voters.iter().filter(|id| local.versions.of(**id).is_some());
     // The first epoch follows the first cluster version in the log.
-    let has_epoch = handle.overview().catalog().register_epoch().is_some() && registers.desk().epoch().number > 0;
+    let has_epoch = handle.overview().catalog().register_epoch().is_some() && registers.worker().epoch().number > 0;
     has_epoch && has_urls(&local.hello.member) && connected.all(has_urls)
 }

@@ -17,7 +17,7 @@ const BACKLOG: u32 = 1024;
 /// How long to retry at startup, since DNS names and local addresses can appear after the process starts.
 const NAME_COMES_WITHIN: Duration = Duration::from_secs(30);
 const ADDRESS_COMES_WITHIN: Duration = Duration::from_secs(3);
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Listens on every URL of a flag. The files of Unix sockets are added to `files`.
 pub(crate) async fn bind(
@@ -160,7 +160,7 @@ async fn bind_url(flag: &str, url: &str, mode: Mode, sockets: &mut Vec<BoundSock
             let seconds = refused.passes_within().as_secs();
             tracing::warn!("{flag}: cannot listen on {url} yet: {}; trying for {seconds} s", refused.words());
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

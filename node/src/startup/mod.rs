@@ -20,7 +20,7 @@ use arc_swap::ArcSwap;
 use quorate_datadir::checkpoints::{Snapshots, Unreadable};
 use quorate_datadir::vote_promise::VotePromise;
 use quorate_datadir::{checkpoints, durable_file, layout, starts, versions};
-use quorate_member::{BatchLimits, Member, MemberInput, MemberSettings, OWN_TOKENS, Patience};
+use quorate_member::{BatchLimits, Member, MemberInput, MemberSettings, OWN_TOKENS, RequestTimeouts};
 use quorate_raft::settings::LeaseSettings;
 use quorate_raft::types::{MemberId, SnapshotMeta};
 use quorate_raft::{Node, Settings};
@@ -34,7 +34,7 @@ use crate::config::args::{Args, CATCHUP_ENTRIES_DEFAULT};
 use crate::features::leases::LeaseService;
 use crate::features::load::LoadService;
 use crate::features::publish::publish;
-use crate::features::registers::{DeskFiles, RegisterDesk, Registers};
+use crate::features::registers::{RegisterPaths, RegisterWorker, Registers};
 use crate::features::transactions::VoteHoldService;
 use crate::features::{auditor, compaction};
 use crate::mailbox::channels::DriverInput;
@@ -74,11 +74,11 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
         return Ok(());
     }
     let tls = args.open_tls()?;
-    let Some(listeners) = interrupts.unless_told(AllListeners::bind(&args)).await? else { return Ok(()) };
+    let Some(listeners) = interrupts.unless_stopped(AllListeners::bind(&args)).await? else { return Ok(()) };
     tokio::spawn(tls.clone().keep_fresh());
     restore::force_new_cluster(&args, &tls.peer).await?;
     // This can take long: the checkpoint may be gigabytes, or the disk may hang.
-    let Some(found) = interrupts.unless_told(load_checkpoint(&args)).await? else { return Ok(()) };
+    let Some(found) = interrupts.unless_stopped(load_checkpoint(&args)).await? else { return Ok(()) };
     let boot_nonce = random()?;
     let recovered = recover(&args, &tls, &listeners, boot_nonce, &found, &mut interrupts).await?;
     let Some((opened, at_start)) = recovered else { return Ok(()) };
@@ -104,8 +104,9 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     let handle = Handle { shared: shared.clone(), inbox: inbox.clone() };
     let leases = LeaseService::new(handle.clone(), local.clone());
     let owner = RegisterOwner { cluster_id: opened.identity.cluster_id, member_id: origin.id().0, salt: random()? };
-    let desk = RegisterDesk::start(DeskFiles::of(&args.data_dir), owner, handle.memory().bounds().memory_bytes)?;
-    let registers = Registers::new(handle.clone(), local.clone(), desk);
+    let worker =
+        RegisterWorker::start(RegisterPaths::of(&args.data_dir), owner, handle.memory().bounds().memory_bytes)?;
+    let registers = Registers::new(handle.clone(), local.clone(), worker);
     let holds = VoteHoldService::new(handle.clone(), local.clone())?;
     let load = LoadService::start(handle.clone(), local.clone(), !args.disable_load_accounting);
 
@@ -141,7 +142,7 @@ fn take_directory(args: &Args) -> Result<Interrupts> {
     tokio::spawn(end_in_any_case(Interrupts::new()?, stops_within));
     durable_file::keep_private(&args.data_dir)
         .with_context(|| format!("--data-dir {}: cannot use it", args.data_dir.display()))?;
-    durable_file::set_room_aside(&args.data_dir);
+    durable_file::reserve_space(&args.data_dir);
     Interrupts::new()
 }
 
@@ -174,7 +175,7 @@ async fn recover(
         let at_start = adopt(args, &mut opened, engine, &found.unreadable)?;
         Ok((opened, at_start))
     };
-    let recovered = interrupts.unless_told(opening).await;
+    let recovered = interrupts.unless_stopped(opening).await;
     let why = match &recovered {
         Ok(None) => return Ok(None),
         Ok(Some(_)) => why_halted(args)?,
@@ -315,14 +316,14 @@ impl Origin<'_> {
             status: ArcSwap::from_pointee(NodeStatus::at_start(node.status(), clock::now().0, is_activated)),
             leader: LeaderWatch::default(),
             events: tokio::sync::broadcast::channel(EVENT_BATCHES_BUFFERED).0,
-            revision_told: AtomicI64::new(0),
+            published_revision: AtomicI64::new(0),
             transactions: tokio::sync::broadcast::channel(EVENT_BATCHES_BUFFERED).0,
             waiters: Waiters::default(),
             replicas: Waiters::default(),
             // Start at a random number, so that request numbers are not reused across runs: an entry of an earlier run may still be
             // applied.
             numbers: AtomicU64::new(self.boot_nonce >> 2),
-            patience: Patience::of(self.args.election_timeout * 1_000),
+            patience: RequestTimeouts::of(self.args.election_timeout * 1_000),
             election_timeout: Duration::from_millis(self.args.election_timeout),
             flushes: Durations::default(),
             traffic: Arc::default(),
@@ -412,10 +413,10 @@ fn serve_peers(
 ) -> Result<()> {
     for socket in sockets {
         // Convert the socket, because it must be registered with the runtime that polls it.
-        let (socket, local, seats) = (socket.into_std()?, local.clone(), connections.peers.clone());
+        let (socket, local, slots) = (socket.into_std()?, local.clone(), connections.peers.clone());
         runtime.spawn(async move {
             match TcpListener::from_std(socket) {
-                Ok(socket) => transport::serve(socket, local, seats).await,
+                Ok(socket) => transport::serve(socket, local, slots).await,
                 Err(error) => local.inbox.tell(DriverInput::WriteFailed { error: format!("the peer socket: {error}") }),
             }
         });
@@ -435,7 +436,7 @@ fn start_services(
     tokio::spawn(publish(handle.clone(), args.name.clone(), args.advertise_client_urls.clone(), tls.peer.mode));
     tokio::spawn(initialization::run(handle.clone(), local.clone(), registers.clone()));
     tokio::spawn(compaction::finish(handle.clone()));
-    tokio::spawn(leases.keeper().clone().end_expired());
+    tokio::spawn(leases.durable_replica().clone().end_expired());
     tokio::spawn(registers.clone().follow());
     local.handlers.audits.set(handle.clone(), auditor::answer);
     if !args.audit_interval.is_zero() {
@@ -454,7 +455,7 @@ async fn until_the_end(
     mut interrupts: Interrupts,
     inbox: &Inbox,
 ) -> Result<()> {
-    let told_twice = async {
+    let second_signal = async {
         interrupts.next().await;
         tracing::info!("told to stop");
         inbox.tell(MemberInput::Stop);
@@ -469,7 +470,7 @@ async fn until_the_end(
             result
         }
         served = served => served,
-        () = told_twice => Ok(()),
+        () = second_signal => Ok(()),
     }
 }
 
@@ -524,7 +525,7 @@ impl Interrupts {
     }
 
     /// Runs `work`. Returns `None` if a stop signal arrives before it completes.
-    async fn unless_told<T>(&mut self, work: impl Future<Output = Result<T>>) -> Result<Option<T>> {
+    async fn unless_stopped<T>(&mut self, work: impl Future<Output = Result<T>>) -> Result<Option<T>> {
         tokio::select! {
             done = work => done.map(Some),
             () = self.next() => Ok(None),

@@ -19,7 +19,7 @@ use super::bootstrap;
 use crate::config::args::{Args, ClusterState};
 use crate::config::settings::displayed;
 use crate::recovery::seed::{SeedMember, SeedOptions, SeedState};
-use crate::tls::Plane;
+use crate::tls::ListenerGroup;
 use crate::transport::{self, ConnectionPurpose, Frame, Hello};
 
 /// How long the other members have to show that they still form a quorum.
@@ -64,7 +64,7 @@ fn restore_from(args: &Args, source: &Path) -> Result<()> {
 }
 
 /// Carries out `--force-new-cluster`. The flag acts once: left in a unit file, it must not split the cluster later.
-pub(super) async fn force_new_cluster(args: &Args, plane: &Plane) -> Result<()> {
+pub(super) async fn force_new_cluster(args: &Args, plane: &ListenerGroup) -> Result<()> {
     let marker = args.data_dir.join(FORCED);
     if !args.force_new_cluster {
         return match fs::remove_file(&marker) {
@@ -93,7 +93,7 @@ pub(super) async fn force_new_cluster(args: &Args, plane: &Plane) -> Result<()> 
 }
 
 /// Fails if the old cluster still has a quorum. A member reports the configuration only after a quorum has confirmed it.
-async fn refuse_live_quorum(args: &Args, plane: &Plane, survivor: &Survivor) -> Result<()> {
+async fn refuse_live_quorum(args: &Args, plane: &ListenerGroup, survivor: &Survivor) -> Result<()> {
     let hello = &Hello::of_nobody(ConnectionPurpose::Members, bootstrap::token_hash(args));
     let others = survivor.config.members.iter().filter(|(id, _)| id.0 != survivor.owner.member_id);
     let probes = others.map(|(_, info)| async move {

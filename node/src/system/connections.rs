@@ -13,15 +13,15 @@ const OPEN_FILES_MIN: usize = 96;
 /// The descriptor limit that is assumed if the real one is unlimited or higher.
 const OPEN_FILES_MAX: usize = 1 << 20;
 /// The minimum interval between warnings about refused connections.
-const TOLD_EVERY: Duration = Duration::from_secs(10);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The connection limit for each kind of port. The remaining descriptors are reserved for files.
 #[derive(Clone, Debug)]
 pub(crate) struct Connections {
-    pub clients: Arc<Seats>,
+    pub clients: Arc<ConnectionSlots>,
     /// Admin and metrics connections.
-    pub others: Arc<Seats>,
-    pub peers: Arc<Seats>,
+    pub others: Arc<ConnectionSlots>,
+    pub peers: Arc<ConnectionSlots>,
 }
 
 impl Connections {
@@ -35,16 +35,16 @@ impl Connections {
         let (others, peers, files) =
             ((most / 16).clamp(16, 256), (most / 8).clamp(24, 1024), (most / 8).clamp(24, 512));
         Ok(Connections {
-            clients: Arc::new(Seats::new(most - others - peers - files)),
-            others: Arc::new(Seats::new(others)),
-            peers: Arc::new(Seats::new(peers)),
+            clients: Arc::new(ConnectionSlots::new(most - others - peers - files)),
+            others: Arc::new(ConnectionSlots::new(others)),
+            peers: Arc::new(ConnectionSlots::new(peers)),
         })
     }
 }
 
 /// A pool of connection slots for one kind of port.
 #[derive(Debug)]
-pub(crate) struct Seats {
+pub(crate) struct ConnectionSlots {
     pub most: usize,
     free: Arc<Semaphore>,
     refused: AtomicU64,
@@ -52,15 +52,20 @@ pub(crate) struct Seats {
 }
 
 /// A connection slot, held while the connection is open.
-pub(crate) type Seat = OwnedSemaphorePermit;
+pub(crate) type ConnectionSlot = OwnedSemaphorePermit;
 
-impl Seats {
-    pub(crate) fn new(most: usize) -> Seats {
-        Seats { most, free: Arc::new(Semaphore::new(most)), refused: AtomicU64::new(0), told: Mutex::default() }
+impl ConnectionSlots {
+    pub(crate) fn new(most: usize) -> ConnectionSlots {
+        ConnectionSlots {
+            most,
+            free: Arc::new(Semaphore::new(most)),
+            refused: AtomicU64::new(0),
+            told: Mutex::default(),
+        }
     }
 
     /// Takes a slot, or returns `None` if the limit is reached.
-    pub(crate) fn take(&self) -> Option<Seat> {
+    pub(crate) fn take(&self) -> Option<ConnectionSlot> {
         self.free.clone().try_acquire_owned().ok()
     }
 
@@ -82,10 +87,10 @@ impl Seats {
         ));
     }
 
-    /// Logs a warning, at most once per `TOLD_EVERY`.
+    /// Logs a warning, at most once per `WARNING_INTERVAL`.
     pub(crate) fn tell(&self, what: &str) {
         let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        if told.is_none_or(|told| told.elapsed() >= TOLD_EVERY) {
+        if told.is_none_or(|told| told.elapsed() >= WARNING_INTERVAL) {
             *told = Some(Instant::now());
             tracing::warn!("{what}");
         }
@@ -100,11 +105,11 @@ mod tests {
     fn every_limit_reserves_descriptors_for_peers_and_files() {
         for most in [96, 128, 1024, 4096, 524_288, u64::MAX] {
             let all = Connections::within(Some(most)).expect("enough");
-            let seats = [&all.clients, &all.others, &all.peers].map(|seats| seats.most);
-            assert!(seats.iter().all(|seats| *seats >= 16), "{most}: {seats:?}");
+            let slots = [&all.clients, &all.others, &all.peers].map(|slots| slots.most);
+            assert!(slots.iter().all(|slots| *slots >= 16), "{most}: {slots:?}");
             assert!(
-                seats.iter().sum::<usize>() + 24 <= usize::try_from(most).unwrap_or(usize::MAX),
-                "{most}: {seats:?}"
+                slots.iter().sum::<usize>() + 24 <= usize::try_from(most).unwrap_or(usize::MAX),
+                "{most}: {slots:?}"
             );
         }
         let few = Connections::within(Some(64)).expect_err("too few");

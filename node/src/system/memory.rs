@@ -30,7 +30,7 @@ const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
 const RESERVE_PART: u64 = 8;
 const RESERVE_BYTES_MAX: u64 = 128 << 20;
 /// How often the process's memory use is sampled during writes. Limits are read every `SURVEY_EVERY`.
-const LOOK_EVERY_US: u64 = 10_000;
+const SAMPLE_INTERVAL_US: u64 = 10_000;
 const SURVEY_EVERY: Duration = Duration::from_secs(1);
 
 /// The memory and disk limits of a member.
@@ -176,7 +176,7 @@ pub struct Memory {
     /// The resident size at which this process would reach the tightest limit, given what other processes use now.
     allowed: AtomicU64,
     is_low: AtomicBool,
-    looked_us: AtomicU64,
+    sampled_us: AtomicU64,
     /// Permits, in KiB, for large commands in flight. The total, `large_kib`, is fixed at startup.
     large: Semaphore,
     large_kib: u32,
@@ -211,7 +211,7 @@ impl Memory {
             used: AtomicU64::new(0),
             allowed: AtomicU64::new(u64::MAX),
             is_low: AtomicBool::new(false),
-            looked_us: AtomicU64::new(0),
+            sampled_us: AtomicU64::new(0),
             large: Semaphore::new(0),
             large_kib: 0,
             budgets: Arc::default(),
@@ -257,8 +257,8 @@ impl Memory {
 
     /// Samples the process's memory use unless that was done recently. Cheap enough to call from the driver loop.
     pub(crate) fn look(&self, now_us: u64) {
-        if now_us.saturating_sub(self.looked_us.load(Ordering::Relaxed)) >= LOOK_EVERY_US {
-            self.looked_us.store(now_us, Ordering::Relaxed);
+        if now_us.saturating_sub(self.sampled_us.load(Ordering::Relaxed)) >= SAMPLE_INTERVAL_US {
+            self.sampled_us.store(now_us, Ordering::Relaxed);
             self.weigh();
         }
     }

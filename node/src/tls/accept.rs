@@ -11,8 +11,8 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{ClientAddress, Listener, Mode, Plane, Served, Stream};
-use crate::system::connections::{Seat, Seats};
+use super::{ClientAddress, Listener, ListenerGroup, Mode, Served, Stream};
+use crate::system::connections::{ConnectionSlot, ConnectionSlots};
 
 /// The time limit for a whole handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,7 +22,7 @@ const HANDSHAKES_MAX: usize = 256;
 const READY_MAX: usize = 16;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// A connection over the limit must send its first bytes within this time to be recognized as a health probe.
-const PROBE_SPEAKS_WITHIN: Duration = Duration::from_secs(1);
+const PROBE_FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Connections accepted beyond the connection limit, in case they are health probes.
 const HEARD_BEYOND_MAX: usize = 8;
 /// The polling interval while a connection has sent too few bytes to detect its protocol.
@@ -50,7 +50,7 @@ async fn begins_with_tls(stream: &TcpStream) -> io::Result<bool> {
     }
 }
 
-impl Plane {
+impl ListenerGroup {
     /// Checks the connection against the port's TLS mode, and performs the handshake if it uses TLS.
     pub(crate) async fn accepted(&self, stream: TcpStream, mode: Mode) -> Result<Stream> {
         let taken = async {
@@ -173,10 +173,10 @@ pub(crate) type AcceptedConnections = ReceiverStream<io::Result<Served>>;
 /// probes, so that an overloaded member is not mistaken for a dead one.
 pub(crate) fn incoming(
     socket: Listener,
-    (plane, mode): (Arc<Plane>, Mode),
+    (plane, mode): (Arc<ListenerGroup>, Mode),
     keepalive: Duration,
-    door: AcceptGate,
-    seats: Arc<Seats>,
+    accept_gate: AcceptGate,
+    slots: Arc<ConnectionSlots>,
 ) -> AcceptedConnections {
     let (ready, taken) = mpsc::channel(READY_MAX);
     tokio::spawn(async move {
@@ -191,30 +191,32 @@ pub(crate) fn incoming(
             let (stream, address) = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    seats.tell(&format!("cannot accept a connection: {error}"));
+                    slots.tell(&format!("cannot accept a connection: {error}"));
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
             };
-            let (seat, is_beyond) = match seats.take() {
-                Some(seat) => (Some(seat), false),
+            let (slot, is_beyond) = match slots.take() {
+                Some(slot) => (Some(slot), false),
                 None => (beyond.clone().try_acquire_owned().ok(), true),
             };
-            let Some(seat) = seat else {
-                seats.refuse(plane.role.name());
+            let Some(slot) = slot else {
+                slots.refuse(plane.role.name());
                 continue;
             };
-            let (plane, ready, door, seats) = (plane.clone(), ready.clone(), door.clone(), seats.clone());
-            let has_room = permits.available_permits() >= HANDSHAKES_MAX / 2;
+            let (plane, ready, accept_gate, slots) = (plane.clone(), ready.clone(), accept_gate.clone(), slots.clone());
+            let has_capacity = permits.available_permits() >= HANDSHAKES_MAX / 2;
             tokio::spawn(async move {
-                if is_beyond && !tokio::time::timeout(PROBE_SPEAKS_WITHIN, is_probe(&stream)).await.unwrap_or(false) {
-                    return seats.refuse(plane.role.name());
+                if is_beyond
+                    && !tokio::time::timeout(PROBE_FIRST_BYTE_TIMEOUT, is_probe(&stream)).await.unwrap_or(false)
+                {
+                    return slots.refuse(plane.role.name());
                 }
                 // Connections waiting at the gate may use only half of the handshake permits, leaving the rest for probes.
-                if has_room {
-                    door.wait(&stream).await;
+                if has_capacity {
+                    accept_gate.wait(&stream).await;
                 }
-                let accepted = admit(&plane, stream, mode, address, seat).await;
+                let accepted = admit(&plane, stream, mode, address, slot).await;
                 // Release the handshake permit before waiting for the server to take the connection.
                 drop(permit);
                 if let Some(served) = accepted {
@@ -226,10 +228,16 @@ pub(crate) fn incoming(
     ReceiverStream::new(taken)
 }
 
-async fn admit(plane: &Plane, stream: TcpStream, mode: Mode, address: ClientAddress, seat: Seat) -> Option<Served> {
+async fn admit(
+    plane: &ListenerGroup,
+    stream: TcpStream,
+    mode: Mode,
+    address: ClientAddress,
+    slot: ConnectionSlot,
+) -> Option<Served> {
     let accepted = plane.accepted(stream, mode).await;
     match accepted.and_then(|stream| plane.caller(&stream).map(|caller| (stream, caller))) {
-        Ok((stream, caller)) => Some(Served::new(stream, address, seat, caller)),
+        Ok((stream, caller)) => Some(Served::new(stream, address, slot, caller)),
         Err(error) if is_silence(&error) => None,
         Err(error) => {
             plane.complain(address, &format!("{error:#}"));
@@ -280,12 +288,13 @@ mod tests {
     #[tokio::test]
     async fn only_health_probes_are_accepted_before_the_member_is_ready() {
         use futures::StreamExt;
-        let (handle, door) = AcceptGate::closed();
+        let (handle, accept_gate) = AcceptGate::closed();
         let socket = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = socket.local_addr().expect("bound");
-        let plane = Arc::new(Plane::plain(super::super::Role::Client));
-        let seats = Arc::new(Seats::new(8));
-        let mut served = incoming(Listener::Tcp(socket), (plane, Mode::Disabled), HANDSHAKE_TIMEOUT, door, seats);
+        let plane = Arc::new(ListenerGroup::plain(super::super::Role::Client));
+        let slots = Arc::new(ConnectionSlots::new(8));
+        let mut served =
+            incoming(Listener::Tcp(socket), (plane, Mode::Disabled), HANDSHAKE_TIMEOUT, accept_gate, slots);
         let said = async |bytes: &[u8]| {
             let mut dialled = TcpStream::connect(address).await.expect("connects");
             dialled.write_all(bytes).await.expect("writes");
@@ -307,13 +316,14 @@ mod tests {
         use tokio::io::AsyncReadExt;
         let socket = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = socket.local_addr().expect("bound");
-        let (plane, seats) = (Arc::new(Plane::plain(super::super::Role::Client)), Arc::new(Seats::new(2)));
+        let (plane, slots) =
+            (Arc::new(ListenerGroup::plain(super::super::Role::Client)), Arc::new(ConnectionSlots::new(2)));
         let mut served = incoming(
             Listener::Tcp(socket),
             (plane, Mode::Disabled),
             HANDSHAKE_TIMEOUT,
             AcceptGate::open(),
-            seats.clone(),
+            slots.clone(),
         );
         let said = async |bytes: &[u8]| {
             let mut dialled = TcpStream::connect(address).await.expect("connects");
@@ -329,7 +339,7 @@ mod tests {
             !matches!(sent_away.read(&mut [0]).await, Ok(1..)),
             "the connection should be closed without a response"
         );
-        assert_eq!((seats.taken(), seats.refused()), (2, 1));
+        assert_eq!((slots.taken(), slots.refused()), (2, 1));
         let _probe = said(b"GET /livez HTTP/1.1\r\n").await;
         served.next().await.expect("served").expect("a connection");
         held.pop();

@@ -16,8 +16,8 @@ use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, ServerConfig};
 
 use super::automatic::UnverifiedPeers;
+use super::protocols::TlsProtocols;
 use super::roles::{Called, Callers, Facts, Role, Rule};
-use super::speech::Speech;
 
 /// The paths of one listener group's certificate, key and CA files.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -95,8 +95,8 @@ fn certificates(pem: &[u8], file: &str) -> Result<Vec<CertificateDer<'static>>> 
 }
 
 /// Parses the files and checks that the certificate matches the key.
-pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, speech: &Speech) -> Result<Loaded> {
-    let provider = &speech.provider;
+pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, protocols: &TlsProtocols) -> Result<Loaded> {
+    let provider = &protocols.provider;
     let (cert_file, key_file) = (paths.named("cert-file", &paths.cert), paths.named("key-file", &paths.key));
     let chain = certificates(&content.cert, &cert_file)?;
     // Discard the parser's error, because it could quote the key.
@@ -116,7 +116,7 @@ pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, speech: &Speec
         trusted = certificates(pem, &file)?;
         roots = TrustStore::new(trusted.clone()).with_context(|| format!("{file}: invalid CA certificate"))?;
     }
-    let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(speech.versions)?;
+    let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(protocols.versions)?;
     let callers = || Arc::new(Callers { chain: ClientVerifier::new(roots.clone()), rule: rule.clone() });
     let callers = (!roots.is_empty()).then(callers);
     let mut server = match callers.clone() {
@@ -128,17 +128,17 @@ pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, speech: &Speec
     // Disable resumption: a resumed session would stay valid after its CA is removed.
     server.send_tls13_tickets = 0;
     server.session_storage = Arc::new(NoServerSessionStorage {});
-    server.alpn_protocols = speech.alpn.iter().map(|protocol| protocol.to_vec()).collect();
+    server.alpn_protocols = protocols.alpn.iter().map(|protocol| protocol.to_vec()).collect();
     let client = match roots.is_empty() {
         // Only --peer-auto-tls configures the peer port without CAs.
         true if rule.role == Role::Peer => {
             let peers = UnverifiedPeers(provider.signature_verification_algorithms);
-            Some(Arc::new(dialling(peers, speech, chain.clone(), key).with_context(pair)?))
+            Some(Arc::new(dialling(peers, protocols, chain.clone(), key).with_context(pair)?))
         }
         true => None,
         false => {
             let servers = Called::new(roots, rule.clone());
-            Some(Arc::new(dialling(servers, speech, chain.clone(), key).with_context(pair)?))
+            Some(Arc::new(dialling(servers, protocols, chain.clone(), key).with_context(pair)?))
         }
     };
     Ok(Loaded {
@@ -153,12 +153,12 @@ pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, speech: &Speec
 
 fn dialling(
     servers: impl ServerCertVerifier + 'static,
-    speech: &Speech,
+    protocols: &TlsProtocols,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<ClientConfig> {
-    let mut client = ClientConfig::builder_with_provider(speech.provider.clone())
-        .with_protocol_versions(speech.versions)?
+    let mut client = ClientConfig::builder_with_provider(protocols.provider.clone())
+        .with_protocol_versions(protocols.versions)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(servers))
         .with_client_auth_cert(chain, key)?;

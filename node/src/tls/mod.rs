@@ -1,6 +1,6 @@
 //! TLS for all listeners: which callers are accepted, with which protocol versions, and certificate reloading.
 //!
-//! A [`Plane`] is a group of listeners that share a certificate and an access rule: client (including metrics), peer or
+//! A [`ListenerGroup`] is a group of listeners that share a certificate and an access rule: client (including metrics), peer or
 //! admin. Its files are polled, so certificates can be rotated without a restart. Invalid or mismatched files, as seen
 //! during a partial update, are ignored. Key material must never appear in logs or errors.
 
@@ -10,10 +10,10 @@ mod automatic;
 mod files;
 mod listener;
 mod participants;
+mod protocols;
 mod revocation;
 mod roles;
 mod served;
-mod speech;
 mod stream;
 
 use std::fmt;
@@ -36,15 +36,15 @@ use files::{Content, Loaded, Paths};
 pub(crate) use listener::ClientAddress;
 pub use listener::Listener;
 pub(crate) use participants::{CallRights, Participants, check_participant};
+use protocols::TlsProtocols;
+pub use protocols::Version;
 use revocation::RevocationList;
 pub use roles::{Facts, Role, Rule, Wrong};
 pub(crate) use served::{ConnectionOrigin, Served};
-use speech::Speech;
-pub use speech::Version;
 pub(crate) use stream::Stream;
 
 /// How often the certificate files are checked for changes.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// At most this many rejected connections are logged as warnings per interval. The rest are logged at debug level.
 const COMPLAINTS_MAX: u32 = 20;
 const COMPLAINTS_EVERY: Duration = Duration::from_secs(10);
@@ -76,7 +76,7 @@ impl Mode {
 }
 
 /// A group of listeners that share one certificate and one access rule.
-pub struct Plane {
+pub struct ListenerGroup {
     pub role: Role,
     /// The mode for connecting to other members, which is also reported to the operator.
     pub mode: Mode,
@@ -94,7 +94,7 @@ pub struct Plane {
 struct CertificateFiles {
     paths: Paths,
     rule: Rule,
-    speech: Speech,
+    protocols: TlsProtocols,
     seen: Mutex<Seen>,
 }
 
@@ -107,7 +107,7 @@ struct Seen {
     warned_of_end: Option<i64>,
 }
 
-impl fmt::Debug for Plane {
+impl fmt::Debug for ListenerGroup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Plane").field("role", &self.role).field("mode", &self.mode).finish_non_exhaustive()
     }
@@ -122,10 +122,10 @@ pub struct Told {
     pub trust_sha256: String,
 }
 
-impl Plane {
+impl ListenerGroup {
     /// Returns a listener group without TLS.
-    pub fn plain(role: Role) -> Plane {
-        Plane {
+    pub fn plain(role: Role) -> ListenerGroup {
+        ListenerGroup {
             role,
             mode: Mode::Disabled,
             source: None,
@@ -139,22 +139,22 @@ impl Plane {
     }
 
     /// Loads the files. Unlike on a reload, invalid files are an error.
-    fn open(rule: Rule, mode: Mode, paths: Paths, speech: Speech) -> Result<Plane> {
+    fn open(rule: Rule, mode: Mode, paths: Paths, protocols: TlsProtocols) -> Result<ListenerGroup> {
         let content = Content::read(&paths)?;
-        let loaded = files::load(&content, &paths, &rule, &speech)?;
+        let loaded = files::load(&content, &paths, &rule, &protocols)?;
         let seen = Seen { used: Some(content.digest()), ..Seen::default() };
-        let plane = Plane {
+        let plane = ListenerGroup {
             mode,
             loaded: ArcSwapOption::from_pointee(loaded),
-            source: Some(CertificateFiles { paths, rule: rule.clone(), speech, seen: Mutex::new(seen) }),
-            ..Plane::plain(rule.role)
+            source: Some(CertificateFiles { paths, rule: rule.clone(), protocols, seen: Mutex::new(seen) }),
+            ..ListenerGroup::plain(rule.role)
         };
         plane.warn_of_end();
         Ok(plane)
     }
 
     /// Loads the revocation list that `--ROLE-crl-file` names.
-    fn with_revocations(mut self, path: Option<&Path>) -> Result<Plane> {
+    fn with_revocations(mut self, path: Option<&Path>) -> Result<ListenerGroup> {
         let Some(path) = path else { return Ok(self) };
         let flag = format!("--{}-crl-file", self.role.name());
         if self.verifies_callers() {
@@ -204,7 +204,7 @@ impl Plane {
         seen.is_unreadable = false;
         let digest = Some(content.digest());
         if seen.used != digest && seen.unusable != digest {
-            match files::load(&content, &source.paths, &source.rule, &source.speech) {
+            match files::load(&content, &source.paths, &source.rule, &source.protocols) {
                 Ok(loaded) => {
                     let not_after = loaded.facts.not_after;
                     tracing::info!(
@@ -311,9 +311,9 @@ pub(crate) fn unix_seconds() -> i64 {
 /// The TLS state of all of a member's listeners.
 #[derive(Clone, Debug)]
 pub struct Tls {
-    pub client: Arc<Plane>,
-    pub peer: Arc<Plane>,
-    pub admin: Arc<Plane>,
+    pub client: Arc<ListenerGroup>,
+    pub peer: Arc<ListenerGroup>,
+    pub admin: Arc<ListenerGroup>,
     /// Other clusters that take part in transactions.
     pub(crate) participants: Arc<Participants>,
 }
@@ -329,7 +329,7 @@ struct Flags<'a> {
     asks_for_certificates: bool,
     common_names: &'a [String],
     mode: Option<Mode>,
-    speech: Speech,
+    protocols: TlsProtocols,
     /// The group's listen URLs.
     urls: Vec<&'a String>,
     automatic: Option<&'a SelfSigning<'a>>,
@@ -357,9 +357,9 @@ impl Flags<'_> {
             .with_context(|| format!("--{prefix}auto-tls: cannot create a certificate in {}", dir.display()))
     }
 
-    fn open(&self, cluster: Option<&String>, participants: &Arc<Participants>) -> Result<Plane> {
+    fn open(&self, cluster: Option<&String>, participants: &Arc<Participants>) -> Result<ListenerGroup> {
         let prefix = self.prefix;
-        let speaks_tls = self.urls.iter().any(|url| mode_of(self.mode, url) != Mode::Disabled);
+        let uses_tls = self.urls.iter().any(|url| mode_of(self.mode, url) != Mode::Disabled);
         let first = self.urls.first().map_or(Mode::Disabled, |url| mode_of(self.mode, url));
         if self.mode == Some(Mode::Disabled)
             && let Some(url) = self.urls.iter().find(|url| Mode::of_url(url) == Mode::Required)
@@ -377,9 +377,14 @@ impl Flags<'_> {
         };
         let (cert, key) = match (self.cert, self.key) {
             (Some(cert), Some(key)) => (cert, key),
-            (None, None) if !speaks_tls => return Ok(Plane::plain(self.role)),
+            (None, None) if !uses_tls => return Ok(ListenerGroup::plain(self.role)),
             (None, None) if let Some(automatic) = self.automatic => {
-                return Plane::open(rule, first, self.self_signed(automatic, cluster.is_some())?, self.speech.clone());
+                return ListenerGroup::open(
+                    rule,
+                    first,
+                    self.self_signed(automatic, cluster.is_some())?,
+                    self.protocols.clone(),
+                );
             }
             (None, None) => {
                 bail!("the {} port uses TLS: set --{prefix}cert-file and --{prefix}key-file", self.role.name())
@@ -393,12 +398,12 @@ impl Flags<'_> {
             "the {} port requires client certificates: set --{prefix}trusted-ca-file",
             self.role.name()
         );
-        if !speaks_tls {
+        if !uses_tls {
             tracing::warn!("--{prefix}cert-file has no effect: no {} URL begins with https://", self.role.name());
-            return Ok(Plane::plain(self.role));
+            return Ok(ListenerGroup::plain(self.role));
         }
         let paths = Paths { prefix, cert: cert.clone(), key: key.clone(), trusted: self.trusted.clone() };
-        Plane::open(rule, first, paths, self.speech.clone())
+        ListenerGroup::open(rule, first, paths, self.protocols.clone())
     }
 }
 
@@ -429,7 +434,7 @@ impl Tls {
             asks_for_certificates: tls.client_cert_auth,
             common_names: &tls.client_cert_allowed_cn,
             mode: tls.client_tls_mode,
-            speech: Speech::with_clients(tls)?,
+            protocols: TlsProtocols::with_clients(tls)?,
             urls: urls.client,
             automatic: tls.auto_tls.then_some(&automatic),
         };
@@ -442,7 +447,7 @@ impl Tls {
             asks_for_certificates: tls.peer_client_cert_auth,
             common_names: &tls.peer_cert_allowed_cn,
             mode: tls.peer_tls_mode,
-            speech: Speech::newest(false),
+            protocols: TlsProtocols::newest(false),
             urls: urls.peer,
             automatic: tls.peer_auto_tls.then_some(&automatic),
         };
@@ -455,7 +460,7 @@ impl Tls {
             asks_for_certificates: true,
             common_names: &tls.admin_cert_allowed_cn,
             mode: tls.admin_tls_mode,
-            speech: Speech::newest(true),
+            protocols: TlsProtocols::newest(true),
             urls: urls.admin,
             automatic: None,
         };
@@ -468,14 +473,14 @@ impl Tls {
         })
     }
 
-    pub fn planes(&self) -> [&Arc<Plane>; 3] {
+    pub fn planes(&self) -> [&Arc<ListenerGroup>; 3] {
         [&self.client, &self.peer, &self.admin]
     }
 
     /// Polls the certificate files for changes. Never returns.
     pub(crate) async fn keep_fresh(self) {
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let tls = self.clone();
             let looked = tokio::task::spawn_blocking(move || tls.planes().into_iter().for_each(|plane| plane.look()));
             if looked.await.is_err() {

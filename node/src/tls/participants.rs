@@ -20,9 +20,9 @@ use rustls::server::danger::ClientCertVerifier;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use super::protocols::TlsProtocols;
 use super::roles::{Called, Role, Rule};
-use super::speech::Speech;
-use super::{Plane, Stream};
+use super::{ListenerGroup, Stream};
 
 /// Maximum CAs per cluster. More than one allows for rotation.
 const AUTHORITIES_MAX: usize = 8;
@@ -151,17 +151,17 @@ impl Participants {
     }
 
     /// Performs a handshake with a member of the participant `name`, presenting this member's peer certificate.
-    pub async fn secured(&self, name: &str, own: &Plane, stream: TcpStream, host: &str) -> io::Result<Stream> {
+    pub async fn secured(&self, name: &str, own: &ListenerGroup, stream: TcpStream, host: &str) -> io::Result<Stream> {
         let servers = self.0.load().by_name.get(name).map(|participant| participant.called.clone());
         let servers = servers.ok_or_else(|| io::Error::other("the cluster is no longer a participant"))?;
         secured(servers, own, stream, host).await
     }
 }
 
-async fn secured(servers: Arc<Called>, own: &Plane, stream: TcpStream, host: &str) -> io::Result<Stream> {
-    let speech = Speech::newest(true);
-    let mut config = ClientConfig::builder_with_provider(speech.provider.clone())
-        .with_protocol_versions(speech.versions)
+async fn secured(servers: Arc<Called>, own: &ListenerGroup, stream: TcpStream, host: &str) -> io::Result<Stream> {
+    let protocols = TlsProtocols::newest(true);
+    let mut config = ClientConfig::builder_with_provider(protocols.provider.clone())
+        .with_protocol_versions(protocols.versions)
         .map_err(io::Error::other)?
         .dangerous()
         .with_custom_certificate_verifier(servers)
@@ -170,7 +170,7 @@ async fn secured(servers: Arc<Called>, own: &Plane, stream: TcpStream, host: &st
         config.client_auth_cert_resolver = own.client_auth_cert_resolver.clone();
     }
     config.resumption = Resumption::disabled();
-    config.alpn_protocols = speech.alpn.iter().map(|protocol| protocol.to_vec()).collect();
+    config.alpn_protocols = protocols.alpn.iter().map(|protocol| protocol.to_vec()).collect();
     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(io::Error::other)?;
     Stream::secured(TlsConnector::from(Arc::new(config)).connect(name, stream).await?.into(), None)
 }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, Sleep};
 use tonic::transport::server::Connected;
 
 use super::{CallRights, ClientAddress, Facts, Stream};
-use crate::system::connections::Seat;
+use crate::system::connections::ConnectionSlot;
 
 /// The idle timeout. A live client answers keepalive pings, so it sends data at least once a minute.
 const SILENCE_MAX: Duration = Duration::from_secs(150);
@@ -29,7 +29,7 @@ pub(crate) struct ConnectionOrigin {
 pub(crate) struct Served {
     stream: Stream,
     pub origin: Arc<ConnectionOrigin>,
-    _seat: Seat,
+    _slot: ConnectionSlot,
     caller: CallRights,
     heard: Instant,
     silence_max: Duration,
@@ -37,11 +37,11 @@ pub(crate) struct Served {
 }
 
 impl Served {
-    pub(super) fn new(stream: Stream, address: ClientAddress, seat: Seat, caller: CallRights) -> Served {
-        Served { caller, ..Served::within(SILENCE_MAX, stream, address, seat) }
+    pub(super) fn new(stream: Stream, address: ClientAddress, slot: ConnectionSlot, caller: CallRights) -> Served {
+        Served { caller, ..Served::within(SILENCE_MAX, stream, address, slot) }
     }
 
-    fn within(silence_max: Duration, stream: Stream, address: ClientAddress, seat: Seat) -> Served {
+    fn within(silence_max: Duration, stream: Stream, address: ClientAddress, slot: ConnectionSlot) -> Served {
         let leaf = match &stream {
             Stream::Plain(_) => None,
             Stream::Tls(connection) => connection.peer_certificates().first(),
@@ -50,7 +50,7 @@ impl Served {
         let certificate = name.filter(|name| !name.is_empty()).map(Bytes::from);
         let origin = Arc::new(ConnectionOrigin { address, certificate });
         let look = Box::pin(tokio::time::sleep(silence_max));
-        Served { stream, origin, _seat: seat, caller: CallRights::All, heard: Instant::now(), silence_max, look }
+        Served { stream, origin, _slot: slot, caller: CallRights::All, heard: Instant::now(), silence_max, look }
     }
 
     /// Completes when nothing has been received for the idle timeout.
@@ -113,23 +113,23 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
-    use crate::system::connections::Seats;
+    use crate::system::connections::ConnectionSlots;
 
     #[tokio::test]
     async fn an_idle_connection_times_out_and_frees_its_slot() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let mut dialled = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connects");
-        let seats = Seats::new(1);
-        let seat = seats.take().expect("free");
+        let slots = ConnectionSlots::new(1);
+        let slot = slots.take().expect("free");
         let (stream, address) = listener.accept().await.expect("accepts");
         let mut served =
-            Served::within(Duration::from_millis(50), Stream::Plain(stream), ClientAddress::Tcp(address), seat);
+            Served::within(Duration::from_millis(50), Stream::Plain(stream), ClientAddress::Tcp(address), slot);
         dialled.write_all(b"PRI").await.expect("writes");
         let mut said = [0; 4];
         let ended = served.read_exact(&mut said).await.expect_err("the fourth byte never comes");
         assert_eq!((ended.kind(), &said[..3]), (ErrorKind::TimedOut, &b"PRI"[..]));
-        assert!(seats.take().is_none());
+        assert!(slots.take().is_none());
         drop(served);
-        assert!(seats.take().is_some());
+        assert!(slots.take().is_some());
     }
 }

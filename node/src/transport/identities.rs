@@ -265,7 +265,7 @@ mod tests {
             before: quorate_log::Lineage::default(),
             to: MemberId(8),
             token_hash: 0,
-            version: ClusterVersion::SPOKEN,
+            version: ClusterVersion::SUPPORTED,
             peer_urls: Vec::new(),
         }
     }

@@ -20,7 +20,7 @@ use super::shared::SharedSocket;
 use super::{ConnectionLine, FrameWriter, Local, Queued, Refused};
 use crate::config::urls::authority;
 use crate::mailbox::channels::DriverInput;
-use crate::tls::{Mode, Plane, Stream};
+use crate::tls::{ListenerGroup, Mode, Stream};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection is closed if sent data stays unacknowledged for this long.
@@ -51,7 +51,7 @@ pub(crate) async fn write_frame(stream: &mut (impl AsyncWriteExt + Unpin), frame
 }
 
 /// Connects and completes the handshake. If the peer refuses, the error has its reason.
-pub(super) async fn connect(urls: &[String], plane: &Plane, hello: &Hello) -> Result<Stream> {
+pub(super) async fn connect(urls: &[String], plane: &ListenerGroup, hello: &Hello) -> Result<Stream> {
     connect_as(urls, plane, Dialer { hello, local: None }).await
 }
 
@@ -63,7 +63,7 @@ struct Dialer<'a> {
     local: Option<&'a Arc<Local>>,
 }
 
-async fn connect_as(urls: &[String], plane: &Plane, caller: Dialer<'_>) -> Result<Stream> {
+async fn connect_as(urls: &[String], plane: &ListenerGroup, caller: Dialer<'_>) -> Result<Stream> {
     let mut last = anyhow::anyhow!("no address is known");
     for url in urls {
         let connected = match addresses(url).await {
@@ -87,7 +87,12 @@ pub(crate) async fn addresses(url: &str) -> Result<Vec<SocketAddr>> {
 
 /// Tries each address of a URL. A DNS name for all members also resolves to this member, which may accept the connection without
 /// responding yet. That must not prevent trying the other addresses.
-async fn connect_any(url: &str, addresses: Vec<SocketAddr>, plane: &Plane, caller: Dialer<'_>) -> Result<Stream> {
+async fn connect_any(
+    url: &str,
+    addresses: Vec<SocketAddr>,
+    plane: &ListenerGroup,
+    caller: Dialer<'_>,
+) -> Result<Stream> {
     let mut last = anyhow::anyhow!("the host name has no address");
     for address in addresses {
         match tokio::time::timeout(CONNECT_TIMEOUT, dial(url, address, plane, caller)).await {
@@ -111,7 +116,7 @@ pub(super) fn tune(stream: &TcpStream) -> std::io::Result<()> {
 #[error("refused: {}", .0.why)]
 struct RefusedByPeer(Refused);
 
-async fn dial(url: &str, address: SocketAddr, plane: &Plane, caller: Dialer<'_>) -> Result<Stream> {
+async fn dial(url: &str, address: SocketAddr, plane: &ListenerGroup, caller: Dialer<'_>) -> Result<Stream> {
     match introduced(url, address, plane, plane.mode, caller).await {
         // A peer without TLS closes the connection instead of answering the ClientHello.
         Err(error) if plane.mode == Mode::Preferred && is_no_tls(&error) => {
@@ -132,7 +137,13 @@ fn is_no_tls(error: &anyhow::Error) -> bool {
 #[error("TLS: {0}")]
 pub(crate) struct NoTls(#[source] pub io::Error);
 
-async fn introduced(url: &str, address: SocketAddr, plane: &Plane, mode: Mode, caller: Dialer<'_>) -> Result<Stream> {
+async fn introduced(
+    url: &str,
+    address: SocketAddr,
+    plane: &ListenerGroup,
+    mode: Mode,
+    caller: Dialer<'_>,
+) -> Result<Stream> {
     let authority = authority(url)?;
     let stream = TcpStream::connect(address).await?;
     tune(&stream)?;
@@ -288,7 +299,7 @@ async fn write_all(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::
 }
 
 /// Requests the configuration from the first of `urls` that accepts a connection.
-pub(crate) async fn ask_members(urls: &[String], plane: &Plane, hello: &Hello) -> Result<Frame> {
+pub(crate) async fn ask_members(urls: &[String], plane: &ListenerGroup, hello: &Hello) -> Result<Frame> {
     let hello = Hello { purpose: ConnectionPurpose::Members, ..hello.clone() };
     let mut stream = connect(urls, plane, &hello).await?;
     tokio::time::timeout(CONNECT_TIMEOUT, read_frame(&mut stream)).await.context("no answer")?
@@ -315,7 +326,7 @@ mod tests {
         let told = connect_any(
             "http://members:2380",
             addresses,
-            &Plane::plain(Role::Peer),
+            &ListenerGroup::plain(Role::Peer),
             Dialer { hello: &hello, local: None },
         )
         .await;

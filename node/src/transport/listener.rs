@@ -18,7 +18,7 @@ use super::frame::{ConnectionPurpose, FRAME_HEADER_BYTES, Frame, Hello, Identity
 use super::link::{read_frame, tune, write_frame};
 use super::{Local, NO_TOKEN, Refused, audits, holds, leases, load, registers, repairs, snapshots};
 use crate::mailbox::channels::{DriverInput, PeerInput};
-use crate::system::connections::Seats;
+use crate::system::connections::ConnectionSlots;
 use crate::tls::{Stream, is_silence};
 
 /// The time for a caller to send its hello.
@@ -30,12 +30,12 @@ const WAITING_KIB_MAX: u32 = 64 << 10;
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Accepts peer connections until the process exits.
-pub(crate) async fn serve(listener: TcpListener, local: Arc<Local>, seats: Arc<Seats>) {
+pub(crate) async fn serve(listener: TcpListener, local: Arc<Local>, slots: Arc<ConnectionSlots>) {
     loop {
         match listener.accept().await {
             Ok((stream, address)) => {
-                let Some(seat) = seats.take() else {
-                    seats.refuse("peers");
+                let Some(slot) = slots.take() else {
+                    slots.refuse("peers");
                     continue;
                 };
                 let local = local.clone();
@@ -43,11 +43,11 @@ pub(crate) async fn serve(listener: TcpListener, local: Arc<Local>, seats: Arc<S
                     if let Err(error) = connection(stream, address, &local).await {
                         tracing::debug!(%address, "peer connection ended: {error:#}");
                     }
-                    drop(seat);
+                    drop(slot);
                 });
             }
             Err(error) => {
-                seats.tell(&format!("cannot accept a peer connection: {error}"));
+                slots.tell(&format!("cannot accept a peer connection: {error}"));
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }

@@ -58,7 +58,7 @@ pub(crate) use repairs::{ANSWER_BYTES_MAX, ask_entries};
 pub(crate) use traffic::{PeerTraffic, Traffic};
 
 use crate::mailbox::inbox::Inbox;
-use crate::tls::Plane;
+use crate::tls::ListenerGroup;
 use crate::transport::versions::ConnectedVersions;
 
 /// The maximum number of bytes queued for one connection. Further messages are dropped, as on a congested network.
@@ -69,7 +69,7 @@ const DIRECT_BYTES_MAX: usize = 16 << 10;
 const PORTION_BYTES: usize = 1 << 20;
 /// Connections to a member that is in no configuration stay open this long after the last message, so that it can learn of its
 /// removal.
-const STRANGER_KEPT_US: u64 = 60_000_000;
+const REMOVED_PEER_KEPT_US: u64 = 60_000_000;
 
 /// The state that all peer connections share.
 #[derive(Debug)]
@@ -88,7 +88,7 @@ pub(crate) struct Local {
     /// Tracks which process of each peer has connected, to detect restarts.
     pub peer_restarts: PeerRestarts,
     /// The TLS configuration for outgoing and incoming peer connections.
-    pub plane: Arc<Plane>,
+    pub plane: Arc<ListenerGroup>,
     pub handlers: PeerHandlers,
 }
 
@@ -285,9 +285,9 @@ impl Peers {
     }
 
     /// Closes the connections to removed members. Dropping the queues ends their tasks.
-    pub(crate) fn forget_strangers(&mut self, now: Time, config: &Membership) {
-        self.peers.retain(|id, peer| config.contains(*id) || now.since(peer.used) < STRANGER_KEPT_US);
-        self.local.traffic.forget_strangers(config);
+    pub(crate) fn forget_removed_members(&mut self, now: Time, config: &Membership) {
+        self.peers.retain(|id, peer| config.contains(*id) || now.since(peer.used) < REMOVED_PEER_KEPT_US);
+        self.local.traffic.forget_removed_members(config);
     }
 
     /// The versions of the members that are connected.
@@ -505,7 +505,7 @@ mod tests {
         let mut peers = Peers::new(local.clone(), tokio::runtime::Handle::current());
         peers.tell(TO, PeerMessage::DiskSpace { is_low: false, is_full: false });
         assert_eq!(next(&mut told).await, ConnectionTurn::Began(0));
-        peers.forget_strangers(crate::system::clock::now().after(STRANGER_KEPT_US), &Membership::default());
+        peers.forget_removed_members(crate::system::clock::now().after(REMOVED_PEER_KEPT_US), &Membership::default());
         assert_eq!(next(&mut told).await, ConnectionTurn::Ended(0));
         drop(peers);
         let ended = async {

@@ -9,7 +9,7 @@ use super::Local;
 use super::frame::{Frame, Hello};
 use super::link::{connect, read_frame, write_frame};
 use crate::mailbox::channels::DriverInput;
-use crate::tls::{Plane, Stream};
+use crate::tls::{ListenerGroup, Stream};
 
 /// Maximum bytes of entries per response. A single entry may exceed it.
 pub(crate) const ANSWER_BYTES_MAX: usize = 8 << 20;
@@ -17,7 +17,12 @@ pub(crate) const ANSWER_BYTES_MAX: usize = 8 << 20;
 const ANSWER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Fetches the consecutive entries that the member at `url` has from the start of `range`.
-pub(crate) async fn ask_entries(url: &str, plane: &Plane, hello: &Hello, range: MissingEntries) -> Result<Vec<Entry>> {
+pub(crate) async fn ask_entries(
+    url: &str,
+    plane: &ListenerGroup,
+    hello: &Hello,
+    range: MissingEntries,
+) -> Result<Vec<Entry>> {
     let mut stream = connect(&[url.to_owned()], plane, hello).await?;
     let mut entries: Vec<Entry> = Vec::new();
     let mut first = range.first;

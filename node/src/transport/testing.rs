@@ -61,7 +61,7 @@ pub(crate) fn local(member: &CheckpointedMember, inbox: Inbox) -> Local {
         versions: Arc::default(),
         traffic: Arc::default(),
         peer_restarts: PeerRestarts::default(),
-        plane: Arc::new(Plane::plain(Role::Peer)),
+        plane: Arc::new(ListenerGroup::plain(Role::Peer)),
         handlers: PeerHandlers::default(),
     }
 }

@@ -27,7 +27,7 @@ impl Traffic {
     }
 
     /// Drops the counters of removed members once their connections have closed.
-    pub(super) fn forget_strangers(&self, config: &Membership) {
+    pub(super) fn forget_removed_members(&self, config: &Membership) {
         let mut peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         peers.retain(|member, traffic| config.contains(*member) || Arc::strong_count(traffic) > 1);
     }

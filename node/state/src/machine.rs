@@ -210,7 +210,7 @@ impl Machine {
     /// # Errors
     /// Returns [`RestoreRefusal::Invalid`] if the image is invalid.
     pub fn restored(image: RestoreImage, plan: &RestorePlan, term: u64) -> Result<Machine, StateError> {
-        Machine::restored_at(ClusterVersion::SPOKEN, image, plan, term)
+        Machine::restored_at(ClusterVersion::SUPPORTED, image, plan, term)
     }
 
     /// Like [`Machine::restored`], at a cluster version that must support everything in the image.

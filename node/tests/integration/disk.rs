@@ -45,9 +45,9 @@ async fn a_corrupt_log_is_repaired_from_peers_at_startup() {
     cluster.members[0].put_surely("k60", "after").await;
     cluster.await_count(1, 61).await;
     assert!(cluster.log(1).contains("repaired wal-0000000000000001.seg"), "{}", cluster.log(1));
-    let mended = std::fs::read(segment(&cluster.data_dir(1))).expect("the log is there");
+    let rewritten = std::fs::read(segment(&cluster.data_dir(1))).expect("the log is there");
     let used = whole.iter().rposition(|byte| *byte != 0).expect("it held something");
-    assert!(mended[..used] == whole[..used], "the log is unchanged");
+    assert!(rewritten[..used] == whole[..used], "the log is unchanged");
     assert!(cluster.data_dir(1).join("log/wal-0000000000000001.seg.damaged").exists());
 }
 

@@ -111,7 +111,7 @@ async fn a_watch_ends_with_an_error_line_when_the_member_stops() {
     write!(socket, "POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{json}", json.len()).unwrap();
     let mut lines = BufReader::new(socket).lines().map(Result::unwrap);
     assert!(lines.any(|line| line.contains(r#""created":true"#)));
-    cluster.members[0].tell_to_stop();
+    cluster.members[0].send_sigterm();
     assert!(lines.any(|line| line.contains(r#""code":14"#)));
     assert!(lines.any(|line| line == "0"), "the chunked body is terminated");
 }

@@ -20,7 +20,7 @@ fn alone(flags: &[&str]) -> Cluster {
 }
 
 async fn stops_well(cluster: &mut Cluster, what: &str) {
-    cluster.members[0].tell_to_stop();
+    cluster.members[0].send_sigterm();
     loop {
         if let Some(ended) = cluster.members[0].ended() {
             return assert!(ended.success(), "{what}: {ended}");

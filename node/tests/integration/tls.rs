@@ -371,7 +371,7 @@ async fn leaf_and_ca_rotation_causes_no_failed_requests() {
         told.push(cluster.await_ready(at, Some(&old_ca), &admin).await.tls);
     }
     // Waits until `is_new` holds for every listener of every member, compared with its previous status.
-    async fn await_news(
+    async fn await_reload(
         cluster: &Cluster,
         ca: &str,
         admin: &Pair,
@@ -394,7 +394,7 @@ async fn leaf_and_ca_rotation_causes_no_failed_requests() {
     };
 
     cluster.give_leaves(&old);
-    await_news(&cluster, &old_ca, &admin, &mut told, leaf).await;
+    await_reload(&cluster, &old_ca, &admin, &mut told, leaf).await;
     writer.goes_on().await;
 
     // A key that does not match the certificate is ignored, and the current certificate stays in use.
@@ -406,16 +406,16 @@ async fn leaf_and_ca_rotation_causes_no_failed_requests() {
     std::fs::write(&good, key).expect("writable");
 
     cluster.trust(&both);
-    await_news(&cluster, &old_ca, &admin, &mut told, trust).await;
+    await_reload(&cluster, &old_ca, &admin, &mut told, trust).await;
     writer.change(|access| access.ports.iter_mut().for_each(|(_, ca)| *ca = Some(both.clone())));
     writer.goes_on().await;
     cluster.give_leaves(&new);
-    await_news(&cluster, &both, &admin, &mut told, leaf).await;
+    await_reload(&cluster, &both, &admin, &mut told, leaf).await;
     writer.change(|access| access.pair = new.issue("client", VALID));
     admin = new.issue("admin", VALID);
     writer.goes_on().await;
     cluster.trust(&new_ca);
-    await_news(&cluster, &new_ca, &admin, &mut told, trust).await;
+    await_reload(&cluster, &new_ca, &admin, &mut told, trust).await;
     writer.change(|access| access.ports.iter_mut().for_each(|(_, ca)| *ca = Some(new_ca.clone())));
     writer.goes_on().await;
     assert!(put(cluster.0.members[1].ports.client, Some(&new_ca), Some(&old.issue("client", VALID))).await.is_err());

@@ -27,7 +27,7 @@ async fn alarm(cluster: &Cluster, at: usize, action: AlarmAction, member: u64) -
 async fn an_alarm_stops_writes_that_add_data_on_every_member() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.members[1].put_surely("k0", "v").await;
-    await_version(&cluster, ClusterVersion::SPOKEN).await;
+    await_version(&cluster, ClusterVersion::SUPPORTED).await;
     let second = cluster.members[1].status().await.expect("it runs").member_id;
     let raised = alarm(&cluster, 0, AlarmAction::Activate, second).await.expect("raised");
     assert_eq!(raised, [second]);
@@ -52,7 +52,7 @@ async fn an_alarm_stops_writes_that_add_data_on_every_member() {
 
     // The cluster version is stored outside the log, so that an older program stops before it answers any peer.
     let kept = cluster.data_dir(2).join("cluster-version");
-    assert!(std::fs::read_to_string(&kept).expect("it is kept").starts_with(&ClusterVersion::SPOKEN.to_string()));
+    assert!(std::fs::read_to_string(&kept).expect("it is kept").starts_with(&ClusterVersion::SUPPORTED.to_string()));
     cluster.members[2].kill();
     let starts = cluster.log(2).matches("started member").count();
     std::fs::write(&kept, format!("9.0 {:08x}\n", crc32c::crc32c(b"9.0"))).expect("writable");
@@ -107,7 +107,7 @@ async fn a_new_cluster_serves_every_feature_from_its_first_request() {
         .unwrap_or_else(|status| panic!("{started} of {count}: {status}"));
         let listed = list.into_inner().members.into_iter().filter(|member| !member.client_ur_ls.is_empty());
         assert_eq!(listed.count(), started);
-        let version = if started == count { ClusterVersion::SPOKEN } else { FIRST_RELEASE };
+        let version = if started == count { ClusterVersion::SUPPORTED } else { FIRST_RELEASE };
         assert_eq!(member.status().await.expect("it runs").cluster_version, version.to_string());
     }
 }
@@ -143,11 +143,11 @@ async fn max_cluster_version_on_one_member_limits_every_leader_but_never_lowers_
     assert_held(&cluster).await;
 
     cluster.run(0, "new");
-    await_version(&cluster, ClusterVersion::SPOKEN).await;
+    await_version(&cluster, ClusterVersion::SUPPORTED).await;
     cluster.members[0].kill();
     run_held(&mut cluster);
     cluster.members[0].put_surely("k", "v").await;
-    await_version(&cluster, ClusterVersion::SPOKEN).await;
+    await_version(&cluster, ClusterVersion::SUPPORTED).await;
     until("it warns", || async { cluster.log(0).contains("cannot lower the cluster version").then_some(()) }).await;
 }
 

@@ -80,7 +80,7 @@ async fn a_watch_delivers_large_events_takes_more_requests_and_reports_shutdown(
     socket.0.send(Message::binary(format!("\u{feff}{WATCH_A}\r\n{{\"cancel_request\":{{}}}}\r\n"))).await.unwrap();
     assert_eq!(socket.read().await["result"]["watch_id"], "1");
     assert_eq!(socket.read().await["result"]["canceled"], true);
-    member.tell_to_stop();
+    member.send_sigterm();
     assert_eq!(socket.read().await["error"]["code"], 14);
     socket.assert_closed(CloseCode::Away).await;
 }

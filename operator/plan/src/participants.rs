@@ -148,7 +148,7 @@ fn standing(
     // Each of the two clusters must be able to reach the other.
     match (spoken((own, here), (key, there)), spoken((key, there), (own, here))) {
         (Ok(there_to), Ok(back)) => {
-            let authorities = there.authorities.as_ref().filter(|_| [there_to, back] != [Spoken::Plain; 2]);
+            let authorities = there.authorities.as_ref().filter(|_| [there_to, back] != [UrlSchemes::Plain; 2]);
             Standing::Ready(settings_for(key, &other.lineage, there_to, authorities))
         }
         (Err(why), _) | (_, Err(why)) => Standing::Lacks(ConditionReason::NoCertificates, why),
@@ -157,20 +157,20 @@ fn standing(
 
 /// The protocol that one cluster uses to reach another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Spoken {
+enum UrlSchemes {
     Plain,
     /// During a change of TLS mode, some members accept only one of the two.
     Either,
     Secure,
 }
 
-impl Spoken {
+impl UrlSchemes {
     /// In the order in which they are tried.
     fn schemes(self) -> &'static [&'static str] {
         match self {
-            Spoken::Plain => &["http"],
-            Spoken::Either => &["https", "http"],
-            Spoken::Secure => &["https"],
+            UrlSchemes::Plain => &["http"],
+            UrlSchemes::Either => &["https", "http"],
+            UrlSchemes::Secure => &["https"],
         }
     }
 }
@@ -179,12 +179,12 @@ impl Spoken {
 fn spoken(
     (from, here): (&ClusterKey, &ClusterAccess),
     (to, there): (&ClusterKey, &ClusterAccess),
-) -> Result<Spoken, String> {
+) -> Result<UrlSchemes, String> {
     let both = here.has_certificates() && there.authorities.is_some();
     match there.modes.client {
-        TlsMode::Disabled => Ok(Spoken::Plain),
-        TlsMode::Preferred => Ok(if both { Spoken::Either } else { Spoken::Plain }),
-        TlsMode::Required if both => Ok(Spoken::Secure),
+        TlsMode::Disabled => Ok(UrlSchemes::Plain),
+        TlsMode::Preferred => Ok(if both { UrlSchemes::Either } else { UrlSchemes::Plain }),
+        TlsMode::Required if both => Ok(UrlSchemes::Secure),
         TlsMode::Required if there.authorities.is_none() => Err(format!(
             "{to} requires TLS with certificates that the operator does not issue; use operatorIssued in its spec.tls"
         )),
@@ -195,7 +195,7 @@ fn spoken(
     }
 }
 
-fn settings_for(key: &ClusterKey, uid: &str, spoken: Spoken, authorities: Option<&String>) -> ParticipantSettings {
+fn settings_for(key: &ClusterKey, uid: &str, spoken: UrlSchemes, authorities: Option<&String>) -> ParticipantSettings {
     // The leader's Service comes first, because the leader handles the request anyway. The client Service is the fallback.
     let services = [names::leader_service(&key.name), names::client_service(&key.name)];
     let url = |service: &String, scheme: &str| format!("{scheme}://{service}.{}.svc:{CLIENT_PORT}", key.namespace);
@@ -246,7 +246,7 @@ pub(crate) fn settings(
     if let Some(here) = here.filter(|_| !all.is_empty())
         && let Ok(spoken) = spoken((&own, here), (&own, here))
     {
-        let authorities = here.authorities.as_ref().filter(|_| spoken != Spoken::Plain);
+        let authorities = here.authorities.as_ref().filter(|_| spoken != UrlSchemes::Plain);
         put(&mut all, &own.name, settings_for(&own, &cluster.identity.lineage, spoken, authorities));
     }
     all

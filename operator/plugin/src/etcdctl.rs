@@ -26,7 +26,7 @@ const FILES: [(&str, &str); 3] =
     [("ca.crt", "ETCDCTL_CACERT"), ("tls.crt", "ETCDCTL_CERT"), ("tls.key", "ETCDCTL_KEY")];
 
 /// Grace period for etcdctl to exit after an interrupt.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIME_ALLOWED: Duration = Duration::from_secs(1);
 
 /// Runs etcdctl with `args` and returns its exit code. If `args` is empty, keeps the port-forwards open for other programs until
 /// interrupted.
@@ -125,7 +125,7 @@ async fn etcdctl(program: &Path, args: &[String], variables: &[(&str, String)]) 
         // Ctrl-C reaches both processes. Handle it here, so that the certificate is still deleted.
         interrupt = interrupted() => {
             interrupt?;
-            if tokio::time::timeout(PATIENCE, child.wait()).await.is_err() {
+            if tokio::time::timeout(TIME_ALLOWED, child.wait()).await.is_err() {
                 child.start_kill()?;
             }
             child.wait().await?

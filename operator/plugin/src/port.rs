@@ -7,7 +7,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, ResourceExt};
 use quorate_api::{TlsMode, names};
-use quorate_operator::kubernetes::render::objects::{ADMIN_PORT, CLIENT_PORT, read_spoken};
+use quorate_operator::kubernetes::render::objects::{ADMIN_PORT, CLIENT_PORT, parse_tls_modes};
 use quorate_plan::TlsModes;
 
 use crate::connect::{Connection, OwnedObjects, explain};
@@ -40,7 +40,7 @@ impl MemberPort {
         let annotations = found.pods.iter().map(|pod| pod.annotations().get(names::ANNOTATION_TLS).map(String::as_str));
         MemberPort {
             number: u16::try_from(number).expect("a port fits 16 bits"),
-            uses_tls: annotations.map(read_spoken).any(|modes| mode(modes) != TlsMode::Disabled),
+            uses_tls: annotations.map(parse_tls_modes).any(|modes| mode(modes) != TlsMode::Disabled),
             secret: secret(&found.cluster.name_any()),
         }
     }

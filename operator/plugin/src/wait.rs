@@ -11,7 +11,7 @@ use crate::connect::{Connection, explain};
 use crate::user_request::{self, ClusterObjects, Goal, RequestProgress, UserRequest};
 
 pub const MANAGER: &str = "kubectl-quorate";
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of attempts when the write conflicts with concurrent updates.
 const TRIES: u32 = 5;
 
@@ -83,6 +83,6 @@ async fn until_done(connection: &Connection, name: &str, goal: &Goal, timeout: D
                 timeout.as_secs()
             );
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

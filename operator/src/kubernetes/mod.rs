@@ -48,8 +48,8 @@ use observe::participants::NeighbourDirectory;
 use render::objects;
 
 /// How long a stopping operator keeps releasing clusters. It is shorter than the pod's termination grace period.
-pub const SEE_OFF_MAX: Duration = Duration::from_secs(20);
-const SEE_OFF_LOOK: Duration = Duration::from_millis(250);
+pub const SHUTDOWN_WAIT_MAX: Duration = Duration::from_secs(20);
+const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Observes and changes the objects of all clusters on one API server.
 pub(crate) struct KubernetesPlatform {
@@ -205,7 +205,7 @@ pub async fn run(args: RunArgs) -> Result<()> {
     let stopped = async {
         tokio::select! { _ = term.recv() => {}, _ = int.recv() => {} }
         tracing::info!("told to stop");
-        see_off(&client, &args.lease_namespace).await;
+        finish_pending_deletions(&client, &args.lease_namespace).await;
     };
     let work = async {
         health.set_ready();
@@ -242,20 +242,20 @@ pub async fn run(args: RunArgs) -> Result<()> {
 }
 
 /// If the operator's own namespace is being deleted, keeps working until the finalizers of the clusters in it are removed, or until
-/// `SEE_OFF_MAX`.
-async fn see_off(client: &Client, home: &str) {
+/// `SHUTDOWN_WAIT_MAX`.
+async fn finish_pending_deletions(client: &Client, home: &str) {
     if !observe::namespace_ends(client, home).await {
         return;
     }
     tracing::info!("the namespace {home} ends: clusters in it are let go first");
-    let until = Instant::now() + SEE_OFF_MAX;
+    let until = Instant::now() + SHUTDOWN_WAIT_MAX;
     let is_held = async || {
         let clusters = Api::<ConsistentCluster>::namespaced(client.clone(), home);
         let left = request::timed(clusters.list_metadata(&ListParams::default())).await;
         left.is_ok_and(|left| left.iter().any(|c| c.finalizers().iter().any(|f| f == names::FINALIZER_CLUSTER)))
     };
     while Instant::now() < until && is_held().await {
-        tokio::time::sleep(SEE_OFF_LOOK).await;
+        tokio::time::sleep(SHUTDOWN_POLL_INTERVAL).await;
     }
 }
 

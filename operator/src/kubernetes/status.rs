@@ -48,7 +48,7 @@ struct PublishState {
     news: events::Published,
     /// When the status was last written.
     wrote: Option<Instant>,
-    /// The last text of `tell_once`.
+    /// The last text of `publish_once`.
     once: Option<String>,
 }
 
@@ -129,7 +129,7 @@ impl Publisher {
     }
 
     /// Publishes an Event, unless its text is that of the previous call.
-    pub async fn tell_once(&self, cluster: &ConsistentCluster, reason: EventReason, text: String) {
+    pub async fn publish_once(&self, cluster: &ConsistentCluster, reason: EventReason, text: String) {
         let uid = cluster.metadata.uid.as_deref().unwrap_or_default();
         if self.told(uid, |told| told.once.replace(text.clone())) == Some(text.clone()) {
             return;

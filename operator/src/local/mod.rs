@@ -34,7 +34,7 @@ use platform::LocalPlatform;
 use screen::Screen;
 
 /// Reconcile interval while the cluster matches its spec.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay after a failed step, which prevents a busy loop if every step fails.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(500);
 /// Interval at which constantly changing values are written to `status.json`.
@@ -150,7 +150,7 @@ impl LocalRun {
             (Acted::Refused(..), _) => PAUSE_AFTER_FAILURE,
             (Acted::Done(_), _) => Duration::ZERO,
             (Acted::Nothing, Decision::Steady | Decision::Act(_) | Decision::Wait(_) | Decision::Blocked(_)) => {
-                LOOK_EVERY
+                POLL_INTERVAL
             }
         })
     }

@@ -22,7 +22,7 @@ use crate::platform::{ActError, Executor, MemberUrls, ObservedCluster, Observer}
 use crate::reconcile::PassResult;
 use crate::{clock, flags};
 
-const STOP_LOOK: Duration = Duration::from_millis(50);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) struct LocalPlatform {
     inner: Mutex<PlatformState>,
@@ -114,7 +114,7 @@ impl LocalPlatform {
         for except in [leader, None] {
             self.lock().supervisor.stop_all(except);
             while self.lock().supervisor.is_stopping() {
-                tokio::time::sleep(STOP_LOOK).await;
+                tokio::time::sleep(STOP_POLL_INTERVAL).await;
             }
         }
     }

@@ -13,7 +13,7 @@ use crate::events::{EventDraft, Severity};
 use crate::reconcile::PassResult;
 
 /// How many Events are shown under the table.
-const NEWS_MAX: usize = 6;
+const EVENTS_SHOWN: usize = 6;
 /// The keys of `said` that are not member names.
 const OTHER_KEYS: [&str; 4] = ["manifest", "ready", "waits", "failure"];
 const UNKNOWN: &str = "-";
@@ -79,7 +79,7 @@ impl Screen {
         let lines: Vec<String> = lines.collect();
         if self.is_terminal {
             self.news.extend(lines);
-            let extra = self.news.len().saturating_sub(NEWS_MAX);
+            let extra = self.news.len().saturating_sub(EVENTS_SHOWN);
             self.news.drain(..extra);
             let ready = self.ready_line(pass, endpoints).unwrap_or_default();
             self.redraw(&(table(pass, endpoints, &self.news, &ready) + &self.console));
@@ -154,9 +154,9 @@ impl Screen {
     /// Returns the text if it differs from the last one under this key in more than its digits.
     fn changed(&mut self, key: &str, text: String) -> Option<String> {
         let plain: String = text.chars().filter(|c| !c.is_ascii_digit()).collect();
-        let is_news = key == "ready" || self.said.get(key).is_none_or(|known| *known != plain);
+        let is_update = key == "ready" || self.said.get(key).is_none_or(|known| *known != plain);
         let same = self.said.insert(key.to_owned(), if key == "ready" { text.clone() } else { plain });
-        (is_news && same.as_deref() != Some(text.as_str()) && !text.is_empty()).then_some(text)
+        (is_update && same.as_deref() != Some(text.as_str()) && !text.is_empty()).then_some(text)
     }
 }
 

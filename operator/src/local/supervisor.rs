@@ -27,7 +27,7 @@ const RESTART_PAUSE_MAX: Duration = Duration::from_secs(10);
 const LOG_BYTES_MAX: u64 = 16 << 20;
 /// How much of a log's tail is read to find its last line.
 const LAST_WORD_BYTES: u64 = 4096;
-const STRAY_LOOK: Duration = Duration::from_millis(100);
+const STRAY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A member's process and its restart state. Like a pod, it outlives restarts of the child process.
 #[derive(Debug)]
@@ -304,7 +304,7 @@ pub(super) async fn end_strays(dir: &Path) -> Result<()> {
             // The process may exit between the scan and the signal.
             let _ = kill_process(pid, if patience { Signal::TERM } else { Signal::KILL });
         }
-        tokio::time::sleep(STRAY_LOOK).await;
+        tokio::time::sleep(STRAY_POLL_INTERVAL).await;
         anyhow::ensure!(since.elapsed() < 2 * GRACE, "members of an earlier run did not exit; kill them manually");
     }
 }

@@ -252,7 +252,7 @@ impl MemberClients {
                 Ok((report, asked, listeners))
             }
             Ok(Err(status)) => {
-                tracing::debug!(member = record.name, "no report: {}", told_by(&status));
+                tracing::debug!(member = record.name, "no report: {}", describe_status(&status));
                 Err(why_unreachable(&status))
             }
             Err(_) => {
@@ -272,7 +272,7 @@ impl MemberClients {
             Err(error) => Err(error.to_string()),
             Ok(mut client) => match tokio::time::timeout(PROBE_LIMIT, client.probe(wire::ProbeRequest {})).await {
                 Ok(Ok(answer)) => Ok(answer.into_inner().read_index),
-                Ok(Err(status)) => Err(told_by(&status)),
+                Ok(Err(status)) => Err(describe_status(&status)),
                 Err(_) => Err(format!("no answer within {} ms", PROBE_LIMIT.as_millis())),
             },
         };
@@ -375,19 +375,19 @@ fn why_unreachable(status: &Status) -> Option<String> {
     if io.is_some_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused) {
         return None;
     }
-    Some(causes().last().map_or_else(|| told_by(status), ToString::to_string))
+    Some(causes().last().map_or_else(|| describe_status(status), ToString::to_string))
 }
 
-fn told_by(status: &Status) -> String {
+fn describe_status(status: &Status) -> String {
     format!("{:?}: {}", status.code(), status.message())
 }
 
 fn refusal(status: &Status) -> ActError {
     match status.code() {
         Code::FailedPrecondition | Code::Aborted | Code::NotFound | Code::AlreadyExists | Code::OutOfRange => {
-            ActError::Conflict(told_by(status))
+            ActError::Conflict(describe_status(status))
         }
-        _ => ActError::Failed(told_by(status)),
+        _ => ActError::Failed(describe_status(status)),
     }
 }
 

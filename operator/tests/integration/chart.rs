@@ -109,6 +109,6 @@ fn termination_grace_period_allows_releasing_the_clusters() {
     let text = read("templates/deployment.yaml");
     let key = "terminationGracePeriodSeconds: ";
     let seconds = text.lines().find_map(|line| line.trim().strip_prefix(key)).expect("the grace period is set");
-    let takes = quorate_operator::kubernetes::SEE_OFF_MAX.as_secs();
+    let takes = quorate_operator::kubernetes::SHUTDOWN_WAIT_MAX.as_secs();
     assert!(seconds.parse::<u64>().unwrap() > takes, "{seconds} s, and it takes up to {takes} s");
 }

@@ -21,7 +21,7 @@ pub fn put(key: &str) -> Put {
 impl LogRecorder {
     pub fn new() -> LogRecorder {
         let mut recorder = LogRecorder { states: vec![Machine::new()], entries: Vec::new() };
-        recorder.apply(&Command::ClusterVersion(ClusterVersion::SPOKEN));
+        recorder.apply(&Command::ClusterVersion(ClusterVersion::SUPPORTED));
         recorder
     }
 

@@ -217,7 +217,7 @@ async fn expired_backups_make_room_only_if_they_are_as_large_as_the_new_one() {
     ] {
         let (rig, file, mut warnings) = (Rig::new("av bv cv", "").await, file_of(bytes), Vec::new());
         rig.inject(BucketFaults { capacity: Some(rig.bucket.used_bytes().await + free), ..BucketFaults::default() });
-        let uploaded = rig.own.upload_making_room(file.path(), manifest('d'), KEEP_ONE, &mut warnings, |_, _| {}).await;
+        let uploaded = rig.own.upload_or_prune(file.path(), manifest('d'), KEEP_ONE, &mut warnings, |_, _| {}).await;
         assert_eq!(uploaded.map(|_| warnings.len()).map_err(|error| error.reason), expected, "{free} {bytes}");
         assert_eq!(rig.stored().await, stored);
     }
@@ -227,7 +227,7 @@ async fn expired_backups_make_room_only_if_they_are_as_large_as_the_new_one() {
 async fn an_upload_that_fails_for_another_reason_removes_nothing() {
     // A directory has a size and can be opened, but not read.
     let (rig, dir) = (Rig::new("av bv cv", "").await, tempfile::tempdir().unwrap());
-    assert!(rig.own.upload_making_room(dir.path(), manifest('d'), KEEP_ONE, &mut Vec::new(), |_, _| {}).await.is_err());
+    assert!(rig.own.upload_or_prune(dir.path(), manifest('d'), KEEP_ONE, &mut Vec::new(), |_, _| {}).await.is_err());
     assert_eq!(rig.stored().await, "abc");
 }
 

@@ -44,7 +44,7 @@ impl SiteCluster {
             checkpoint,
             lessor: Lessor::default(),
         };
-        cluster.commit(Some(&Command::ClusterVersion(ClusterVersion::SPOKEN)));
+        cluster.commit(Some(&Command::ClusterVersion(ClusterVersion::SUPPORTED)));
         (0..entries).for_each(|_| drop(cluster.commit(None)));
         cluster
     }

@@ -12,7 +12,7 @@ use crate::poll;
 /// How long to wait when checking that the operator takes no action.
 const TEMPTATION: Duration = Duration::from_secs(12);
 /// A poll interval short enough to observe the order of steps.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 const HASH: &str = "/metadata/annotations/quorate.dev~1template-hash";
 
@@ -79,7 +79,7 @@ pub async fn down_member_leaves_first(cluster: &Cluster) -> Result<String> {
     cluster.mine(&["delete", "pod", &format!("{down}-0")]).await?;
     cluster.mine(&["delete", "statefulset", wanted_gone, "--wait=false"]).await?;
     cluster.edit(json!({"paused": false, "replicas": 2})).await?;
-    let list = poll::until("the deleted member to be stopped", LIMIT, LOOK_EVERY, async || {
+    let list = poll::until("the deleted member to be stopped", LIMIT, POLL_INTERVAL, async || {
         let pod = cluster.pod(&format!("{wanted_gone}-0")).await?;
         let stays = pod.is_some_and(|pod| pod["metadata"]["deletionTimestamp"].is_null());
         ensure!(!stays, "{wanted_gone} runs; {}", cluster.status().await?["plan"]);
@@ -106,7 +106,7 @@ pub async fn roll_and_scale(cluster: &Cluster) -> Result<String> {
     let grown = json!({"replicas": 5, "resources": {"requests": {"cpu": "22m"}}});
     let old = pods(cluster).await?;
     cluster.edit(grown).await?;
-    let at_first = poll::until("the first member to be rolled", LIMIT, LOOK_EVERY, async || {
+    let at_first = poll::until("the first member to be rolled", LIMIT, POLL_INTERVAL, async || {
         let now = pods(cluster).await?;
         ensure!(old.iter().any(|o| !now.iter().any(|n| n.uid == o.uid)), "none yet");
         Ok(cluster.custom_resource().await?["status"]["replicas"].clone())
@@ -116,7 +116,7 @@ pub async fn roll_and_scale(cluster: &Cluster) -> Result<String> {
     cluster.ready(5).await?;
     let old = pods(cluster).await?;
     cluster.edit(json!({"replicas": 3, "resources": {"requests": {"cpu": "23m"}}})).await?;
-    let left = poll::until("the first member to leave", LIMIT, LOOK_EVERY, async || {
+    let left = poll::until("the first member to leave", LIMIT, POLL_INTERVAL, async || {
         let voters = cluster.custom_resource().await?["status"]["replicas"].clone();
         ensure!(voters.as_u64().is_some_and(|count| count < 5), "{voters} voters");
         let now = pods(cluster).await?;

@@ -104,7 +104,7 @@ pub async fn removed_by_hand(cluster: &Cluster) -> Result<String> {
 
 /// An externally added member is reported and left alone. It blocks only the operations that conflict with it.
 pub async fn foreign_member(cluster: &Cluster) -> Result<String> {
-    let id = add_stranger(cluster).await?;
+    let id = add_absent_learner(cluster).await?;
     poll::until("the foreign member to be reported", LIMIT, POLL, async || {
         let events = cluster.mine(&["get", "events", "-o", "jsonpath={range .items[*]}{.reason}{'\\n'}{end}"]).await?;
         ensure!(events.lines().any(|l| l == "ForeignMember"), "no Event ForeignMember");
@@ -121,7 +121,7 @@ async fn member_list(cluster: &Cluster) -> Result<String> {
 }
 
 /// Adds a learner without a process, and returns its ID.
-async fn add_stranger(cluster: &Cluster) -> Result<String> {
+async fn add_absent_learner(cluster: &Cluster) -> Result<String> {
     cluster.etcdctl(&["member", "add", "stranger", "--learner", "--peer-urls=https://stranger.invalid:2380"]).await?;
     id_of(&member_list(cluster).await?, |line| line.contains("stranger")).context("the foreign member is not listed")
 }
@@ -133,7 +133,7 @@ fn id_of(list: &str, is_meant: impl Fn(&str) -> bool) -> Option<String> {
 
 /// Only one learner is allowed at a time, so a foreign learner blocks a scale-out until it is removed.
 pub async fn second_learner(cluster: &Cluster) -> Result<String> {
-    let stranger = add_stranger(cluster).await?;
+    let stranger = add_absent_learner(cluster).await?;
     cluster.scale(5).await?;
     poll::until("the scale-out to stall", LIMIT, POLL, async || {
         let status = cluster.status().await?;

@@ -13,7 +13,7 @@ use crate::poll;
 /// How long to wait when checking that the operator takes no action.
 const TEMPTATION: Duration = Duration::from_secs(10);
 /// The status must be correct within this time.
-const TOLD_WITHIN: Duration = Duration::from_secs(10);
+const STATUS_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Deletions that happen while no operator is running are handled when one starts, so reconciliation does not depend on seeing events.
 pub async fn missed_deletions(cluster: &Cluster) -> Result<String> {
@@ -72,7 +72,7 @@ pub async fn crowd(cluster: &Cluster) -> Result<String> {
         let paths: Vec<String> = others.iter().map(|name| format!("{path}/{name}")).collect();
         try_join_all(paths.iter().map(|path| cluster.api.merge(path, &edit))).await?;
         let edited = since.elapsed();
-        told(cluster, &path, TOLD_WITHIN).await?;
+        told(cluster, &path, STATUS_DEADLINE).await?;
         Ok::<_, anyhow::Error>((edited, since.elapsed()))
     };
     let outcome = outcome.await;

@@ -11,7 +11,7 @@ use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, condition, conditio
 use crate::poll;
 
 /// The status must be correct within this time.
-const TOLD_WITHIN: Duration = Duration::from_secs(10);
+const STATUS_DEADLINE: Duration = Duration::from_secs(10);
 const SAMPLES: usize = 10_000;
 const READERS: usize = 4;
 
@@ -101,14 +101,14 @@ pub async fn unreachable(cluster: &Cluster) -> Result<String> {
     };
     filter("-I").await?;
     let outcome = async {
-        poll::until("the status to be unknown", TOLD_WITHIN, POLL, async || {
+        poll::until("the status to be unknown", STATUS_DEADLINE, POLL, async || {
             let status = cluster.status().await?;
             let told = ["Ready", "Available", "LeaderServing"].map(|kind| condition(&status, kind).to_owned());
             ensure!(told.iter().all(|t| t == "Unknown"), "{}", conditions(&status));
             Ok(())
         })
         .await?;
-        tokio::time::sleep(TOLD_WITHIN).await;
+        tokio::time::sleep(STATUS_DEADLINE).await;
         ensure!(
             condition(&cluster.status().await?, "Available") == "Unknown",
             "Available is not Unknown, although no member is reachable"

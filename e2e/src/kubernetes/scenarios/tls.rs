@@ -30,7 +30,7 @@ async fn secret(cluster: &Cluster, name: &str) -> Result<Value> {
 }
 
 /// Waits until every member's pod has these TLS modes and the cluster is healthy.
-async fn all_speak(cluster: &Cluster, name: &str, count: usize, modes: &str) -> Result<()> {
+async fn await_tls_modes(cluster: &Cluster, name: &str, count: usize, modes: &str) -> Result<()> {
     poll::until(&format!("{count} members with TLS modes {modes}"), LIMIT, POLL, async || {
         let spoken: Vec<String> = members(cluster, name)
             .await?
@@ -78,11 +78,11 @@ pub async fn off_to_required(cluster: &Cluster) -> Result<String> {
     let pace = ["--pause-ms=20", "--reconnect-every=10", "--seconds-max=900"];
     cluster.writer_pod(plain, "http://opened:2379", None, &pace).await?;
     edit(cluster, name, planes("Preferred")).await?;
-    all_speak(cluster, name, 3, "Preferred/Preferred").await?;
+    await_tls_modes(cluster, name, 3, "Preferred/Preferred").await?;
     cluster.writer_pod(by_tls, "https://opened:2379", Some("opened-client-tls"), &pace).await?;
     let first = cluster.stop_writer(plain).await?;
     edit(cluster, name, planes("Required")).await?;
-    all_speak(cluster, name, 3, "Required/Required").await?;
+    await_tls_modes(cluster, name, 3, "Required/Required").await?;
     let etcdctl = |endpoint: &'static str| {
         let command = ["exec", by_tls, "--", "/etcdctl", endpoint, "--command-timeout=3s", "get", "x"];
         async move { cluster.mine(&command).await }
@@ -92,9 +92,9 @@ pub async fn off_to_required(cluster: &Cluster) -> Result<String> {
     let second = cluster.stop_writer(by_tls).await?;
     let told = (first.check()?, second.check()?);
     edit(cluster, name, planes("Preferred")).await?;
-    all_speak(cluster, name, 3, "Preferred/Preferred").await?;
+    await_tls_modes(cluster, name, 3, "Preferred/Preferred").await?;
     edit(cluster, name, planes("Disabled")).await?;
-    all_speak(cluster, name, 3, "none").await?;
+    await_tls_modes(cluster, name, 3, "none").await?;
     for endpoint in ["--endpoints=http://opened:2379", "--endpoints=http://opened-leader:2379"] {
         cluster.exec(&["/etcdctl", endpoint, "--command-timeout=3s", "get", "x"]).await?;
     }
@@ -121,7 +121,7 @@ pub async fn older(cluster: &Cluster) -> Result<String> {
     let plane = json!({"mode": null});
     edit(cluster, name, json!({"tls": {"client": plane, "peer": plane}, "network": {"policy": null}})).await?;
     tokio::time::sleep(TEMPTATION).await;
-    all_speak(cluster, name, 1, "none").await?;
+    await_tls_modes(cluster, name, 1, "none").await?;
     ensure!(of().await? == before, "its member was restarted");
     let policy = format!("networkpolicy/{name}");
     ensure!(cluster.mine(&["get", &policy]).await.is_err(), "it has a NetworkPolicy now");

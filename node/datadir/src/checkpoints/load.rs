@@ -204,18 +204,18 @@ fn check((end, path): &Named) -> Result<()> {
 
 /// The retry policy for failed reads at startup: the number of retries and the first delay, which doubles each time.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ReadPatience {
+pub(super) struct ReadRetries {
     pub tries: u32,
     pub pause: Duration,
 }
 
-impl ReadPatience {
+impl ReadRetries {
     fn wait(&mut self) -> bool {
         if self.tries == 0 {
             return false;
         }
         std::thread::sleep(self.pause);
-        *self = ReadPatience { tries: self.tries - 1, pause: 2 * self.pause };
+        *self = ReadRetries { tries: self.tries - 1, pause: 2 * self.pause };
         true
     }
 }
@@ -227,7 +227,7 @@ pub(super) struct Newest {
 }
 
 /// Loads the newest readable state from these chains and reports the unreadable runs. Changes nothing on disk.
-pub(super) fn newest(mut chains: Vec<Claimed>, mut patience: ReadPatience) -> Result<Newest> {
+pub(super) fn newest(mut chains: Vec<Claimed>, mut patience: ReadRetries) -> Result<Newest> {
     let mut unreadable = Vec::new();
     loop {
         let Some(chain) = chains.iter_mut().filter(|chain| !chain.runs.is_empty()).max_by_key(|chain| chain.end())

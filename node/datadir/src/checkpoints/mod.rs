@@ -33,7 +33,7 @@ use quorate_state::{KeyValue, Machine, RunEnd, SnapshotChunks, View};
 use crate::durable_file;
 
 pub use incoming::{IncomingSnapshot, PushError, Staged};
-use load::{Claimed, Newest, ReadPatience};
+use load::{Claimed, Newest, ReadRetries};
 pub use load::{RunReader, Unreadable, is_undecodable};
 pub use pace::CheckpointPace;
 
@@ -50,7 +50,7 @@ const INCOMING: &str = "incoming";
 /// Extension of files and directories that are incomplete or being removed.
 const UNFINISHED: &str = "tmp";
 /// Retries failed reads for about three seconds in total.
-const PATIENCE: ReadPatience = ReadPatience { tries: 5, pause: Duration::from_millis(100) };
+const TIME_ALLOWED: ReadRetries = ReadRetries { tries: 5, pause: Duration::from_millis(100) };
 
 /// A view to make durable.
 #[derive(Debug)]
@@ -139,7 +139,7 @@ impl Chain {
     }
 
     /// Whether the chain may be extended by an incremental run of about `bytes`.
-    fn has_room(&self, bytes: u64) -> bool {
+    fn has_capacity(&self, bytes: u64) -> bool {
         let changes: u64 = self.runs[1..].iter().map(|run| run.bytes).sum();
         self.runs.len() < RUNS_MAX && changes + bytes <= CHANGE_BYTES_MIN.max(self.runs[0].bytes / WHOLE_PER_CHANGES)
     }
@@ -168,10 +168,10 @@ impl Snapshots {
 
     /// Like [`Snapshots::open`], but new checkpoints are written in chunks of the given size.
     pub fn open_with_chunk_bytes(root: PathBuf, chunk_bytes: usize) -> Result<Opened> {
-        Snapshots::open_with(root, chunk_bytes, PATIENCE)
+        Snapshots::open_with(root, chunk_bytes, TIME_ALLOWED)
     }
 
-    fn open_with(root: PathBuf, chunk_bytes: usize, patience: ReadPatience) -> Result<Opened> {
+    fn open_with(root: PathBuf, chunk_bytes: usize, patience: ReadRetries) -> Result<Opened> {
         std::fs::create_dir_all(&root).with_context(|| format!("cannot create {}", root.display()))?;
         let (mut claimed, mut unreadable) = (Vec::new(), Vec::new());
         for dir in dirs(&root, is_chain).with_context(|| format!("cannot list {}", root.display()))? {
@@ -265,7 +265,8 @@ impl Snapshots {
         let bytes = checkpoint.changes.iter().map(|change| (change.key.len() + change.value.len()) as u64).sum();
         // If a run was unreadable, start a new chain, which replaces all others.
         let may_extend = !self.has_unreadable.load(Ordering::Relaxed);
-        let is_fit = |chain: &Chain| may_extend && Some(chain.meta.index) == checkpoint.since && chain.has_room(bytes);
+        let is_fit =
+            |chain: &Chain| may_extend && Some(chain.meta.index) == checkpoint.since && chain.has_capacity(bytes);
         let before = self.newest().filter(is_fit);
         let written = match before {
             Some(chain) => self.extend(&chain, checkpoint),

@@ -11,7 +11,7 @@ use anyhow::{Result, bail};
 use quorate_raft::types::SnapshotMeta;
 use quorate_state::{Command, KeyValue, Machine, Put};
 
-use super::{Checkpoint, CheckpointPace, Opened, ReadPatience, RunReader, Snapshots};
+use super::{Checkpoint, CheckpointPace, Opened, ReadRetries, RunReader, Snapshots};
 
 /// A small chunk size, so that a small state produces many chunks.
 pub(crate) const CHUNK_BYTES: usize = 150;
@@ -127,7 +127,7 @@ impl Member {
 
 /// Opens the checkpoints with two retries for failed reads.
 pub(crate) fn open(dir: &Path) -> Opened {
-    let patience = ReadPatience { tries: 2, pause: Duration::ZERO };
+    let patience = ReadRetries { tries: 2, pause: Duration::ZERO };
     Snapshots::open_with(dir.join("snap"), CHUNK_BYTES, patience).expect("opens")
 }
 

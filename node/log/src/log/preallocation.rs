@@ -143,7 +143,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Frees space by removing the preallocated spare segment or, if there is none, the reserve file. Returns false if neither exists.
-    pub(super) fn give_up_room(&mut self) -> io::Result<bool> {
+    pub(super) fn release_reserve(&mut self) -> io::Result<bool> {
         if let Some(spare) = self.spare.take() {
             self.disk.close(spare.file);
             self.spare_pause = SPARE_PAUSE_CALLS;

@@ -32,10 +32,10 @@ fn open_or_repair(disk: &FaultyDisk, hints: &[SnapshotMeta], peer: &Peer) -> Res
                     repair.offer((range.first..=range.last).filter_map(|i| peer.get(&i)).flatten().cloned().collect());
                 }
             }
-            RepairStatus::Repairable(mended) => {
+            RepairStatus::Repairable(rewritten) => {
                 repair.write(&mut disk.clone())?;
                 let (_, found) = Log::open(disk.clone(), options(51), Some(&ID))?;
-                return Ok((found, mended.len()));
+                return Ok((found, rewritten.len()));
             }
         }
     }
@@ -117,9 +117,9 @@ impl Tally {
     /// Asserts that a damaged copy is restored exactly or rejected with a reason.
     fn judge(&mut self, original: &FaultyDisk, damaged: &FaultyDisk, model: &Model, peer: &Peer, what: &str) {
         match open_or_repair(damaged, &[mark(0, 0)], peer) {
-            Ok((found, mended)) => {
+            Ok((found, rewritten)) => {
                 assert!(Model::of(&found) == *model, "{what}: {}", difference(&Model::of(&found), model));
-                if mended == 0 {
+                if rewritten == 0 {
                     self.harmless += 1;
                     return;
                 }
@@ -274,8 +274,8 @@ fn a_crash_at_any_step_of_a_repair_leaves_it_repeatable() {
     damaged.overwrite(&names[1], 3 * BLOCK_BYTES + 512, &[0; 512]);
     let recorded = damaged.fork(2);
     recorded.record_ops();
-    let (_, mended) = open_or_repair(&recorded, &[mark(0, 0)], &peer).expect("repairs");
-    assert!(mended >= 2);
+    let (_, rewritten) = open_or_repair(&recorded, &[mark(0, 0)], &peer).expect("repairs");
+    assert!(rewritten >= 2);
     assert!(names_of(&recorded).iter().filter(|name| name.ends_with(".damaged")).count() == 2);
     let ops = recorded.ops();
     let (mut covered, mut recoveries) = (BTreeSet::new(), 0);
@@ -322,9 +322,9 @@ fn a_log_with_snapshot_marks_is_repaired() {
             let copy = disk.fork(at as u64);
             copy.rot(&name, at, 0x20);
             match open_or_repair(&copy, &hints(&disk), &peer) {
-                Ok((found, mended)) => {
+                Ok((found, rewritten)) => {
                     assert!(Model::of(&found) == truth, "{name} byte {at}");
-                    if mended > 0 { tally.repaired += 1 } else { tally.harmless += 1 }
+                    if rewritten > 0 { tally.repaired += 1 } else { tally.harmless += 1 }
                 }
                 Err(LogError::Corrupt { .. } | LogError::LostVote { .. }) => tally.refused += 1,
                 Err(error) => panic!("{name} byte {at}: {error}"),
@@ -371,9 +371,9 @@ fn damage_below_the_snapshot_mark_is_repaired_without_peers() {
             let copy = disk.fork(at as u64);
             copy.overwrite(&name, at, &[0; 512]);
             match open_or_repair(&copy, &[mark(0, 0)], &Peer::new()) {
-                Ok((found, mended)) => {
+                Ok((found, rewritten)) => {
                     assert!(Model::of(&found) == model, "{name} {at}: {}", difference(&Model::of(&found), &model));
-                    renewed += usize::from(mended > 0);
+                    renewed += usize::from(rewritten > 0);
                     let (_, again) = Log::open(copy, options(60), Some(&ID)).expect("the repaired log reopens");
                     assert!(Model::of(&again) == model);
                 }

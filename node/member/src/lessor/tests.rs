@@ -9,7 +9,7 @@ fn apply(machine: &mut Machine, term: Term, command: &Command) -> bool {
 /// A state with leases of these TTLs, numbered from 1.
 fn machine(ttls: &[i64]) -> Machine {
     let mut machine = Machine::new();
-    assert!(apply(&mut machine, 1, &Command::ClusterVersion(ClusterVersion::SPOKEN)));
+    assert!(apply(&mut machine, 1, &Command::ClusterVersion(ClusterVersion::SUPPORTED)));
     for (id, ttl) in (1..).zip(ttls) {
         assert!(apply(&mut machine, 1, &Command::LeaseGrant { id, ttl: *ttl }));
     }

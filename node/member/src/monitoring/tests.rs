@@ -26,13 +26,13 @@ fn lag(lags: &ReplicaLags, id: u64) -> Option<(u64, [u64; 2])> {
 #[test]
 fn lag_is_the_age_of_the_oldest_missing_entry() {
     let mut lags = ReplicaLags::default();
-    lags.look_at(at(0), (1, 10), &peers(&[(2, 10), (3, 10)]));
-    lags.look_at(at(1_000), (1, 20), &peers(&[(2, 20), (3, 10)]));
-    lags.look_at(at(2_000), (1, 30), &peers(&[(2, 29), (3, 10)]));
+    lags.examine(at(0), (1, 10), &peers(&[(2, 10), (3, 10)]));
+    lags.examine(at(1_000), (1, 20), &peers(&[(2, 20), (3, 10)]));
+    lags.examine(at(2_000), (1, 30), &peers(&[(2, 29), (3, 10)]));
     assert_eq!((lag(&lags, 2), lag(&lags, 3)), (Some((0, [0, 0])), Some((1_000, [0, 0]))));
-    lags.look_at(at(3_000), (1, 30), &peers(&[(2, 30), (3, 20)]));
+    lags.examine(at(3_000), (1, 30), &peers(&[(2, 30), (3, 20)]));
     assert_eq!((lag(&lags, 2), lag(&lags, 3)), (Some((0, [0, 0])), Some((1_000, [0, 0]))), "entry 21 came at 2 s");
-    lags.look_at(at(9_000), (1, 30), &peers(&[(2, 30), (3, 30)]));
+    lags.examine(at(9_000), (1, 30), &peers(&[(2, 30), (3, 30)]));
     assert_eq!(lag(&lags, 3), Some((0, [0, 0])), "an idle cluster has no lag");
 }
 
@@ -40,7 +40,7 @@ fn lag_is_the_age_of_the_oldest_missing_entry() {
 fn each_rise_above_a_limit_is_one_alert() {
     let mut lags = ReplicaLags::default();
     let mut look = |ms: u64, last: Index, matched: Index| {
-        lags.look_at(at(ms), (1, last), &peers(&[(2, matched)]));
+        lags.examine(at(ms), (1, last), &peers(&[(2, matched)]));
         lag(&lags, 2).map(|(_, alerts)| alerts)
     };
     assert_eq!(look(0, 20, 10), Some([0, 0]));
@@ -53,12 +53,12 @@ fn each_rise_above_a_limit_is_one_alert() {
 #[test]
 fn lag_is_reset_for_removed_members_and_new_terms() {
     let mut lags = ReplicaLags::default();
-    lags.look_at(at(0), (1, 20), &peers(&[(2, 10), (3, 10)]));
-    lags.look_at(at(6_000), (1, 20), &peers(&[(2, 10)]));
+    lags.examine(at(0), (1, 20), &peers(&[(2, 10), (3, 10)]));
+    lags.examine(at(6_000), (1, 20), &peers(&[(2, 10)]));
     assert_eq!((lag(&lags, 2), lag(&lags, 3)), (Some((6_000, [1, 0])), None));
-    lags.look_at(at(7_000), (3, 21), &peers(&[(2, 10)]));
+    lags.examine(at(7_000), (3, 21), &peers(&[(2, 10)]));
     assert_eq!(lag(&lags, 2), Some((0, [0, 0])));
-    lags.look_at(at(8_000), (3, 30), &[]);
+    lags.examine(at(8_000), (3, 30), &[]);
     assert!(lags.replicas.is_empty() && lags.ends.is_empty(), "a follower knows nothing of others");
 }
 
@@ -71,7 +71,7 @@ fn a_long_absence_is_measured_in_little_memory() {
         // One entry every 20 ms. One replica is down from the start, and the other lags by half an hour.
         let last = 10 + ms / 20;
         let late = last.saturating_sub(hour_ms / 2 / 20).max(9);
-        lags.look_at(at(ms), (1, last), &peers(&[(2, 9), (3, late)]));
+        lags.examine(at(ms), (1, last), &peers(&[(2, 9), (3, late)]));
         assert!(lags.ends.len() <= INSTANTS_MAX);
     }
     assert_eq!(lag(&lags, 2), Some((hour_ms, [1, 1])));
@@ -80,7 +80,7 @@ fn a_long_absence_is_measured_in_little_memory() {
     // A new lag is measured precisely, however long the other replica has been down.
     let last = 11 + hour_ms / 20;
     for ms in [20, 200, 6_000] {
-        lags.look_at(at(hour_ms + ms), (1, last + ms), &peers(&[(2, 9), (3, last)]));
+        lags.examine(at(hour_ms + ms), (1, last + ms), &peers(&[(2, 9), (3, last)]));
     }
     assert!(lag(&lags, 3).is_some_and(|(late_ms, _)| late_ms >= 5_700), "{:?}", lag(&lags, 3));
 }

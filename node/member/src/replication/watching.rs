@@ -81,7 +81,7 @@ pub(crate) struct Watching {
     by_demand: BTreeMap<Arc<ReplicationDemand>, BTreeSet<(Index, Awaiter)>>,
     due: BTreeSet<(Time, Awaiter)>,
     /// Whether anything changed since the requests were last evaluated.
-    has_news: bool,
+    has_changes: bool,
     /// When this member became the leader.
     began: Time,
     appended: Course,
@@ -104,8 +104,8 @@ impl Watching {
         *self = Watching { began: now, ..Watching::default() };
     }
 
-    pub(crate) fn note_news(&mut self) {
-        self.has_news = true;
+    pub(crate) fn note_change(&mut self) {
+        self.has_changes = true;
     }
 
     /// Records that this leader appended entries up to `last`.
@@ -115,12 +115,12 @@ impl Watching {
 
     /// Records that a member, possibly this one, has stored all entries up to `durable`.
     pub(crate) fn note_held(&mut self, now: Time, id: MemberId, durable: Index) {
-        self.has_news = true;
+        self.has_changes = true;
         self.held.entry(id).or_default().note(now, durable);
     }
 
     pub(crate) fn note_applied(&mut self, now: Time, id: MemberId, applied: Index) {
-        self.has_news = true;
+        self.has_changes = true;
         self.applied.entry(id).or_default().note(now, applied);
     }
 
@@ -134,7 +134,7 @@ impl Watching {
         self.by_demand.entry(awaited.demand.clone()).or_default().insert((awaited.index, awaiter));
         self.due.insert((awaited.due, awaiter));
         self.awaited.insert(awaiter, awaited);
-        self.has_news = true;
+        self.has_changes = true;
     }
 
     fn remove(&mut self, awaiter: Awaiter) {
@@ -183,8 +183,8 @@ impl Member {
     /// Answers the requests whose requirement is met or whose deadline has passed.
     pub(crate) fn answer_awaited(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         let is_due = self.watching.due().is_some_and(|due| due <= now);
-        let has_news = std::mem::take(&mut self.watching.has_news);
-        if self.watching.awaited.is_empty() || !(has_news || is_due) {
+        let has_changes = std::mem::take(&mut self.watching.has_changes);
+        if self.watching.awaited.is_empty() || !(has_changes || is_due) {
             return;
         }
         let mut decided = Vec::new();
@@ -264,13 +264,13 @@ impl Member {
     /// Reports the applied index to the leader now, and after each change until it reaches `upto`.
     pub(crate) fn on_applied_asked(&mut self, leader: MemberId, upto: Index, out: &mut Vec<MemberEffect>) {
         self.applied_asked = Some((leader, upto));
-        self.tell_applied(out);
+        self.report_applied(out);
     }
 
-    pub(crate) fn tell_applied(&mut self, out: &mut Vec<MemberEffect>) {
+    pub(crate) fn report_applied(&mut self, out: &mut Vec<MemberEffect>) {
         let Some((to, upto)) = self.applied_asked else { return };
         let index = self.overview.applied_index();
-        out.push(MemberEffect::Tell { to, message: PeerMessage::AppliedTold { index } });
+        out.push(MemberEffect::Tell { to, message: PeerMessage::ApplyReported { index } });
         if index >= upto {
             self.applied_asked = None;
         }

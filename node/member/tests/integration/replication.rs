@@ -144,14 +144,14 @@ fn remote_apply_polls_a_replica_until_it_has_applied() {
     assert!(told.replicated.is_empty(), "it holds the entry, and nobody knows whether it serves it: {told:?}");
     let question = PeerMessage::AppliedAsked { upto: index };
     assert!(told.messages.contains(&(OTHER, question.clone())), "{told:?}");
-    assert!(bench.hear(OTHER, PeerMessage::AppliedTold { index: index - 1 }).replicated.is_empty(), "not yet");
-    let told = bench.hear(OTHER, PeerMessage::AppliedTold { index });
+    assert!(bench.hear(OTHER, PeerMessage::ApplyReported { index: index - 1 }).replicated.is_empty(), "not yet");
+    let told = bench.hear(OTHER, PeerMessage::ApplyReported { index });
     assert!(said(&told).as_deref() == Some("2/2 replicas acknowledged"), "{told:?}");
 
     let mut follower = Bench::new(MemberSettings::default());
     follower.follow(LEADER, 1);
     follower.commit_from(LEADER, 1, 2);
-    let tells = |index| (LEADER, PeerMessage::AppliedTold { index });
+    let tells = |index| (LEADER, PeerMessage::ApplyReported { index });
     assert!(follower.hear(LEADER, PeerMessage::AppliedAsked { upto: 3 }).messages == [tells(2)], "what it has");
     assert!(follower.commit_from(LEADER, 1, 1).messages.contains(&tells(3)), "and when there is more");
     assert!(!follower.commit_from(LEADER, 1, 1).messages.contains(&tells(4)), "nobody wants to know more");
@@ -194,7 +194,7 @@ fn kept(policy: &str) -> (Bench, Term, Index) {
     let settings = MemberSettings::default();
     let mut bench = Bench::new(settings);
     let term = bench.lead();
-    bench.propose(Token(9), &Command::ClusterVersion(ClusterVersion::SPOKEN));
+    bench.propose(Token(9), &Command::ClusterVersion(ClusterVersion::SUPPORTED));
     bench.step(MemberInput::AwaitDecision { token: DECIDED, kept: KEPT, within_us: 5 * SECOND_US });
     bench.propose(KEPT, &keep(policy, settings.incarnation));
     let index = bench.member.node().status().last_index;
@@ -236,7 +236,7 @@ fn a_new_leader_decides_inherited_pending_writes() {
     for (incarnation, is_executed) in [(settings.incarnation, true), (settings.incarnation + 1, false)] {
         let mut bench = Bench::new(settings);
         bench.follow(LEADER, 1);
-        let version = Command::ClusterVersion(ClusterVersion::SPOKEN);
+        let version = Command::ClusterVersion(ClusterVersion::SUPPORTED);
         bench.commit_commands(LEADER, 1, &[version, keep("ANY 1 (3)", incarnation)]);
         let term = bench.elect();
         let last = |bench: &Bench| bench.member.node().status().last_index;
@@ -253,7 +253,7 @@ fn a_decision_within_a_snapshot_has_an_unknown_outcome() {
     let settings = MemberSettings::default();
     let mut bench = Bench::new(settings);
     bench.follow(LEADER, 1);
-    let version = Command::ClusterVersion(ClusterVersion::SPOKEN);
+    let version = Command::ClusterVersion(ClusterVersion::SUPPORTED);
     bench.step(MemberInput::AwaitDecision { token: DECIDED, kept: KEPT, within_us: 5 * SECOND_US });
     bench.commit_commands(LEADER, 1, &[version, keep("ALL", settings.incarnation)]);
     let told = bench.install(LEADER, 1, 1);

@@ -296,7 +296,7 @@ struct Seen {
 }
 
 impl Seen {
-    fn with_room_for(states: usize) -> Seen {
+    fn sized_for(states: usize) -> Seen {
         Seen { slots: vec![0; states + states / 3 + 64], count: 0 }
     }
 
@@ -405,7 +405,7 @@ pub fn search(scope: &Scope, states_max: usize, time_max: Duration) -> Result<Re
     let began = Instant::now();
     let mut search = Search::new(scope);
     let root = search.root();
-    let mut seen = Seen::with_room_for(states_max);
+    let mut seen = Seen::sized_for(states_max);
     seen.insert(root.fingerprint());
     let mut origins = vec![Origin { parent: NONE, successor: 0 }];
     let mut level = vec![root];

@@ -89,7 +89,7 @@ impl Api {
                     )
                     | CallError::NotLeader
             );
-            if may_change && self.handle().is_in_vain_since(began) {
+            if may_change && self.handle().has_waited_too_long(began) {
                 return Err(status::no_leader());
             }
             if !may_change || Instant::now() + AGAIN_EVERY >= due {

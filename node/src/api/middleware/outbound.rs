@@ -91,7 +91,7 @@ impl CallMemory {
                 unyielded = 0;
                 tokio::task::yield_now().await;
             }
-            while call.unsent.bytes() > 0 && !call.unsent.has_room_for(CHUNK_BYTES) {
+            while call.unsent.bytes() > 0 && !call.unsent.has_capacity_for(CHUNK_BYTES) {
                 call.sent.notified().await;
             }
             let frame = body.frame().await?;

@@ -22,7 +22,7 @@ use crate::replica::findings::{AuditFindings, ViolationKind};
 use crate::replica::handle::NodeStatus;
 use crate::system::clock;
 use crate::system::durations::seconds;
-use crate::tls::Plane;
+use crate::tls::ListenerGroup;
 use crate::transport::PeerTraffic;
 
 #[allow(clippy::too_many_lines, reason = "a list of series")]
@@ -345,7 +345,7 @@ fn client_memory(page: &mut Page, api: &Api) {
 }
 
 fn tls(page: &mut Page, api: &Api) {
-    let of_each = |family: &mut PageFamily, value: &dyn Fn(&Plane) -> Option<i64>| {
+    let of_each = |family: &mut PageFamily, value: &dyn Fn(&ListenerGroup) -> Option<i64>| {
         for plane in api.tls().planes() {
             if let Some(value) = value(plane) {
                 family.add(&[("plane", plane.role.name())], value);
@@ -415,14 +415,14 @@ fn disk(page: &mut Page, disk: &DiskHealth) {
 }
 
 fn registers(page: &mut Page, registers: &Registers) {
-    let (desk, counts) = (registers.desk(), registers.counts());
-    let epoch = desk.epoch();
-    page.gauge(&["quorate_registers"], "Registers on this member.", desk.count());
-    page.gauge(&["quorate_registers_size_bytes"], "Size of the registers on this member.", desk.size_bytes());
+    let (worker, counts) = (registers.worker(), registers.counts());
+    let epoch = worker.epoch();
+    page.gauge(&["quorate_registers"], "Registers on this member.", worker.count());
+    page.gauge(&["quorate_registers_size_bytes"], "Size of the registers on this member.", worker.size_bytes());
     page.gauge(
         &["quorate_registers_size_bytes_max"],
         "Maximum size of the registers on this member.",
-        desk.bytes_max(),
+        worker.bytes_max(),
     );
     page.gauge(&["quorate_registers_epoch"], "The newest register epoch that this member knows.", epoch.number);
     page.gauge(
@@ -433,7 +433,7 @@ fn registers(page: &mut Page, registers: &Registers) {
     page.gauge(
         &["quorate_registers_lost", "quorate_registers_silent"],
         "Whether this member has lost its registers and does not answer register requests.",
-        u8::from(desk.why_silent().is_some()),
+        u8::from(worker.why_silent().is_some()),
     );
     let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
     page.counter(

@@ -19,7 +19,7 @@ use crate::config::synchronous::OVERRIDES;
 use crate::features::registers::change_members;
 use crate::replica::handle::NodeStatus;
 use crate::system::clock;
-use crate::tls::Plane;
+use crate::tls::ListenerGroup;
 
 /// The age reported for an event that has never happened.
 pub(crate) const NEVER_MS: u64 = u64::MAX;
@@ -77,7 +77,7 @@ fn age_ms(now_us: u64, at_us: u64) -> u64 {
     now_us.saturating_sub(at_us) / 1_000
 }
 
-fn tls_plane(plane: &Plane) -> pb::TlsPlane {
+fn tls_report(plane: &ListenerGroup) -> pb::TlsPlane {
     let (role, mode) = (plane.role.name().to_owned(), plane.mode.name().to_owned());
     let told = plane.told();
     pb::TlsPlane {
@@ -204,7 +204,7 @@ impl Admin for Api {
             replication: self.standing(),
             transactions: Some(self.transactions().counts()),
             audit_age_ms: Some(self.handle().audit_findings().age_ms(clock::now())),
-            tls: self.tls().planes().into_iter().map(|plane| tls_plane(plane)).collect(),
+            tls: self.tls().planes().into_iter().map(|plane| tls_report(plane)).collect(),
         }))
     }
 

@@ -13,8 +13,8 @@ use tonic::{Request, Response, Status};
 
 use crate::api::VERSION;
 use crate::api::quorate::admin::NEVER_MS;
-use crate::system::connections::Seats;
-use crate::tls::{self, Listener, Mode, Plane};
+use crate::system::connections::ConnectionSlots;
+use crate::tls::{self, Listener, ListenerGroup, Mode};
 
 /// Maximum connections per address: enough for the operator and a few administrators.
 const CONNECTIONS_MAX: usize = 32;
@@ -31,7 +31,7 @@ impl FaultAdmin {
         name: &str,
         told: &watch::Receiver<String>,
         sockets: &[(Listener, Mode)],
-        plane: &Arc<Plane>,
+        plane: &Arc<ListenerGroup>,
     ) -> Result<FaultAdmin> {
         let mut ends = Vec::new();
         for (socket, mode) in sockets {
@@ -48,7 +48,7 @@ impl FaultAdmin {
 async fn answer(
     mut fault: FaultAnswerer,
     socket: Listener,
-    (plane, mode): (Arc<Plane>, Mode),
+    (plane, mode): (Arc<ListenerGroup>, Mode),
     mut ended: oneshot::Receiver<()>,
 ) {
     // Accept connections only after a fault, so that during a normal start they wait for the regular service.
@@ -57,9 +57,9 @@ async fn answer(
         _ = &mut ended => return,
     }
     let served = async {
-        let seats = Arc::new(Seats::new(CONNECTIONS_MAX));
+        let slots = Arc::new(ConnectionSlots::new(CONNECTIONS_MAX));
         let incoming =
-            tls::incoming(socket, (plane, mode), crate::api::KEEPALIVE_EVERY, tls::AcceptGate::open(), seats);
+            tls::incoming(socket, (plane, mode), crate::api::KEEPALIVE_EVERY, tls::AcceptGate::open(), slots);
         let server = Server::builder().add_service(AdminServer::new(fault));
         server.serve_with_incoming_shutdown(incoming, async { drop(ended.await) }).await?;
         anyhow::Ok(())

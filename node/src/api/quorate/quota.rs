@@ -135,7 +135,7 @@ impl Quotas for Api {
         let mut quotas = Vec::new();
         for (quota, mut used) in measured {
             if quota.limit(Resource::RegisterBytes).is_some() {
-                let bytes = self.registers().desk().measure(quota.ranges().collect()).await;
+                let bytes = self.registers().worker().measure(quota.ranges().collect()).await;
                 used.extend(bytes.map(|bytes| (Resource::RegisterBytes, bytes)));
             }
             let count = |resource| -> u64 {

@@ -47,8 +47,8 @@ fn ids(members: Vec<MemberId>) -> Vec<u64> {
 
 impl Api {
     pub(crate) fn register_status(&self) -> RegisterStatus {
-        let desk = self.registers().desk();
-        let epoch = desk.epoch();
+        let worker = self.registers().worker();
+        let epoch = worker.epoch();
         let ids = |members: &BTreeSet<MemberId>| members.iter().map(|id| id.0).collect();
         let surplus: Vec<FixedQuorum> = surplus_quorums(&self.handle().overview()).collect();
         let idle = epoch.idle_quorums().chain(&surplus);
@@ -57,9 +57,9 @@ impl Api {
             epoch: epoch.number,
             old_members: ids(&epoch.old),
             new_members: ids(&epoch.new),
-            count: desk.count() as u64,
-            size_bytes: desk.size_bytes(),
-            silent: desk.why_silent().unwrap_or_default().to_owned(),
+            count: worker.count() as u64,
+            size_bytes: worker.size_bytes(),
+            silent: worker.why_silent().unwrap_or_default().to_owned(),
             idle_quorums: idle.collect(),
         }
     }

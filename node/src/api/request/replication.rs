@@ -190,11 +190,11 @@ impl Api {
         // A new leader may not have heard from every member yet.
         let led_us = clock::now().0.saturating_sub(status.led_since_us);
         let is_early = u128::from(led_us) < self.options().election_timeout.as_micros();
-        let patience_us = synchronous::set_timeout(overview.catalog()).as_micros();
+        let allowed_us = synchronous::set_timeout(overview.catalog()).as_micros();
         let state_of = |id: MemberId| {
             let is_there = id == raft.id || raft.progress.iter().any(|peer| peer.id == id && is_there(peer, is_early));
             // A member that responds but has a stalled disk also makes writes time out.
-            let is_late = |lag: &ReplicaLag| u128::from(lag.behind_us) > patience_us;
+            let is_late = |lag: &ReplicaLag| u128::from(lag.behind_us) > allowed_us;
             let has_it = is_there && !status.monitored.replicas.get(&id).is_some_and(is_late);
             ReplicaState { has_it, is_there, after_us: None }
         };

@@ -178,7 +178,7 @@ impl KvResponder {
 
     pub(crate) fn stream(self, messages: Vec<LazyMessage>) -> ResponseChunks {
         let length = messages.iter().map(|message| message.length).sum();
-        let may_compress = length <= COMPRESSED_BYTES_MAX && self.memory.has_room_for(length);
+        let may_compress = length <= COMPRESSED_BYTES_MAX && self.memory.has_capacity_for(length);
         let encoding = self.client.response_encoding.filter(|_| may_compress).inspect(|_| self.memory.force(length));
         let mut body = ChunkedBody::default();
         messages.into_iter().for_each(|message| message.write(&mut body, encoding));

@@ -320,7 +320,7 @@ impl Args {
 
     /// The highest cluster version that this member agrees to.
     pub(crate) fn version_max(&self) -> ClusterVersion {
-        self.max_cluster_version.unwrap_or(ClusterVersion::SPOKEN)
+        self.max_cluster_version.unwrap_or(ClusterVersion::SUPPORTED)
     }
 
     /// Loads the certificates of all listeners.
@@ -396,10 +396,10 @@ impl Args {
             ("--advertise-client-urls", &self.advertise_client_urls, tcp_or_unix),
             ("--join-urls", &self.join_urls, tcp),
         ];
-        let speaks_tls = |url: &String| url.starts_with("https://");
+        let uses_tls = |url: &String| url.starts_with("https://");
         if self.tls.peer_tls_mode.is_none()
-            && self.listen_peer_urls.iter().any(speaks_tls)
-            && !self.listen_peer_urls.iter().all(speaks_tls)
+            && self.listen_peer_urls.iter().any(uses_tls)
+            && !self.listen_peer_urls.iter().all(uses_tls)
         {
             bail!(
                 "--listen-peer-urls {} has both http and https URLs: use one scheme for all of them, or set --peer-tls-mode",

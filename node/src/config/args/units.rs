@@ -16,7 +16,7 @@ pub(super) fn cluster_version(text: &str) -> Result<ClusterVersion, String> {
         Ok(&[major, minor] | &[major, minor, _]) => Some(ClusterVersion::new(major, minor)),
         _ => None,
     };
-    let newest = ClusterVersion::SPOKEN;
+    let newest = ClusterVersion::SUPPORTED;
     let known = version.filter(|version| (FIRST_RELEASE..=newest).contains(version));
     known.ok_or_else(|| format!("use a cluster version from {FIRST_RELEASE} to {newest}"))
 }

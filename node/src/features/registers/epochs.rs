@@ -22,7 +22,7 @@ use crate::config::settings::{REGISTER_QUORUM, REGISTERS_LOST};
 use crate::replica::handle::{CallError, Handle};
 
 /// How often a member checks whether the epoch needs to change.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of registers that a handover copies concurrently.
 const CARRIED_AT_ONCE: usize = 16;
 /// The polling interval of a membership change that waits for a handover.
@@ -61,13 +61,13 @@ impl Registers {
     pub(crate) async fn follow(self) {
         let mut told = 0;
         loop {
-            self.0.handle.pause(LOOK_EVERY).await;
+            self.0.handle.pause(POLL_INTERVAL).await;
             let (overview, status) = (self.0.handle.overview(), self.0.handle.status());
             let newest = Arc::new(epoch_of(&overview));
             if newest.number > told {
                 told = newest.number;
-                self.desk().learn(&newest);
-                self.desk().ask(Asked { epoch: newest.clone(), question: RegisterQuestion::Epoch }).await;
+                self.worker().learn(&newest);
+                self.worker().ask(Asked { epoch: newest.clone(), question: RegisterQuestion::Epoch }).await;
             }
             let config = &status.raft.committed_config.config;
             if status.raft.role != RoleName::Leader

@@ -15,9 +15,9 @@ const READS_AT_ONCE: usize = 8;
 impl Registers {
     /// Reads all registers by quorum. The result includes every write that was acknowledged before the call.
     pub(crate) async fn export(&self) -> Result<BTreeMap<Bytes, Bytes>> {
-        self.desk().learn(&Arc::new(super::epochs::epoch_of(&self.0.handle.overview())));
+        self.worker().learn(&Arc::new(super::epochs::epoch_of(&self.0.handle.overview())));
         let mut registers = BTreeMap::new();
-        let mut page = (self.desk().epoch().number > 0).then(Bytes::new);
+        let mut page = (self.worker().epoch().number > 0).then(Bytes::new);
         while let Some(after) = &page {
             let (surveyed, _) = match self.call(Task::Survey { after: after.clone(), lost: Arc::default() }).await {
                 // The failed call has learned the new epoch, so retry in that epoch.
@@ -46,7 +46,7 @@ impl Registers {
         loop {
             let after = registers.last_key_value().map(|(key, _)| key.clone()).unwrap_or_default();
             let Some(Reply::Keys { keys, is_last }) = self.ask_local(RegisterQuestion::Keys { after }).await else {
-                bail!("{}", self.desk().why_silent().unwrap_or("the registers could not be listed"));
+                bail!("{}", self.worker().why_silent().unwrap_or("the registers could not be listed"));
             };
             for key in keys {
                 match self.ask_local(RegisterQuestion::Value { key: key.clone() }).await {
@@ -62,8 +62,8 @@ impl Registers {
 
     async fn ask_local(&self, question: RegisterQuestion) -> Option<Reply> {
         loop {
-            match self.desk().ask(Asked { epoch: self.desk().epoch(), question: question.clone() }).await? {
-                Reply::Refused { epoch } => self.desk().learn(&epoch),
+            match self.worker().ask(Asked { epoch: self.worker().epoch(), question: question.clone() }).await? {
+                Reply::Refused { epoch } => self.worker().learn(&epoch),
                 reply => return Some(reply),
             }
         }

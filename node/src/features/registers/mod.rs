@@ -3,10 +3,10 @@
 //!
 //! Only epoch changes, which are log entries, need the driver or a leader.
 
-mod desk;
 mod epochs;
 mod export;
 mod sizes;
+mod worker;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -23,8 +23,8 @@ use crate::replica::handle::Handle;
 use crate::system::clock;
 use crate::transport::{Local, RegisterLinks};
 
-pub(crate) use desk::{DeskFiles, RegisterDesk};
 pub(crate) use epochs::{change_members, surplus_quorums};
+pub(crate) use worker::{RegisterPaths, RegisterWorker};
 
 /// The time limit for a call to reach its quorums.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -69,7 +69,7 @@ pub struct Registers(Arc<RegistersInner>);
 #[derive(Debug)]
 struct RegistersInner {
     handle: Handle,
-    desk: RegisterDesk,
+    worker: RegisterWorker,
     links: RegisterLinks,
     calls: Semaphore,
     calls_max: usize,
@@ -79,17 +79,17 @@ struct RegistersInner {
 }
 
 impl Registers {
-    pub(crate) fn new(handle: Handle, local: Arc<Local>, desk: RegisterDesk) -> Registers {
-        local.handlers.registers.set(desk.clone(), |desk, asked| async move { desk.ask(asked).await });
+    pub(crate) fn new(handle: Handle, local: Arc<Local>, worker: RegisterWorker) -> Registers {
+        local.handlers.registers.set(worker.clone(), |worker, asked| async move { worker.ask(asked).await });
         let calls = (handle.memory().bounds().memory_bytes / CALLS_PART / CALL_BYTES).clamp(CALLS_MIN, CALLS_MAX);
         let calls_max = usize::try_from(calls).expect("the limit is at most CALLS_MAX");
         let (calls, admitted, counts) = (Semaphore::new(calls_max), Mutex::default(), RegisterCounts::default());
         let links = RegisterLinks::new(local);
-        Registers(Arc::new(RegistersInner { handle, desk, links, calls, calls_max, admitted, counts }))
+        Registers(Arc::new(RegistersInner { handle, worker, links, calls, calls_max, admitted, counts }))
     }
 
-    pub(crate) fn desk(&self) -> &RegisterDesk {
-        &self.0.desk
+    pub(crate) fn worker(&self) -> &RegisterWorker {
+        &self.0.worker
     }
 
     pub(crate) fn counts(&self) -> &RegisterCounts {
@@ -113,10 +113,10 @@ impl Registers {
     /// Runs a client's call, starting in the latest known epoch. Returns the result and the number of the epoch in
     /// which it completed.
     pub(crate) async fn call(&self, task: Task) -> Result<(Done, u64), RegisterCallError> {
-        if self.desk().epoch().number == 0 {
+        if self.worker().epoch().number == 0 {
             self.0.handle.initialized().await;
         }
-        let epoch = self.desk().epoch();
+        let epoch = self.worker().epoch();
         if epoch.number == 0 {
             return Err(RegisterCallError::NotBegun);
         }
@@ -127,7 +127,7 @@ impl Registers {
         let called = async {
             let permit = tokio::time::timeout(CALL_TIMEOUT, self.0.calls.acquire()).await;
             let _permit = permit.map_err(|_| RegisterCallError::Overloaded)?;
-            self.check_room(&task, &epoch).await?;
+            self.check_capacity(&task, &epoch).await?;
             self.carry_out(task, epoch).await
         };
         let called = called.await;
@@ -139,11 +139,11 @@ impl Registers {
 
     /// Rejects a write that exceeds the quota before any member stores it. A write that does not grow its register is
     /// allowed, because that is how clients free space.
-    async fn check_room(&self, task: &Task, epoch: &Arc<Epoch>) -> Result<(), RegisterCallError> {
+    async fn check_capacity(&self, task: &Task, epoch: &Arc<Epoch>) -> Result<(), RegisterCallError> {
         let Task::Write { key, value } = task else { return Ok(()) };
-        let Err(full) = self.desk().check_room(register_bytes(key, value)) else { return Ok(()) };
+        let Err(full) = self.worker().check_capacity(register_bytes(key, value)) else { return Ok(()) };
         match self.carry_out(Task::Read { key: key.clone() }, epoch.clone()).await? {
-            (Done::Read { stamped, .. }, _) if stamped.has_room_for(value) => Ok(()),
+            (Done::Read { stamped, .. }, _) if stamped.has_capacity_for(value) => Ok(()),
             _ => Err(full),
         }
     }
@@ -158,7 +158,7 @@ impl Registers {
                 replies.push(async move { (to, round, self.ask(to, asked).await) });
             }
             if let Some(outcome) = operation.outcome(clock::now()) {
-                self.desk().learn(operation.epoch());
+                self.worker().learn(operation.epoch());
                 return Ok((outcome?, operation.epoch().number));
             }
             let pause = Duration::from_micros(operation.wakes_at().since(clock::now()));
@@ -176,7 +176,7 @@ impl Registers {
     /// Sends a request to one member. Returns `None` if there is no reply.
     async fn ask(&self, to: MemberId, asked: Asked) -> Option<Reply> {
         if to == self.0.handle.identity().member_id {
-            self.desk().ask(asked).await
+            self.worker().ask(asked).await
         } else {
             self.0.links.ask(to, asked).await
         }

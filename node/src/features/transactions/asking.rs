@@ -33,7 +33,7 @@ impl Transactions {
                 .await
                 .map(ParticipantWord::Acceptor),
             Question::Commit | Question::Abort => self
-                .tell_decision(&one.name, id, one.history, question == Question::Commit)
+                .send_decision(&one.name, id, one.history, question == Question::Commit)
                 .await
                 .map(ParticipantWord::Done),
         };
@@ -44,7 +44,7 @@ impl Transactions {
     }
 
     /// Sends the decision to a participant and returns the revision at which it was applied.
-    pub(super) async fn tell_decision(
+    pub(super) async fn send_decision(
         &self,
         name: &str,
         id: TransactionId,

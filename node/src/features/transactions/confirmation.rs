@@ -59,7 +59,7 @@ mod tests {
         let mut machine = Machine::new();
         let settings =
             ["participant/a", "unconfirmed-participant/b"].map(|name| SettingChange::new(name, Some("http://x:1")));
-        machine.apply(1, 1, Some(&Command::ClusterVersion(ClusterVersion::SPOKEN)));
+        machine.apply(1, 1, Some(&Command::ClusterVersion(ClusterVersion::SUPPORTED)));
         machine.apply(2, 1, Some(&Command::Configure(settings.into())));
         assert_eq!(names(machine.catalog()), ["a", "b"]);
         for (method, reads) in

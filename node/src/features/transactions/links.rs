@@ -38,7 +38,7 @@ const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longer timeout of an identity request, used if a cluster that does not respond will be considered gone.
 const LAST_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum interval between identity checks of a link while searching for an unknown cluster ID.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(10);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A cached identity that is older than this is checked before a transaction begins, because the cluster may have been
 /// restored. The check is best effort: a stale identity only aborts the transaction.
 const IDENTITY_FRESH_FOR: Duration = Duration::from_millis(500);
@@ -216,7 +216,7 @@ impl Links {
         if let Some(name) = self.known_name_of(cluster) {
             return Some(name);
         }
-        let asked = self.names().into_iter().filter(|name| self.is_worth_a_look(name)).map(|name| async move {
+        let asked = self.names().into_iter().filter(|name| self.is_check_due(name)).map(|name| async move {
             let history = timeout(IDENTIFY_TIMEOUT, self.identify(&name)).await.ok()?.ok()?;
             (history.cluster == cluster).then_some(name)
         });
@@ -229,10 +229,10 @@ impl Links {
     }
 
     /// Rate-limits identity checks, because many transactions may repeatedly search for a cluster that does not exist.
-    fn is_worth_a_look(&self, name: &str) -> bool {
+    fn is_check_due(&self, name: &str) -> bool {
         let mut links = self.lock();
         let Some(link) = links.get_mut(name) else { return false };
-        let is_worth_it = link.history.is_none() || link.looked.elapsed() >= LOOK_AGAIN_AFTER;
+        let is_worth_it = link.history.is_none() || link.looked.elapsed() >= RECHECK_INTERVAL;
         if is_worth_it {
             link.looked = Instant::now();
         }

@@ -39,7 +39,7 @@ use links::Links;
 
 pub(crate) const PREPARE_TIMEOUT: Duration = Duration::from_millis(PREPARE_TIMEOUT_MS);
 /// How often a leader checks the records and its own leadership.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The most transactions that a status request examines.
 const COUNTED_MAX: usize = 1_000;
 
@@ -143,7 +143,7 @@ impl Transactions {
 
     /// Drives every transaction that this cluster coordinates, whenever this member leads.
     pub(crate) async fn coordinate(self: Arc<Transactions>) {
-        let mut news = self.handle.transaction_news();
+        let mut news = self.handle.transaction_notices();
         let (mut led, mut seen) = (None, 0);
         loop {
             self.links.trust();
@@ -161,7 +161,7 @@ impl Transactions {
                 }
             }
             // A lagging receiver loses nothing, because the next iteration reads the records again.
-            tokio::select! { _ = news.recv() => {}, () = sleep(LOOK_EVERY) => {} }
+            tokio::select! { _ = news.recv() => {}, () = sleep(POLL_INTERVAL) => {} }
         }
     }
 
@@ -217,7 +217,7 @@ impl Transactions {
                 }
                 continue;
             }
-            let wait = Duration::from_millis(moves.wake_ms.saturating_sub(self.now_ms())).min(LOOK_EVERY);
+            let wait = Duration::from_millis(moves.wake_ms.saturating_sub(self.now_ms())).min(POLL_INTERVAL);
             tokio::select! {
                 Some(Ok(heard)) = asking.join_next() => self.hear(drive, heard, &mut victims),
                 () = self.contact.notified() => drive.hear_from_afar(),
@@ -235,7 +235,7 @@ impl Transactions {
             }
             Err(error) => {
                 tracing::debug!("a step of a transaction is not in the log yet: {error}");
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
     }

@@ -108,7 +108,7 @@ impl Transactions {
                 return drop(self.transact(command).await);
             }
             let Some(name) = self.links.name_of(to.cluster).await else { return };
-            if let Err(status) = self.tell_decision(&name, id, *to, commits).await {
+            if let Err(status) = self.send_decision(&name, id, *to, commits).await {
                 tracing::warn!(%id, participant = name, "cannot send the decision to a participant: {}", status.message());
             }
         });

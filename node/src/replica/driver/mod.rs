@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use quorate_datadir::checkpoints::Staged;
 use quorate_log::MissingEntries;
-use quorate_member::{CallError, Member, MemberEffect, MemberInput, NextLook, OwnSpace};
+use quorate_member::{CallError, Member, MemberEffect, MemberInput, OwnSpace, WakeCondition};
 use quorate_raft::io::RaftEvent;
 use quorate_raft::types::{ConfigId, Entry, Index, MemberId, Record, SnapshotMeta, Time, Token, WriteSeq};
 use quorate_raft::wire::Msg;
@@ -131,7 +131,7 @@ impl Driver {
             let sweep_every_us = if self.member.needs_first_version() { FIRST_SWEEPS_US } else { SWEEP_EVERY_US };
             if now.since(self.swept) >= sweep_every_us {
                 self.swept = now;
-                self.out.peers.forget_strangers(now, self.member.config());
+                self.out.peers.forget_removed_members(now, self.member.config());
                 self.step(now, MemberInput::Versions(self.out.peers.versions()))?;
             }
             self.submit(now)?;
@@ -179,9 +179,9 @@ impl Driver {
         if self.member.deadline() <= now { self.step(now, MemberInput::Tick) } else { Ok(()) }
     }
 
-    fn wait(&self) -> NextLook {
+    fn wait(&self) -> WakeCondition {
         let now = (self.clock)();
-        let look = self.member.next_look(now);
+        let look = self.member.wake_condition(now);
         let dues = [Some(self.member.deadline()), Some(self.counts.publish_due()), look.due];
         let due = dues.into_iter().flatten().min().unwrap_or(now);
         self.inbox.wait(Duration::from_micros(due.since(now)), look);

@@ -167,7 +167,7 @@ impl Reservation {
         self.bytes.load(Relaxed)
     }
 
-    pub(crate) fn has_room_for(&self, bytes: usize) -> bool {
+    pub(crate) fn has_capacity_for(&self, bytes: usize) -> bool {
         let ClientAccount { budgets, used, user } = &*self.account;
         let after = |used: &[AtomicUsize; KINDS]| used[self.kind as usize].load(Relaxed).saturating_add(bytes);
         let all_budgets = total(&budgets.used).saturating_add(bytes);
@@ -180,7 +180,7 @@ impl Reservation {
 
     /// Threads that race can exceed a budget by one reservation each.
     pub(crate) fn grow(&self, bytes: usize) -> Result<(), BudgetExhausted> {
-        if bytes == 0 || self.has_room_for(bytes) {
+        if bytes == 0 || self.has_capacity_for(bytes) {
             self.force(bytes);
             return Ok(());
         }

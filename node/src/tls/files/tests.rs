@@ -33,7 +33,7 @@ fn loaded(cert: &str, key: &KeyPair, trusted: &Authority, args: &TlsArgs) -> Res
     };
     let paths = Paths { prefix: "", cert: "c".into(), key: "k".into(), trusted: Some("t".into()) };
     let rule = Rule { role: Role::Client, cluster: None, common_names: Vec::new(), participants: None };
-    load(&content, &paths, &rule, &Speech::with_clients(args)?)
+    load(&content, &paths, &rule, &TlsProtocols::with_clients(args)?)
 }
 
 fn handshake(server: &Loaded, client: Arc<ClientConfig>) -> Result<(), rustls::Error> {
@@ -168,7 +168,8 @@ fn edited_pem_files_load_the_same_certificates() {
     let paths = Paths { prefix: "peer-", cert: "c".into(), key: "k".into(), trusted: Some("t".into()) };
     let rule = Rule { role: Role::Peer, cluster: None, common_names: Vec::new(), participants: None };
     let hashes = |content: &Content| {
-        load(content, &paths, &rule, &Speech::newest(false)).map(|loaded| (loaded.leaf_sha256, loaded.trust_sha256))
+        load(content, &paths, &rule, &TlsProtocols::newest(false))
+            .map(|loaded| (loaded.leaf_sha256, loaded.trust_sha256))
     };
     let edited = |edit: fn(String) -> Vec<u8>| Content {
         cert: edit(ours.pem()),

@@ -69,7 +69,7 @@ impl Hello {
             before: Lineage::default(),
             to: MemberId(0),
             token_hash,
-            version: ClusterVersion::SPOKEN,
+            version: ClusterVersion::SUPPORTED,
             peer_urls: Vec::new(),
         }
     }

@@ -63,7 +63,7 @@ pub(super) fn put_message(message: &PeerMessage, out: &mut BytesMut) {
             out.put_u8(21);
             out.put_u64_le(*upto);
         }
-        PeerMessage::AppliedTold { index } => {
+        PeerMessage::ApplyReported { index } => {
             out.put_u8(22);
             out.put_u64_le(*index);
         }
@@ -100,7 +100,7 @@ pub(super) fn message(kind: u8, body: &mut Bytes) -> Result<PeerMessage, PeerFra
             report: ReplicationReport::decode(body).ok_or(PeerFrameError::Text)?,
         },
         21 => PeerMessage::AppliedAsked { upto: u64_of(body)? },
-        22 => PeerMessage::AppliedTold { index: u64_of(body)? },
+        22 => PeerMessage::ApplyReported { index: u64_of(body)? },
         44 => {
             let indexes = (0..body.len() / 16).map(|_| Ok((MemberId(u64_of(body)?), u64_of(body)?)));
             PeerMessage::SealedIndexes(indexes.collect::<Result<_, PeerFrameError>>()?)

@@ -98,7 +98,7 @@ pub(crate) fn samples() -> Vec<Frame> {
             },
         }),
         Frame::Peer(PeerMessage::AppliedAsked { upto: 8 }),
-        Frame::Peer(PeerMessage::AppliedTold { index: 7 }),
+        Frame::Peer(PeerMessage::ApplyReported { index: 7 }),
         Frame::Peer(PeerMessage::SealedIndexes(vec![(MemberId(1), 7), (MemberId(2), 5)])),
         Frame::Identity(super::IdentityMessage::KnownStarts(vec![crate::transport::identities::KnownStart {
             member: MemberId(1),

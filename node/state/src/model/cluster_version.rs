@@ -22,7 +22,7 @@ impl ClusterVersion {
     pub const V0_4: ClusterVersion = ClusterVersion::new(0, 4);
 
     /// The highest version that this program supports. A test checks that it equals the package version.
-    pub const SPOKEN: ClusterVersion = ClusterVersion::V0_4;
+    pub const SUPPORTED: ClusterVersion = ClusterVersion::V0_4;
 }
 
 impl fmt::Display for ClusterVersion {
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn the_supported_version_equals_the_package_version() {
         let package = [env!("CARGO_PKG_VERSION_MAJOR"), env!("CARGO_PKG_VERSION_MINOR")].join(".");
-        assert_eq!(ClusterVersion::SPOKEN.to_string(), package, "set SPOKEN when the package's version moves");
+        assert_eq!(ClusterVersion::SUPPORTED.to_string(), package, "set SPOKEN when the package's version moves");
     }
 
     #[test]

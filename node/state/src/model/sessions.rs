@@ -129,7 +129,7 @@ mod tests {
     /// The bytes are part of the state hash, so they must equal those of release 0.1.
     #[test]
     fn splicing_gives_the_bytes_of_a_full_encoding() {
-        let (outcome, version) = (Err(StateError::LockLost), ClusterVersion::SPOKEN);
+        let (outcome, version) = (Err(StateError::LockLost), ClusterVersion::SUPPORTED);
         let (mut session, mut kept, mut forgotten) = (ClientSession::default(), BTreeSet::new(), 0);
         for number in (8..400).map(|n: u64| n ^ 5) {
             assert_eq!(session.find(number, !number), Ok(None));

@@ -47,7 +47,7 @@ fn log_in(machine: &Machine) -> Caller {
 /// The user `app` may read and write the prefix `app/`.
 fn secured() -> (Machine, Caller) {
     let mut machine = Machine::new();
-    apply(&mut machine, Command::ClusterVersion(ClusterVersion::SPOKEN)).unwrap();
+    apply(&mut machine, Command::ClusterVersion(ClusterVersion::SUPPORTED)).unwrap();
     apply(&mut machine, Command::LeaseGrant { id: 1, ttl: 60 }).unwrap();
     manage(
         &mut machine,
@@ -70,7 +70,7 @@ fn an_unused_store_leaves_no_trace_and_needs_version_0_3() {
         apply(&mut machine, Command::Auth(AuthCommand::AddRole { role: "a".into() })),
         Err(StateError::NotAllMembersCan)
     );
-    apply(&mut machine, Command::ClusterVersion(ClusterVersion::SPOKEN)).unwrap();
+    apply(&mut machine, Command::ClusterVersion(ClusterVersion::SUPPORTED)).unwrap();
     manage(&mut machine, [AuthCommand::Disable]);
     assert!(machine.catalog().is_empty() && machine.view().image(1).auth.is_empty());
 }

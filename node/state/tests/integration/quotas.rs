@@ -155,7 +155,7 @@ fn begin(bytes: usize) -> Command {
 fn a_write_is_refused_exactly_if_it_grows_a_prefix_beyond_its_limit() {
     const KEYS: [&str; 7] = ["a", "a/1", "a/2", "a/x/1", "a/x/2", "a0", "b/1"];
     for seed in 1..=20 {
-        let (mut rng, mut machine, mut refusals) = (Rng::new(seed), open_cluster(ClusterVersion::SPOKEN), 0);
+        let (mut rng, mut machine, mut refusals) = (Rng::new(seed), open_cluster(ClusterVersion::SUPPORTED), 0);
         let limits = [("outer", "prefix=a/ prefix=b/", 2_500), ("inner", "prefix=a/x/", 1_200)];
         for (name, prefixes, limit) in limits {
             set_quota(&mut machine, name, &format!("{prefixes} bytes={limit}"));
@@ -189,7 +189,7 @@ fn a_write_is_refused_exactly_if_it_grows_a_prefix_beyond_its_limit() {
 
 #[test]
 fn an_exceeded_quota_still_allows_shrinking_deleting_and_compacting() {
-    let mut machine = cluster(ClusterVersion::SPOKEN);
+    let mut machine = cluster(ClusterVersion::SUPPORTED);
     apply(&mut machine, by("a", put("a/1", 2_000))).unwrap();
     set_quota(&mut machine, "q", "prefix=a/ bytes=1000");
     let refused = refusal(&mut machine, by("root", put("a/2", 300)));
@@ -209,7 +209,7 @@ fn an_exceeded_quota_still_allows_shrinking_deleting_and_compacting() {
 
 #[test]
 fn guarded_and_pending_writes_obey_the_limit_on_bytes() {
-    let mut machine = cluster(ClusterVersion::SPOKEN);
+    let mut machine = cluster(ClusterVersion::SUPPORTED);
     set_quota(&mut machine, "q", "user=a prefix=a/ bytes=1000 pending-writes=1");
     apply(&mut machine, by("a", grant(1))).unwrap();
     let first = by("a", with_id(1, put("a/1", 1_000)));
@@ -230,7 +230,7 @@ fn guarded_and_pending_writes_obey_the_limit_on_bytes() {
 
 #[test]
 fn a_prepared_transaction_reserves_its_bytes_and_always_commits() {
-    let mut machine = cluster(ClusterVersion::SPOKEN);
+    let mut machine = cluster(ClusterVersion::SUPPORTED);
     set_quota(&mut machine, "q", "prefix=a/ bytes=1000");
     for (number, key) in [(1, "a/1"), (1, "a/1"), (2, "a/2")] {
         prepare(&mut machine, "a", number, put(key, 400)).unwrap();
@@ -249,7 +249,7 @@ fn a_prepared_transaction_reserves_its_bytes_and_always_commits() {
 
 #[test]
 fn one_caller_cannot_fill_the_tables_of_transactions_and_pending_writes() {
-    let mut machine = cluster(ClusterVersion::SPOKEN);
+    let mut machine = cluster(ClusterVersion::SUPPORTED);
     prepare(&mut machine, "a", 1, put("a/hot", 300)).unwrap();
     prepare(&mut machine, "b", 2, put("b/hot", 300)).unwrap();
     let is_waiting = |vote| matches!(vote, Err(NoVote::Waiting { .. }));
@@ -267,7 +267,7 @@ fn one_caller_cannot_fill_the_tables_of_transactions_and_pending_writes() {
 
 #[test]
 fn a_finished_transaction_no_longer_counts() {
-    let mut machine = cluster(ClusterVersion::SPOKEN);
+    let mut machine = cluster(ClusterVersion::SUPPORTED);
     set_quota(&mut machine, "q", "user=a transactions=1");
     let Ok(Response::Transaction { answer: TransactionAnswer::Begun { number }, .. }) =
         apply(&mut machine, by("a", begin(1)))
@@ -284,7 +284,7 @@ fn a_finished_transaction_no_longer_counts() {
 
 #[test]
 fn without_a_quota_one_user_leaves_a_quarter_of_the_sessions() {
-    let mut machine = cluster(ClusterVersion::SPOKEN);
+    let mut machine = cluster(ClusterVersion::SUPPORTED);
     let share = i64::try_from(SESSIONS_MAX / 4 * 3).unwrap();
     for id in 1..=share + 2 {
         apply(&mut machine, by("a", grant(id))).unwrap();
@@ -299,7 +299,7 @@ fn without_a_quota_one_user_leaves_a_quarter_of_the_sessions() {
 
 #[test]
 fn deleting_a_user_keeps_its_leased_keys_and_never_repeats_its_requests() {
-    let mut machine = cluster(ClusterVersion::SPOKEN);
+    let mut machine = cluster(ClusterVersion::SUPPORTED);
     let write = by("a", with_id(1, Put { lease: 1, ..put("a/lock", 300) }));
     for command in [by("a", grant(1)), by("a", grant(2)), write.clone()] {
         apply(&mut machine, command).unwrap();
@@ -317,7 +317,7 @@ fn deleting_a_user_keeps_its_leased_keys_and_never_repeats_its_requests() {
 
 #[test]
 fn the_logins_of_a_consistent_user_share_a_quota_and_a_rotation_keeps_their_leases() {
-    let (mut machine, old, new) = (cluster(ClusterVersion::SPOKEN), "k8s_shop_00000001", "k8s_shop_00000002");
+    let (mut machine, old, new) = (cluster(ClusterVersion::SUPPORTED), "k8s_shop_00000001", "k8s_shop_00000002");
     [old, new, "k8s_shop-2_00000001"].into_iter().for_each(|login| add_user(&mut machine, login, "shop"));
     set_quota(&mut machine, "k8s_shop", "user=k8s_shop leases=1");
     apply(&mut machine, by(old, grant(1))).unwrap();
@@ -343,7 +343,7 @@ fn version_0_3_records_no_holders_and_its_leases_count_against_no_user() {
 
 #[test]
 fn quotas_survive_a_checkpoint_and_a_restore() {
-    let mut machine = cluster(ClusterVersion::SPOKEN);
+    let mut machine = cluster(ClusterVersion::SUPPORTED);
     set_quota(&mut machine, "z", "user=a prefix=a/ bytes=1000 leases=1");
     set_quota(&mut machine, "y", "user=a leases=1");
     apply(&mut machine, by("a", grant(1))).unwrap();
@@ -375,7 +375,7 @@ fn admit(
 
 #[test]
 fn a_rate_limit_allows_a_burst_then_queues_then_refuses_but_never_refuses_a_delete() {
-    let (mut machine, mut meter) = (cluster(ClusterVersion::SPOKEN), QuotaMeter::default());
+    let (mut machine, mut meter) = (cluster(ClusterVersion::SUPPORTED), QuotaMeter::default());
     set_quota(&mut machine, "q", "user=a prefix=a/ writes-per-second=10");
     let mut send = |now_us, write: Command| admit(&mut meter, &machine, now_us, UNLIMITED_STORE, &write).ok();
     let delays: Vec<_> = (0..14).map(|_| send(0, by("a", put("a/1", 300)))).collect();
@@ -391,7 +391,7 @@ fn a_rate_limit_allows_a_burst_then_queues_then_refuses_but_never_refuses_a_dele
 
 #[test]
 fn a_quota_without_users_limits_the_rate_of_every_put_under_its_prefix() {
-    let (mut machine, mut meter) = (open_cluster(ClusterVersion::SPOKEN), QuotaMeter::default());
+    let (mut machine, mut meter) = (open_cluster(ClusterVersion::SUPPORTED), QuotaMeter::default());
     set_quota(&mut machine, "puts", "prefix=a/ writes-per-second=2");
     set_quota(&mut machine, "volume", "prefix=b/ write-bytes-per-second=100");
     set_quota(&mut machine, "trial", "prefix=c/ writes-per-second=1 report-only");
@@ -420,7 +420,7 @@ fn churn(machine: &mut Machine, store: u64, write: &Command) -> Option<QuotaRefu
 
 #[test]
 fn history_is_limited_until_it_is_compacted() {
-    let mut machine = open_cluster(ClusterVersion::SPOKEN);
+    let mut machine = open_cluster(ClusterVersion::SUPPORTED);
     set_quota(&mut machine, "q", "prefix=a/ history-bytes=5000");
     let write = put("a/1", 1_000).into();
     let refused = churn(&mut machine, UNLIMITED_STORE, &write).unwrap();
@@ -437,7 +437,7 @@ fn history_is_limited_until_it_is_compacted() {
 #[test]
 fn one_tenant_cannot_fill_the_store_with_history_or_leases() {
     const STORE: u64 = 200_000;
-    let mut machine = cluster(ClusterVersion::SPOKEN);
+    let mut machine = cluster(ClusterVersion::SUPPORTED);
     assert_eq!(churn(&mut machine, STORE, &by("a", put("a/1", 2_000))).unwrap().quota, None);
     assert!((STORE / 100 * 88..STORE / 100 * 92).contains(&machine.size_bytes()), "{}", machine.size_bytes());
     for write in [by("b", put("b/1", 2_000)), by("b", grant(1)), by("a", delete("a/")), by("root", put("a/1", 2_000))] {
@@ -446,7 +446,7 @@ fn one_tenant_cannot_fill_the_store_with_history_or_leases() {
     manage(&mut machine, AuthCommand::DeleteUser { user: "b".into() });
     assert_eq!(churn(&mut machine, STORE, &by("a", put("a/1", 2_000))), None, "the only user may fill the store");
 
-    let (mut machine, mut meter) = (cluster(ClusterVersion::SPOKEN), QuotaMeter::default());
+    let (mut machine, mut meter) = (cluster(ClusterVersion::SUPPORTED), QuotaMeter::default());
     for write in (1..1_000).map(|id| by("a", grant(id))) {
         if admit(&mut meter, &machine, 0, STORE, &write).is_ok() {
             apply(&mut machine, write).unwrap();
@@ -454,14 +454,14 @@ fn one_tenant_cannot_fill_the_store_with_history_or_leases() {
     }
     assert!(machine.size_bytes() < STORE / 100 * 92, "leases take {} bytes", machine.size_bytes());
 
-    let mut machine = open_cluster(ClusterVersion::SPOKEN);
+    let mut machine = open_cluster(ClusterVersion::SUPPORTED);
     set_quota(&mut machine, "q", "prefix=a/ bytes=2000");
     assert!(churn(&mut machine, STORE, &put("a/1", 2_000).into()).is_some());
 }
 
 #[test]
 fn after_a_refusal_similar_writes_are_refused_before_the_log() {
-    let (mut machine, mut meter) = (cluster(ClusterVersion::SPOKEN), QuotaMeter::default());
+    let (mut machine, mut meter) = (cluster(ClusterVersion::SUPPORTED), QuotaMeter::default());
     set_quota(&mut machine, "q", "prefix=a/ bytes=1000");
     let (executed, excess) = (by("a", with_id(1, put("a/1", 1_000))), by("a", put("a/2", 300)));
     for command in [by("a", grant(1)), executed.clone(), by("a", delete("a/")), by("a", put("a/3", 1_000))] {

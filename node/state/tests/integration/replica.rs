@@ -48,7 +48,7 @@ impl TestSite {
     /// Clusters with different IDs start at different log indexes.
     fn empty(id: u64) -> TestSite {
         let mut site = TestSite::of(id, Machine::new());
-        (0..id * 10).for_each(|_| site.must(Command::ClusterVersion(ClusterVersion::SPOKEN)));
+        (0..id * 10).for_each(|_| site.must(Command::ClusterVersion(ClusterVersion::SUPPORTED)));
         site
     }
 

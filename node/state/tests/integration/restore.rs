@@ -26,7 +26,7 @@ fn put(key: &'static str, lease: i64) -> Command {
 
 fn cluster(keys: &[(&'static str, i64)]) -> Machine {
     let mut machine = Machine::new();
-    apply(&mut machine, Command::ClusterVersion(ClusterVersion::SPOKEN)).unwrap();
+    apply(&mut machine, Command::ClusterVersion(ClusterVersion::SUPPORTED)).unwrap();
     for &(key, lease) in keys {
         if lease != 0 {
             apply(&mut machine, Command::LeaseGrant { id: lease, ttl: 60 }).unwrap();

@@ -25,7 +25,7 @@ fn put(machine: &mut Machine, key: impl Into<Bytes>, value_bytes: u64) {
 
 fn new_machine() -> Machine {
     let mut machine = Machine::new();
-    apply(&mut machine, Command::ClusterVersion(ClusterVersion::SPOKEN));
+    apply(&mut machine, Command::ClusterVersion(ClusterVersion::SUPPORTED));
     machine
 }
 

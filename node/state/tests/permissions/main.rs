@@ -47,7 +47,7 @@ fn certificate(user: &'static str) -> Caller {
 
 fn without_users() -> Machine {
     let mut machine = Machine::new();
-    apply(&mut machine, Command::ClusterVersion(ClusterVersion::SPOKEN)).unwrap();
+    apply(&mut machine, Command::ClusterVersion(ClusterVersion::SUPPORTED)).unwrap();
     machine
 }
 

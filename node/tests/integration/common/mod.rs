@@ -137,7 +137,7 @@ impl Member {
         self.stop().expect("the member stops").success()
     }
 
-    pub fn tell_to_stop(&self) {
+    pub fn send_sigterm(&self) {
         self.signal(Signal::TERM).expect("the member is running");
     }
 

@@ -11,7 +11,7 @@ use crate::pass::{Pass, Replaced};
 use crate::view::{ClusterView, ConfirmedLeader, DiskState, quorum};
 
 /// A member that is unreachable for longer than a pod needs to restart counts as down, and is reported as silent.
-const TOLD_MS_MIN: u64 = 30_000;
+const DOWN_AFTER_MS_MIN: u64 = 30_000;
 /// A pod older than this is no longer considered to be starting.
 pub(crate) const RESTART_MS_MAX: u64 = 120_000;
 
@@ -87,7 +87,7 @@ pub(crate) fn is_coming_back(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, recor
         && !pass.is_fenced(record)
         && pass.view.disk(record) == DiskState::Sound
         && ClusterView::refusal(record).is_none()
-        && record.member_id.is_some_and(|id| leader.silence_ms(id) < TOLD_MS_MIN)
+        && record.member_id.is_some_and(|id| leader.silence_ms(id) < DOWN_AFTER_MS_MIN)
 }
 
 /// The reason to wait for a member that is not ready.
@@ -97,7 +97,7 @@ pub(crate) fn awaited(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &Mem
     // Only voters are replaced for being unreachable. A learner has a separate deadline.
     let votes = record.member_id.and_then(|id| leader.member(id)).is_some_and(|m| !m.is_learner);
     if let Some(replaced_after_ms) = pass.cluster.replace_after_ms
-        && silent_ms >= TOLD_MS_MIN
+        && silent_ms >= DOWN_AFTER_MS_MIN
         && votes
     {
         return Waiting::MemberSilent { member, silent_ms, replaced_after_ms, reason: ClusterView::why_down(record) };

@@ -93,8 +93,8 @@ fn alarm(facts: &StatusFacts<'_>) -> Option<ConditionText> {
     }
     let has_full_disk = |id| facts.fresh_reports().any(|report| report.member_id == id && report.disk_low);
     // This is the rule by which the leader refuses puts. It also applies to members that report no alarms.
-    let with_room = leader.voters().filter(|voter| !has_full_disk(voter.id)).count();
-    if leader.report.disk_low || with_room < quorum(leader.voters().count()) {
+    let with_space = leader.voters().filter(|voter| !has_full_disk(voter.id)).count();
+    if leader.report.disk_low || with_space < quorum(leader.voters().count()) {
         return Some(no(Reason::DiskFull, format!("puts are refused: {}", full_disks(facts)?)));
     }
     Some(no(Reason::NoSpace, format!("puts are refused: {}", no_space(facts)?)))

@@ -241,7 +241,7 @@ impl Context {
     fn kept_by_another(&self, cluster: &ConsistentCluster) -> Option<String> {
         let uid = cluster.metadata.uid.as_deref().unwrap_or_default();
         let told = cluster.status.as_ref().and_then(|status| status.operator.as_ref());
-        self.note(uid, |known| ownership::other_keeper(&mut known.other, told, &self.platform.home, Instant::now()))
+        self.note(uid, |known| ownership::other_writer(&mut known.other, told, &self.platform.home, Instant::now()))
     }
 
     /// Leaves the cluster to another operator, and emits one Event.
@@ -255,7 +255,7 @@ impl Context {
             "the operator of namespace {other} looks after this cluster, and the one of {home} leaves it alone; let only one of them \
              watch {namespace}"
         );
-        self.publisher.tell_once(cluster, EventReason::KeptByAnother, text).await;
+        self.publisher.publish_once(cluster, EventReason::KeptByAnother, text).await;
     }
 
     fn note<T>(&self, uid: &str, look: impl FnOnce(&mut ClusterMemory) -> T) -> T {

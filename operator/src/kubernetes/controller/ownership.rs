@@ -19,7 +19,7 @@ pub(crate) struct Other {
 
 /// Returns the namespace of another operator that manages the cluster, if any. `told` is the entry in the cluster's status, and `home` is
 /// this operator's namespace.
-pub(crate) fn other_keeper(
+pub(crate) fn other_writer(
     known: &mut Option<Other>,
     told: Option<&OperatorStatus>,
     home: &str,
@@ -46,7 +46,7 @@ mod tests {
     fn second_operator_waits_until_the_first_stops_renewing() {
         let (mut known, start) = (None, Instant::now());
         let mut asks = |told: Option<OperatorStatus>, seconds: u64| {
-            other_keeper(&mut known, told.as_ref(), "new", start + Duration::from_secs(seconds))
+            other_writer(&mut known, told.as_ref(), "new", start + Duration::from_secs(seconds))
         };
         assert_eq!(asks(None, 0), None, "no operator manages the cluster");
         assert_eq!(asks(Some(entry("new", 0)), 0), None, "the operator finds its own entry");
@@ -66,7 +66,7 @@ mod tests {
             let now = start + Duration::from_secs(second);
             let read = told.clone();
             for (which, home) in ["a", "b"].into_iter().enumerate() {
-                if other_keeper(&mut known[which], read.as_ref(), home, now).is_none() {
+                if other_writer(&mut known[which], read.as_ref(), home, now).is_none() {
                     told = Some(entry(home, second));
                     worked.push((second, home));
                 }

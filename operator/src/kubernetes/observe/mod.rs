@@ -479,7 +479,7 @@ fn renamed(set: &StatefulSet, record: &MemberRecord, pod: &core::Pod) -> Option<
 }
 
 fn spoken(meta: &ObjectMeta) -> TlsModes {
-    objects::read_spoken(annotation(meta, names::ANNOTATION_TLS))
+    objects::parse_tls_modes(annotation(meta, names::ANNOTATION_TLS))
 }
 
 fn is_ready(pod: &core::Pod) -> bool {

@@ -56,7 +56,8 @@ fn is_held_up(pod: &Pod) -> bool {
 /// The kubelet's message for the newest blocking Event.
 fn obstacle(events: &[Event]) -> Option<String> {
     let is_one = |event: &&Event| event.reason.as_deref().is_some_and(|reason| OBSTACLES.contains(&reason));
-    let dated = events.iter().filter(is_one).filter_map(|event| Some((told_at(event)?, event.message.as_deref()?)));
+    let dated =
+        events.iter().filter(is_one).filter_map(|event| Some((last_seen_at(event)?, event.message.as_deref()?)));
     dated.max().map(|(_, message)| message.to_owned())
 }
 
@@ -65,13 +66,13 @@ fn refusal(set: &StatefulSet, events: &[Event]) -> Option<String> {
     let ours = set.metadata.managed_fields.iter().flatten().filter(|f| f.manager.as_deref() == Some(MANAGER));
     let written = ours.filter_map(|field| Some(field.time.as_ref()?.0)).max();
     let refused = events.iter().filter(|event| event.reason.as_deref() == Some("FailedCreate"));
-    let dated = refused.filter_map(|event| Some((told_at(event)?, event.message.as_deref()?)));
+    let dated = refused.filter_map(|event| Some((last_seen_at(event)?, event.message.as_deref()?)));
     let (_, message) = dated.filter(|(at, _)| written.is_none_or(|written| *at >= written)).max()?;
     // Strip the prefix, which only names the pod and the StatefulSet.
     Some(message.split_once("failed error: ").map_or(message, |(_, words)| words).to_owned())
 }
 
-fn told_at(event: &Event) -> Option<Timestamp> {
+fn last_seen_at(event: &Event) -> Option<Timestamp> {
     let of_series = event.series.as_ref().and_then(|series| Some(series.last_observed_time.as_ref()?.0));
     let last = event.last_timestamp.as_ref().map(|at| at.0);
     of_series.max(last).or_else(|| Some(event.event_time.as_ref()?.0))

@@ -156,7 +156,7 @@ pub fn tls_modes(cluster: &ValidatedCluster) -> String {
 }
 
 /// Parses the TLS modes from a pod annotation. A missing annotation means plaintext.
-pub fn read_spoken(text: Option<&str>) -> TlsModes {
+pub fn parse_tls_modes(text: Option<&str>) -> TlsModes {
     let mode = |word: Option<&str>| match word {
         Some("Required") => TlsMode::Required,
         Some("Preferred") => TlsMode::Preferred,

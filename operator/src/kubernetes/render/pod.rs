@@ -46,7 +46,7 @@ pub fn template(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> PodTempla
     let identity = &cluster.identity;
     let mut annotations =
         BTreeMap::from([(names::ANNOTATION_TEMPLATE_HASH.to_owned(), facts.template_hash.to_owned())]);
-    if speaks_tls(cluster) {
+    if uses_tls(cluster) {
         annotations.insert(names::ANNOTATION_TLS.to_owned(), tls_modes(cluster));
     }
     let wanted = &cluster.pods.metadata;
@@ -111,13 +111,13 @@ fn environment(cluster: &ValidatedCluster) -> Vec<EnvVar> {
     (!is_given).then_some(own).into_iter().chain(held).chain(wanted).collect()
 }
 
-pub(crate) fn speaks_tls(cluster: &ValidatedCluster) -> bool {
+pub(crate) fn uses_tls(cluster: &ValidatedCluster) -> bool {
     cluster.tls.admin() != TlsMode::Disabled
 }
 
 /// The certificate Secrets to mount, by volume name. The operator-issued Secret is always included, for the admin port.
 fn secrets(cluster: &ValidatedCluster, record: &str) -> Vec<(&'static str, String)> {
-    if !speaks_tls(cluster) {
+    if !uses_tls(cluster) {
         return Vec::new();
     }
     let tls = &cluster.tls;
@@ -175,7 +175,7 @@ fn mounts(cluster: &ValidatedCluster, record: &str) -> Vec<VolumeMount> {
 
 /// The TLS flags. Externally managed Secrets use the key names of `kubernetes.io/tls`.
 fn tls_arguments(cluster: &ValidatedCluster) -> Vec<String> {
-    if !speaks_tls(cluster) {
+    if !uses_tls(cluster) {
         return Vec::new();
     }
     let tls = &cluster.tls;
@@ -220,8 +220,8 @@ fn container(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> Container {
         ..ContainerPort::default()
     };
     // The kubelet has no client certificate, so probes use the plaintext port.
-    let probed = if speaks_tls(cluster) { METRICS_PORT } else { CLIENT_PORT };
-    let metrics = speaks_tls(cluster).then(|| port("metrics", METRICS_PORT));
+    let probed = if uses_tls(cluster) { METRICS_PORT } else { CLIENT_PORT };
+    let metrics = uses_tls(cluster).then(|| port("metrics", METRICS_PORT));
     let ports = [port("client", CLIENT_PORT), port("peer", PEER_PORT), port("admin", ADMIN_PORT)];
     Container {
         name: CONTAINER.to_owned(),

@@ -614,9 +614,9 @@ impl Search<'_> {
         };
         // Omit these responses: an outbid proposer does a subset of what it would do otherwise, and decisions are delivered in
         // `drive`.
-        let is_news =
+        let is_update =
             |answer: &AcceptorAnswer| !matches!(answer, AcceptorAnswer::Outbid(_) | AcceptorAnswer::Decided(_));
-        let answer = answered.ok().filter(is_news);
+        let answer = answered.ok().filter(is_update);
         world.messages |= answer.map_or(0, |answer| self.messages.bit(Message::Answered(at, ballot, answer)));
     }
 

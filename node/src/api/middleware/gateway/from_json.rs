@@ -63,7 +63,7 @@ pub(super) fn message_bytes_max(method: &MethodDescriptor, json_bytes_max: usize
 pub(super) struct JsonObjects {
     body: Body,
     read: BytesMut,
-    looked_at: usize,
+    scanned: usize,
     place: JsonPlace,
     bytes_max: usize,
     memory: Reservation,
@@ -97,7 +97,7 @@ impl JsonPlace {
 impl JsonObjects {
     pub(super) fn new(body: Body, bytes_max: usize, account: &Arc<ClientAccount>) -> JsonObjects {
         let memory = account.open(BudgetKind::Requests);
-        JsonObjects { body, read: BytesMut::new(), looked_at: 0, place: JsonPlace::default(), bytes_max, memory }
+        JsonObjects { body, read: BytesMut::new(), scanned: 0, place: JsonPlace::default(), bytes_max, memory }
     }
 
     /// The next object as a gRPC frame.
@@ -107,8 +107,8 @@ impl JsonObjects {
 
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            while let Some(byte) = self.read.get(self.looked_at) {
-                self.looked_at += 1;
+            while let Some(byte) = self.read.get(self.scanned) {
+                self.scanned += 1;
                 if self.place.ends_at(*byte) {
                     return self.take().map(Some);
                 }
@@ -131,9 +131,9 @@ impl JsonObjects {
 
     /// Takes the scanned text if the memory budget allows parsing it. Parsing does not yield, so it needs no reservation.
     fn take(&mut self) -> Result<Bytes, Status> {
-        self.memory.account().reserve(BudgetKind::Requests, self.looked_at * CONVERSION_FACTOR)?;
+        self.memory.account().reserve(BudgetKind::Requests, self.scanned * CONVERSION_FACTOR)?;
         self.place = JsonPlace::default();
-        Ok(self.read.split_to(std::mem::take(&mut self.looked_at)).freeze())
+        Ok(self.read.split_to(std::mem::take(&mut self.scanned)).freeze())
     }
 }
 

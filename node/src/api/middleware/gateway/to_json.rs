@@ -160,7 +160,7 @@ pub(super) fn answers(
 /// Waits for conversion memory. One large value can reach many watchers at once, so they wait in turn instead of failing.
 async fn reserve_conversion(memory: &Reservation, length: usize) -> Result<(), Status> {
     let (bytes, started) = (length.saturating_sub(BRIEF_BYTES) * CONVERSION_FACTOR, Instant::now());
-    while memory.bytes() < bytes && !memory.has_room_for(bytes) && started.elapsed() < CONVERSION_WAIT {
+    while memory.bytes() < bytes && !memory.has_capacity_for(bytes) && started.elapsed() < CONVERSION_WAIT {
         tokio::time::sleep(CONVERSION_POLL).await;
     }
     Ok(memory.grow_to(bytes)?)

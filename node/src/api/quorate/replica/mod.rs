@@ -71,7 +71,7 @@ impl Api {
     }
 
     async fn check_no_registers(&self) -> Result<(), Status> {
-        let count = match self.registers().desk().count() {
+        let count = match self.registers().worker().count() {
             0 => self.registers().export().await.map_err(|why| Status::unavailable(why.to_string()))?.len(),
             count => count,
         };

@@ -21,7 +21,7 @@ use crate::api::request::details::{self, ErrorDetails};
 use crate::api::request::{headers, status};
 use crate::features::transactions::wire::ShareCaller;
 use crate::features::transactions::{PREPARE_TIMEOUT, aborts, unix_ms};
-use crate::replica::handle::{CallError, TransactionNews};
+use crate::replica::handle::{CallError, TransactionNotice};
 
 fn hash_of(shares: &[pb::Share]) -> u64 {
     let mut context = ring::digest::Context::new(&ring::digest::SHA256);
@@ -208,7 +208,7 @@ impl Api {
 
     /// Returns an abort as soon as it is decided, and a commit when all participants have applied it or at the deadline.
     async fn outcome(&self, id: TransactionId, report_by: Option<Instant>) -> Result<TransactionRecord, Status> {
-        let mut news = self.handle().transaction_news();
+        let mut news = self.handle().transaction_notices();
         let limit = Instant::now() + PREPARE_TIMEOUT + self.handle().request_timeout();
         loop {
             let record = self.record(&self.handle().overview(), id).map_err(|_| status::of_call(CallError::Unknown))?;
@@ -221,7 +221,7 @@ impl Api {
                 }
                 _ => {}
             }
-            while let Ok(Ok(TransactionNews::Changed { number, .. })) = timeout_at(deadline, news.recv()).await {
+            while let Ok(Ok(TransactionNotice::Changed { number, .. })) = timeout_at(deadline, news.recv()).await {
                 if number == id.number {
                     break;
                 }

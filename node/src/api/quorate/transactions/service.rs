@@ -11,7 +11,7 @@ use crate::api::request::status;
 use crate::api::{Api, ForLearner};
 use crate::features::transactions::unix_ms;
 
-const LISTED_UNLESS_TOLD: u32 = 100;
+const DEFAULT_LIST_LIMIT: u32 = 100;
 const LISTED_MAX: u32 = 10_000;
 
 #[tonic::async_trait]
@@ -42,7 +42,7 @@ impl Transactions for Api {
         self.admit(request.metadata(), ForLearner::Refused)?;
         self.require_primary().await?;
         let pb::ListTransactionsRequest { over, limit } = request.into_inner();
-        let limit = if limit == 0 { LISTED_UNLESS_TOLD } else { limit.min(LISTED_MAX) } as usize;
+        let limit = if limit == 0 { DEFAULT_LIST_LIMIT } else { limit.min(LISTED_MAX) } as usize;
         let overview = self.latest_overview().await?;
         let (catalog, cluster) = (overview.catalog(), self.transactions().cluster());
         let now_ms = unix_ms();

@@ -16,7 +16,7 @@ use super::messages::summary;
 use crate::api::Api;
 use crate::api::request::details::ErrorDetails;
 use crate::api::request::status;
-use crate::replica::handle::TransactionNews;
+use crate::replica::handle::TransactionNotice;
 
 pub(crate) type TransactionStates = Pin<Box<dyn Stream<Item = Result<pb::Transaction, Status>> + Send>>;
 
@@ -24,7 +24,7 @@ pub(crate) struct TransactionWatch {
     api: Api,
     /// The number of the watched transaction, or `None` for all.
     wanted: Option<u64>,
-    news: broadcast::Receiver<TransactionNews>,
+    news: broadcast::Receiver<TransactionNotice>,
     /// The state that the watch began with.
     overview: Arc<Overview>,
     /// The number from which to continue listing the initial records, or `None` when they have all been sent.
@@ -37,7 +37,7 @@ impl TransactionWatch {
     /// The requested transaction is unknown.
     pub(crate) async fn begin(api: &Api, wanted: Option<TransactionId>) -> Result<TransactionStates, Status> {
         // Subscribe before reading the state, so that no change in between is missed.
-        let news = api.handle().transaction_news();
+        let news = api.handle().transaction_notices();
         let overview = api.handle().linearizable_overview().await.map_err(status::of_call)?;
         if wanted.is_none() {
             api.authorize(&overview, |rights| rights.root()).await?;
@@ -64,17 +64,17 @@ impl TransactionWatch {
                 _ if latest.catalog().incarnation() != self.overview.catalog().incarnation() => {
                     ("RESTORED", "the cluster was restored".to_owned())
                 }
-                Ok(TransactionNews::Changed { at, .. }) if at <= self.overview.applied_index() => continue,
-                Ok(TransactionNews::Changed { number, .. }) if self.wanted.is_some_and(|wanted| wanted != number) => {
+                Ok(TransactionNotice::Changed { at, .. }) if at <= self.overview.applied_index() => continue,
+                Ok(TransactionNotice::Changed { number, .. }) if self.wanted.is_some_and(|wanted| wanted != number) => {
                     continue;
                 }
-                Ok(TransactionNews::Changed { number, state, .. }) => {
+                Ok(TransactionNotice::Changed { number, state, .. }) => {
                     let record = latest.catalog().transaction(number).map(|(record, _)| record);
                     // The record was evicted. A watcher that keeps up has already seen its final state.
                     let Some(record) = record else { continue };
                     return Some(self.tell(number, as_of(record, state)));
                 }
-                Ok(TransactionNews::Jumped) => {
+                Ok(TransactionNotice::Jumped) => {
                     ("UNAVAILABLE", "this member caught up from a snapshot, so changes are missing".to_owned())
                 }
                 Err(RecvError::Lagged(count)) => {

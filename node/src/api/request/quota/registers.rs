@@ -33,8 +33,8 @@ impl Api {
             // Only the growth of the register counts, because replacing a value is how a client frees space.
             let (read, _) = self.call_register(Task::Read { key: key.clone() }).await?;
             let replaced = match read {
-                Done::Read { stamped, .. } if stamped.has_room_for(value) => return Ok(admitted),
-                Done::Read { stamped, .. } if stamped.has_room_for(b"") => register_bytes(key, &stamped.value),
+                Done::Read { stamped, .. } if stamped.has_capacity_for(value) => return Ok(admitted),
+                Done::Read { stamped, .. } if stamped.has_capacity_for(b"") => register_bytes(key, &stamped.value),
                 _ => 0,
             };
             breaches = self.register_breaches(&quotas, &others, bytes - replaced).await;
@@ -56,16 +56,16 @@ impl Api {
         in_progress: &[AdmittedWrite],
         growth: u64,
     ) -> Vec<(QuotaRefusal, BreachAction)> {
-        let (desk, resource, mut breaches) = (self.registers().desk(), Resource::RegisterBytes, Vec::new());
+        let (worker, resource, mut breaches) = (self.registers().worker(), Resource::RegisterBytes, Vec::new());
         for quota in quotas {
             let used = self.register_bytes_in(quota.ranges().collect(), in_progress).await;
             let action = if quota.is_report_only { BreachAction::Reported } else { BreachAction::Refused };
             breaches.extend(quota.breach(resource, used, growth).map(|breach| (breach, action)));
         }
-        let limit = desk.client_bytes_max();
-        let total = desk.size_bytes() + in_progress.iter().map(|(_, bytes)| bytes).sum::<u64>() + growth;
+        let limit = worker.client_bytes_max();
+        let total = worker.size_bytes() + in_progress.iter().map(|(_, bytes)| bytes).sum::<u64>() + growth;
         // A write that does not fit at all gets the error of a full table. No user holds more than `total`.
-        if desk.size_bytes() + growth > limit || is_within_share(total, limit.saturating_sub(total)) {
+        if worker.size_bytes() + growth > limit || is_within_share(total, limit.saturating_sub(total)) {
             return breaches;
         }
         let state = self.handle().overview();
@@ -81,6 +81,6 @@ impl Api {
     async fn register_bytes_in(&self, ranges: Vec<KeyRange>, in_progress: &[AdmittedWrite]) -> u64 {
         let pending = in_progress.iter().filter(|(key, _)| ranges.iter().any(|range| range.contains(key)));
         let pending: u64 = pending.map(|(_, bytes)| bytes).sum();
-        pending + self.registers().desk().measure(ranges).await.unwrap_or_default()
+        pending + self.registers().worker().measure(ranges).await.unwrap_or_default()
     }
 }

@@ -35,7 +35,7 @@ impl AuthStore {
     }
 
     fn check_change(&self, command: &AuthCommand) -> Result<(), AuthError> {
-        let has_room = ensure(self.size_bytes < STORE_BYTES_MAX, AuthError::StoreFull);
+        let has_capacity = ensure(self.size_bytes < STORE_BYTES_MAX, AuthError::StoreFull);
         let keeps_root = |is_root: bool| ensure(!(self.is_enabled() && is_root), AuthError::InvalidManagement);
         match command {
             AuthCommand::Enable => {
@@ -45,19 +45,19 @@ impl AuthStore {
             AuthCommand::AddUser { user, .. } => {
                 ensure(!user.is_empty(), AuthError::UserEmpty)?;
                 ensure(user.len() <= NAME_BYTES_MAX, AuthError::NameTooLong)?;
-                ensure(self.user(user).is_none(), AuthError::UserExists).and(has_room)
+                ensure(self.user(user).is_none(), AuthError::UserExists).and(has_capacity)
             }
             AuthCommand::AddRole { role } => {
                 ensure(!role.is_empty(), AuthError::RoleEmpty)?;
                 ensure(role.len() <= NAME_BYTES_MAX, AuthError::NameTooLong)?;
-                ensure(self.role(role).is_none(), AuthError::RoleExists).and(has_room)
+                ensure(self.role(role).is_none(), AuthError::RoleExists).and(has_capacity)
             }
             AuthCommand::GrantRole { user, role } => {
                 self.existing_user(user)?;
-                ensure(role == ROOT || self.role(role).is_some(), AuthError::RoleNotFound).and(has_room)
+                ensure(role == ROOT || self.role(role).is_some(), AuthError::RoleNotFound).and(has_capacity)
             }
             AuthCommand::GrantPermission { permission: KeyPermission { range, .. }, .. } => {
-                ensure(!range.key.is_empty() && !range.is_empty(), AuthError::InvalidManagement).and(has_room)
+                ensure(!range.key.is_empty() && !range.is_empty(), AuthError::InvalidManagement).and(has_capacity)
             }
             AuthCommand::DeleteUser { user } => keeps_root(user == ROOT).and(self.existing_user(user).map(drop)),
             AuthCommand::DeleteRole { role } => keeps_root(role == ROOT).and(self.existing_role(role).map(drop)),

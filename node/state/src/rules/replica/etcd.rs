@@ -173,7 +173,7 @@ impl State<TreeStore> {
         ensure(is_sound, ReplicaRefusal::SeedInvalid)?;
 
         let mut state = State::<TreeStore>::new();
-        (state.applied_index, state.cluster_version, state.revision) = (1, ClusterVersion::SPOKEN, revision);
+        (state.applied_index, state.cluster_version, state.revision) = (1, ClusterVersion::SUPPORTED, revision);
         state.compact_revision = if compact_revision > 0 { compact_revision } else { NEVER_COMPACTED };
         leases.into_iter().for_each(|(id, ttl)| state.put_etcd_lease(id, ttl));
         let versions = retained_versions(versions, state.compact_revision);

@@ -30,7 +30,7 @@ const OVER_BYTES_MAX: u64 = 8 << 20;
 /// The maximum number of records deleted when a transaction begins. It lets a backlog shrink without making any entry slow to apply.
 const FORGOTTEN_AT_ONCE: usize = 4;
 /// The maximum number of records deleted to make space for a newly finished record, which may be much larger than the oldest ones.
-const FORGOTTEN_FOR_ROOM: usize = 1_000;
+const EVICTIONS_MAX: usize = 1_000;
 
 impl<S: Store> State<S> {
     pub(super) fn begin(
@@ -58,7 +58,7 @@ impl<S: Store> State<S> {
             cause: None,
         };
         let value = write(|out| put_record(out, &record, begin.request_hash));
-        if !self.catalog.coordinated(OPEN).has_room_for(value.len()) {
+        if !self.catalog.coordinated(OPEN).has_capacity_for(value.len()) {
             return Err(StateError::TooManyTransactions);
         }
         let number = self.catalog.transaction_number_at(self.applied_index);
@@ -124,7 +124,7 @@ impl<S: Store> State<S> {
             if record.state.is_over() {
                 self.keep(OPEN, number, None);
                 self.keep(OVER, number, Some(value));
-                self.make_room(record.began_ms);
+                self.evict_oldest(record.began_ms);
             } else {
                 self.keep(OPEN, number, Some(value));
             }
@@ -163,8 +163,8 @@ impl<S: Store> State<S> {
     }
 
     /// Deletes the oldest records while the size limit is exceeded.
-    fn make_room(&mut self, now_ms: u64) {
-        for _ in 0..FORGOTTEN_FOR_ROOM {
+    fn evict_oldest(&mut self, now_ms: u64) {
+        for _ in 0..EVICTIONS_MAX {
             let usage = self.catalog.coordinated(OVER);
             if usage.bytes <= OVER_BYTES_MAX || usage.count <= 1 {
                 return;

@@ -122,7 +122,7 @@ impl<S: Store> State<S> {
 
     fn check_share(&self, message: Addressed, share: &Txn, keys: &[Bytes], bytes: usize) -> Result<(), AbortReason> {
         let keys_bytes: usize = keys.iter().map(Bytes::len).sum();
-        if !self.catalog.usage(IN_DOUBT).has_room_for(bytes + keys_bytes) {
+        if !self.catalog.usage(IN_DOUBT).has_capacity_for(bytes + keys_bytes) {
             let why = "this cluster has too many transactions in doubt: see to their coordinators";
             return Err(AbortReason::new(AbortKind::Unavailable, why));
         }

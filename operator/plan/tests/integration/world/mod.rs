@@ -730,7 +730,7 @@ impl World {
                 }
                 self.check_budget_holds();
                 if *reason == RetireReason::Unreachable {
-                    self.check_patience(*member_id);
+                    self.check_replacement_delay(*member_id);
                 }
                 let inside =
                     |r: &MemberRecord| r.member_id.is_some_and(|id| self.raft.members.iter().any(|m| m.id == id));
@@ -967,7 +967,7 @@ impl World {
     }
 
     /// A member is replaced as unreachable only after the full timeout in the spec.
-    fn check_patience(&mut self, id: Option<MemberId>) {
+    fn check_replacement_delay(&mut self, id: Option<MemberId>) {
         let heard_ms = id.and_then(|id| self.raft.heard_ms.get(&id)).copied().unwrap_or_default();
         let silent_ms = self.now_ms - heard_ms;
         let after = self.validated().and_then(|cluster| cluster.replace_after_ms);

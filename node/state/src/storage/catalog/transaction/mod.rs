@@ -36,7 +36,7 @@ impl Usage {
         self.bytes -= value.len() as u64;
     }
 
-    pub(crate) fn has_room_for(self, bytes: usize) -> bool {
+    pub(crate) fn has_capacity_for(self, bytes: usize) -> bool {
         self.count < TRANSACTIONS_MAX && self.bytes + bytes as u64 <= TRANSACTION_BYTES_MAX
     }
 }

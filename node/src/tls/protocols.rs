@@ -28,21 +28,21 @@ static BOTH: [&SupportedProtocolVersion; 2] = [&TLS13, &TLS12];
 static OLD: [&SupportedProtocolVersion; 1] = [&TLS12];
 
 #[derive(Clone, Debug)]
-pub(super) struct Speech {
+pub(super) struct TlsProtocols {
     pub alpn: &'static [&'static [u8]],
     pub versions: TlsVersions,
     pub provider: Arc<CryptoProvider>,
 }
 
-impl Speech {
+impl TlsProtocols {
     /// TLS 1.3 only, for connections between Quorate's own programs.
-    pub(super) fn newest(is_http: bool) -> Speech {
+    pub(super) fn newest(is_http: bool) -> TlsProtocols {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        Speech { alpn: if is_http { HTTP } else { &[] }, versions: &NEWEST, provider }
+        TlsProtocols { alpn: if is_http { HTTP } else { &[] }, versions: &NEWEST, provider }
     }
 
     /// The versions and cipher suites that the flags allow for clients.
-    pub(super) fn with_clients(args: &TlsArgs) -> Result<Speech> {
+    pub(super) fn with_clients(args: &TlsArgs) -> Result<TlsProtocols> {
         let mut provider = rustls::crypto::ring::default_provider();
         let names = |suite: &rustls::SupportedCipherSuite| format!("{:?}", suite.suite());
         let known: Vec<String> = provider.cipher_suites.iter().filter(|s| s.tls13().is_none()).map(names).collect();
@@ -71,6 +71,6 @@ impl Speech {
         if !asked.is_empty() {
             provider.cipher_suites.retain(|suite| suite.tls13().is_some() || asked.contains(&names(suite)));
         }
-        Ok(Speech { versions, provider: Arc::new(provider), ..Speech::newest(true) })
+        Ok(TlsProtocols { versions, provider: Arc::new(provider), ..TlsProtocols::newest(true) })
     }
 }

@@ -12,7 +12,7 @@ use crate::replica::{Asked, Replica, Reply};
 const REWRITE_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Debug)]
-pub struct Keeper<D: Disk> {
+pub struct DurableReplica<D: Disk> {
     replica: Replica,
     file: RegisterFile<D>,
     /// The quota for all registers.
@@ -21,18 +21,23 @@ pub struct Keeper<D: Disk> {
     has_failed: bool,
 }
 
-impl<D: Disk> Keeper<D> {
+impl<D: Disk> DurableReplica<D> {
     /// Loads the member's epoch and registers. `is_new` means that the member cannot have acknowledged anything yet.
     ///
     /// # Errors
     /// After any [`RegisterError`] the member must not serve registers, because it may have lost acknowledged state.
-    pub fn open(disk: D, owner: RegisterOwner, bytes_max: u64, is_new: bool) -> Result<Keeper<D>, RegisterError> {
+    pub fn open(
+        disk: D,
+        owner: RegisterOwner,
+        bytes_max: u64,
+        is_new: bool,
+    ) -> Result<DurableReplica<D>, RegisterError> {
         let mut replica = Replica::default();
         let mut file = RegisterFile::open(disk, owner, is_new, &mut |record| replica.restore(record))?;
         if file.is_torn() {
             file.rewrite(replica.records())?;
         }
-        Ok(Keeper { replica, file, bytes_max, has_failed: false })
+        Ok(DurableReplica { replica, file, bytes_max, has_failed: false })
     }
 
     pub fn replica(&self) -> &Replica {
@@ -54,11 +59,11 @@ impl<D: Disk> Keeper<D> {
 
     fn answer_durably(&mut self, asked: &[Asked]) -> Result<Vec<Reply>, RegisterError> {
         // On a full volume, reject writes that add data. Epoch records are small and fit in the reserved space.
-        let has_room = self.file.has_room()?;
-        if has_room && self.file.len_bytes() > 2 * self.replica.size_bytes() + REWRITE_BYTES_MIN {
+        let has_capacity = self.file.has_capacity()?;
+        if has_capacity && self.file.len_bytes() > 2 * self.replica.size_bytes() + REWRITE_BYTES_MIN {
             self.file.rewrite(self.replica.records())?;
         }
-        let bytes_max = if has_room { self.bytes_max } else { 0 };
+        let bytes_max = if has_capacity { self.bytes_max } else { 0 };
         let mut records = Vec::new();
         let replies = asked.iter().map(|asked| self.replica.take(asked, bytes_max, &mut records)).collect();
         if !records.is_empty() {

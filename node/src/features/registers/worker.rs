@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use quorate_datadir::durable_file::write_durably;
 use quorate_datadir::layout::{HAS_REGISTERS, REGISTERS};
 use quorate_log::RealDisk;
-use quorate_register::{Asked, Epoch, Keeper, RegisterOwner, Reply};
+use quorate_register::{Asked, DurableReplica, Epoch, RegisterOwner, Reply};
 use quorate_state::KeyRange;
 use tokio::sync::oneshot;
 
@@ -28,26 +28,26 @@ const CLIENTS_PART: (u64, u64) = (3, 4);
 
 /// The paths of the register files in a data directory.
 #[derive(Clone, Debug)]
-pub(crate) struct DeskFiles {
+pub(crate) struct RegisterPaths {
     dir: PathBuf,
     /// A marker file outside `dir`. If it exists and the register file does not, the member has lost acknowledged state.
     mark: PathBuf,
 }
 
-impl DeskFiles {
-    pub(crate) fn of(data_dir: &Path) -> DeskFiles {
-        DeskFiles { dir: data_dir.join(REGISTERS), mark: data_dir.join(HAS_REGISTERS) }
+impl RegisterPaths {
+    pub(crate) fn of(data_dir: &Path) -> RegisterPaths {
+        RegisterPaths { dir: data_dir.join(REGISTERS), mark: data_dir.join(HAS_REGISTERS) }
     }
 
-    fn open(&self, owner: RegisterOwner, bytes_max: u64) -> Result<Keeper<RealDisk>> {
+    fn open(&self, owner: RegisterOwner, bytes_max: u64) -> Result<DurableReplica<RealDisk>> {
         let is_marked =
             self.mark.try_exists().with_context(|| format!("cannot check whether {} exists", self.mark.display()))?;
         let disk = RealDisk::open_dir(&self.dir).with_context(|| format!("cannot use {}", self.dir.display()))?;
-        let keeper = Keeper::open(disk, owner, bytes_max, !is_marked)?;
+        let durable_replica = DurableReplica::open(disk, owner, bytes_max, !is_marked)?;
         if !is_marked {
             write_durably(&self.mark, b"yes\n").with_context(|| format!("cannot write {}", self.mark.display()))?;
         }
-        Ok(keeper)
+        Ok(durable_replica)
     }
 }
 
@@ -68,14 +68,14 @@ struct Batch {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct RegisterDesk {
+pub(crate) struct RegisterWorker {
     questions: Sender<DeskRequest>,
-    told: Arc<DeskStatus>,
+    told: Arc<WorkerStatus>,
 }
 
 /// The state that the worker publishes to other threads.
 #[derive(Debug)]
-struct DeskStatus {
+struct WorkerStatus {
     epoch: ArcSwap<Epoch>,
     count: AtomicUsize,
     bytes: AtomicU64,
@@ -84,24 +84,24 @@ struct DeskStatus {
     why_silent: OnceLock<String>,
 }
 
-impl RegisterDesk {
+impl RegisterWorker {
     /// Starts the worker thread, which loads the registers and then serves requests.
-    pub(crate) fn start(files: DeskFiles, owner: RegisterOwner, memory_bytes: u64) -> Result<RegisterDesk> {
+    pub(crate) fn start(files: RegisterPaths, owner: RegisterOwner, memory_bytes: u64) -> Result<RegisterWorker> {
         let bytes_max = (memory_bytes / MEMORY_PART).min(BYTES_MAX);
         let (questions, waiting) = channel();
-        let told = Arc::new(DeskStatus {
+        let told = Arc::new(WorkerStatus {
             epoch: ArcSwap::default(),
             count: AtomicUsize::new(0),
             bytes: AtomicU64::new(0),
             bytes_max,
             why_silent: OnceLock::new(),
         });
-        let desk = RegisterDesk { questions, told: told.clone() };
+        let worker = RegisterWorker { questions, told: told.clone() };
         crate::system::threads::spawn("registers", move || match files.open(owner, bytes_max) {
-            Ok(keeper) => told.serve(keeper, &waiting),
+            Ok(durable_replica) => told.serve(durable_replica, &waiting),
             Err(error) => told.fall_silent(&format!("{error:#}")),
         })?;
-        Ok(desk)
+        Ok(worker)
     }
 
     /// Sends a request to the local replica. Returns `None` if it has stopped serving.
@@ -150,7 +150,7 @@ impl RegisterDesk {
     }
 
     /// Checks that a client write of `more_bytes` fits in the quota.
-    pub(super) fn check_room(&self, more_bytes: u64) -> Result<(), RegisterCallError> {
+    pub(super) fn check_capacity(&self, more_bytes: u64) -> Result<(), RegisterCallError> {
         let (used_bytes, bytes_max) = (self.size_bytes(), self.client_bytes_max());
         if used_bytes + more_bytes <= bytes_max {
             Ok(())
@@ -160,7 +160,7 @@ impl RegisterDesk {
     }
 }
 
-impl DeskStatus {
+impl WorkerStatus {
     fn learn(&self, epoch: &Arc<Epoch>) {
         self.epoch.rcu(|known| if epoch.number > known.number { epoch.clone() } else { known.clone() });
     }
@@ -171,20 +171,20 @@ impl DeskStatus {
         let _ = self.why_silent.set(why.to_owned());
     }
 
-    fn serve(&self, mut keeper: Keeper<RealDisk>, waiting: &Receiver<DeskRequest>) {
-        self.tell(&keeper);
+    fn serve(&self, mut durable_replica: DurableReplica<RealDisk>, waiting: &Receiver<DeskRequest>) {
+        self.tell(&durable_replica);
         let mut sizes = RangeSizes::default();
         while let Ok(first) = waiting.recv() {
             let Batch { asked, senders, measurements } = batch(first, waiting);
-            let before = sizes.sizes_before(keeper.replica(), &asked);
-            match keeper.answer(&asked) {
+            let before = sizes.sizes_before(durable_replica.replica(), &asked);
+            match durable_replica.answer(&asked) {
                 Ok(replies) => {
                     // The caller may have stopped waiting.
                     senders.into_iter().zip(replies).for_each(|(sender, reply)| drop(sender.send(reply)));
-                    self.tell(&keeper);
-                    sizes.update(keeper.replica(), before);
+                    self.tell(&durable_replica);
+                    sizes.update(durable_replica.replica(), before);
                     for (ranges, sender) in measurements {
-                        let _ = sender.send(sizes.measure(keeper.replica(), ranges));
+                        let _ = sender.send(sizes.measure(durable_replica.replica(), ranges));
                     }
                 }
                 Err(error) => return self.fall_silent(&error.to_string()),
@@ -192,8 +192,8 @@ impl DeskStatus {
         }
     }
 
-    fn tell(&self, keeper: &Keeper<RealDisk>) {
-        let replica = keeper.replica();
+    fn tell(&self, durable_replica: &DurableReplica<RealDisk>) {
+        let replica = durable_replica.replica();
         self.learn(replica.epoch());
         self.count.store(replica.len(), Ordering::Relaxed);
         self.bytes.store(replica.size_bytes(), Ordering::Relaxed);
@@ -229,17 +229,17 @@ mod tests {
     async fn a_new_key_needs_space_even_without_a_value() {
         let dir = tempfile::tempdir().expect("a directory");
         let owner = RegisterOwner { cluster_id: 1, member_id: 1, salt: 1 };
-        let desk =
-            RegisterDesk::start(DeskFiles::of(dir.path()), owner, 4_000 * MEMORY_PART).expect("the worker starts");
-        assert!(desk.check_room(3_000).is_ok());
+        let worker = RegisterWorker::start(RegisterPaths::of(dir.path()), owner, 4_000 * MEMORY_PART)
+            .expect("the worker starts");
+        assert!(worker.check_capacity(3_000).is_ok());
         let stamped = Stamped { tag: Tag { counter: 1, nonce: 1 }, value: vec![0_u8; 2_900].into() };
         let question = RegisterQuestion::Store { key: "k".into(), stamped };
         let epoch = Arc::new(Epoch { number: 1, ..Epoch::default() });
-        let stored = desk.ask(Asked { epoch: epoch.clone(), question }).await;
+        let stored = worker.ask(Asked { epoch: epoch.clone(), question }).await;
         assert_eq!(stored, Some(Reply::Done));
         // The worker publishes its size after replying, so wait for a second reply.
-        desk.ask(Asked { epoch, question: RegisterQuestion::Epoch }).await;
+        worker.ask(Asked { epoch, question: RegisterQuestion::Epoch }).await;
         let new_bytes = quorate_register::register_bytes(b"new", b"");
-        assert!(matches!(desk.check_room(new_bytes), Err(RegisterCallError::Full { bytes_max: 3_000, .. })));
+        assert!(matches!(worker.check_capacity(new_bytes), Err(RegisterCallError::Full { bytes_max: 3_000, .. })));
     }
 }
