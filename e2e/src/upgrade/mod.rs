@@ -8,6 +8,7 @@ pub mod fixtures;
 pub mod kubernetes;
 pub mod names;
 mod patterns;
+mod quotas;
 mod repository;
 pub mod rolling;
 mod users;

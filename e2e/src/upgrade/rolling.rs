@@ -11,7 +11,7 @@ use super::authenticated::AuthenticatedUpgrade;
 use super::cluster::{CHECKPOINT_ENTRIES, MixedCluster, node};
 use super::repository::DirectoryRepository;
 use super::workload::UpgradeWorkload;
-use super::{CURRENT_VERSION, EarlierRelease, TOO_OLD, WAIT_LIMIT, backups, eventually};
+use super::{CURRENT_VERSION, EarlierRelease, TOO_OLD, WAIT_LIMIT, backups, eventually, quotas};
 use crate::chaos::judge::current_revision;
 use crate::chaos::members::{ChaosMember, Program};
 use crate::scenario::ScenarioReport;
@@ -83,6 +83,7 @@ async fn scenarios(args: &RollingArgs, report: &mut ScenarioReport) -> Result<()
     report.scenario("previous_release_serves_every_pattern", test.serve(&[0], previous_version)).await?;
     report.scenario("one_new_member_with_either_leader", test.upgrade(0)).await?;
     report.scenario("two_new_members_with_either_leader", test.upgrade(1)).await?;
+    report.scenario("mixed_members_refuse_a_quota", quotas::expect_refused(&test.cluster, 0)).await?;
     report.scenario("snapshot_from_old_to_new", test.snapshot(2, 0, test.new.clone())).await?;
     report.scenario("snapshot_from_new_to_old", test.snapshot(0, 2, test.old.clone())).await?;
     report.scenario("learner_joins_a_leader_of_the_other_version", test.learners()).await?;
@@ -90,6 +91,7 @@ async fn scenarios(args: &RollingArgs, report: &mut ScenarioReport) -> Result<()
     report.scenario("hold_keeps_the_cluster_version", test.hold()).await?;
     report.scenario("rollback_from_a_held_cluster", test.roll_back(&ALL)).await?;
     report.scenario("version_rises_when_the_last_hold_is_released", test.release()).await?;
+    report.scenario("quota_is_enforced_after_the_rise", quotas::expect_enforced(&test.cluster)).await?;
     report.scenario("old_member_is_refused_after_the_rise", test.refuse_old()).await?;
     report.scenario("nothing_acknowledged_is_lost", test.workload.verify([&test.cluster, &previous, &current])).await?;
     let Some((archiver, repository)) = archive else {

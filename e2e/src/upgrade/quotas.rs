@@ -1,0 +1,61 @@
+//! Quotas need cluster version 0.4, because an earlier member would apply a write that the other members refuse.
+
+use anyhow::{Result, ensure};
+use quorate_proto::etcdserverpb::PutRequest;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_proto::quorate::v1::quotas_client::QuotasClient;
+use quorate_proto::quorate::v1::{Quota, QuotaAmount, SetQuotaRequest};
+use tonic::Status;
+
+use super::cluster::MixedCluster;
+use super::eventually;
+
+const PREFIX: &str = "limited/";
+const LIMIT_BYTES: usize = 1_000;
+
+/// The reason of a refusal, or `None` for a success. A failure without a reason, such as a timeout, has an empty reason.
+fn reason(result: &Result<(), Status>) -> Option<&str> {
+    let status = result.as_ref().err()?;
+    Some(status.metadata().get("quorate-reason").and_then(|reason| reason.to_str().ok()).unwrap_or_default())
+}
+
+async fn set_quota(cluster: &MixedCluster, at: usize) -> Result<Result<(), Status>> {
+    let limits = vec![QuotaAmount { resource: "bytes".into(), amount: LIMIT_BYTES as u64 }];
+    let quota = Some(Quota { name: "limited".into(), prefixes: vec![PREFIX.into()], limits, ..Quota::default() });
+    Ok(QuotasClient::new(cluster.connect(at).await?).set(SetQuotaRequest { quota }).await.map(drop))
+}
+
+/// Waits until a put above the limit ends with the `expected` reason through each member.
+async fn expect_large_puts(cluster: &MixedCluster, key: &str, expected: Option<&str>) -> Result<()> {
+    let (key, value) = (format!("{PREFIX}{key}").into(), vec![0; LIMIT_BYTES].into());
+    let request = PutRequest { key, value, ..PutRequest::default() };
+    for at in 0..cluster.members.list.len() {
+        eventually(&format!("a put through m{at} with the reason {expected:?}"), async || {
+            let result = KvClient::new(cluster.connect(at).await?).put(request.clone()).await.map(drop);
+            ensure!(reason(&result) == expected, "{result:?}");
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+/// The member `at` runs the current build, and another member runs an earlier release.
+pub async fn expect_refused(cluster: &MixedCluster, at: usize) -> Result<String> {
+    let result = eventually("the quota to be accepted or refused", async || {
+        let result = set_quota(cluster, at).await?;
+        ensure!(matches!(reason(&result), None | Some("UNSUPPORTED")), "{result:?}");
+        Ok(result)
+    })
+    .await?;
+    ensure!(result.is_err(), "a cluster with a member of an earlier release accepted a quota");
+    expect_large_puts(cluster, "before", None).await?;
+    Ok(String::new())
+}
+
+/// All members run the current build, and the cluster version has risen.
+pub async fn expect_enforced(cluster: &MixedCluster) -> Result<String> {
+    eventually("the quota to be set", async || Ok(set_quota(cluster, 0).await??)).await?;
+    expect_large_puts(cluster, "after", Some("QUOTA_EXCEEDED")).await?;
+    Ok(String::new())
+}
