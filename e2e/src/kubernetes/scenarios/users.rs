@@ -1,5 +1,7 @@
 //! ConsistentUsers and `spec.authentication`.
 
+pub mod accounting;
+
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};

@@ -1,0 +1,201 @@
+//! Follows one user through the features that show and limit its use of a cluster, and then revokes its certificate.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use k8s_openapi::ByteString;
+use rcgen::{
+    CertificateParams, CertificateRevocationListParams, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
+};
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use super::UserFixture;
+use crate::kubernetes::cluster::{Cluster, POLL, text};
+use crate::kubernetes::scenarios::common::{object, up};
+use crate::poll;
+
+/// The name of the ConsistentUser and of its application's pod.
+const USER: &str = "shop";
+const REVOCATION_SECRET: &str = "accounted-revoked";
+const STEP_LIMIT: Duration = Duration::from_secs(90);
+
+pub async fn run(cluster: &Cluster) -> Result<String> {
+    let fixture = UserFixture { cluster, name: "accounted" };
+    let empty_list = revocation_list(&Issuer::new(CertificateParams::default(), KeyPair::generate()?), None)?;
+    let metadata = json!({"name": REVOCATION_SECRET});
+    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": empty_list});
+    cluster.apply(&secret).await?;
+    let tls = json!({"client": {"mode": "Required", "revocationListSecretRef": metadata}});
+    let options = json!({"quotaBackendBytes": "16Mi"});
+    fixture.create(json!({"authentication": {"enabled": true}, "tls": tls, "options": options})).await?;
+    let permissions = ["shop/", "logs/"].map(|prefix| json!({"prefix": prefix, "access": "ReadWrite"}));
+    fixture
+        .declare(USER, json!({"permissions": permissions, "quota": {"bytes": "1Mi", "prefixes": ["shop/"]}}))
+        .await?;
+    up(cluster, fixture.name).await?;
+    fixture.reaches(USER, "Reconciled").await?;
+    fixture.start_application(USER, "shop/").await?;
+    let member = text(&object(cluster, fixture.name).await?, "/status/members/0/name");
+
+    check_plugin(&fixture).await?;
+    let console = timeout(STEP_LIMIT, check_console(&fixture, &member)).await;
+    console.context("the console did not respond")??;
+    let event = fill_store(&fixture).await?;
+    check_quota(&fixture).await?;
+    revoke_certificate(&fixture, &member).await?;
+    fixture.remove(&[USER]).await?;
+    cluster.mine(&["delete", "secret", REVOCATION_SECRET]).await?;
+    Ok(event)
+}
+
+/// Runs etcdctl with the user's certificate.
+async fn etcdctl(fixture: &UserFixture<'_>, args: &[&str], stdin: Option<&str>) -> Result<String> {
+    let (cluster, endpoints) = (fixture.cluster, format!("--endpoints=https://{}:2379", fixture.name));
+    let exec = ["-n", cluster.args.namespace.as_str(), "exec", "-i", USER, "--", "/etcdctl", endpoints.as_str()];
+    cluster.kubectl(&[&exec[..], args].concat(), stdin).await
+}
+
+async fn check_plugin(fixture: &UserFixture<'_>) -> Result<()> {
+    for (command, expected) in [
+        ("du", ["shop/", "of its quota of 16.0 MiB"]),
+        ("top", ["shop/counter", "k8s_shop_"]),
+        ("status", ["1 of 1 ready: shop", "none scheduled"]),
+    ] {
+        let output = fixture.cluster.plugin(&[command, fixture.name]).await?;
+        ensure!(expected.iter().all(|part| output.contains(part)), "{command} lacks one of {expected:?}:\n{output}");
+    }
+    Ok(())
+}
+
+/// Makes the requests with which the console's page begins.
+async fn check_console(fixture: &UserFixture<'_>, member: &str) -> Result<()> {
+    let args = &fixture.cluster.args;
+    let mut command = Command::new(args.plugin.as_ref().context("needs --plugin")?);
+    command.args(["-n", args.namespace.as_str(), "console", fixture.name]);
+    let mut server = command.stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
+    let mut lines = BufReader::new(server.stdout.take().context("the console has no output")?).lines();
+    let line = lines.next_line().await?.context("the console exited without a link")?;
+    let link = line.split_once("http://").and_then(|(_, link)| link.split_once("/#token="));
+    let (address, token) = link.with_context(|| format!("there is no link in {line:?}"))?;
+    let id = format!("{}/{}", args.namespace, fixture.name);
+    let request = async |route: &str, credential: &str| -> Result<String> {
+        let head = format!(
+            "{route} HTTP/1.0\r\nHost: {address}\r\nAuthorization: Bearer {credential}\r\nQuorate-Cluster: {id}\r\n\
+             Quorate-Endpoint: {member}\r\nContent-Length: 0\r\n\r\n"
+        );
+        let (mut stream, mut response) = (TcpStream::connect(address).await?, Vec::new());
+        stream.write_all(head.as_bytes()).await?;
+        stream.read_to_end(&mut response).await?;
+        let response = String::from_utf8_lossy(&response);
+        let (head, body) = response.split_once("\r\n\r\n").context("the HTTP response is incomplete")?;
+        ensure!(head.split(' ').nth(1) == Some("200"), "{route}: {response}");
+        Ok(body.to_owned())
+    };
+    let session: Value = serde_json::from_str(&request("POST /api/session", token).await?)?;
+    for (route, expected) in [
+        ("GET /api/clusters", id.as_str()),
+        ("GET /api/cluster", member),
+        ("GET /api/events", "Bootstrapped"),
+        ("GET /api/backups", "schedules"),
+        ("GET /api/metrics", "quorate_quota_used"),
+        ("POST /api/call/quorate.v1.Usage/Sizes", "shop/"),
+    ] {
+        let body = request(route, &text(&session, "/session")).await?;
+        ensure!(body.contains(expected), "{route} lacks {expected:?}: {body}");
+    }
+    Ok(())
+}
+
+/// Checks that the user's quota stops a large put, fills the store through a prefix without a quota, and returns the resulting Event.
+async fn fill_store(fixture: &UserFixture<'_>) -> Result<String> {
+    let (value, mut count) = ("x".repeat(1_400_000), 0);
+    let refusal = etcdctl(fixture, &["put", "shop/large"], Some(&value)).await.err();
+    let refusal = refusal.context("the quota did not refuse a put")?.to_string();
+    ensure!(refusal.contains("limits bytes to 1048576"), "{refusal}");
+    poll::until("the store to be full", STEP_LIMIT, Duration::ZERO, async || {
+        count += 1;
+        let refusal = etcdctl(fixture, &["put", &format!("logs/{count}")], Some(&value)).await.err();
+        let refusal = refusal.context("the put was accepted")?.to_string();
+        ensure!(refusal.contains("database space exceeded"), "{refusal}");
+        Ok(())
+    })
+    .await?;
+    let namespace = &fixture.cluster.args.namespace;
+    let events = format!("/api/v1/namespaces/{namespace}/events?fieldSelector=involvedObject.name={}", fixture.name);
+    poll::until("an Event that names the largest prefix", STEP_LIMIT, POLL, async || {
+        let items = fixture.cluster.api.items(&events).await?;
+        let messages: Vec<String> = items.iter().map(|event| text(event, "/message")).collect();
+        let found = messages.iter().find_map(|message| message.split_once("the largest prefixes are \"logs/\""));
+        Ok(format!("logs/{}", found.with_context(|| format!("{messages:?}"))?.1))
+    })
+    .await
+}
+
+/// The status must follow the usage without an edit of the resource.
+async fn check_quota(fixture: &UserFixture<'_>) -> Result<()> {
+    poll::until("the usage in the user's status", STEP_LIMIT, POLL, async || {
+        let user = fixture.cluster.api.get(&fixture.path("consistentusers", USER)).await?;
+        let quota = &user["status"]["quota"];
+        ensure!(quota["limits"]["bytes"] == 1_048_576 && quota["used"]["bytes"].as_u64() > Some(0), "{quota}");
+        Ok(())
+    })
+    .await
+}
+
+async fn revoke_certificate(fixture: &UserFixture<'_>, member: &str) -> Result<()> {
+    let (cluster, pod) = (fixture.cluster, format!("{member}-0"));
+    let read = ["get", "shop/counter", "--command-timeout=2s"];
+    poll::until("a read", STEP_LIMIT, POLL, async || etcdctl(fixture, &read, None).await).await?;
+    let credentials = fixture.secret(&format!("{USER}-credentials")).await?;
+    // Members do not check the signature of a list, so the CA's key is not needed.
+    let issuer = Issuer::from_ca_cert_pem(&credentials["ca.crt"], KeyPair::generate()?)?;
+    let list = revocation_list(&issuer, Some(serial_number(&credentials["tls.crt"])?))?;
+    fixture.patch("secrets", REVOCATION_SECRET, json!({"stringData": list})).await?;
+    let mut attempts = 0;
+    poll::until("the member to refuse the certificate", STEP_LIMIT, POLL, async || {
+        // A change to the pod makes the kubelet refresh the volume without its usual delay.
+        attempts += 1;
+        fixture.patch("pods", &pod, json!({"metadata": {"annotations": {"refresh": attempts.to_string()}}})).await?;
+        ensure!(etcdctl(fixture, &read, None).await.is_err(), "the read succeeded");
+        let log = cluster.mine(&["logs", &pod, "-c", "member"]).await?;
+        ensure!(log.contains("is revoked by --client-crl-file"), "the member has not logged a revoked certificate");
+        Ok(())
+    })
+    .await
+}
+
+/// The data of a revocation Secret, with at most one revoked certificate.
+fn revocation_list(issuer: &Issuer<'_, KeyPair>, serial_number: Option<Vec<u8>>) -> Result<Value> {
+    let revoked = serial_number.map(|number| RevokedCertParams {
+        serial_number: number.into(),
+        revocation_time: date_time_ymd(2020, 1, 1),
+        reason_code: None,
+        invalidity_date: None,
+    });
+    let list = CertificateRevocationListParams {
+        this_update: date_time_ymd(2020, 1, 1),
+        next_update: date_time_ymd(2100, 1, 1),
+        crl_number: 1_u64.into(),
+        issuing_distribution_point: None,
+        revoked_certs: revoked.into_iter().collect(),
+        key_identifier_method: KeyIdMethod::Sha256,
+    };
+    Ok(json!({"ca.crl": list.signed_by(issuer)?.pem()?}))
+}
+
+/// Reads the serial number of the first certificate in PEM text.
+fn serial_number(pem: &str) -> Result<Vec<u8>> {
+    /// The DER encoding of the field "version 3", and the tag of the integer that follows it.
+    const BEFORE_SERIAL: [u8; 6] = [0xa0, 3, 2, 1, 2, 2];
+    let base64: String = pem.lines().skip(1).take_while(|line| !line.starts_with('-')).collect();
+    let ByteString(der) = serde_json::from_value(Value::String(base64))?;
+    let start = der.windows(BEFORE_SERIAL.len()).position(|window| window == BEFORE_SERIAL);
+    let rest = start.and_then(|start| der[start + BEFORE_SERIAL.len()..].split_first());
+    let number = rest.and_then(|(length, rest)| rest.get(..usize::from(*length)));
+    Ok(number.context("the certificate has no serial number")?.to_vec())
+}
