@@ -22,7 +22,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
 use tower::ServiceExt;
 
-use crate::common::{Cluster, Member, until};
+use crate::common::{Cluster, Member, http, until};
 
 const MB: usize = 1_000_000;
 
@@ -95,6 +95,16 @@ async fn call(channel: Channel, method: &str, message: &impl Message, missing: u
 fn assert_exhausted<T>(result: Result<T, Status>, words: &str) {
     let status = result.map(drop).expect_err(words);
     assert!(status.code() == Code::ResourceExhausted && status.message().contains(words), "{status}");
+}
+
+#[tokio::test]
+async fn the_store_and_the_registers_fit_within_the_memory_limit_of_the_process() {
+    let cluster = small_member().await;
+    let (_, page) = http(cluster.members[0].client_address(), "/metrics").unwrap();
+    for (name, bytes_max) in [("quorate_quota_bytes ", 171 << 20), ("quorate_registers_size_bytes_max ", 32 << 20)] {
+        let bytes: u64 = page.lines().find_map(|line| line.strip_prefix(name)).unwrap().parse().unwrap();
+        assert!(bytes <= bytes_max, "{name}is {bytes}");
+    }
 }
 
 #[tokio::test]
