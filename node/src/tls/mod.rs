@@ -40,7 +40,7 @@ use protocols::TlsProtocols;
 pub use protocols::Version;
 use revocation::RevocationList;
 pub use roles::{Facts, Role, Rule, Wrong};
-pub(crate) use served::{ConnectionOrigin, Served};
+pub(crate) use served::{ConnectionOrigin, IdleExemption, SILENCE_MAX, Served};
 pub(crate) use stream::Stream;
 
 /// How often the certificate files are checked for changes.

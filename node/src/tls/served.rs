@@ -2,7 +2,8 @@
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -14,8 +15,8 @@ use tonic::transport::server::Connected;
 use super::{CallRights, ClientAddress, Facts, Stream};
 use crate::system::connections::ConnectionSlot;
 
-/// The idle timeout. A live client answers keepalive pings, so it sends data at least once a minute.
-const SILENCE_MAX: Duration = Duration::from_secs(150);
+/// The idle timeout. A live HTTP/2 or WebSocket client answers keepalive pings, so it sends data at least once a minute.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(150);
 
 /// Where a connection comes from.
 #[derive(Debug)]
@@ -23,6 +24,35 @@ pub(crate) struct ConnectionOrigin {
     pub address: ClientAddress,
     /// The common name of the verified client certificate.
     pub certificate: Option<Bytes>,
+    address_text: OnceLock<String>,
+    idle_exemptions: AtomicUsize,
+}
+
+impl ConnectionOrigin {
+    pub(crate) fn new(address: ClientAddress, certificate: Option<Bytes>) -> Arc<ConnectionOrigin> {
+        Arc::new(ConnectionOrigin { address, certificate, address_text: OnceLock::new(), idle_exemptions: 0.into() })
+    }
+
+    /// The address as every audit record of the connection shows it.
+    pub(crate) fn address_text(&self) -> &str {
+        self.address_text.get_or_init(|| self.address.to_string())
+    }
+
+    /// Suspends the connection's idle timeout until the result is dropped. HTTP/1 has no pings, so a client that waits for a lock or for
+    /// watch events sends nothing. TCP keepalive still detects a dead client.
+    pub(crate) fn exempt_from_idle_timeout(self: &Arc<Self>) -> IdleExemption {
+        self.idle_exemptions.fetch_add(1, Ordering::Relaxed);
+        IdleExemption(self.clone())
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct IdleExemption(Arc<ConnectionOrigin>);
+
+impl Drop for IdleExemption {
+    fn drop(&mut self) {
+        self.0.idle_exemptions.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 #[derive(Debug)]
@@ -48,7 +78,7 @@ impl Served {
         };
         let name = leaf.and_then(|leaf| Facts::of(leaf).ok()).map(|facts| facts.common_name);
         let certificate = name.filter(|name| !name.is_empty()).map(Bytes::from);
-        let origin = Arc::new(ConnectionOrigin { address, certificate });
+        let origin = ConnectionOrigin::new(address, certificate);
         let look = Box::pin(tokio::time::sleep(silence_max));
         Served { stream, origin, _slot: slot, caller: CallRights::All, heard: Instant::now(), silence_max, look }
     }
@@ -57,6 +87,9 @@ impl Served {
     fn poll_silence(&mut self, context: &mut Context<'_>) -> Poll<()> {
         loop {
             ready!(self.look.as_mut().poll(context));
+            if self.origin.idle_exemptions.load(Ordering::Relaxed) > 0 {
+                self.heard = Instant::now();
+            }
             let due = self.heard + self.silence_max;
             if Instant::now() >= due {
                 return Poll::Ready(());
@@ -116,7 +149,7 @@ mod tests {
     use crate::system::connections::ConnectionSlots;
 
     #[tokio::test]
-    async fn an_idle_connection_times_out_and_frees_its_slot() {
+    async fn an_idle_connection_times_out_unless_it_waits_for_a_response() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let mut dialled = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connects");
         let slots = ConnectionSlots::new(1);
@@ -124,10 +157,13 @@ mod tests {
         let (stream, address) = listener.accept().await.expect("accepts");
         let mut served =
             Served::within(Duration::from_millis(50), Stream::Plain(stream), ClientAddress::Tcp(address), slot);
+        let exemption = served.origin.exempt_from_idle_timeout();
+        let waited = tokio::time::timeout(Duration::from_millis(200), served.read_u8()).await;
+        assert!(waited.is_err(), "a connection that waits for a response must stay open: {waited:?}");
+        drop(exemption);
         dialled.write_all(b"PRI").await.expect("writes");
-        let mut said = [0; 4];
-        let ended = served.read_exact(&mut said).await.expect_err("the fourth byte never comes");
-        assert_eq!((ended.kind(), &said[..3]), (ErrorKind::TimedOut, &b"PRI"[..]));
+        let ended = served.read_exact(&mut [0; 4]).await.expect_err("the fourth byte never comes");
+        assert_eq!(ended.kind(), ErrorKind::TimedOut);
         assert!(slots.take().is_none());
         drop(served);
         assert!(slots.take().is_some());

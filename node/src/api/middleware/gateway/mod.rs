@@ -34,6 +34,7 @@ use crate::api::request::{headers, status};
 use crate::api::response::StreamedResponse;
 use crate::api::response::wire::PREFIX_BYTES;
 use crate::replica::handle::{CallError, Shared};
+use crate::tls::IdleExemption;
 
 /// Maps each path under `/v3/` to its gRPC method.
 pub(crate) const CALLS: &[(&str, &str)] = &[
@@ -144,13 +145,15 @@ async fn post(gated: Gated, method: &str, request: Request<Body>) -> Result<Resp
     let requests =
         from_json::asked(body, &call.method, call.gated.gateway.json_bytes_max, call.memory.account()).await?;
     let is_stream = call.method.is_server_streaming();
+    let exemption = call.parts.extensions.get::<ClientContext>().map(|client| client.origin.exempt_from_idle_timeout());
     let response = call.send(Body::new(StreamBody::new(requests))).await?;
-    Ok(if is_stream { response.map(with_error_as_last_line) } else { response })
+    Ok(if is_stream { response.map(|lines| with_error_as_last_line(lines, exemption)) } else { response })
 }
 
 /// Reports a stream's error as its last line, because the HTTP status has already been sent when the stream fails.
-fn with_error_as_last_line(lines: Body) -> Body {
-    let lines = BodyStream::new(lines).map(|line| {
+fn with_error_as_last_line(lines: Body, exemption: Option<IdleExemption>) -> Body {
+    let lines = BodyStream::new(lines).map(move |line| {
+        let _held_by_the_stream = &exemption;
         Ok::<_, Status>(line.unwrap_or_else(|error| Frame::data(format!("{}\n", stream_error_json(&error)).into())))
     });
     Body::new(StreamBody::new(lines))

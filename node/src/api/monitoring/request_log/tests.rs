@@ -18,8 +18,8 @@ fn base64(text: &str) -> String {
 
 fn record(operation: &str, request: &Value) -> RequestRecord {
     let method = RecordedMethod::at(operation).unwrap();
-    let origin = ConnectionOrigin { address: ClientAddress::Tcp(([192, 0, 2, 7], 4711).into()), certificate: None };
-    let mut record = RequestRecord::new(method, Arc::new(origin));
+    let origin = ConnectionOrigin::new(ClientAddress::Tcp(([192, 0, 2, 7], 4711).into()), None);
+    let mut record = RequestRecord::new(method, origin);
     let message = DynamicMessage::deserialize(method.input.clone().unwrap(), request).unwrap();
     record.add_request(message.encode_to_vec().into());
     record
