@@ -54,24 +54,25 @@ impl LoadTable {
         self.entries.len()
     }
 
-    /// Keeps `count` names, taking them in turn from the top of each measure.
+    /// Keeps `count` names, taking them in turn from the top of each measure. The table keeps its capacity, because a stream of distinct
+    /// keys soon fills it again.
     pub fn keep_busiest(&mut self, count: usize) {
         if self.entries.len() <= count {
             return;
         }
-        let entries: Vec<(Box<[u8]>, Counted)> = std::mem::take(&mut self.entries).into_iter().collect();
+        let entries: Vec<(Box<[u8]>, Counted)> = self.entries.drain().collect();
         let rankings = [0, 1, 2].map(|measure| {
-            let mut ranking: Vec<usize> = (0..entries.len()).collect();
-            ranking.sort_unstable_by_key(|at| Reverse((entries[*at].1.at_most[measure], entries[*at].1.seen[measure])));
+            let ranks = entries.iter().map(|(_, counted)| Reverse((counted.at_most[measure], counted.seen[measure])));
+            let mut ranking: Vec<(Reverse<(u64, u64)>, usize)> = ranks.zip(0..).collect();
+            ranking.sort_unstable_by_key(|(rank, _)| *rank);
             ranking
         });
         let (mut is_kept, mut kept) = (vec![false; entries.len()], 0);
-        for at in (0..count).flat_map(|rank| rankings.iter().map(move |ranking| ranking[rank])) {
+        for at in (0..count).flat_map(|rank| rankings.iter().map(move |ranking| ranking[rank].1)) {
             if kept < count && !std::mem::replace(&mut is_kept[at], true) {
                 kept += 1;
             }
         }
-        self.entries.reserve(count);
         for ((name, counted), is_kept) in entries.into_iter().zip(is_kept) {
             if is_kept {
                 self.entries.insert(name, counted);
@@ -80,5 +81,9 @@ impl LoadTable {
             }
         }
         self.is_approximate = true;
+    }
+
+    pub fn shrink(&mut self) {
+        self.entries.shrink_to_fit();
     }
 }

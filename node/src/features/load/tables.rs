@@ -124,6 +124,11 @@ impl LoadTables {
         self.each_mut().into_iter().filter(|table| table.size() > size_max).for_each(|table| table.keep_busiest(kept));
     }
 
+    /// Frees the capacity of evicted names.
+    pub fn shrink(&mut self) {
+        self.each_mut().into_iter().for_each(LoadTable::shrink);
+    }
+
     pub fn is_empty(&self) -> bool {
         self.users.size() == 0
     }

@@ -64,6 +64,7 @@ impl LoadWindow {
             let period = Arc::make_mut(history.entry(shard.period).or_default());
             period.merge(&tables);
             period.limit(PERIOD_NAMES_MAX, PERIOD_NAMES_MAX);
+            period.shrink();
         }
         history.retain(|period, _| period + PERIODS_KEPT > current);
         shard.period = shard.period.max(current);

@@ -13,7 +13,7 @@ use tonic::Code;
 use super::parameters;
 use crate::api::middleware::calls::code_name;
 use crate::api::request::record::{KeyUse, RequestClass, RequestRecord};
-use crate::system::clock::utc_text;
+use crate::system::clock::{push_digits, push_utc};
 
 /// Longer keys and names are cut, so that a single request cannot fill a queue.
 pub(super) const TEXT_BYTES_MAX: usize = 1_024;
@@ -47,6 +47,18 @@ impl JsonLine {
         let _ = write!(self.field(name), "{value}");
     }
 
+    /// Adds text that needs no escapes.
+    fn plain(&mut self, name: &str, text: &str) {
+        let line = self.field(name);
+        line.push(b'"');
+        line.extend_from_slice(text.as_bytes());
+        line.push(b'"');
+    }
+
+    fn number(&mut self, name: &str, number: u64) {
+        push_digits(self.field(name), number, 1);
+    }
+
     fn text(&mut self, name: &str, text: &str) {
         let _ = serde_json::to_writer(self.field(name), text);
     }
@@ -64,7 +76,10 @@ impl JsonLine {
     }
 
     fn millis(&mut self, name: &str, duration: Duration) {
-        self.raw(name, &format_args!("{}.{:03}", duration.as_millis(), duration.subsec_micros() % 1_000));
+        let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
+        self.number(name, micros / 1_000);
+        self.0.push(b'.');
+        push_digits(&mut self.0, micros % 1_000, 3);
     }
 
     fn range(&mut self, used: &KeyUse<'_>) {
@@ -87,7 +102,7 @@ impl JsonLine {
                 }
                 let opening: &[u8] = if self.0.last() == Some(&b'[') { b"{" } else { b",{" };
                 self.0.extend_from_slice(opening);
-                self.text("action", used.action.name());
+                self.plain("action", used.action.name());
                 self.range(&used);
                 self.bytes("branch", used.branch.as_bytes());
                 self.bytes("participant", used.participant);
@@ -102,18 +117,18 @@ impl JsonLine {
 
     fn caller(&mut self, record: &RequestRecord) {
         if record.user.is_empty() {
-            self.raw("user", &"null");
+            self.field("user").extend_from_slice(b"null");
         }
         self.bytes("user", &record.user);
         self.bytes("certificate", record.origin.certificate.as_deref().unwrap_or_default());
         self.bytes("cluster", record.cluster.as_deref().unwrap_or_default().as_bytes());
-        self.raw("address", &format_args!("\"{}\"", record.origin.address));
-        self.text("port", if record.is_admin_port { "admin" } else { "client" });
-        self.text("protocol", record.protocol);
+        self.plain("address", record.origin.address_text());
+        self.plain("port", if record.is_admin_port { "admin" } else { "client" });
+        self.plain("protocol", record.protocol);
     }
 
     fn result(&mut self, record: &RequestRecord, class: RequestClass) {
-        self.text("result", code_name(record.code));
+        self.plain("result", code_name(record.code));
         if let Some(reason) = &record.reason {
             self.bytes("reason", reason.as_bytes());
         }
@@ -121,7 +136,7 @@ impl JsonLine {
             Some(outcome) => self.bytes("outcome", outcome.as_bytes()),
             // A change that was proposed is still applied after its call is canceled.
             None if record.code == Code::Cancelled && matches!(class, RequestClass::Admin | RequestClass::Write) => {
-                self.text("outcome", "UNKNOWN");
+                self.plain("outcome", "UNKNOWN");
             }
             None => {}
         }
@@ -129,10 +144,10 @@ impl JsonLine {
             self.raw("succeeded", &succeeded);
         }
         if record.revision > 0 {
-            self.raw("revision", &record.revision);
+            self.number("revision", record.revision.unsigned_abs());
         }
         if record.keys_in_result > 0 {
-            self.raw("count", &record.keys_in_result);
+            self.number("count", record.keys_in_result);
         }
         self.millis("duration_ms", record.duration);
     }
@@ -140,9 +155,10 @@ impl JsonLine {
 
 pub(super) fn format(record: &RequestRecord, context: &LineContext<'_>) -> Vec<u8> {
     let (mut line, class) = (JsonLine(Vec::with_capacity(512)), record.class());
-    line.0.push(b'{');
-    line.text("timestamp", &utc_text(context.time));
-    line.text("log", if context.is_slow_log { "slow" } else { "audit" });
+    line.0.extend_from_slice(b"{\"timestamp\":\"");
+    push_utc(&mut line.0, context.time);
+    line.0.push(b'"');
+    line.plain("log", if context.is_slow_log { "slow" } else { "audit" });
     line.text("member", context.member);
     let class_name = match class {
         RequestClass::Login => "login",
@@ -152,11 +168,11 @@ pub(super) fn format(record: &RequestRecord, context: &LineContext<'_>) -> Vec<u
         RequestClass::Read => "read",
         RequestClass::Status => "status",
     };
-    line.text("class", class_name);
+    line.plain("class", class_name);
     line.caller(record);
-    line.text("operation", &record.method.operation);
+    line.plain("operation", &record.method.operation);
     if record.method.is_stream {
-        line.text("stage", if record.is_start { "started" } else { "ended" });
+        line.plain("stage", if record.is_start { "started" } else { "ended" });
     }
     if let Some(main) = record.main_key() {
         line.range(&main);

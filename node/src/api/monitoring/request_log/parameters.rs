@@ -26,6 +26,11 @@ pub(super) fn of(record: &RequestRecord) -> Option<Value> {
     let kind = record.method.input.as_ref().filter(|_| record.method.class != RequestClass::Login)?;
     // The line has the keys in fields of their own.
     let has_keys = record.method.keys != KeyLayout::None;
+    // Most writes consist only of keys and values, which spares them the reflection. The ID of a cross-cluster transaction is logged.
+    let may_have_id = matches!(record.method.keys, KeyLayout::Shares(_));
+    if has_keys && !may_have_id && fields(&record.message).all(|(_, value)| matches!(value, WireValue::Bytes(_))) {
+        return None;
+    }
     Some(object(kind, &record.message, has_keys, 0)).filter(|object| !object.is_empty()).map(Value::Object)
 }
 
