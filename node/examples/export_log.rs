@@ -70,7 +70,7 @@ fn txn(txn: &Txn) -> Value {
     })
 }
 
-/// Omits the options that only shape the response.
+/// Converts an operation to JSON, omitting the options that affect only the response.
 fn operation(operation: &TxnOp) -> Value {
     match operation {
         TxnOp::Range(request) => json!({"request_range": keys(&request.range)}),

@@ -28,10 +28,10 @@ const AUDITORS: u64 = 2;
 /// The number of sales that the auditor has counted.
 const COUNTED: &str = "inventory/counted";
 const COUNTED_EVERY: Duration = Duration::from_millis(500);
-/// Created once all sellers have exited.
+/// The key that is created once all sellers have exited.
 const CLOSED: &str = "inventory/closed";
 const AUDITOR_TTL: Duration = Duration::from_secs(10);
-/// Longer than the TTL of the lock's lease.
+/// How long a seller stays frozen. This is longer than the TTL of the lock's lease.
 const FROZEN_SECONDS: u64 = 4;
 
 #[derive(Parser, Debug)]

@@ -49,7 +49,7 @@ async fn frozen_holders_oversell_only_without_the_fence() {
     let (fenced, unfenced) = (Cluster::start(3, &[]), Cluster::start(1, &[]));
     fenced.leader().await;
     unfenced.leader().await;
-    // Each seller may exit before its last pause.
+    // Allow one extra pause per seller, because each seller may exit before its last pause.
     let sold_once = start(&fenced, (freezes + SELLERS) * FROZEN_EVERY, &[]);
     let oversold = start(&unfenced, 2 * FROZEN_EVERY, &["--without-fence"]);
     let ended = |output: std::io::Result<Output>| {

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Fractional digits beyond this are ignored. They amount to less than a nanosecond in every unit.
 const FRACTION_DIGITS_MAX: usize = 18;
 
-/// A text that is not a duration, is negative, or exceeds 584 years.
+/// The error for text that is not a duration, is negative, or exceeds 584 years.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0:?} is no duration: write it as in 300ms, 1.5s or 1h30m")]
 pub struct InvalidDuration(String);

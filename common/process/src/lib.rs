@@ -20,7 +20,7 @@ pub fn prepare() {
         // If this is not permitted, continue with the current limit.
         let _ = setrlimit(resource, Rlimit { current: limit.maximum, maximum: limit.maximum });
     }
-    // macOS starts at 256 open files, and may refuse its own unlimited maximum.
+    // On macOS the default limit is 256 open files, and raising it to the unlimited hard limit may fail.
     let limit = getrlimit(Resource::Nofile);
     if cfg!(target_os = "macos") && limit.current.is_some_and(|current| current < MACOS_OPEN_MAX) {
         let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(MACOS_OPEN_MAX), ..limit });
@@ -31,7 +31,7 @@ pub fn prepare() {
 /// about a tenth of the time. Only Linux has priorities per thread; elsewhere this does nothing.
 pub fn lower_thread_priority() {
     if cfg!(target_os = "linux") {
-        // A sandbox may forbid it.
+        // Ignore errors, because a sandbox may forbid changing the priority.
         let _ = rustix::process::nice(10);
     }
 }
@@ -44,7 +44,8 @@ pub fn open_files_max() -> Option<u64> {
 /// Writes a command's result to standard output.
 ///
 /// # Errors
-/// The write failed, for example on a full disk. If the reader closed the pipe, as `head` does, the process exits with status 0.
+/// Fails if the write failed, for example on a full disk. If the reader closed the pipe, as `head` does, the process exits with status
+/// 0.
 pub fn print(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {

@@ -1,4 +1,4 @@
-//! `Debug` for the messages that contain secrets. It prints one harmless field.
+//! `Debug` implementations for messages that contain secrets. Each prints only one field that is not secret.
 
 use std::fmt;
 

@@ -29,7 +29,7 @@ impl Default for TrustStore {
 
 impl TrustStore {
     /// # Errors
-    /// A certificate cannot be parsed.
+    /// Fails if a certificate cannot be parsed.
     pub fn new(certificates: Vec<CertificateDer<'static>>) -> Result<TrustStore, Error> {
         let mut roots = RootCertStore::empty();
         certificates.iter().try_for_each(|certificate| roots.add(certificate.clone()))?;

@@ -14,7 +14,7 @@ pub use text::decode;
 const NO_BREAK_SPACE: char = '\u{a0}';
 const MERGE_KEY: &str = "<<";
 
-/// Why a file cannot be read. The message gives the line and the remedy where they are known.
+/// An error in a YAML file. The message includes the line number and the remedy, if they are known.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Error(String);
@@ -22,7 +22,7 @@ pub struct Error(String);
 /// Returns all documents that are not empty.
 ///
 /// # Errors
-/// The text is not valid YAML, or a mapping repeats a key.
+/// Fails if the text is not valid YAML, or a mapping repeats a key.
 pub fn documents(text: &str) -> Result<Vec<Value>, Error> {
     refuse_repeated_keys(text)?;
     Ok(parse(text)?.into_iter().map(|document| document.value).collect())
@@ -46,7 +46,7 @@ pub fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
 /// configuration file.
 ///
 /// # Errors
-/// The text is not valid YAML, has several documents, or is not a mapping.
+/// Fails if the text is not valid YAML, has several documents, or is not a mapping.
 pub fn mapping(text: &str) -> Result<Map<String, Value>, Error> {
     match only(text)?.value {
         Value::Object(keys) => Ok(keys),
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn all_readers_name_mistakes_that_are_hard_to_see() {
+    fn all_readers_explain_hard_to_see_syntax_mistakes() {
         for (text, cause) in [
             ("a:\n\tb: 1\n", "line 2 is indented with a tab"),
             ("a:\u{a0}1\nb: 2\n", "line 1 has a non-breaking space"),

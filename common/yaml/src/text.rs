@@ -5,7 +5,7 @@ use crate::Error;
 /// Decodes a file and removes its byte order mark.
 ///
 /// # Errors
-/// The file has another encoding.
+/// Fails if the file has another encoding.
 pub fn decode(bytes: &[u8]) -> Result<String, Error> {
     let invalid = |what: &str| Error(format!("{what}: save the file as UTF-8"));
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {

@@ -89,7 +89,7 @@ impl Database {
             }
             database.roots.push(level.last().map_or(0, |root| database.pages[root].number));
         }
-        // One more page for the root tree.
+        // Reserve one more page for the root tree.
         database.page_count += 1;
         database
     }
@@ -265,7 +265,7 @@ fn meta_page(number: u64, page_count: u64) -> Bytes {
     out.freeze()
 }
 
-/// FNV-1a.
+/// Computes the FNV-1a hash, which bbolt uses for meta pages.
 fn checksum(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xCBF2_9CE4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01B3))
 }

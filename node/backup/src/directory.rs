@@ -1,5 +1,5 @@
-//! A directory of backups named by time. Several clusters may write to one, so each file's origin is checked before it
-//! is chosen for a restore or removed.
+//! A directory of backups that are named by time. Several clusters may write to the same directory, so each file's origin is checked
+//! before the file is restored or removed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use crate::partial::{PIECE_WITHIN, UNFINISHED, reserve};
 
 const PREFIX: &str = "quorate";
 
-/// Names with the same prefix sort by time.
+/// Returns the file name for a backup taken at `now`. Names with the same prefix sort by time.
 pub fn file_name(prefix: &str, now: OffsetDateTime) -> String {
     let (year, month, day) = (now.year(), u8::from(now.month()), now.day());
     let (hour, minute, second) = now.to_hms();
@@ -38,7 +38,7 @@ fn list(directory: &Path) -> Result<Vec<PathBuf>> {
     Ok(names.into_iter().map(|name| directory.join(name)).collect())
 }
 
-/// If the file does not record its origin, only the revision is set.
+/// Reads the origin of a backup. If the file does not record its origin, only the revision is set.
 fn origin_of(path: &Path) -> Result<BackupOrigin> {
     let file = BackupFile::open(path, true)?;
     match &file.extension().origin {
@@ -66,14 +66,17 @@ fn supersedes(newer: &BackupOrigin, older: &BackupOrigin) -> bool {
 /// Returns `path` if it is a file, or the newest backup in it if it is a directory.
 ///
 /// # Errors
-/// The directory has no backups, or has backups of unrelated clusters.
+/// Fails if the directory has no backups, or has backups of unrelated clusters.
 pub fn resolve(path: &Path) -> Result<PathBuf> {
     if !path.is_dir() {
         return Ok(path.to_owned());
     }
     let files = list(path)?;
     let Some((newest, others)) = files.split_first() else {
-        bail!("{}: it has no file named {PREFIX}-TIME.db: give the path of a backup file", path.display());
+        bail!(
+            "{}: the directory has no file named {PREFIX}-TIME.db: specify the path of a backup file",
+            path.display()
+        );
     };
     let mut newer = (newest, origin_of(newest).with_context(|| newest.display().to_string())?);
     for older in others.iter().filter_map(|other| Some((other, origin_of(other).ok()?))) {
@@ -91,7 +94,7 @@ pub fn resolve(path: &Path) -> Result<PathBuf> {
 /// Reserves a name for a new backup. If another save has taken the name of the current second, this waits for the next second.
 ///
 /// # Errors
-/// The directory is not writable.
+/// Fails if the directory is not writable.
 pub async fn reserve_next(directory: &Path) -> Result<PathBuf> {
     loop {
         let path = directory.join(file_name(PREFIX, OffsetDateTime::now_utc()));
@@ -102,10 +105,10 @@ pub async fn reserve_next(directory: &Path) -> Result<PathBuf> {
     }
 }
 
-/// Removes the partial files of saves that were killed. A running save writes within [`PIECE_WITHIN`] or fails.
+/// Removes the partial files of interrupted backups. A backup in progress either writes within [`PIECE_WITHIN`] or fails.
 ///
 /// # Errors
-/// The directory cannot be read or changed.
+/// Fails if the directory cannot be read or changed.
 pub fn remove_unfinished(directory: &Path, mut report: impl FnMut(String)) -> Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -114,7 +117,7 @@ pub fn remove_unfinished(directory: &Path, mut report: impl FnMut(String)) -> Re
         let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
         if is_partial && age().is_some_and(|age| age > 2 * PIECE_WITHIN) {
             fs::remove_file(entry.path())?;
-            report(format!("{}: removed, as it was never finished", entry.path().display()));
+            report(format!("{}: removed because the backup was never finished", entry.path().display()));
         }
     }
     Ok(())
@@ -123,7 +126,7 @@ pub fn remove_unfinished(directory: &Path, mut report: impl FnMut(String)) -> Re
 /// Removes all but the newest `keep` backups of the history that `saved` belongs to.
 ///
 /// # Errors
-/// A backup of that history is dated after `saved`, or a file cannot be removed.
+/// Fails if a backup of that history is dated after `saved`, or a file cannot be removed.
 pub fn prune(directory: &Path, saved: &Path, keep: usize, mut report: impl FnMut(String)) -> Result<()> {
     let (mut newer, mut count) = (origin_of(saved)?, 1);
     if !newer.warnings.is_empty() {

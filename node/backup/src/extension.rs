@@ -38,12 +38,12 @@ pub struct BackupOrigin {
     /// Warnings about data that may be missing from the backup.
     #[prost(string, repeated, tag = "8")]
     pub warnings: Vec<String>,
-    /// When a running member took the backup, in Unix microseconds. 0 for other backups and before release 0.4.
+    /// The time at which a running member took the backup, in Unix microseconds. 0 for other backups and before release 0.4.
     #[prost(uint64, tag = "9")]
     pub time_us: u64,
 }
 
-/// Empty for snapshots of etcd and backups of release 0.1.
+/// The Quorate-specific contents of a backup. Empty for etcd snapshots and for backups from release 0.1.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct BackupExtension {
     pub origin: Option<BackupOrigin>,
@@ -81,7 +81,7 @@ impl BackupExtension {
         self
     }
 
-    /// The origin's warnings, and one for each open transaction.
+    /// Returns the warnings recorded in the backup's origin, plus one warning for each open transaction.
     pub fn warnings(&self) -> Vec<String> {
         let open = describe_transactions(&self.transactions).unwrap_or_default().into_iter().map(|transaction| {
             format!(

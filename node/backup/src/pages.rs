@@ -104,13 +104,13 @@ impl Pages {
         self.file.fill(&mut head, number * size)?;
         let further = u64::from((&head[12..]).get_u32_le());
         if (&head[..]).get_u64_le() != number {
-            return Err(damaged("its header has a different page number"));
+            return Err(damaged("the page header has a different page number"));
         }
         if further >= self.meta.page_count - number {
-            return Err(damaged("it extends past the end of the database"));
+            return Err(damaged("the page extends past the end of the database"));
         }
-        let bytes =
-            usize::try_from((1 + further) * size).map_err(|_| damaged("it is larger than this machine's memory"))?;
+        let bytes = usize::try_from((1 + further) * size)
+            .map_err(|_| damaged("the page is larger than this machine's memory"))?;
         let mut whole = vec![0; bytes];
         self.file.fill(&mut whole, number * size)?;
         ReadPage::parse(number, whole.into())
@@ -126,7 +126,8 @@ fn root_of(page: u64, mut bucket: Bytes) -> Result<Root, BackupError> {
     Ok(if root == 0 { Root::Inline(bucket) } else { Root::Page(root) })
 }
 
-/// Returns the newer valid meta page. The second one's offset is the page size, so if the first is damaged, every size is tried.
+/// Returns the newer valid meta page. The second meta page is at an offset of one page, so if the first is damaged, every page size is
+/// tried.
 fn read_meta(file: &dyn PageSource) -> Result<MetaPage, BackupError> {
     let at = |position: u64| {
         let mut page = [0; 256];
@@ -186,11 +187,11 @@ impl ReadPage {
         let is_leaf = match head.get_u16_le() {
             LEAF => true,
             BRANCH => false,
-            _ => return Err(damaged("it is neither a branch nor a leaf page")),
+            _ => return Err(damaged("the page is neither a branch nor a leaf page")),
         };
         let count = usize::from(head.get_u16_le());
         if bytes.len() < PAGE_HEADER_BYTES + count * ELEMENT_BYTES {
-            return Err(damaged("its element count exceeds its size"));
+            return Err(damaged("the page is too small for its element count"));
         }
         Ok(ReadPage { number, is_leaf, bytes, count, next: 0, taken_bytes: 0 })
     }

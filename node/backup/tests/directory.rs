@@ -1,4 +1,4 @@
-//! Which files of a backup directory are restored and removed.
+//! Tests which files of a backup directory are chosen for a restore and which are pruned.
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 use std::fs::{self, File};
@@ -15,9 +15,9 @@ type History = (u64, u64, u64);
 const OWN: History = (1, 1, 7);
 const RESTORED: History = (2, 99, 7);
 const RECREATED: History = (1, 1, 8);
-/// A cluster below version 0.2.
+/// The history of a cluster below version 0.2, which has no dataset ID.
 const UNIDENTIFIED: History = (1, 1, 0);
-/// A file of etcd or of release 0.1.
+/// The history of a file written by etcd or release 0.1, which record no origin.
 const NO_ORIGIN: History = (0, 0, 0);
 
 fn backup((cluster_id, incarnation, dataset_id): History, revision: i64, warnings: &[&str]) -> Vec<u8> {
@@ -63,7 +63,7 @@ fn only_earlier_backups_of_the_same_history_are_counted_and_removed() {
         (&[(OWN, 2), (OWN, 3), (RECREATED, 3), (OWN, 4)], 2, &[2, 3, 4]),
         (&[(OWN, 2), (RESTORED, 3), (RESTORED, 4)], 1, &[1, 3]),
         (&[((2, 1, 7), 2), ((1, 2, 7), 2), (UNIDENTIFIED, 2), (NO_ORIGIN, 2), (OWN, 3)], 1, &[1, 2, 3, 4, 5]),
-        // The revision fell, so the first file has writes that the others lack.
+        // The revision decreased, so the first backup has writes that the others lack.
         (&[(OWN, 5), (OWN, 2), (OWN, 6)], 1, &[1, 3]),
         (&[(NO_ORIGIN, 5), (NO_ORIGIN, 2), (NO_ORIGIN, 3)], 1, &[1, 3]),
     ] {
@@ -75,7 +75,7 @@ fn only_earlier_backups_of_the_same_history_are_counted_and_removed() {
 }
 
 #[test]
-fn an_unreadable_file_is_neither_counted_nor_removed_nor_passed_over() {
+fn an_unreadable_backup_is_kept_by_pruning_and_not_skipped_by_restore() {
     let dir = daily(&[(OWN, 2), (OWN, 3), (OWN, 4)]);
     fs::write(path_of(&dir, 2), "damaged").unwrap();
     assert!(prune(&dir, 3, 2).unwrap()[0].contains(": kept"));
@@ -87,7 +87,7 @@ fn an_unreadable_file_is_neither_counted_nor_removed_nor_passed_over() {
 }
 
 #[test]
-fn an_incomplete_or_backdated_backup_removes_nothing() {
+fn pruning_removes_nothing_after_an_incomplete_or_backdated_backup() {
     let dir = daily(&[(OWN, 2), (OWN, 4), (OWN, 3)]);
     assert!(prune(&dir, 2, 1).unwrap_err().to_string().contains("dated later"));
     fs::write(path_of(&dir, 4), backup(OWN, 5, &["taken without a quorum"])).unwrap();

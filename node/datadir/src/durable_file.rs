@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// Everything that a member creates in its data directory.
+/// The names of all files and directories that a member creates in its data directory.
 const OWN_NAMES: [&str; 14] = [
     "log",
     "snap",
@@ -46,7 +46,7 @@ pub fn keep_private(data_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Restricts a path recursively.
+/// Recursively restricts access to a path to its owner.
 fn close(path: &Path) {
     close_one(path);
     // A directory that cannot be listed causes an error later, when it is used.
@@ -86,7 +86,7 @@ pub fn reserve_space(data_dir: &Path) {
         file.sync_all()
     });
     if let Err(error) = made {
-        tracing::debug!("no room is set aside in {}: {error}", file.display());
+        tracing::debug!("cannot reserve disk space in {}: {error}", file.display());
     }
 }
 
@@ -101,7 +101,7 @@ pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     };
     fs::remove_file(dir.join(RESERVE_FILE))?;
     let written = write_at_once(path, bytes);
-    // Replacing the old file has freed space for a new reserve.
+    // Replacing the old file has freed enough space to recreate the reserve file.
     reserve_space(dir);
     written
 }
@@ -120,7 +120,7 @@ pub fn checked_line(text: &str) -> String {
     format!("{text} {:08x}\n", crc32c::crc32c(text.as_bytes()))
 }
 
-/// Renames and flushes the directory.
+/// Renames a file and flushes its directory.
 pub fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::rename(from, to)?;
     let dir = to.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));

@@ -1,4 +1,4 @@
-//! The names in a data directory.
+//! The names of the files and subdirectories in a data directory.
 
 use std::io;
 use std::path::Path;
@@ -11,7 +11,7 @@ pub const HALTED: &str = "halted";
 pub const CLUSTER_VERSION: &str = "cluster-version";
 pub const REGISTERS: &str = "registers";
 pub const HAS_REGISTERS: &str = "has-registers";
-/// Exists from a forced recovery until the first start without `--force-new-cluster`.
+/// A marker file that exists from a forced recovery until the first start without `--force-new-cluster`.
 pub const FORCED: &str = "forced";
 
 /// The files that belong to one incarnation. A recovery moves them aside.

@@ -9,14 +9,14 @@ use quorate_member::decode_proposal;
 use quorate_raft::types::{Index, Payload};
 use quorate_state::{Command, KeyRange, TransactionCommand, Txn, TxnOp};
 
-/// The number of damaged places that a message names. Messages must fit into a container's termination message.
+/// Maximum number of damaged locations that a message lists. Messages must fit into a container's termination message.
 const PLACES_SHOWN: usize = 2;
 
-/// What a recovery does if damage has made durable writes unrecoverable.
+/// The policy for a recovery when damage has made durable writes unrecoverable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DataLoss {
     Refuse,
-    /// Recover up to the damage.
+    /// Accept the loss and recover the writes that precede the damage.
     Accept,
 }
 
@@ -26,7 +26,7 @@ impl DataLoss {
         if is_set { DataLoss::Accept } else { DataLoss::Refuse }
     }
 
-    /// A torn last write is always permitted, because any power loss can leave one.
+    /// Checks that the policy permits `loss`. A torn last write is always permitted, because any power loss can cause a torn write.
     pub(crate) fn permit(self, loss: &Loss, revision: i64) -> Result<()> {
         ensure!(
             self == DataLoss::Accept || loss.may_be_torn_write,
@@ -40,7 +40,7 @@ impl DataLoss {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Loss {
     pub first_index: Index,
-    /// `None` if the damage hides where the log ended.
+    /// The index of the last lost entry, or `None` if the damage makes it unknown.
     pub last_index: Option<Index>,
     /// The keys and ranges that the readable lost entries write or delete. Non-ASCII bytes are escaped.
     pub keys: BTreeSet<String>,
@@ -79,15 +79,15 @@ impl fmt::Display for Loss {
 /// The damage found while reading a data directory.
 #[derive(Default, Debug)]
 pub(crate) struct Findings {
-    /// Files and positions, relative to the data directory.
+    /// The damaged files and positions, with paths relative to the data directory.
     pub(crate) damaged: Vec<String>,
     /// The log index of the newest checkpoint, whether or not it is readable.
     pub(crate) checkpoint_index: Index,
 }
 
 impl Findings {
-    /// The loss if the entries up to `recovered` are recovered. A snapshot from the leader can be ahead of the log, so an
-    /// unreadable checkpoint can be a loss even if the log is intact.
+    /// Returns what is lost if only the entries up to `recovered` are recovered. A snapshot from the leader can be ahead of the log, so
+    /// an unreadable checkpoint can cause a loss even if the log is intact.
     pub(crate) fn loss(&self, recovered: Index, in_log: Option<LogLoss>) -> Option<Loss> {
         let is_checkpoint_lost = self.checkpoint_index > recovered;
         let in_checkpoint = || LogLoss {
@@ -145,7 +145,7 @@ fn collect_keys(command: &Command, keys: &mut BTreeSet<String>) {
     }
 }
 
-/// Includes both branches, because the outcome of the comparisons depends on the unreadable entries.
+/// Collects the keys of both branches, because the outcome of the comparisons depends on the unreadable entries.
 fn collect_txn_keys(txn: &Txn, keys: &mut BTreeSet<String>) {
     for operation in txn.success.iter().chain(&txn.failure) {
         match operation {

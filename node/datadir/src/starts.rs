@@ -1,7 +1,8 @@
 //! The complete history of a data directory's starts.
 //!
-//! The log remembers only the last [`LINEAGE_MAX`] starts. Before one drops out, they are all copied to this file, so that the
-//! member can still prove its identity to a peer that last saw it long ago. Each line has a generation, a nonce and a checksum.
+//! The log records only the last [`LINEAGE_MAX`] starts. Before a start is evicted from the log, all of them are copied to this file,
+//! so that the member can still prove its identity to a peer that last saw it long ago. Each line has a generation, a nonce and a
+//! checksum.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -47,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_start_is_forgotten_and_a_damaged_line_is_skipped() {
+    fn start_history_is_complete_and_skips_damaged_lines() {
         let dir = tempfile::tempdir().unwrap();
         let mut lineage = Lineage::default();
         for generation in 1..=200 {

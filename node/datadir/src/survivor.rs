@@ -18,7 +18,7 @@ use crate::layout::{CHECKPOINTS, HAS_REGISTERS, LOG, REGISTERS, has_log};
 use crate::loss::{DataLoss, Findings, Loss};
 use crate::swap;
 
-/// The data of a stopped member. The member cannot start while this exists.
+/// The data of a stopped member. The member cannot be started while this value exists.
 #[derive(Debug)]
 pub struct Survivor {
     pub owner: DirectoryOwner,
@@ -47,7 +47,7 @@ impl Survivor {
     /// Reads the data directory, and ignores damage that causes no data loss.
     ///
     /// # Errors
-    /// The member is running, its data is missing or from a newer release, or damage causes a loss that `policy` refuses.
+    /// Fails if the member is running, its data is missing or from a newer release, or damage causes a loss that `policy` refuses.
     pub fn read_with(data_dir: &Path, policy: DataLoss) -> Result<Survivor> {
         Survivor::read_files(data_dir, policy).with_context(|| format!("data directory {}", data_dir.display()))
     }
@@ -93,7 +93,7 @@ impl Survivor {
             Payload::Noop | Payload::Data(_) => None,
         });
         let config = logged.unwrap_or(meta.config);
-        // The loss comes first, because long lists of warnings are shortened.
+        // List the data loss first, because long lists of warnings are truncated.
         let mut warnings: Vec<String> =
             loss.as_ref().map(Loss::to_string).or_else(|| findings.passed_over()).into_iter().collect();
         warnings.extend(self::warnings(&salvaged));
@@ -128,7 +128,7 @@ impl Survivor {
         Backup::of(&self.salvaged.view, self.extension)
     }
 
-    /// The output of `quorate-backup inspect --json`, which the operator reads to choose a survivor.
+    /// The output of `quorate-backup inspect --json`, which the operator reads to choose the member to recover from.
     pub fn summary(&self) -> serde_json::Value {
         let Salvaged { view, last_term, last_index, pending_writes, .. } = &self.salvaged;
         let name = |id: &MemberId| self.config.members.get(id).map_or("", |info| info.name.as_str());

@@ -39,7 +39,7 @@ pub fn resume(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Makes one durable change. False if there is nothing left to do.
+/// Performs one durable step of the replacement. Returns false if no steps remain.
 fn step(data_dir: &Path) -> io::Result<bool> {
     let [incomplete, ready, moving] = [INCOMPLETE, READY, MOVING].map(|name| data_dir.join(name));
     if incomplete.try_exists()? {
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn every_intermediate_state_is_recognized_and_leads_to_the_new_files() {
+    fn a_replacement_resumes_from_every_intermediate_state() {
         let dir = tempfile::tempdir().unwrap();
         let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap_or_default();
         fill(dir.path(), &["log", "snap", "halted", "unrelated"], "old");

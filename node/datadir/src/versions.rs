@@ -7,11 +7,11 @@ use quorate_state::ClusterVersion;
 
 use crate::durable_file::{checked_line, write_durably};
 
-/// Stores the last applied cluster version outside the log. The log has it too, but an older program would reach that entry only
-/// after it had answered peers, which would then rely on it.
+/// This file stores the last applied cluster version outside the log. The log also has it, but an older binary would reach that entry
+/// only after responding to peers, which would then rely on that member.
 const FILE: &str = super::layout::CLUSTER_VERSION;
 
-/// Durable on return.
+/// Stores the cluster version. It is durable when this function returns.
 pub fn keep(dir: &Path, agreed: ClusterVersion) -> io::Result<()> {
     write_durably(&dir.join(FILE), checked_line(&agreed.to_string()).as_bytes())
 }

@@ -1,8 +1,8 @@
-//! Persists how long this member must refuse to vote after a restart. A member promises its leader not to vote for one election
-//! timeout, and lease reads rely on that.
+//! Persists how long this member must refuse to vote after a restart. After hearing from its leader, a member does not vote for one
+//! election timeout, and lease reads rely on that guarantee.
 //!
-//! Restarting with a shorter election timeout must not shorten an existing promise. The longest timeout that may still apply is
-//! therefore stored in a small file, and lowered only after it has elapsed.
+//! Restarting with a shorter election timeout must not shorten a refusal period that has already begun. The longest timeout that may
+//! still apply is therefore stored in a small file, and lowered only after it has elapsed.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ pub struct VotePromise {
 }
 
 impl VotePromise {
-    /// Durably records the current election timeout if it is the longest. Must be called before any message is sent.
+    /// Durably records the current election timeout if it exceeds the stored timeout. Must be called before any message is sent.
     pub fn begin(file: PathBuf, own_us: u64) -> Result<VotePromise> {
         let kept_us = match std::fs::read(&file) {
             Ok(bytes) => parse(&bytes).with_context(|| {
@@ -55,7 +55,7 @@ impl VotePromise {
     }
 }
 
-/// Adds a checksum, so that a flipped bit cannot shorten the promise.
+/// Formats the timeout with a checksum, so that a flipped bit cannot shorten the refusal period.
 fn line(us: u64) -> String {
     checked_line(&us.to_string())
 }

@@ -13,7 +13,7 @@ use tonic::transport::{Channel, Endpoint};
 
 pub const NAMES: [&str; 2] = ["a", "b"];
 const MEMBERS: u16 = 3;
-/// The peer, client and admin ports.
+/// Each member has three ports: peer, client and admin.
 const PORTS_EACH: u16 = 3;
 const POLL: Duration = Duration::from_millis(50);
 /// Timeout for a new cluster to elect a leader, on a busy machine.

@@ -119,7 +119,7 @@ async fn run(args: &Args, dir: &std::path::Path) -> Result<(i64, i64)> {
     participants.iter().for_each(|(name, urls)| say(format!("cluster {name} answers at {urls}")));
     let bank = Bank::connect(urls).await?;
     let before = bank.open().await?;
-    say(format!("total {before} in the accounts of both; money moves for {} s", args.seconds));
+    say(format!("the accounts in both clusters total {before}; transferring money for {} s", args.seconds));
 
     let progress = Arc::new(Progress::default());
     let mut clients = JoinSet::new();

@@ -13,7 +13,7 @@ use crate::clusters::NAMES;
 const ACCOUNTS: usize = 10;
 const FIRST_BALANCE: i64 = 100;
 const AMOUNT_MAX: i64 = 20;
-/// Transactions wait for each other's locks instead of being aborted at once.
+/// How long a transaction waits for another transaction's locks before it is aborted.
 const LOCK_WAIT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 

@@ -25,7 +25,7 @@ pub trait Disk: fmt::Debug {
     fn create(&mut self, name: &str, len_bytes: u64) -> io::Result<FileId>;
     /// Writes zeros over a range, extending the file when needed.
     fn zero_fill(&mut self, file: FileId, offset_bytes: u64, len_bytes: u64) -> io::Result<()>;
-    /// Length of the file.
+    /// Returns the length of the file.
     fn len_bytes(&mut self, file: FileId) -> io::Result<u64>;
     /// Fills the whole buffer; a short file is `UnexpectedEof`.
     fn read_at(&mut self, file: FileId, offset_bytes: u64, buf: &mut [u8]) -> io::Result<()>;
@@ -40,7 +40,7 @@ pub trait Disk: fmt::Debug {
     /// Atomically replaces `to`.
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()>;
     fn remove(&mut self, name: &str) -> io::Result<()>;
-    /// Bytes that may still be allocated on the volume this directory is on.
+    /// Returns the free space on the volume that holds this directory, in bytes.
     fn free_bytes(&mut self) -> io::Result<u64>;
     /// Makes all directory entries durable.
     fn sync_dir(&mut self) -> io::Result<()>;

@@ -9,7 +9,7 @@ use rustix::io::Errno;
 pub enum ErrorVerdict {
     /// The operation had no effect. Do not retry it, because it would fail again.
     Reject,
-    /// Nothing was done; trying again later may help.
+    /// The operation had no effect, and may succeed if it is retried later.
     Retry,
     /// The member must stop: it can no longer acknowledge writes or votes.
     Halt,
@@ -27,7 +27,7 @@ pub fn is_shortage(error: &io::Error) -> bool {
 fn remedy(error: &io::Error) -> &'static str {
     match error.kind() {
         ErrorKind::StorageFull => "free or grow the volume",
-        ErrorKind::QuotaExceeded => "raise the disk quota, or free some of it",
+        ErrorKind::QuotaExceeded => "raise the disk quota, or free space within it",
         ErrorKind::FileTooLarge => "raise the limit on the size of files (ulimit -f)",
         _ => "raise the limit on open files (ulimit -n)",
     }
@@ -38,27 +38,27 @@ fn remedy(error: &io::Error) -> &'static str {
 pub struct DirectoryOwner {
     pub cluster_id: u64,
     pub member_id: u64,
-    /// Raised only by a restore or a forced recovery.
+    /// The incarnation of the log, which increases only with a restore or a forced recovery.
     pub incarnation: u64,
 }
 
-/// Why the log could not be created, opened or extended.
+/// An error from creating, opening or appending to the log.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     /// The directory has no log, or its creation did not complete.
-    #[error("no log in the data directory: create one first (bootstrap or join)")]
+    #[error("the data directory has no log: bootstrap or join a cluster first")]
     Missing,
     /// The directory holds a log already.
     #[error("the data directory already holds a log: open it, or use an empty directory")]
     Exists,
-    /// The directory has a format version that this program cannot read. Its data may be intact.
+    /// The directory has a format version that this program cannot read. The data may still be intact.
     #[error(
         "{file} is of format version {found}, this program reads version {wanted}: start the release that wrote it, or \
          replace this member under a new id"
     )]
     Format { file: String, found: u16, wanted: u16 },
     /// The directory belongs to another member, cluster or incarnation.
-    #[error("the data directory belongs to {found:?}, this process is {expected:?}: mount the right volume")]
+    #[error("the data directory belongs to {found:?}, but this process is {expected:?}: mount the correct volume")]
     ForeignIdentity { expected: DirectoryOwner, found: DirectoryOwner },
     /// The disk is full or a resource limit was reached. The whole batch was rejected, and earlier data is intact.
     #[error("no space for {wanted_bytes} bytes of {file}: {}", remedy(source))]
@@ -71,7 +71,7 @@ pub enum LogError {
     Corrupt { file: String, offset_bytes: u64, what: String },
     /// The newest copy of the term and vote may be unreadable, so this member must not vote.
     #[error(
-        "meta slot {slot} is unreadable and the log's tail was cut: the last vote may be lost; replace this member under a new id"
+        "meta slot {slot} is unreadable and the log's tail was truncated, so the last vote may be lost; replace this member under a new id"
     )]
     LostVote { slot: usize },
     /// Entries are missing between the end of the checkpoint and the start of the log.
@@ -82,13 +82,13 @@ pub enum LogError {
     /// The caller submitted writes out of order.
     #[error("write {seq} is out of order: {what}")]
     OutOfOrder { seq: u64, what: String },
-    /// An earlier error already stopped this log.
+    /// The log has already stopped because of an earlier error.
     #[error("the log has stopped after an earlier error: restart this member")]
     Stopped,
 }
 
 impl LogError {
-    /// Whether a read operation failed. Nothing was written, and the data on disk may be intact.
+    /// Whether the error came from a read operation. In that case nothing was written, and the data on disk may be intact.
     pub fn is_of_reading(&self) -> bool {
         matches!(self, LogError::Io { operation: "listing" | "opening" | "measuring" | "reading", .. })
     }

@@ -35,7 +35,7 @@ impl SplitMix {
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         z ^ (z >> 31)
     }
-    /// A number below `bound`, 0 if the bound is 0.
+    /// Returns a random number below `bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         if bound == 0 { 0 } else { self.next_u64() % bound }
     }
@@ -57,14 +57,14 @@ pub enum Op {
     SyncDir,
 }
 
-/// How much of the unsynced state a power loss keeps.
+/// How much unsynced data survives a simulated power loss.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Survival {
     /// Only synced data survives.
     Nothing,
     /// All writes that reached the kernel survive, whether or not they were synced.
     Everything,
-    /// A random subset of sectors and directory entries. Some sectors are torn.
+    /// A random subset of unsynced sectors and directory entries survives. Some sectors are torn.
     Subset,
 }
 
@@ -74,7 +74,7 @@ struct Inode {
     cache: Vec<u8>,
     /// The contents of the device.
     medium: Vec<u8>,
-    /// Sectors written and not synced.
+    /// Sectors that were written but not yet synced.
     dirty: BTreeSet<usize>,
     /// Sectors that are marked clean but never reached the device.
     lying: BTreeSet<usize>,
@@ -128,7 +128,7 @@ impl Inode {
         self.lying.clear();
     }
 
-    /// Returns the number of torn sectors.
+    /// Applies a power loss to this file and returns the number of torn sectors.
     fn lose_power(&mut self, survival: Survival, rng: &mut SplitMix) -> u64 {
         let (length, mut torn) = (self.cache.len(), 0);
         for sector in std::mem::take(&mut self.dirty) {
@@ -206,9 +206,9 @@ struct FaultyState {
     next_inode: u64,
     next_file: u32,
     capacity_bytes: Option<u64>,
-    /// On a full disk, writes succeed and the flush fails.
+    /// If set, writes to a full disk succeed and only the flush fails.
     refuses_late: bool,
-    /// Copy-on-write: every write needs free space, even an overwrite.
+    /// Whether the disk is copy-on-write, so that even an overwrite needs free space.
     copies_on_write: bool,
     /// The errno to return instead of "disk full".
     shortage: Option<i32>,
@@ -219,7 +219,7 @@ struct FaultyState {
     crash_at: Option<u64>,
     crashed: bool,
     fail_next_sync: bool,
-    /// Number of reads that succeed before one fails.
+    /// Number of reads that will succeed before the injected read failure.
     reads_until_failure: Option<u64>,
     fail_next_write: bool,
     /// Name prefix of the files whose flushes report success but persist nothing.
@@ -251,7 +251,7 @@ fn not_found(name: &str) -> io::Error {
 }
 
 impl FaultyDisk {
-    /// An empty disk whose choices come from `seed`.
+    /// Creates an empty disk whose random choices are derived from `seed`.
     pub fn new(seed: u64) -> FaultyDisk {
         FaultyDisk(Rc::new(RefCell::new(FaultyState { rng: Some(SplitMix::new(seed)), ..FaultyState::default() })))
     }
@@ -270,7 +270,7 @@ impl FaultyDisk {
         })))
     }
 
-    /// Starts to record operations.
+    /// Starts recording disk operations.
     pub fn record_ops(&self) {
         self.0.borrow_mut().ops = Some(Vec::new());
     }
@@ -278,7 +278,7 @@ impl FaultyDisk {
     pub fn ops(&self) -> Vec<Op> {
         self.0.borrow().ops.clone().unwrap_or_default()
     }
-    /// Number of operations that changed or flushed something.
+    /// Number of write and flush operations so far.
     pub fn op_count(&self) -> u64 {
         self.0.borrow().op_count
     }
@@ -286,11 +286,11 @@ impl FaultyDisk {
     pub fn crash_at(&self, op: u64) {
         self.0.borrow_mut().crash_at = Some(op);
     }
-    /// The next `datasync` fails, once.
+    /// Makes the next `datasync` call fail.
     pub fn fail_next_sync(&self) {
         self.0.borrow_mut().fail_next_sync = true;
     }
-    /// Fails one read after `reads` successful ones. Listing, opening and reading a length also count as reads.
+    /// Makes one read fail after `reads` successful reads. Listing files, opening a file and getting its length also count as reads.
     pub fn fail_read_after(&self, reads: u64) {
         self.0.borrow_mut().reads_until_failure = Some(reads);
     }
@@ -298,7 +298,7 @@ impl FaultyDisk {
     pub fn heal_reads(&self) {
         self.0.borrow_mut().reads_until_failure = None;
     }
-    /// Fails the next write, which writes nothing.
+    /// Makes the next write fail without writing any data.
     pub fn fail_next_write(&self) {
         self.0.borrow_mut().fail_next_write = true;
     }
@@ -341,8 +341,8 @@ impl FaultyDisk {
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.0.borrow_mut().capacity_bytes = bytes;
     }
-    /// If `is_late`, a full disk reports free space and accepts writes, and only the flush fails, as with delayed allocation or a
-    /// quota.
+    /// If `is_late` is set, a full disk reports free space and accepts writes, and only the flush fails. This simulates delayed
+    /// allocation or a quota.
     pub fn refuse_late(&self, is_late: bool) {
         self.0.borrow_mut().refuses_late = is_late;
     }
@@ -417,7 +417,7 @@ impl FaultyDisk {
         }
     }
 
-    /// Flips bits of one byte.
+    /// Corrupts one byte of a file by flipping the bits in `mask`.
     pub fn rot(&self, name: &str, offset: usize, mask: u8) {
         if let Some(byte) = self.medium(name).and_then(|bytes| bytes.get(offset).copied()) {
             self.overwrite(name, offset, &[byte ^ mask]);
@@ -630,7 +630,7 @@ impl Disk for FaultyDisk {
             state.write(inode, offset_bytes, &bytes[..len_bytes / 2])?;
             return Err(state.no_space());
         }
-        // A crash during a write leaves a prefix of it in the page cache.
+        // A crash during a write leaves a prefix of the data in the page cache.
         let handed = if dies {
             let rng = state.rng.as_mut().expect("the disk has a random number generator");
             rng.below(len_bytes as u64 + 1) as usize

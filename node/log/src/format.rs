@@ -77,17 +77,18 @@ fn is_sealed(block: &[u8], seed: u32) -> bool {
     crc32c::crc32c_append(seed, body).to_le_bytes() == tail
 }
 
-/// Whether `number` is valid for a counter that starts at 1.
+/// Whether `number` is valid for a counter that starts at 1, such as a sequence number.
 fn is_number(number: u64) -> bool {
     (1..=NUMBER_MAX).contains(&number)
 }
 
-/// First block of a segment.
+/// The header that occupies the first block of a segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SegmentHeader {
     pub identity: DirectoryOwner,
     pub segment_id: u64,
-    /// Seeds the CRCs of this segment's batch headers. Clients do not know it, so a stored value cannot be mistaken for a batch.
+    /// Seeds the CRCs of this segment's batch headers. Clients do not know the salt, so a stored value cannot be mistaken for a batch
+    /// header.
     pub salt: u64,
     /// The sequence number of the segment's first batch.
     pub first_seq: u64,
@@ -139,7 +140,7 @@ impl SegmentHeader {
     /// Reads the fields without checking the CRC. Used by repair, which verifies them separately.
     ///
     /// # Panics
-    /// If `block` is shorter than `BLOCK_BYTES`.
+    /// Panics if `block` is shorter than `BLOCK_BYTES`.
     pub fn read_unsealed(block: &[u8]) -> SegmentHeader {
         let mut b = &block[8..BLOCK_BYTES];
         SegmentHeader {
@@ -156,10 +157,10 @@ impl SegmentHeader {
     }
 }
 
-/// A summary of the entries in a batch, from which repair identifies the contents of a damaged batch.
+/// A summary of the entries in a batch. Repair uses it to identify the contents of a damaged batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BatchEntries {
-    /// First and last entry index; 0 and 0 when the batch has none.
+    /// The indexes of the first and last entry. Both are 0 if the batch has no entries.
     pub first_index: Index,
     pub last_index: Index,
     pub last_term: Term,
@@ -191,7 +192,7 @@ impl BatchEntries {
     }
 }
 
-/// Header of one batch: one write and one flush.
+/// The header of a batch, which is the set of records made durable by one write and one flush.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BatchHeader {
     pub segment_id: u64,
@@ -213,7 +214,7 @@ pub struct BatchHeader {
 }
 
 impl BatchHeader {
-    /// Writes the header to the front of `block` and returns its CRC, which the next batch carries as its chain.
+    /// Writes the header to the front of `block` and returns its CRC, which the next batch stores in its `chain` field.
     pub fn encode_into(&self, block: &mut [u8], segment: &SegmentHeader) -> u32 {
         let block = &mut block[..HEADER_BYTES];
         let mut f = FieldWriter { bytes: block, at: 0 };
@@ -312,15 +313,15 @@ pub enum StoredRecord {
     HardState(HardState),
     Append(Vec<Entry>),
     TruncateTo(Index),
-    /// A snapshot mark. `keeps` is true if the log contained the mark's (index, term) when it was written, so that later entries are
-    /// kept.
+    /// A snapshot mark. `keeps` is true if the log contained the mark's (index, term) when the mark was written, in which case later
+    /// entries are kept.
     Mark {
         meta: SnapshotMeta,
         keeps: bool,
     },
 }
 
-/// Appends one record: kind, length, payload.
+/// Appends one record to `buf` as its kind, length and payload.
 pub fn encode_record(record: &Record, keeps: bool, buf: &mut BytesMut) -> u32 {
     let start = buf.len();
     buf.extend_from_slice(&[0; 5]);
@@ -386,7 +387,7 @@ fn decode_record(kind: u8, payload: &mut Bytes) -> Result<StoredRecord, String> 
         KIND_HARD_STATE => Ok(StoredRecord::HardState(decode_hard_state(payload).map_err(bad)?)),
         KIND_APPEND => {
             let count = take(payload, 4, "entry count")?.get_u32_le() as usize;
-            // An entry takes at least 8 bytes, so a count cannot make us reserve more than the body's own size.
+            // Each entry takes at least 8 bytes. Capping the capacity keeps a corrupt count from causing a huge allocation.
             let mut entries = Vec::with_capacity(count.min(payload.len() / 8));
             for _ in 0..count {
                 entries.push(decode_entry_frame(payload)??);
@@ -409,8 +410,8 @@ fn decode_record(kind: u8, payload: &mut Bytes) -> Result<StoredRecord, String> 
     }
 }
 
-/// Consumes one stored entry. The outer error means that its length is invalid. After the inner error, which means that its
-/// contents are invalid, `payload` is at the next entry.
+/// Consumes one stored entry. The outer error means that the entry's length is invalid. The inner error means that its contents are
+/// invalid, and `payload` then points to the next entry.
 pub(crate) fn decode_entry_frame(payload: &mut Bytes) -> Result<Result<Entry, String>, String> {
     let len = take(payload, 4, "entry length")?.get_u32_le() as usize;
     let crc = take(payload, 4, "entry crc")?.get_u32_le();
@@ -438,11 +439,11 @@ pub(crate) fn take(buf: &mut Bytes, len: usize, field: &str) -> Result<Bytes, St
     Ok(buf.split_to(len))
 }
 
-/// One of the two alternating copies of identity, generation, term and vote.
+/// One of the two copies of the member's identity, generation, term and vote in the meta file. The copies are written alternately.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MetaSlot {
     pub identity: DirectoryOwner,
-    /// Incremented and flushed at every open.
+    /// A counter that is incremented and flushed each time the log is opened.
     pub generation: u64,
     /// Random number that identifies the process run that wrote this slot.
     pub boot_nonce: u64,

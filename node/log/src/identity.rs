@@ -1,4 +1,4 @@
-//! The start history of a data directory, which distinguishes it from a copy.
+//! The history of process starts on a data directory, which distinguishes the directory from a copy of it.
 //!
 //! Each start increments the generation and draws a nonce, and the directory records its earlier starts. Peers compare these
 //! histories; the log only stores them.
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_start_is_forgotten_first() {
+    fn a_full_lineage_evicts_the_oldest_start() {
         let many = (1..=100).fold(Lineage::default(), |before, generation| before.after(boot(generation, 1)));
         assert_eq!(many.boots().count(), LINEAGE_MAX);
         assert_eq!(many.boots().next(), Some(boot(100, 1)));

@@ -1,4 +1,4 @@
-//! The durable log: one writer, one flush in flight.
+//! The write-ahead log. It has a single writer and at most one flush in progress.
 //!
 //! Each `append` writes one batch with one write and one flush. If it returns `Ok`, the batch survives any crash. After an error
 //! that leaves the disk contents unknown, the log stops permanently and does not retry. This module must not read the clock,
@@ -29,17 +29,18 @@ pub use preallocation::VolumeSpace;
 
 /// Name of the file with the two meta slots. It is created last, so a directory without it has no acknowledged write.
 pub const META_NAME: &str = "meta";
-/// Files under this suffix are unfinished and removed at open.
+/// Files with this suffix are incomplete and are removed when the log is opened.
 pub(crate) const UNFINISHED_SUFFIX: &str = ".new";
 pub(crate) const SPARE_NAME: &str = "spare.new";
-/// A zero-filled segment for use when the volume is full. It lets the log store votes, truncations, marks and entries from the
-/// leader while client writes are rejected.
+/// The name of a zero-filled segment that is reserved for a full volume. It lets the log store votes, truncations, snapshot marks and
+/// entries from the leader while client writes are rejected.
 pub(crate) const RESERVE_NAME: &str = "reserve";
 /// Default segment length. Preallocating a segment with zeros halves the flush latency.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
-/// The maximum number of obsolete segments that wait for [`Log::do_background_work`]. Beyond it, `append` removes a segment itself.
+/// The maximum number of obsolete segments that wait for [`Log::do_background_work`]. Beyond this limit, `append` removes a segment
+/// itself.
 const REMOVALS_WAITING_MAX: usize = 4;
-/// A batch header stores the body length in 32 bits. The Raft core's batch limits are far lower.
+/// Maximum length of a batch body, which the header stores in 32 bits. The Raft core's batch limits are far lower.
 const BODY_BYTES_MAX: usize = 1 << 30;
 /// The write buffer is freed if it grows beyond this size, so that one large batch does not hold memory forever.
 const BUFFER_KEPT_BYTES: usize = 4 << 20;
@@ -56,7 +57,7 @@ pub(crate) fn segment_id_of(name: &str) -> Option<u64> {
 /// The segment size and the nonce of this process run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// Length of a segment. A batch that is larger gets a segment of its own length.
+    /// The length of a segment. A batch that exceeds it is written to a dedicated, larger segment.
     pub segment_bytes: u64,
     /// A random number that the caller generates at each start.
     pub boot_nonce: u64,
@@ -95,7 +96,7 @@ pub(crate) struct Tail {
     pub(crate) held: BatchEntries,
 }
 
-/// A durable log on a disk.
+/// A write-ahead log that is stored on a [`Disk`].
 ///
 /// # Invariants
 /// - The active segment is durable before `tail.offset_bytes`. After that offset it is zero, except for a partial write of a
@@ -110,9 +111,9 @@ pub struct Log<D> {
     before: Lineage,
     meta_file: FileId,
     meta_write_no: u64,
-    /// The durable sequence recorded in each slot.
+    /// The last durable batch sequence number, as recorded in each meta slot.
     meta_durable: [u64; 2],
-    /// Slot that is written next.
+    /// The index of the meta slot to write next.
     meta_slot: usize,
     hard: HardState,
     mark: SnapshotMeta,
@@ -148,7 +149,8 @@ impl<D: Disk> Log<D> {
     /// Creates a log that starts at `bootstrap`.
     ///
     /// # Errors
-    /// `Exists` if the directory already has a log. Files from an incomplete creation hold no acknowledged write and are removed.
+    /// Returns `Exists` if the directory already has a log. Files from an incomplete creation hold no acknowledged write and are
+    /// removed.
     ///
     /// # Durability
     /// On return the log, its identity and its first generation are durable.
@@ -205,8 +207,8 @@ impl<D: Disk> Log<D> {
     /// Files are flushed and then read from the device, so data that exists only in the page cache is never trusted.
     ///
     /// # Errors
-    /// `Missing`, `ForeignIdentity`, `Corrupt`, `LostVote` or `Io`. The member must then not join the cluster. No durable record
-    /// was changed.
+    /// Returns `Missing`, `ForeignIdentity`, `Corrupt`, `LostVote` or `Io`. After such an error the member must not join the cluster.
+    /// No durable record has been changed.
     ///
     /// # Durability
     /// On return, the returned contents, the new generation and the boot nonce are durable.
@@ -254,8 +256,8 @@ impl<D: Disk> Log<D> {
     /// Makes the records durable, in order, as one batch.
     ///
     /// # Errors
-    /// `NoSpace`: the batch was rejected and may be retried. `OutOfOrder`: the caller has a bug. After any other error, part of
-    /// the batch may be on disk and the log has stopped.
+    /// `NoSpace` means that the batch was rejected and may be retried, and `OutOfOrder` that the caller has a bug. After any other
+    /// error, part of the batch may be on disk and the log has stopped.
     ///
     /// # Durability
     /// On `Ok`, every record is durable, and a `HardState` is durable in both the log and the meta file.
@@ -276,7 +278,7 @@ impl<D: Disk> Log<D> {
             rotated?;
         }
         let result = self.write_staged(len_bytes, staged);
-        // Except after `NoSpace`, the disk contents are unknown, so a retry would be unsafe.
+        // After any error other than `NoSpace`, the disk contents are unknown, so stop the log instead of retrying.
         self.stopped = result.as_ref().is_err_and(is_doubtful);
         result
     }
@@ -286,7 +288,7 @@ impl<D: Disk> Log<D> {
     /// `recovered` to the state from which the Raft core must restart. `WriteSeq` still starts at 1.
     ///
     /// # Errors
-    /// `CheckpointBehind`: the log dropped entries that the checkpoint does not hold.
+    /// Returns `CheckpointBehind` if the log has dropped entries that the checkpoint does not contain.
     ///
     /// # Durability
     /// Any snapshot mark that this method appends is durable on return.
@@ -388,8 +390,8 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Overwrites allocated bytes. On a copy-on-write file system this needs free space, so if the volume is full, the spare and
-    /// the reserve are removed to provide it.
+    /// Overwrites allocated bytes. On a copy-on-write file system this needs free space, so if the volume is full, the preallocated
+    /// spare segment and the reserve file are removed to free some.
     fn write_inside(&mut self, file: FileId, offset_bytes: u64, bytes: &[u8]) -> io::Result<()> {
         loop {
             match self.disk.write_at(file, offset_bytes, bytes) {
@@ -443,7 +445,7 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Writes identity, generation, term and vote into the older slot.
+    /// Writes the identity, generation, term and vote into the older meta slot.
     fn write_meta(&mut self) -> Result<(), LogError> {
         let slot = MetaSlot {
             identity: self.identity,
@@ -484,7 +486,7 @@ impl<D: Disk> Log<D> {
     pub fn identity(&self) -> DirectoryOwner {
         self.identity
     }
-    /// The number of times this directory was opened. It may skip values but never decreases.
+    /// Returns a counter that increases each time the directory is opened. It may skip values but never decreases.
     pub fn generation(&self) -> u64 {
         self.generation
     }
@@ -505,7 +507,7 @@ impl<D: Disk> Log<D> {
     pub fn hard_state(&self) -> HardState {
         self.hard
     }
-    /// Returns the disk. A partly preallocated segment stays on it and is removed at the next open.
+    /// Consumes the log and returns its disk. A partly preallocated segment stays on the disk and is removed at the next open.
     pub fn into_disk(self) -> D {
         self.disk
     }
@@ -559,7 +561,7 @@ struct StagedBatch {
     last_write: WriteSeq,
 }
 
-/// A change of the segments' index ranges.
+/// A change to the index ranges of the segments.
 enum SegmentStep {
     Appended(Index),
     Truncated(Index),

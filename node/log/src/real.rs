@@ -1,6 +1,6 @@
-//! A real directory. The only module of this crate that touches the file system.
+//! The `Disk` implementation for a real directory. This is the only module of this crate that accesses the file system.
 //!
-//! It must not retry a failed flush or interpret file contents.
+//! This module must not retry a failed flush or interpret file contents.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -22,7 +22,7 @@ const ZERO_CHUNK_BYTES: usize = 1 << 20;
 pub struct RealDisk {
     dir: PathBuf,
     dir_handle: File,
-    /// Keeps the directory locked. `None` for a handle that takes no lock.
+    /// The open lock file, which keeps the directory locked. `None` for a handle that takes no lock.
     _lock: Option<File>,
     files: BTreeMap<FileId, File>,
     next_file: u32,
@@ -33,7 +33,7 @@ impl RealDisk {
     /// Opens the directory, creating it when absent, and takes its exclusive lock.
     ///
     /// # Errors
-    /// `WouldBlock` when another process holds the directory.
+    /// Returns `WouldBlock` if another process has locked the directory.
     pub fn open_dir(dir: &Path) -> io::Result<RealDisk> {
         std::fs::create_dir_all(dir)?;
         if let Some(parent) = dir.parent().filter(|p| !p.as_os_str().is_empty()) {
@@ -69,10 +69,10 @@ impl RealDisk {
         Ok(RealDisk { is_read_only: true, ..RealDisk::beside(dir)? })
     }
 
-    /// Makes [`RealDisk::open_dir`] fail until this is dropped.
+    /// Locks the directory, so that [`RealDisk::open_dir`] fails until this handle is dropped.
     ///
     /// # Errors
-    /// `WouldBlock` when a process holds the directory.
+    /// Returns `WouldBlock` if another process has locked the directory.
     pub fn exclude_writers(&mut self) -> io::Result<()> {
         let lock = match File::open(self.dir.join(LOCK_NAME)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -172,7 +172,7 @@ impl Disk for RealDisk {
         }
         let handle = self.file(file)?;
         fdatasync(handle)?;
-        // Other systems keep the cached pages. Only tools run there, not members.
+        // Only Linux evicts the cached pages. That suffices, because other systems run only the tools, not members.
         #[cfg(target_os = "linux")]
         rustix::fs::fadvise(handle, 0, None, rustix::fs::Advice::DontNeed)?;
         Ok(())

@@ -22,17 +22,17 @@ pub(crate) struct Found {
     pub(crate) entries: Vec<Entry>,
     pub(crate) segments: Segments,
     pub(crate) tail: Tail,
-    /// The newest slot.
+    /// The most recently written meta slot.
     pub(crate) meta: MetaSlot,
     pub(crate) meta_file: FileId,
-    /// The slot to write next: the unreadable or the older one.
+    /// The index of the meta slot to write next, which is the unreadable slot or else the older slot.
     pub(crate) meta_slot: usize,
     pub(crate) next_generation: u64,
     /// Whether a usable reserve file exists.
     pub(crate) has_reserve: bool,
 }
 
-/// State of the replay.
+/// The state that is accumulated while the log is replayed.
 #[derive(Default)]
 struct Replay {
     hard: HardState,
@@ -43,7 +43,7 @@ struct Replay {
     segments: Segments,
 }
 
-/// The meta slots as read.
+/// The two meta slots as they were read from disk.
 pub(crate) struct Meta {
     pub(crate) file: FileId,
     pub(crate) slots: [Option<MetaSlot>; 2],
@@ -82,7 +82,7 @@ pub(crate) fn recover<D: Disk>(
             disk.close(before.file);
         }
     }
-    let tail = tail.ok_or_else(|| corrupt(META_NAME, 0, "no segment file is left"))?;
+    let tail = tail.ok_or_else(|| corrupt(META_NAME, 0, "no segment file exists"))?;
     let (mark, entries, hard) = conclude(replay.mark, replay.entries, replay.hard, &tail)?;
     let unreadable = meta.slots.iter().position(Option::is_none);
     if tail_was_cut && let Some(slot) = unreadable {
@@ -91,7 +91,7 @@ pub(crate) fn recover<D: Disk>(
     check_vote(&hard, replay.hard_seq, &newest)?;
     remove_leftovers(disk, &names, &ids)?;
     let has_reserve = keep_reserve(disk, options, &names)?;
-    // The unreadable slot may have been one generation ahead of the readable one.
+    // An unreadable meta slot may have been one generation ahead of the readable slot, so skip a generation.
     let step = if unreadable.is_some() { 2 } else { 1 };
     Ok(Found {
         hard,
@@ -133,14 +133,14 @@ pub(crate) fn check_meta(meta: &Meta, expected: Option<&DirectoryOwner>) -> Resu
     let readable = meta.slots.iter().enumerate().filter_map(|(at, slot)| slot.map(|slot| (at, slot)));
     let (at, newest) = readable
         .max_by_key(|(at, slot)| (slot.write_no, *at))
-        .ok_or_else(|| corrupt(META_NAME, 0, "neither slot can be read"))?;
+        .ok_or_else(|| corrupt(META_NAME, 0, "neither meta slot can be read"))?;
     if let Some(expected) = expected
         && newest.identity != *expected
     {
         return Err(LogError::ForeignIdentity { expected: *expected, found: newest.identity });
     }
     if meta.slots.iter().flatten().any(|slot| slot.identity != newest.identity) {
-        return Err(corrupt(META_NAME, 0, "the slots name different members"));
+        return Err(corrupt(META_NAME, 0, "the meta slots identify different members"));
     }
     Ok((at, newest))
 }
@@ -182,7 +182,7 @@ fn remove_leftovers<D: Disk>(disk: &mut D, names: &[String], live: &[u64]) -> Re
     Ok(())
 }
 
-/// One segment being read.
+/// The state of reading one segment.
 struct Walk {
     name: String,
     bytes: Vec<u8>,
@@ -213,7 +213,8 @@ impl Walk {
             && (before.seq + 1 != header.first_seq || before.chain != header.chain)
         {
             let name = segment_name(before.header.segment_id);
-            let what = format!("batch {} is expected, the next segment begins at {}", before.seq + 1, header.first_seq);
+            let what =
+                format!("expected batch {}, but the next segment begins at batch {}", before.seq + 1, header.first_seq);
             return Err(corrupt(&name, before.offset_bytes, what));
         }
         let tail = Tail {
@@ -261,7 +262,8 @@ impl Walk {
     fn end(&self, is_last: bool, newest: &MetaSlot) -> Result<Option<(u64, u64)>, LogError> {
         let at = self.tail.offset_bytes as usize;
         if self.tail.seq < self.tail.header.first_seq {
-            let what = if self.first { "its first batch cannot be read" } else { "its checkpoint cannot be read" };
+            let what =
+                if self.first { "the segment's first batch cannot be read" } else { "its checkpoint cannot be read" };
             return Err(corrupt(&self.name, at as u64, what));
         }
         let expected_seq = self.tail.seq + 1;
@@ -350,7 +352,8 @@ fn conclude(
     Ok((mark, entries, hard))
 }
 
-/// A slot is written only after the corresponding log record is durable, so a slot that is ahead of the log indicates corruption.
+/// A meta slot is written only after the corresponding log record is durable, so a slot whose vote is ahead of the log indicates
+/// corruption.
 fn check_vote(hard: &HardState, hard_seq: u64, newest: &MetaSlot) -> Result<(), LogError> {
     if newest.hard.term > hard.term
         || (newest.hard.term == hard.term && newest.durable_seq >= hard_seq && newest.hard != *hard)

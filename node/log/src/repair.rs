@@ -21,13 +21,13 @@ use crate::segment::{SegmentStart, fill_unnamed, replace_log};
 
 /// Suffix of the copy that is kept of each damaged file.
 pub const ASIDE_SUFFIX: &str = ".damaged";
-/// Maximum number of candidates tried for one batch body.
+/// Maximum number of candidate reconstructions that are tried for one batch body.
 const TRIES_MAX: u32 = 20_000;
 /// Maximum number of records other than appends that are inferred for one batch.
 const INFERRED_MAX: u32 = 2;
 /// A candidate counts as one extra try against `TRIES_MAX` for each multiple of this length.
 const COST_BYTES: usize = 64 << 10;
-/// The maximum range of terms to search when rebuilding a lost vote record that later votes have superseded.
+/// The maximum number of terms to search when rebuilding a lost vote record that later votes have superseded.
 const TERMS_MAX: u64 = 64;
 
 /// An inclusive range of entries that must be fetched from another member.
@@ -50,7 +50,7 @@ pub struct RepairNote {
 pub enum RepairStatus {
     /// No durable data is damaged.
     Intact,
-    /// Pass these entries to [`Repair::offer`], then call [`Repair::look`] again.
+    /// The repair needs entries from another member. Pass them to [`Repair::offer`], then call [`Repair::look`] again.
     NeedsEntries(Vec<MissingEntries>),
     /// [`Repair::write`] can repair every damaged file.
     Repairable(Vec<RepairNote>),
@@ -65,7 +65,7 @@ pub struct Repair {
     offered: BTreeMap<Index, Vec<Entry>>,
     rebuilt: Vec<(String, Vec<u8>)>,
     rewrite: Option<Rewrite>,
-    /// The log is open, so its active segment is skipped.
+    /// Whether the log is open for writing, in which case its active segment is skipped.
     is_in_use: bool,
     identity: Option<DirectoryOwner>,
 }
@@ -106,7 +106,7 @@ impl Repair {
     /// Reads the whole log and rebuilds what it can. Changes nothing on disk.
     ///
     /// # Errors
-    /// `Corrupt` if some damage cannot be repaired, even with entries from other members.
+    /// Returns `Corrupt` if some damage cannot be repaired, even with entries from other members.
     pub fn look<D: Disk>(&mut self, disk: &mut D, expected: Option<&DirectoryOwner>) -> Result<RepairStatus, LogError> {
         let options = self.options;
         self.rebuilt.clear();
@@ -163,7 +163,8 @@ impl Repair {
             Some(_) | None => None,
         };
         for forgotten in &lost {
-            let what = format!("batch {} is no longer needed: the snapshot mark covers all of it", forgotten.seq);
+            let what =
+                format!("batch {} is no longer needed: the snapshot mark covers all of its entries", forgotten.seq);
             rewritten.push(RepairNote { file: forgotten.file.clone(), offset_bytes: forgotten.at as u64, what });
         }
         (self.rebuilt, self.rewrite) = (rebuilt, rewrite);
@@ -173,7 +174,7 @@ impl Repair {
     /// Saves a copy of each damaged file and atomically replaces it with the rebuilt version.
     ///
     /// # Durability
-    /// Durable on return.
+    /// The repaired files are durable when this method returns.
     pub fn write<D: Disk>(&mut self, disk: &mut D) -> Result<(), LogError> {
         if let Some(rewrite) = self.rewrite.take() {
             return rewrite.write(disk, &self.options);
@@ -331,8 +332,8 @@ impl<'a> KnownLog<'a> {
         self.state.next = None;
     }
 
-    /// Whether the batch is obsolete: a later mark covers every entry up to it, and both meta slots have a term and vote that are
-    /// at least as recent.
+    /// Whether the batch is obsolete: a later snapshot mark covers every entry up to the batch, and both meta slots have a term and
+    /// vote that are at least as recent.
     fn is_dead(&self, forgotten: &Forgotten) -> bool {
         let mark = self.state.mark.as_ref().map_or(0, |mark| mark.index);
         self.mark_seq > forgotten.seq
@@ -372,8 +373,8 @@ impl<'a> KnownLog<'a> {
     }
 }
 
-/// A segment that replaces a damaged log. It contains the vote, a mark that discards all earlier entries, and every entry above
-/// the mark.
+/// A segment that replaces a damaged log. It contains the vote, a snapshot mark that discards all earlier entries, and every entry
+/// after the mark.
 #[derive(Debug)]
 struct Rewrite {
     identity: DirectoryOwner,
@@ -386,8 +387,8 @@ struct Rewrite {
 }
 
 impl Rewrite {
-    /// The old segments are authoritative until the new one is renamed into place. After a crash before they are all removed, the
-    /// repair runs again.
+    /// Writes the new segment. The old segments stay in effect until it is renamed into place. After a crash before they are all
+    /// removed, the repair runs again.
     fn write<D: Disk>(self, disk: &mut D, options: &Options) -> Result<(), LogError> {
         for name in &self.damaged {
             let bytes = read_whole(disk, name)?;
@@ -404,7 +405,7 @@ impl Rewrite {
     }
 }
 
-/// The state of the log after a record. `None` means unknown.
+/// The state of the log after a record. A field is `None` if its value is unknown.
 #[derive(Clone, Debug, Default)]
 struct RecordedState {
     next: Option<Index>,
@@ -430,7 +431,7 @@ impl RecordedState {
     }
 }
 
-/// Where a segment ends.
+/// The position at which a segment's batches end.
 struct End {
     seq: u64,
     chain: u32,
@@ -515,8 +516,8 @@ struct Lost {
 enum LostKind {
     /// The header is intact and gives the length and CRC of the body.
     Body { header: BatchHeader, crc: u32 },
-    /// The header is damaged. The next header gives its CRC and entries. `end` is the next batch's offset, if it is in this
-    /// segment.
+    /// The header is damaged, but the next batch's header records its CRC and entries. `end` is the next batch's offset, if that batch
+    /// is in this segment.
     Header { end: Option<usize>, crc: u32, held: BatchEntries, term_max: Term },
 }
 
@@ -538,7 +539,7 @@ impl MendingWalk<'_, '_> {
             self.note(0, "the segment header".to_owned());
         }
         if before.is_some_and(|end| (end.seq + 1, end.chain) != (header.first_seq, header.chain)) {
-            return Err(self.bad(0, "it does not follow the segment before it"));
+            return Err(self.bad(0, "the segment does not continue the previous segment"));
         }
         let mut end = End {
             seq: header.first_seq - 1,
@@ -754,7 +755,7 @@ impl BodySearch<'_> {
         Some((block, records))
     }
 
-    /// Checks the draft against the original checksum, and stores it as the answer if it matches.
+    /// Checks the candidate body against the original checksum, and stores it as the result if it matches.
     fn accept(&mut self, draft: &BodyDraft) -> bool {
         let header = match &self.lost.kind {
             LostKind::Body { header, .. } => header.clone(),
@@ -802,7 +803,7 @@ impl BodySearch<'_> {
         }
         if let Some((record, bytes)) = self.as_found(at) {
             let is_certain = matches!(&record, StoredRecord::Append(entries) if !entries.is_empty());
-            // Entries have their own checksums, so a readable append is certainly correct. Other records have none.
+            // Entries have their own checksums, so a readable append record is known to be correct. Other records have no checksum.
             if self.with(draft, &record, &bytes) || is_certain {
                 return self.answer.is_some();
             }
@@ -952,8 +953,8 @@ impl BodySearch<'_> {
     }
 }
 
-/// Candidate terms and votes for a lost record. Apart from the previous state, candidates are tried only if both slots are
-/// readable and at least as recent as the batch, so that the rebuilt record cannot determine the current vote.
+/// Returns the candidate terms and votes for a lost record. Apart from the previous state, candidates are tried only if both meta slots
+/// are readable and at least as recent as the batch, so that the rebuilt record cannot determine the current vote.
 fn hards(known: &KnownLog<'_>, seq: u64, (term_min, term_max): (Term, Term)) -> Vec<HardState> {
     let mut hards: Vec<HardState> = known.state.hard.into_iter().collect();
     if !known.has_both_slots || known.newest.durable_seq < seq {

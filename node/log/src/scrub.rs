@@ -22,7 +22,7 @@ pub enum Scrubbed {
     Pass { segments: u64, bytes: u64 },
 }
 
-/// A walk over the finished segments of a log that is in use.
+/// An incremental verification of the finished segments of an open log.
 #[derive(Debug)]
 pub struct Scrub {
     identity: DirectoryOwner,
@@ -54,7 +54,7 @@ impl Scrub {
     /// Verifies the next header or the next part of a batch.
     ///
     /// # Errors
-    /// `Corrupt` if the current segment is damaged. The next step continues with the following segment.
+    /// Returns `Corrupt` if the current segment is damaged. The next step continues with the following segment.
     pub fn step<D: Disk>(&mut self, disk: &mut D) -> Result<Scrubbed, LogError> {
         let Some(mut place) = self.at.take() else { return self.begin(disk) };
         let name = segment_name(place.id);
@@ -120,7 +120,7 @@ impl Scrub {
 }
 
 impl ScrubPosition {
-    /// Reads one header or one piece of a body; `None` at the end of the batches.
+    /// Reads one header or part of a body, and returns the number of bytes read. Returns `None` after the last batch.
     fn read_on<D: Disk>(&mut self, disk: &mut D, name: &str) -> Result<Option<u64>, LogError> {
         let Some((header, crc, done_bytes, body_crc)) = self.body.take() else {
             if self.offset_bytes + HEADER_BYTES as u64 > self.len_bytes {

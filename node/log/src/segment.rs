@@ -15,7 +15,7 @@ use crate::log::{META_NAME, Options, RESERVE_NAME, SPARE_NAME, Spare, Tail, UNFI
 
 const META_NEW_NAME: &str = "meta.new";
 
-/// The position of a new segment in the batch chain.
+/// The position at which a new segment continues the chain of batches.
 #[derive(Debug)]
 pub(crate) struct SegmentStart {
     pub(crate) segment_id: u64,
@@ -24,8 +24,8 @@ pub(crate) struct SegmentStart {
     pub(crate) held: BatchEntries,
 }
 
-/// Creates a segment whose first batch repeats the term, vote and mark, so that older segments can be removed.
-#[allow(clippy::too_many_arguments, reason = "creation and rotation hold these values separately")]
+/// Creates a segment whose first batch repeats the term, vote and snapshot mark, so that older segments can be removed.
+#[allow(clippy::too_many_arguments, reason = "callers keep these values in separate variables")]
 pub(crate) fn start_segment<D: Disk>(
     disk: &mut D,
     options: &Options,
@@ -71,7 +71,7 @@ pub(crate) fn start_segment<D: Disk>(
         if !is_shortage(&source) {
             return Err(failed("renaming", &name)(source));
         }
-        // A rename can need space in the directory.
+        // Even a rename can fail on a full volume, because it may need space in the directory.
         disk.close(tail.file);
         disk.remove(&unfinished).map_err(failed("removing", &unfinished))?;
         return Err(LogError::NoSpace { file: name, wanted_bytes: BLOCK_BYTES as u64, source });
@@ -86,8 +86,8 @@ pub(crate) fn start_segment<D: Disk>(
 /// Maximum bytes of entries per batch in a rewritten log.
 const REWRITE_BATCH_BYTES: usize = 16 << 20;
 
-/// Writes a segment that supersedes all earlier ones. It contains the term and vote, a mark that discards earlier entries, and
-/// the entries above the mark. Durable on return.
+/// Writes a segment that supersedes all earlier segments. It contains the term and vote, a snapshot mark that discards earlier entries,
+/// and the entries after the mark. The segment is durable on return.
 pub(crate) fn replace_log<D: Disk>(
     disk: &mut D,
     options: &Options,

@@ -1,18 +1,18 @@
 //! Decides when queued writes are proposed or forwarded: immediately, or together with writes that are about to arrive.
 //!
-//! A batch costs one flush, one message per peer and one round of responses, whatever its size. Clients usually send
-//! their next write soon after a response, so waiting for most of them saves many batches. Their number is estimated
-//! from the recent peak of outstanding writes, the *concurrency*.
+//! A batch costs one flush, one message per peer and one round of responses, whatever its size. Clients usually send their next write
+//! soon after a response, so waiting for most of those writes saves many batches. Their number is estimated from the recent peak of
+//! outstanding writes, called the *concurrency*.
 //!
-//! Below [`CONCURRENCY_MIN`] nothing waits. That covers a single client, two clients that respond to each other through
-//! a watch, and a lock that passes from one holder to the next. If a wait times out, the estimate drops to the writes
-//! that are outstanding.
+//! Below [`CONCURRENCY_MIN`], writes are never delayed. That covers a single client, two clients that respond to each other through a
+//! watch, and a lock that passes from one holder to the next. If a wait times out, the estimate drops to the number of outstanding
+//! writes.
 
 use quorate_raft::types::Time;
 
 /// Below this concurrency, writes are sent immediately.
 const CONCURRENCY_MIN: f64 = 4.0;
-/// A batch is complete when it has this fraction of the concurrency.
+/// A batch is complete when its size reaches this fraction of the estimated number of concurrent writes.
 const CONCURRENCY_FRACTION: f64 = 0.7;
 /// The concurrency estimate decays to zero within this time.
 const DECAY_US: f64 = 100_000.0;
@@ -41,7 +41,7 @@ pub struct BatchSizes {
     pub buckets: [u64; BATCH_SIZE_BUCKETS.len()],
 }
 
-/// Upper bounds of the histogram.
+/// The upper bounds of the batch size histogram's buckets.
 pub const BATCH_SIZE_BUCKETS: [u64; 10] = [1, 2, 4, 8, 16, 32, 64, 128, 256, 1024];
 
 impl BatchSizes {
@@ -96,8 +96,8 @@ impl Batches {
         waiting >= self.enough()
     }
 
-    /// How many more writes would complete the batch, and when it is due without them. `None` if the next write would
-    /// send it.
+    /// Returns how many more writes would complete the batch, and when it must be sent without them. `None` if the next write would
+    /// complete it.
     pub(crate) fn lacks(&self, now: Time, waiting: usize) -> Option<(usize, Time)> {
         let (lacking, due) = (self.enough().saturating_sub(waiting), self.last.after(self.limits.delay_max_us));
         (lacking > 1 && now < due).then_some((lacking, due))
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limits_bound_size_and_delay_and_a_size_of_one_is_no_waiting() {
+    fn batch_limits_bound_the_size_and_the_delay() {
         let mut batches = Batches::new(BatchLimits { requests_max: 100, delay_max_us: 10_000 });
         (1..=1_000).for_each(|waiting| batches.add(Time(0), waiting));
         batches.send(Time(0), 1_000, 1_000);
@@ -259,7 +259,7 @@ mod tests {
         assert_eq!(batches.due(1), Time(10_000));
         assert_eq!(batches.due(100), Time(0));
         assert_eq!(batches.lacks(Time(10), 1), Some((99, Time(10_000))));
-        assert_eq!(batches.lacks(Time(10), 99), None, "the next one completes it");
+        assert_eq!(batches.lacks(Time(10), 99), None, "the next write completes the batch");
         assert_eq!(batches.lacks(Time(10_000), 1), None, "the delay has passed");
         let mut alone = Batches::new(BatchLimits { requests_max: 1, delay_max_us: 10_000 });
         (1..=1_000).for_each(|waiting| alone.add(Time(0), waiting));

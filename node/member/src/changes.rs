@@ -25,7 +25,7 @@ impl Member {
         }
     }
 
-    /// `from` is the forwarding member and its token for the change.
+    /// Handles a membership change that another member forwarded. `from` is that member and its token for the change.
     pub(crate) fn on_forwarded_change(
         &mut self,
         now: Time,

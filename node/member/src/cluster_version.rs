@@ -1,9 +1,8 @@
 //! Raises the cluster version to the highest version that all members support.
 //!
-//! Each member announces its version when it connects. The announcement is valid only while that connection is open, so
-//! a member that returns as an older build is noticed. The leader proposes the lowest version once it knows those of
-//! all members, including ones that have not joined yet. [`quorate_state::ClusterVersion`] describes what the version
-//! gates.
+//! Each member announces its version when it connects. The announcement is valid only while that connection is open, so a member that
+//! restarts with an older build is detected. The leader proposes the lowest version once it knows the versions of all members,
+//! including members that have not joined yet. [`quorate_state::ClusterVersion`] describes what the version gates.
 //!
 //! A new cluster does not wait for an initial member that has never started: see [`PeerVersions::for_new_cluster`].
 
@@ -23,7 +22,8 @@ pub const INITIAL_MEMBERS_WAIT_US: u64 = 1_000_000;
 /// The versions that connected members have announced.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PeerVersions {
-    /// By member and connection number. A member can briefly have several connections, which can close in any order.
+    /// Announced versions, keyed by member and connection number. A member can briefly have several connections, which can close in any
+    /// order.
     versions: BTreeMap<(MemberId, u64), ClusterVersion>,
     connections: u64,
 }
@@ -43,7 +43,7 @@ impl PeerVersions {
         self.versions.remove(&(member, connection));
     }
 
-    /// The lowest version among this member's open connections.
+    /// Returns the lowest version that `member` has announced on its open connections.
     pub fn of(&self, member: MemberId) -> Option<ClusterVersion> {
         self.versions.range((member, 0)..=(member, u64::MAX)).map(|(_, version)| *version).min()
     }
@@ -106,7 +106,7 @@ mod tests {
         let third = versions.connected(MemberId(3), OLD);
         assert_eq!(versions.lowest(OWN, &ALL), Some(OLD));
         versions.disconnected(third);
-        assert_eq!(versions.lowest(OWN, &ALL), None, "it may return with any version");
+        assert_eq!(versions.lowest(OWN, &ALL), None, "a disconnected member may return with any version");
     }
 
     #[test]
@@ -114,7 +114,7 @@ mod tests {
         let members = ALL.map(|id| (id, Default::default())).into();
         let config = Membership { voters: ALL.into(), members, ..Membership::default() };
         let mut versions = PeerVersions::default();
-        assert_eq!(versions.for_new_cluster(OWN, &config), None, "a minority does not choose");
+        assert_eq!(versions.for_new_cluster(OWN, &config), None, "a minority cannot choose the version");
         versions.connected(ALL[1], ClusterVersion::SUPPORTED);
         assert_eq!(versions.for_new_cluster(OWN, &config), Some(FIRST_RELEASE));
         versions.connected(ALL[2], ClusterVersion::SUPPORTED);
@@ -127,7 +127,11 @@ mod tests {
         for ends_first in [0, 1] {
             let mut versions = PeerVersions::default();
             let both = [ClusterVersion::SUPPORTED, OLD].map(|version| versions.connected(MemberId(2), version));
-            assert_eq!(versions.of(MemberId(2)), Some(OLD), "the lowest counts while both live");
+            assert_eq!(
+                versions.of(MemberId(2)),
+                Some(OLD),
+                "the lowest version applies while both connections are open"
+            );
             versions.disconnected(both[ends_first]);
             assert_eq!(versions.of(MemberId(2)), Some([OLD, ClusterVersion::SUPPORTED][ends_first]));
             versions.disconnected(both[1 - ends_first]);

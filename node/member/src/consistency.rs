@@ -12,17 +12,17 @@ use quorate_state::{Caller, View};
 /// The consistency level of a read. Each variant states which writes the read must reflect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Consistency {
-    /// Every write that was acknowledged before the read began.
+    /// The read reflects every write that was acknowledged before it began.
     Linearizable,
     /// Like `Linearizable`, provided that the clocks of a majority run at nearly the same rate.
     Lease,
-    /// Everything that this client has seen.
+    /// The read reflects everything that this client has seen.
     Sequential,
-    /// Everything that the source of the session token has seen.
+    /// The read reflects everything that was seen by the client that supplied the session token.
     Causal,
-    /// Every write that was acknowledged this long before the read began.
+    /// The read reflects every write that was acknowledged at least `age_us` before it began.
     Bounded { age_us: u64 },
-    /// Whatever the member has applied.
+    /// The read reflects whatever the member has applied, which may be stale.
     Eventual,
 }
 
@@ -32,7 +32,7 @@ pub struct ReadWish {
     pub consistency: Option<Consistency>,
     /// etcd's flag for a read from the member's local state.
     pub is_serializable: bool,
-    /// The index in the session token.
+    /// The log index in the client's session token, if it sent a token.
     pub seen: Option<Index>,
 }
 
@@ -54,11 +54,11 @@ impl Default for ReadDefaults {
 /// The writes that a member must have applied before it serves a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadLevel {
-    /// Every write that was acknowledged before the read began.
+    /// The member must have applied every write that was acknowledged before the read began.
     Latest(ReadMode),
-    /// Every write that was acknowledged `age_us` before the read began, and the entry at `from`.
+    /// The member must have applied every write that was acknowledged `age_us` before the read began, and the entry at index `from`.
     Within { age_us: u64, from: Index },
-    /// The entry at `from`. With 0, any state suffices.
+    /// The member must have applied the entry at index `from`. If `from` is 0, any state suffices.
     From { from: Index },
 }
 
@@ -66,7 +66,8 @@ impl ReadLevel {
     pub const LINEARIZABLE: ReadLevel = ReadLevel::Latest(ReadMode::Index);
 
     /// # Errors
-    /// The level refers to acknowledged writes, and only the primary knows which writes those are.
+    /// Fails on a cluster that is not the primary if this level refers to acknowledged writes, because only the primary knows those
+    /// writes.
     pub fn check_role(self, site: &ClusterSite) -> Result<(), ReplicaRefusal> {
         match self {
             ReadLevel::Latest(_) | ReadLevel::Within { .. } => site.require_primary(),
@@ -106,8 +107,8 @@ impl ReadWish {
         self.is_serializable || !matches!(level, ReadLevel::Latest(_))
     }
 
-    /// A read that specifies no level is linearizable under all settings. The lock recipes of etcd's clients make such reads, and on a
-    /// lagging member two clients could both find that they hold the lock.
+    /// Determines the level of the read. A read that specifies no level is linearizable under all settings, because the lock recipes of
+    /// etcd's clients make such reads, and on a lagging member two clients could both conclude that they hold the lock.
     pub fn level(&self, defaults: ReadDefaults) -> ReadLevel {
         let unsaid = if self.is_serializable { defaults.serializable } else { Consistency::Linearizable };
         let latest = ReadLevel::Latest(ReadMode::Index);
@@ -130,7 +131,7 @@ mod tests {
     const LATEST: ReadLevel = ReadLevel::Latest(ReadMode::Index);
 
     #[test]
-    fn a_weak_default_reaches_only_reads_that_ask_for_serializable() {
+    fn a_weak_default_level_applies_only_to_serializable_reads() {
         let defaults = ReadDefaults { serializable: Consistency::Eventual, follower_reads: true };
         let of = |wish: ReadWish| wish.level(defaults);
         assert_eq!(of(ReadWish::default()), LATEST);
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_read_asks_for_goes_before_the_default() {
+    fn an_explicit_read_level_overrides_the_default() {
         let level = |consistency, seen, follower_reads| {
             let wish = ReadWish { consistency: Some(consistency), is_serializable: true, seen };
             wish.level(ReadDefaults { follower_reads, ..ReadDefaults::default() })

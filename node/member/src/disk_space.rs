@@ -16,9 +16,9 @@ use crate::member::Member;
 use crate::proposal::decode_proposal;
 use crate::quota::StorageQuota;
 
-/// A report expires after ten reporting intervals.
+/// A member's disk space report expires after ten reporting intervals.
 pub const DISK_SPACE_REPORT_VALID_US: u64 = 10 * DISK_SPACE_REPORT_EVERY_US;
-/// How often each member reports.
+/// The interval at which each member reports its disk space.
 pub const DISK_SPACE_REPORT_EVERY_US: u64 = 1_000_000;
 
 /// The time of each member's last report, and whether it was low on space.
@@ -66,7 +66,7 @@ pub struct OwnSpace {
 }
 
 impl Default for OwnSpace {
-    /// Unlimited space.
+    /// Returns measurements that indicate unlimited space.
     fn default() -> OwnSpace {
         OwnSpace { is_disk_low: false, is_memory_low: false, quota_bytes: u64::MAX }
     }
@@ -75,11 +75,11 @@ impl Default for OwnSpace {
 /// The current limits on growth, for the status and alarms.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct GrowthLimits {
-    /// This member is the leader, and too many disks are nearly full.
+    /// Whether this member is the leader and too many members' disks are nearly full.
     pub is_disk_short: bool,
-    /// This member refuses writes that add data, based on its own information.
+    /// Whether this member rejects writes that add data, based on its own information.
     pub is_full: bool,
-    /// The leader has reported that it refuses writes that add data.
+    /// Whether the leader has reported that it rejects writes that add data.
     pub is_leader_full: bool,
 }
 
@@ -124,7 +124,7 @@ impl Space {
 }
 
 impl Member {
-    /// Whether a command may be proposed or forwarded. This runs before it gets an index, so a refused command never
+    /// Whether a command may be proposed or forwarded. The check runs before the command gets a log index, so a rejected command never
     /// takes effect. On the leader, an admitted command is charged to the quota.
     pub(crate) fn has_capacity_for(&mut self, token: Token, payload: &Bytes) -> bool {
         let Some(growth) = growth(&self.state, payload) else { return true };
@@ -151,8 +151,8 @@ impl Member {
             })
             .collect();
         self.space.quota.inherit(coming);
-        // The existing reports came from former leaders and describe the whole cluster. Followers report to a new
-        // leader immediately.
+        // Discard the existing reports, which came from former leaders and describe the whole cluster. Followers report to a new leader
+        // immediately.
         self.space.full = DiskSpaceReports::default();
         self.report_space(now, out);
     }
@@ -185,13 +185,13 @@ impl Member {
         }
     }
 
-    /// A follower reports its space to the leader. The leader reports whether it refuses growth, so that every member
-    /// can show that.
+    /// A follower reports its free space to the leader. The leader reports whether it rejects writes that add data, so that every
+    /// member can show that status.
     pub(crate) fn report_space(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         self.space.report_due = now.after(DISK_SPACE_REPORT_EVERY_US);
         let (own, is_low) = (self.node().id(), self.space.is_low());
         self.space.low.note(now, own, is_low);
-        // `quota` tracks this member's own state. This call only expires the reports of others.
+        // This member's own state is tracked by `quota`. This call only expires the reports of other members.
         self.space.full.note(now, own, false);
         self.space.quota.see(self.overview.applied_index(), self.overview.size_bytes());
         self.update_limits(out);
@@ -208,8 +208,8 @@ impl Member {
         }
     }
 
-    /// Low disk space stops growth if it affects the leader or too many voters. A reached quota stops growth whichever
-    /// member it is on, because that member's state would otherwise grow without bound.
+    /// Low disk space blocks writes that add data if it affects the leader or too many voters. A full quota on any member blocks them
+    /// too, because that member's state would otherwise grow without bound.
     fn update_limits(&mut self, out: &mut Vec<MemberEffect>) {
         let (own, is_leader) = (self.node().id(), self.node().is_leader());
         let is_disk_short = is_leader && self.space.low.must_refuse_growth(own, &self.config);
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn growth_stops_if_the_leader_or_a_majority_lacks_space() {
+    fn writes_that_add_data_are_rejected_if_the_leader_or_a_majority_lacks_space() {
         let ids = |numbers: &[u64]| numbers.iter().map(|id| MemberId(*id)).collect();
         let config = Membership { voters: ids(&[1, 2, 3]), ..Membership::default() };
         assert!(!reported(&[]).must_refuse_growth(MemberId(1), &config));
@@ -254,12 +254,15 @@ mod tests {
         assert!(reported(&[2, 3]).must_refuse_growth(MemberId(1), &config));
         assert!(reported(&[1]).must_refuse_growth(MemberId(1), &config));
         let joint = Membership { voters_outgoing: ids(&[4, 5, 6]), ..config };
-        assert!(reported(&[4, 5]).must_refuse_growth(MemberId(1), &joint), "both halves must have room");
+        assert!(
+            reported(&[4, 5]).must_refuse_growth(MemberId(1), &joint),
+            "a joint configuration needs space in both voter sets"
+        );
         assert!(!reported(&[3, 4]).must_refuse_growth(MemberId(1), &joint));
     }
 
     #[test]
-    fn an_old_report_is_forgotten() {
+    fn an_old_disk_space_report_expires() {
         let config = Membership { voters: (1..=3).map(MemberId).collect(), ..Membership::default() };
         let mut reports = reported(&[2, 3]);
         reports.note(Time(DISK_SPACE_REPORT_VALID_US - 1), MemberId(1), false);

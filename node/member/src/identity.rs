@@ -3,8 +3,9 @@
 //! Each start of a data directory increments its generation and draws a nonce, and the directory remembers its earlier starts.
 //! Peers durably record the newest start that they know of before they accept messages, and they share these records.
 //!
-//! A generation below the recorded one means an old copy. A different nonce at the recorded generation means a second copy, or a
-//! member that lost its disk and restarted under its old ID. Neither may vote, because it may have lost votes and acknowledgements.
+//! A generation below the recorded generation indicates an old copy of the directory. A different nonce at the recorded generation
+//! indicates a second copy, or a member that lost its disk and restarted under its old ID. Such a member must not vote, because it may
+//! have lost votes and acknowledgements.
 
 use quorate_log::{Boot, LINEAGE_MAX, Lineage};
 
@@ -32,13 +33,13 @@ pub fn is_beyond_lineage(seen: Boot, before: &Lineage) -> bool {
 /// Checks a member's current start (`told`) and its earlier starts (`before`) against the newest start on record (`seen`).
 ///
 /// # Errors
-/// If the directory is a copy. A copy passes if it was taken after `seen`, or if `before` lacks that generation.
+/// Fails if the directory is a copy. A copy is not detected if it was made after `seen`, or if `before` lacks that generation.
 pub fn check_identity(seen: Option<Boot>, told: Boot, before: &Lineage) -> Result<(), IdentityError> {
     let Some(seen) = seen else { return Ok(()) };
     if seen.generation > told.generation {
         return Err(IdentityError::StaleCopy { told: told.generation, seen: seen.generation });
     }
-    // A missing generation proves nothing, because a start whose metadata slot was damaged is not in the lineage.
+    // A missing generation is not evidence of a copy, because a start whose meta slot was damaged is not in the lineage.
     let then = if seen.generation == told.generation { Some(told) } else { before.at(seen.generation) };
     match then {
         Some(then) if then.nonce != seen.nonce => Err(IdentityError::Duplicate { generation: seen.generation }),
@@ -55,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_detected_after_many_starts() {
+    fn a_copied_data_directory_is_detected_after_many_starts() {
         let original = Lineage::of([boot(2, 20), boot(1, 10)]);
         let seen = Some(boot(3, 30));
         assert_eq!(check_identity(seen, boot(3, 30), &original), Ok(()));
@@ -70,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_record_does_not_reject_a_member() {
+    fn a_member_is_accepted_if_a_start_record_is_missing() {
         assert_eq!(check_identity(None, boot(9, 1), &Lineage::default()), Ok(()));
         let with_a_gap = Lineage::of([boot(2, 20), boot(1, 10)]);
         assert_eq!(check_identity(Some(boot(3, 30)), boot(5, 50), &with_a_gap), Ok(()), "the slot of 3 was damaged");

@@ -31,7 +31,7 @@ pub enum MemberInput {
 
     // A write from one of this member's clients. Client tokens are below [`crate::OWN_TOKENS`], increase, and are not reused after a
     // restart.
-    /// `payload` comes from [`crate::encode_proposal`].
+    /// `payload` is the command as encoded by [`crate::encode_proposal`].
     Write {
         token: Token,
         payload: Bytes,
@@ -50,15 +50,15 @@ pub enum MemberInput {
         token: Token,
         to: MemberId,
     },
-    /// Waits for up to `within_us` until the entry at `index`, which is applied here, is replicated as demanded.
+    /// Waits up to `within_us` for the locally applied entry at `index` to meet its replication requirement.
     AwaitReplicas {
         token: Token,
         index: Index,
         demand: Arc<ReplicationDemand>,
         within_us: u64,
     },
-    /// Waits for up to `within_us` until a pending write is executed or dropped. This input comes before the write
-    /// `kept`, which contains `token`. If that write fails, `token` gets no separate response.
+    /// Waits up to `within_us` for a pending write to be executed or discarded. This input precedes the write `kept`, whose command
+    /// contains `token`. If that write fails, `token` gets no separate response.
     AwaitDecision {
         token: Token,
         kept: Token,
@@ -78,11 +78,11 @@ pub enum MemberInput {
         from: MemberId,
         message: PeerMessage,
     },
-    /// The connection for appends to or from this member broke.
+    /// The connection that carries appends to or from the given peer was lost.
     PeerGone {
         peer: MemberId,
     },
-    /// An append was dropped instead of being sent.
+    /// An append message to a peer was dropped instead of being sent.
     Dropped {
         to: MemberId,
     },
@@ -112,7 +112,7 @@ pub enum MemberInput {
         term: Term,
         meta: SnapshotMeta,
     },
-    /// The snapshot of [`MemberEffect::Install`] has replaced the state.
+    /// The snapshot requested by [`MemberEffect::Install`] has been installed.
     Installed {
         overview: Arc<Overview>,
     },
@@ -154,12 +154,12 @@ pub enum MemberEffect {
     Install {
         meta: SnapshotMeta,
     },
-    /// Any state that has applied this index can serve the read.
+    /// The read can be served from any state that has applied this index.
     ReadAt {
         token: Token,
         index: Index,
     },
-    /// The change is committed as this configuration.
+    /// The membership change was committed and produced this configuration.
     Changed {
         token: Token,
         at: ConfigId,
@@ -178,10 +178,10 @@ pub enum MemberEffect {
         error: CallError,
     },
 
-    /// The limits on growth have changed.
+    /// The restrictions on writes that add data have changed.
     Limits(GrowthLimits),
     Event(RaftEvent),
-    /// Tell clients to move to other members.
+    /// Asks clients to reconnect to other members.
     SendClientsAway,
     /// The shutdown is complete, and the process can exit.
     End,
@@ -216,8 +216,8 @@ pub enum PeerMessage {
         number: u64,
         answer: ChangeAnswer,
     },
-    /// Asks the leader to report when this entry is replicated as demanded, or after `within_us`. The request is
-    /// repeated until it is answered.
+    /// Asks the leader to report when this entry meets its replication requirement, or after `within_us`. The request is repeated until
+    /// it is answered.
     ReplicasAsked {
         number: u64,
         index: Index,
@@ -228,14 +228,15 @@ pub enum PeerMessage {
         number: u64,
         report: ReplicationReport,
     },
-    /// Asks a member to report its applied index until that reaches `upto`.
+    /// Asks a member to keep reporting its applied index until that index reaches `upto`.
     AppliedAsked {
         upto: Index,
     },
     ApplyReported {
         index: Index,
     },
-    /// The leader's [`quorate_raft::Node::sealed_indexes`]. Sent from cluster version 0.4.
+    /// How much of the committed log each member has stored, from the leader's [`quorate_raft::Node::sealed_indexes`]. Sent only in
+    /// cluster version 0.4 and later.
     SealedIndexes(Vec<(MemberId, Index)>),
 }
 
@@ -260,8 +261,7 @@ impl ForwardRefusal {
         }
     }
 
-    /// Converts this to a reason that the peer's version understands. Builds before 0.1 knew only `NotLeading` and
-    /// `NoSpace`.
+    /// Converts this refusal to a reason that the peer's version understands. Builds before 0.1 knew only `NotLeading` and `NoSpace`.
     #[must_use]
     pub fn for_version(self, version: Option<ClusterVersion>) -> ForwardRefusal {
         let is_known = version.is_some_and(|version| version >= ClusterVersion::new(0, 1));
@@ -287,7 +287,7 @@ pub enum CallError {
     /// The cluster is a replica or is fenced.
     #[error("{}", .0.message())]
     NotPrimary(quorate_state::replica::ReplicaRefusal),
-    #[error("the outcome is unknown: leadership changed before it was settled")]
+    #[error("the outcome is unknown: leadership changed before the request completed")]
     Unknown,
     #[error("no answer within the time limit; the outcome is unknown")]
     Timeout,
@@ -311,7 +311,7 @@ pub enum CallError {
 }
 
 impl CallError {
-    /// Whether the request has certainly not been executed, and never will be.
+    /// Whether this error guarantees that the request was not executed and never will be.
     pub fn is_certain(&self) -> bool {
         !matches!(self, CallError::Unknown | CallError::Timeout)
     }

@@ -34,7 +34,8 @@ const SECOND_US: u64 = 1_000_000;
 const STEP_US_MAX: u64 = SECOND_US;
 /// An expiry that has not taken effect after this time is assumed lost and is issued again.
 const LOST_AFTER_US: u64 = 10 * SECOND_US;
-/// The remaining time of a lease with a shorter TTL is logged only after a leader change, because clients often renew such leases late.
+/// If a lease's TTL is below this many seconds, its remaining time is logged only after a leader change, because clients often renew
+/// such leases late.
 const NOTED_TTL_MIN: u64 = 5;
 /// The maximum delay before the remaining time of a lease is logged.
 const NOTE_US_MAX: u64 = 300 * SECOND_US;
@@ -47,7 +48,7 @@ struct Countdown {
     /// The expiry time. Like `note_us`, it is measured on the lessor's clock.
     ends_us: u64,
     is_expiring: bool,
-    /// The lease is from an earlier term and has not been renewed in this one.
+    /// Whether the lease was granted in an earlier term and has not been renewed in the current term.
     is_carried_over: bool,
     /// When the remaining time is next written to the log.
     note_us: u64,
@@ -66,7 +67,8 @@ pub struct LeaseTime {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Renewal {
     pub time: LeaseTime,
-    /// If present, it must be applied and passed to [`Lessor::renewed`] before the renewal is acknowledged.
+    /// A command that clears the logged remaining time. If present, it must be applied and passed to [`Lessor::renewed`] before the
+    /// renewal is acknowledged.
     pub command: Option<LeaseRemainders>,
 }
 
@@ -74,11 +76,11 @@ pub struct Renewal {
 /// - Every lease in `leases` has one countdown. Each countdown is in `due` exactly once and in `unnoted` at most once.
 #[derive(Default, Debug)]
 pub struct Lessor {
-    /// The term in which this member leads.
+    /// The term in which this member is the leader.
     term: Term,
-    /// The last term in which this member followed or led, and since when.
+    /// The last term in which this member was a follower or the leader, and when it entered that term.
     followed: Option<(Term, Time)>,
-    /// How long the previous term lasted, as far as this member saw it.
+    /// The duration of the previous term, as observed by this member.
     previous_term_us: u64,
     /// The applied index of the newest state seen, from which `leases` and `catalog` were taken.
     applied: Index,
@@ -89,9 +91,9 @@ pub struct Lessor {
     /// The lease clock, which starts at zero in each term.
     clock_us: u64,
     countdowns: BTreeMap<i64, Countdown>,
-    /// Lease IDs by `ends_us`.
+    /// Lease IDs ordered by expiry time (`ends_us`).
     due: BTreeSet<(u64, i64)>,
-    /// Lease IDs by `note_us`.
+    /// Lease IDs ordered by when their remaining time is next logged (`note_us`).
     unnoted: BTreeSet<(u64, i64)>,
     /// The number of commands issued in this term that record or clear remaining lease times.
     commands: u64,
@@ -111,7 +113,8 @@ impl Lessor {
         }
         self.clock_us += now.since(self.looked).min(STEP_US_MAX);
         self.looked = self.looked.max(now);
-        // Callers can arrive out of order, and a lease that an older state lacks has not been revoked.
+        // Ignore older states. Calls can arrive out of order, and a lease that is missing from an older state must not be treated as
+        // revoked.
         if overview.applied_index() > self.applied {
             let is_first = std::mem::replace(&mut self.applied, overview.applied_index()) == 0;
             self.catalog = overview.catalog().clone();
@@ -126,13 +129,14 @@ impl Lessor {
         true
     }
 
-    /// Whether [`Lessor::look`] has been called in this term. Leases in the first state that it sees count as carried over.
+    /// Whether [`Lessor::look`] has been called in this term. The leases in the first state of a term count as inherited from the
+    /// previous leader.
     pub fn has_started(&self, term: Term) -> bool {
         self.term == term && self.applied > 0
     }
 
     /// How long the leader should wait before it next expires leases and logs their remaining times. The interval is short early in a
-    /// term, so that short terms make progress too.
+    /// term, so that leases still expire if terms are short.
     pub fn check_interval_us(term_age_us: u64) -> u64 {
         (term_age_us / 8).clamp(CHECK_INTERVAL_US.0, CHECK_INTERVAL_US.1)
     }
@@ -144,7 +148,7 @@ impl Lessor {
         }
     }
 
-    /// Drops the countdowns because this member does not lead `term`, unless they belong to a later term. [`Lessor::look`] then
+    /// Drops the countdowns because this member is not the leader of `term`, unless they belong to a later term. [`Lessor::look`] then
     /// rejects callers that still act for an ended term.
     pub fn rest(&mut self, term: Term) {
         if self.term <= term && (!self.leases.is_empty() || self.applied > 0) {
@@ -159,7 +163,8 @@ impl Lessor {
         let ends_us = self.clock_us.saturating_add(left_us);
         let mut wait_us = if remainder.is_some() { between_notes_us(ttl) } else { part_us(ttl, 2) };
         if is_carried_over {
-            // A term may be too short to record every lease. Varying their order keeps the same ones from always being last.
+            // A term may be too short to log the remaining time of every lease. Vary the order by term, so that the same leases are not
+            // always last.
             let shuffle_us = (id.cast_unsigned() ^ self.term).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 54;
             wait_us = wait_us.min((self.previous_term_us / 4).max(self.note_interval_min_us()) - shuffle_us);
         }
@@ -214,7 +219,7 @@ impl Lessor {
         LeaseRemainders { term: self.term, number: self.commands, remainders }
     }
 
-    /// Reports that a renewal's command has been applied. Returns false if the lease has ended anyway.
+    /// Records that a renewal's command has been applied. Returns false if the lease has expired or been revoked in the meantime.
     pub fn renewed(&mut self, command: &LeaseRemainders) -> bool {
         let is_of_term = command.term == self.term;
         command.remainders.iter().all(|renewed| {
@@ -270,7 +275,7 @@ impl Lessor {
             let usual_us = between_notes_us(ttl.unsigned_abs());
             let wait_us = if countdown.is_carried_over { usual_us.min(early_us) } else { usual_us };
             countdown.note_us = self.clock_us.saturating_add(wait_us);
-            // Rounded up, because a lease may expire late but never early.
+            // Round up, because a lease may expire late but never early.
             let left_us = countdown.ends_us.saturating_sub(self.clock_us).max(1);
             let seconds = if records_millis {
                 LeaseRemainder::tag_millis(left_us.div_ceil(1_000))

@@ -1,8 +1,8 @@
 //! A member's decisions outside consensus: request handling, quota, cluster version, leases and shutdown.
 //!
-//! A [`Member`] owns the consensus core (`quorate_raft::Node`) and sits between it and a *shell* that has threads,
-//! disks and sockets. It receives [`MemberInput`]s with the current time and returns [`MemberEffect`]s, so the node's
-//! driver and the simulator run the same code. [`io`] states the contract.
+//! A [`Member`] owns the consensus core (`quorate_raft::Node`) and sits between it and a *shell*, the code that has threads, disks and
+//! sockets. It receives [`MemberInput`]s with the current time and returns [`MemberEffect`]s, so the node's driver and the simulator
+//! run the same code. [`io`] states the contract.
 //!
 //! # The life of a write
 //!

@@ -9,8 +9,8 @@ const SECOND_US: u64 = 1_000_000;
 
 /// The lag thresholds that raise alerts, by severity.
 pub const LAG_LIMITS_US: [(&str, u64); 2] = [("warning", 5 * SECOND_US), ("critical", 60 * SECOND_US)];
-/// The maximum number of samples of the leader's log. Beyond it, the sample whose neighbors are closest relative to its
-/// age is dropped. Every lag is then accurate to a few percent, however long it is.
+/// The maximum number of samples of the leader's last log index. Above this limit, the sample whose neighbors are closest relative to
+/// its age is dropped. Every lag is then accurate to a few percent, however long it is.
 const INSTANTS_MAX: usize = 512;
 /// The minimum time between samples.
 const APART_US: u64 = 100_000;
@@ -18,7 +18,7 @@ const APART_US: u64 = 100_000;
 /// The lag of one replica.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ReplicaLag {
-    /// The age of the oldest entry that the replica lacks, or 0 if it has all.
+    /// The age of the oldest entry that the replica lacks, or 0 if it has every entry.
     pub behind_us: u64,
     /// How often the lag has exceeded each of [`LAG_LIMITS_US`] in this term.
     pub alerts: [u64; LAG_LIMITS_US.len()],
@@ -30,12 +30,12 @@ pub struct ReplicaLags {
     term: Term,
     /// Samples of the last log index and when it was first seen, both ascending.
     ends: VecDeque<(Index, Time)>,
-    /// The peers, while this member is the leader.
+    /// The lag of each peer. Empty unless this member is the leader.
     replicas: BTreeMap<MemberId, ReplicaLag>,
 }
 
 impl ReplicaLags {
-    /// `status.progress` is empty unless this member is the leader.
+    /// Updates the lags from the Raft status. `status.progress` is empty unless this member is the leader.
     pub fn look(&mut self, now: Time, status: &Status) {
         self.examine(now, (status.term, status.last_index), &status.progress);
     }

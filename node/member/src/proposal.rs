@@ -4,7 +4,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_raft::types::{MemberId, Token};
 use quorate_state::Command;
 
-/// The member and its token, little-endian.
+/// The header consists of the member ID and the request token, both little-endian.
 const HEADER_BYTES: usize = 16;
 
 /// A command, with the member that proposed it and that member's token.
@@ -15,7 +15,7 @@ pub struct Proposal {
     pub command: Command,
 }
 
-/// The payload of an entry.
+/// Encodes a command and its origin as the payload of a log entry.
 pub fn encode_proposal(origin: MemberId, token: Token, command: &Command) -> Bytes {
     let mut payload = BytesMut::with_capacity(64);
     payload.put_u64_le(origin.0);
@@ -39,13 +39,13 @@ mod tests {
 
     /// Logs on disk contain this encoding, so it must not change.
     #[test]
-    fn the_header_is_the_member_and_its_token() {
+    fn the_proposal_header_encodes_the_member_id_and_token() {
         let command = Command::Compact { revision: 3 };
         let payload = encode_proposal(MemberId(0x0102), Token(0x0304), &command);
         assert_eq!(payload[..HEADER_BYTES], [2, 1, 0, 0, 0, 0, 0, 0, 4, 3, 0, 0, 0, 0, 0, 0]);
         let proposal = Proposal { origin: MemberId(0x0102), token: Token(0x0304), command };
         assert_eq!(decode_proposal(payload.clone()), Some(proposal));
         assert_eq!(decode_proposal(payload.slice(..HEADER_BYTES - 1)), None);
-        assert_eq!(decode_proposal(payload.slice(..HEADER_BYTES)), None, "a header alone is no proposal");
+        assert_eq!(decode_proposal(payload.slice(..HEADER_BYTES)), None, "a header without a command is invalid");
     }
 }

@@ -1,7 +1,8 @@
-//! Turns one request of a follower into the commands that a replica proposes.
+//! Converts one request from the follower process, which copies a source cluster's log, into the commands that the replica cluster
+//! proposes.
 //!
-//! Each command names the position that it continues. If one is lost or reordered, the commands after it have no effect, and the
-//! follower continues from the replica's position.
+//! Each command specifies the source position that it follows. If a command is lost or reordered, the commands after it have no effect,
+//! and the follower resumes from the replica's position.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +17,12 @@ use crate::proposal::decode_proposal;
 #[derive(Clone, Debug)]
 pub struct PushPlan {
     commands: Vec<ReplicaCommand>,
-    /// Its position is the one after the last command.
+    /// The follower's status report. Its position is the source position after the last command.
     pub report: FollowerReport,
 }
 
 impl PushPlan {
-    /// A plan without changes. `report.position` is the position that the request continues.
+    /// Creates a plan without changes. `report.position` is the source position at which the request starts.
     pub fn new(report: FollowerReport) -> PushPlan {
         PushPlan { commands: Vec::new(), report }
     }
@@ -30,10 +31,11 @@ impl PushPlan {
         self.report.source.zip(self.report.position).ok_or_else(|| "source or after is missing: set both".to_owned())
     }
 
-    /// Adds entries of the source's log, as positions and payloads, except those up to the index `applied`. `checks` are by index.
+    /// Adds entries of the source's log, given as positions and payloads, and skips the entries up to index `applied`. `checks` is
+    /// keyed by log index.
     ///
     /// # Errors
-    /// The entries are not consecutive, or the report has no source or position.
+    /// Fails if the entries are not consecutive, or the report has no source or position.
     pub fn add_entries(
         &mut self,
         entries: impl IntoIterator<Item = (SourcePosition, Bytes)>,
@@ -65,11 +67,11 @@ impl PushPlan {
         Ok(())
     }
 
-    /// Adds a change of an etcd source. `nonce` is the same for all changes of one request, so that they never continue the changes of
-    /// another follower.
+    /// Adds a change from an etcd source. All changes of one request share `nonce`, so that they are never applied as a continuation of
+    /// another follower's changes.
     ///
     /// # Errors
-    /// The report has no source or position.
+    /// Fails if the report has no source or position.
     pub fn add_etcd_change(&mut self, change: EtcdChange, nonce: u64) -> Result<(), String> {
         let (source, after) = self.start()?;
         self.commands.push(ReplicaCommand::Etcd { source, after, term: nonce, change });

@@ -1,8 +1,8 @@
 //! Enforces the quota before a command gets an index.
 //!
-//! The leader admits a command only if it fits together with the current state and all admitted commands that are not
-//! applied yet. The quota therefore holds at every moment, whatever the concurrency and however much a compaction has
-//! yet to free. It holds on every member, because equal logs give equal sizes.
+//! The leader admits a command only if it fits together with the current state and all admitted commands that are not applied yet. The
+//! quota is therefore never exceeded, regardless of concurrency or of unfinished compactions. This holds on every member, because
+//! identical logs produce states of identical size.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,12 +17,11 @@ pub struct StorageQuota {
     /// The size of the state at the last index seen.
     size: u64,
     taken: BTreeMap<Token, u64>,
-    /// The growth of committed commands that are not applied yet, ordered by index. It includes the entries that a new leader found in
+    /// The bytes that committed but unapplied commands will add, ordered by index. This includes the entries that a new leader found in
     /// its log, which will commit if it stays the leader.
     committed: VecDeque<(Index, u64)>,
     coming: u64,
-    /// The space that a refused command needed. Nothing is admitted until that much is free, as under etcd's NOSPACE
-    /// alarm.
+    /// The space that a rejected command needed. No command is admitted until that much is free, as with etcd's NOSPACE alarm.
     missing: u64,
 }
 
@@ -50,8 +49,8 @@ impl StorageQuota {
         self.size.saturating_add(self.coming).saturating_add(growth) <= self.limit
     }
 
-    /// True if a refused command still does not fit, or if a leader with a larger quota has grown the state beyond this
-    /// one.
+    /// True if a rejected command still does not fit, or if a leader with a larger quota has grown the state beyond this member's
+    /// quota.
     pub fn is_exceeded(&self) -> bool {
         self.missing > 0 || self.size > self.limit
     }
@@ -74,7 +73,7 @@ impl StorageQuota {
         }
     }
 
-    /// Sets the growth of the unapplied entries when this member becomes the leader. Pass none when it steps down.
+    /// Charges the unapplied entries to the quota when this member becomes the leader. Pass an empty list when it steps down.
     pub fn inherit(&mut self, unapplied: impl IntoIterator<Item = (Index, u64)>) {
         let of = |committed: &VecDeque<(Index, u64)>| committed.iter().map(|(_, growth)| growth).sum::<u64>();
         self.coming -= of(&self.committed);
@@ -127,7 +126,7 @@ mod tests {
         quota.resolve(Token(2), &RequestOutcome::Unknown);
         assert!(!quota.is_exceeded() || quota.missing == 1);
         quota.see(1, 50);
-        assert!(!quota.take(Token(4), 21), "the first is committed and not applied");
+        assert!(!quota.take(Token(4), 21), "the first proposal is committed but not applied");
         quota.see(2, 80);
         assert_eq!((quota.coming, quota.size), (0, 80));
     }
@@ -146,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn growth_stays_refused_until_the_refused_command_would_fit() {
+    fn writes_stay_rejected_until_the_rejected_command_would_fit() {
         let mut quota = StorageQuota::new(100);
         quota.see(1, 70);
         assert!(!quota.take(Token(1), 40));
@@ -178,7 +177,7 @@ mod tests {
 
     /// The state never exceeds the quota, in any order of proposals, commits and compactions.
     #[test]
-    fn the_quota_holds_at_every_moment() {
+    fn the_quota_is_never_exceeded() {
         let mut random = 7_u64;
         let mut next = |below: u64| {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);

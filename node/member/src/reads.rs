@@ -14,7 +14,7 @@ use crate::io::{CallError, MemberEffect};
 use crate::member::Member;
 use crate::requests::Request;
 
-/// The maximum number of reads that wait for an entry. A session token can name any index.
+/// The maximum number of reads that wait for an entry to be applied. A limit is needed because a session token can contain any index.
 const AHEAD_MAX: usize = 100_000;
 
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ pub(crate) struct Reads {
     ahead: BTreeSet<(Index, Token)>,
 }
 
-/// Every write that was acknowledged before `asked` is at or below `index`.
+/// A confirmed read index. Every write that was acknowledged before the time `asked` is at or below `index`.
 #[derive(Clone, Copy, Debug)]
 struct Confirmed {
     asked: Time,

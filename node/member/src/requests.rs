@@ -18,7 +18,7 @@ use crate::proposal::encode_proposal;
 /// carries the whole payload.
 const RETRY_US: (u64, u64) = (20_000, 320_000);
 
-/// How long a read waits for an entry that its client has seen elsewhere.
+/// How long a read waits for an entry that its client has seen on another member.
 const ENTRY_WITHIN_US: u64 = 5_000_000;
 
 /// An open request.
@@ -26,7 +26,7 @@ const ENTRY_WITHIN_US: u64 = 5_000_000;
 pub enum Request {
     /// A client write. This and the next four variants are requests from this member's clients.
     Write(Write),
-    /// `is_waiting` is true between attempts, while the read waits for a leader.
+    /// A client read. `is_waiting` is true between attempts, while the read waits for a leader.
     Read {
         since: Time,
         is_waiting: bool,
@@ -42,7 +42,7 @@ pub enum Request {
     Transfer {
         since: Time,
     },
-    /// Another member's write, for the leader of `term`. `number` is that member's token.
+    /// A write that another member forwarded to the leader of `term`. `number` is that member's token for the write.
     ForwardedWrite {
         origin: MemberId,
         number: u64,
@@ -97,14 +97,14 @@ impl WriteState {
         }
     }
 
-    /// Whether the outcome depends on a later entry, a snapshot or a refusal.
+    /// Whether the write's outcome is still unknown and will be determined by a later entry, a snapshot or a refusal.
     fn is_open(self) -> bool {
         matches!(self, WriteState::Forwarded { .. } | WriteState::InDoubt { .. })
     }
 }
 
 impl Request {
-    /// Whether a client of this member waits for its answer.
+    /// Whether a client of this member is waiting for the response to this request.
     pub fn has_caller(&self) -> bool {
         match self {
             Request::Write(write) => write.has_caller,
@@ -188,7 +188,7 @@ impl OpenRequests {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Retry {
     pub(crate) due: Option<Time>,
-    /// The last delay. `tried` is the time of the last attempt.
+    /// The last retry delay. `tried` is the time of the last attempt.
     pause_us: u64,
     tried: Time,
 }
@@ -209,7 +209,7 @@ impl Retry {
         self.pause_us = 0;
     }
 
-    /// Starts an attempt if one is due, and returns whether it was.
+    /// Starts a retry if it is due, and returns whether it was started.
     fn begin(&mut self, now: Time) -> bool {
         let is_due = self.due.take_if(|due| now >= *due).is_some();
         if is_due {
@@ -262,7 +262,8 @@ impl Member {
         }
     }
 
-    /// Called only for requests that have waited for at least `leaderless_us`.
+    /// Returns the timeout error of a request, if it has expired. Called only for requests that have waited for at least
+    /// `leaderless_us`.
     fn why_expired(&self, now: Time, request: &Request) -> Option<CallError> {
         let waited_us = now.since(request.since()?);
         let is_over = waited_us >= self.settings.patience.whole_us;
@@ -300,7 +301,7 @@ impl Member {
         self.batches.add(now, self.requests.writes());
     }
 
-    /// When the queued writes are proposed or forwarded. A batch costs about the same in both cases.
+    /// Returns when the queued writes are due to be proposed or forwarded. A batch costs about the same in both cases.
     pub(crate) fn batch_due(&self) -> Option<Time> {
         (!self.queue.is_empty()).then(|| self.batches.due(self.queue.len()))
     }
@@ -357,7 +358,7 @@ impl Member {
         }
     }
 
-    /// Proposes a command that the leader issued itself, unless an equal one is in flight.
+    /// Proposes a command that the leader issued itself, unless an identical command is in flight.
     pub(crate) fn propose_own(&mut self, now: Time, command: &Command, out: &mut Vec<MemberEffect>) {
         let own = Request::OwnCommand(command.clone());
         if self.requests.values().any(|request| *request == own) {
@@ -371,8 +372,8 @@ impl Member {
 
     // Forwarding of writes to the leader.
 
-    /// Forwards a client's write to the leader. A write that was forwarded here is refused, so that its origin finds
-    /// the leader itself.
+    /// Forwards a client's write to the leader. A write that another member forwarded is rejected instead, so that the original member
+    /// finds the leader itself.
     fn forward(&mut self, now: Time, token: Token, out: &mut Vec<MemberEffect>) {
         let payload = match self.requests.get(&token) {
             Some(Request::Write(write)) => write.payload.clone(),
@@ -394,7 +395,7 @@ impl Member {
         }
     }
 
-    /// Queues a forwarded write. `attempt` is its token at the origin and the term that it is for.
+    /// Queues a forwarded write. `attempt` holds the write's token on the forwarding member and the term in which it may be appended.
     pub(crate) fn on_forward(&mut self, now: Time, origin: MemberId, attempt: (u64, Term), payload: Bytes) {
         let (token, (number, term)) = (self.next_token(), attempt);
         self.requests.insert(token, Request::ForwardedWrite { origin, number, term, payload });
@@ -407,7 +408,8 @@ impl Member {
         }
     }
 
-    /// A refusal proves that the attempt in `term` was not executed. It proves nothing about a later attempt.
+    /// Handles the rejection of a forwarded write. It proves that the attempt in `term` was not executed, but says nothing about later
+    /// attempts.
     pub(crate) fn on_forward_refused(
         &mut self,
         now: Time,
@@ -506,7 +508,7 @@ impl Member {
         out.push(MemberEffect::Fail { token, error });
     }
 
-    /// Schedules the retry of a request that is in no log.
+    /// Schedules the retry of a request that was not appended to any log.
     fn wait_for_leader(&mut self, now: Time, token: Token) {
         match self.requests.get_mut(&token) {
             Some(Request::Write(write)) => write.state = WriteState::WaitingForLeader,

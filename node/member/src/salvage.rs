@@ -1,8 +1,8 @@
 //! Recovers the most complete state from one member's checkpoint and log when its peers are lost.
 //!
-//! A member does not know how much of its log was committed, nor what was decided about pending writes. Any of them may
-//! have been acknowledged, so all are applied. The result can include writes whose clients saw an error.
-//! The exception is a decision to commit a transaction across clusters: see [`unconfirmed_decisions`].
+//! A member does not know how much of its log was committed, or how pending writes were decided. Any of these writes may have been
+//! acknowledged, so all are applied. The result can include writes whose clients saw an error. The exception is a decision to commit a
+//! transaction across clusters: see [`unconfirmed_decisions`].
 
 use bytes::Bytes;
 use quorate_raft::types::{Entry, Index, LogPosition, Payload, Recovered, Term};

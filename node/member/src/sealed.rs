@@ -20,7 +20,8 @@ pub(crate) struct SealedReport {
 }
 
 impl Member {
-    /// Called on every tick. It sets no deadline of its own, because a leader ticks for its heartbeats.
+    /// Sends the leader's sealed indexes to its peers. It is called on every tick and needs no deadline, because a leader already ticks
+    /// for heartbeats.
     pub(crate) fn report_sealed_indexes(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         let age_us = now.since(self.sealed_report.sent_at);
         if age_us < INTERVAL_US || !self.node().is_leader() || self.overview.cluster_version() < ClusterVersion::V0_4 {

@@ -40,14 +40,14 @@ impl Member {
         self.step_core(now, core::Input::Transfer { token, to }, out);
     }
 
-    /// Requests are still served until clients have disconnected, because a client would not retry a write that a
-    /// stopping member refused.
+    /// Asks clients to disconnect. Requests are still served until they have, because a client would not retry a write that a stopping
+    /// member rejected.
     pub(crate) fn send_clients_away(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         self.stopping.due = Some(now.after(DRAIN_US));
         out.push(MemberEffect::SendClientsAway);
     }
 
-    /// When the member exits, which is immediately once no caller is waiting.
+    /// Returns when the stopping member exits, which is as soon as no caller is waiting.
     pub(crate) fn end_due(&self) -> Option<Time> {
         let is_waited_for = self.requests.values().any(Request::has_caller) || !self.asking.is_empty();
         let is_done = self.stopping.is_draining() && !is_waited_for;

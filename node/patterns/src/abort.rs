@@ -4,7 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-/// The class of an abort. The numbers are stored in the log, and equal those of `quorate.v1.AbortCause.Kind`, which describes them.
+/// The category of an abort. The numbers are stored in the log and match `quorate.v1.AbortCause.Kind`, which documents each category.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 #[repr(u8)]
 pub enum AbortKind {
@@ -63,7 +63,7 @@ pub struct AbortCause {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct AbortReason {
     pub message: String,
-    /// `None` if the reason was recorded below cluster version 0.4.
+    /// The structured cause. `None` if the reason was recorded before cluster version 0.4.
     pub cause: Option<Box<AbortCause>>,
 }
 

@@ -12,7 +12,7 @@ use crate::participant::{
     Addressed, ParticipantState, ParticipantTables, Participation, Unresolvable, abort, unresolvable,
 };
 
-/// With fewer participants, the loss of one leaves no majority.
+/// The minimum number of participants for three-phase commit. With fewer, losing one participant leaves no majority.
 pub const ACCEPTORS_MIN: usize = 3;
 
 /// A Paxos ballot, ordered by round and then by proposer. The coordinator uses the lowest ballot.
@@ -49,7 +49,7 @@ pub enum AcceptorAnswer {
 /// three-phase transaction of this history, or if the rounds are exhausted.
 pub fn take_over<T: ParticipantTables>(tables: &mut T, message: Addressed) -> Option<Ballot> {
     let known = tables.participation(message.id).filter(|known| known.state == ParticipantState::Prepared)?;
-    // After a restore the next ballot may be one that the lost history already used for another value.
+    // After a restore, the next ballot may already have been used for another value in the history that the restore discarded.
     let acceptor = known.acceptor.as_ref().filter(|_| known.history == message.own)?;
     let ballot = Ballot { round: acceptor.promised.round.checked_add(1)?, proposer: message.own.cluster };
     let acceptor = Acceptor { promised: ballot, ..acceptor.clone() };
@@ -60,7 +60,7 @@ pub fn take_over<T: ParticipantTables>(tables: &mut T, message: Addressed) -> Op
 /// Paxos phase 1: promises to reject lower ballots. A participant that has not voted yes aborts the transaction instead.
 ///
 /// # Errors
-/// [`Unresolvable`]; nothing has changed.
+/// Returns [`Unresolvable`] without changing any state.
 pub fn promise<T: ParticipantTables>(
     tables: &mut T,
     message: Addressed,
@@ -75,7 +75,7 @@ pub fn promise<T: ParticipantTables>(
 /// Paxos phase 2: accepts the decision to commit or abort.
 ///
 /// # Errors
-/// [`Unresolvable`]; nothing has changed.
+/// Returns [`Unresolvable`] without changing any state.
 pub fn accept<T: ParticipantTables>(
     tables: &mut T,
     message: Addressed,
@@ -124,14 +124,14 @@ fn answer<T: ParticipantTables>(
     }
 }
 
-/// The proposer's state during a takeover. It need not be durable, since the next takeover uses a higher ballot.
+/// The proposer's state during a takeover. It need not be durable, because the next takeover uses a higher ballot.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Takeover {
     pub ballot: Ballot,
     acceptors: usize,
     promises: BTreeMap<usize, Option<(Ballot, bool)>>,
     accepts: BTreeSet<usize>,
-    /// The value proposed with this ballot. It is chosen only once.
+    /// The value that is proposed with this ballot. It never changes once it is set.
     value: Option<bool>,
     decided: Option<bool>,
     is_outbid: bool,
@@ -149,7 +149,7 @@ pub enum TakeoverMove {
     Tell {
         commits: bool,
     },
-    /// Another proposer has a higher ballot. Wait, and take over again if it reaches no decision.
+    /// Another proposer has a higher ballot. Wait, and take over again if that proposer reaches no decision.
     GiveWay,
 }
 

@@ -79,7 +79,7 @@ pub enum Protocol {
     ThreePhase = 3,
 }
 
-/// One participant, as the coordinator knows it.
+/// The coordinator's record of one participant.
 #[derive(Clone, PartialEq, Eq, Hash, Default, Debug)]
 pub struct Enlisted {
     /// The participant's name in the coordinating cluster's settings.
@@ -91,7 +91,7 @@ pub struct Enlisted {
     pub results: Bytes,
     /// The participant's own revision of the commit, or 0 until it is known.
     pub revision: i64,
-    /// An administrator declared the participant destroyed, so the coordinator no longer waits for it.
+    /// Whether an administrator has declared the participant destroyed, so that the coordinator no longer waits for it.
     pub is_abandoned: bool,
 }
 
@@ -120,7 +120,7 @@ pub struct TransactionRecord {
 pub enum CoordinatorStep {
     /// Starts the voting phase.
     Prepare,
-    /// Records that all voted yes, with their read results. In two-phase commit this is the decision to commit.
+    /// Records that all participants voted yes, with their read results. In two-phase commit this is the decision to commit.
     Decide { results: Vec<Bytes> },
     /// Three-phase commit only: starts asking the participants to accept the decision to commit.
     PreCommit,
@@ -155,7 +155,7 @@ impl TransactionRecord {
     }
 
     /// # Errors
-    /// Returns the current state, unchanged, if the step is not valid in it.
+    /// If the step is not valid in the current state, returns that state and changes nothing.
     pub fn take(&mut self, step: CoordinatorStep) -> Result<(), TransactionState> {
         use TransactionState::{
             Aborted, Aborting, Committed, Committing, Initiated, PreCommitted, PreCommitting, Prepared, Preparing,
@@ -187,7 +187,7 @@ impl TransactionRecord {
             CoordinatorStep::Learn { commits: true } => self.state = PreCommitted,
             CoordinatorStep::Learn { commits: false } => self.abort(AbortReason::new(
                 AbortKind::Unavailable,
-                "the participants have aborted it without the coordinator",
+                "the participants aborted the transaction without the coordinator",
             )),
             CoordinatorStep::Commit => self.state = Committing,
             CoordinatorStep::Finish { revisions } => {
@@ -227,7 +227,7 @@ pub enum Question {
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Vote {
-    /// Contains the results of the participant's reads.
+    /// A vote to commit, with the results of the participant's reads.
     Yes(Bytes),
     No(AbortReason),
 }
@@ -239,7 +239,7 @@ pub struct Attempt {
     pub is_from_start: bool,
     /// Votes by participant position. Only each participant's first vote counts.
     pub votes: BTreeMap<usize, Vote>,
-    /// Why the coordinator itself refuses.
+    /// The reason for the coordinator's own vote to abort, if any.
     pub refusal: Option<AbortReason>,
     /// The participants that asked to be prepared after the others.
     pub deferred: BTreeSet<usize>,
@@ -330,8 +330,8 @@ fn count_votes(record: &TransactionRecord, attempt: &Attempt, is_late: bool) -> 
     NextMoves { step: None, questions: due.into_iter().map(|at| (at, Question::Prepare)).collect() }
 }
 
-/// Selects the participants to ask now from those that have not voted. Deferred participants come last, one at a time and in the
-/// order of their IDs. All coordinators use the same order, so no cycle of waits can span two deferred participants.
+/// Selects which of the participants that have not voted to prepare now. Deferred participants come last, one at a time and in ID
+/// order. All coordinators use the same order, so no deadlock can span two deferred participants.
 fn due_to_vote(record: &TransactionRecord, attempt: &Attempt, silent: Vec<usize>) -> Vec<usize> {
     let (deferred, mut due): (Vec<_>, Vec<_>) = silent.into_iter().partition(|at| attempt.deferred.contains(at));
     if due.is_empty() {
@@ -373,8 +373,8 @@ pub enum Fate {
     Unknowable,
 }
 
-/// Determines the outcome from a linearizable read of the record. A missing record means abort (presumed abort), because a record
-/// is kept until every participant has acknowledged the decision. `newest` is the highest number that this cluster can have
+/// Determines the outcome from a linearizable read of the record. A missing record means abort (presumed abort), because a record is
+/// kept until every participant has acknowledged the decision. `newest` is the highest transaction number that this cluster can have
 /// issued. A higher number comes from an earlier cluster with the same identity, whose records are lost.
 pub fn fate_of(
     id: TransactionId,
@@ -383,7 +383,8 @@ pub fn fate_of(
     newest: u64,
     record: Option<&TransactionRecord>,
 ) -> Fate {
-    // A restored record proves a decision, but not its absence: the lost history may have continued after the backup.
+    // A decision in a restored record is reliable, but the lack of a decision is not: the transaction may have been decided after the
+    // backup was taken.
     let is_decided = record.is_some_and(|record| record.decision().is_some());
     if id.coordinator != own && !is_decided {
         return Fate::Unknowable;

@@ -1,9 +1,9 @@
 //! Detects and prevents deadlocks between transactions.
 //!
-//! A cluster knows the waits of the transactions that it coordinates. If those form a cycle, it aborts the youngest. No cluster
-//! can see a cycle that includes another coordinator's transactions, so wound-wait prevents those: a transaction may wait for an
-//! older one, but an older one *wounds* (aborts) a younger one instead of waiting. Source: Rosenkrantz, Stearns, Lewis, "System
-//! level concurrency control for distributed database systems".
+//! A cluster knows the lock waits of the transactions that it coordinates, and aborts the youngest transaction of any cycle. No cluster
+//! can see a cycle that includes another coordinator's transactions, so wound-wait prevents such cycles: a transaction may wait for an
+//! older transaction, but it *wounds* (aborts) a younger transaction instead of waiting for it. Source: Rosenkrantz, Stearns, Lewis,
+//! "System level concurrency control for distributed database systems".
 //!
 //! A victim can be aborted only before it is decided. A decided transaction finishes and releases its locks anyway.
 
@@ -46,12 +46,12 @@ impl WaitGraph {
         }
     }
 
-    /// Removes all waits of `who`.
+    /// Removes all lock waits of the transaction `who`.
     pub fn end(&mut self, who: TransactionAge) {
         self.0.remove(&who);
     }
 
-    /// The transaction to abort, if any, so that `who` cannot wait forever.
+    /// Returns the transaction that must be aborted, if any, to keep the transaction `who` from waiting forever.
     pub fn victim(&self, who: TransactionAge) -> Option<Victim> {
         if let Some(cycle) = self.cycle_through(who) {
             let youngest = cycle.iter().max().expect("a cycle has members");
@@ -91,8 +91,8 @@ impl WaitGraph {
         None
     }
 
-    /// Whether `holder` has another coordinator or transitively waits for a transaction that has. If so, an invisible cycle may
-    /// exist.
+    /// Whether `holder`, or a transaction that it transitively waits for, has a different coordinator. If so, there may be a cycle that
+    /// this cluster cannot see.
     fn reaches_another_cluster(&self, who: TransactionAge, holder: TransactionAge) -> bool {
         let (mut seen, mut open) = (BTreeSet::new(), vec![holder]);
         while let Some(one) = open.pop() {
@@ -131,7 +131,7 @@ mod tests {
 
     /// Checks every wait-for graph of four transactions with two coordinators.
     #[test]
-    fn every_deadlock_has_a_victim_and_one_cluster_aborts_only_on_deadlock() {
+    fn every_deadlock_is_broken_and_a_single_coordinator_aborts_only_real_deadlocks() {
         let (mut deadlocks, mut graphs) = (0, 0);
         for owners in 0..1 << COUNT {
             for all in 0_usize..1 << (COUNT * COUNT) {
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_message_names_the_cycle() {
+    fn the_abort_message_names_the_deadlock_cycle() {
         let mut graph = WaitGraph::default();
         for (who, holder) in [(0, 1), (1, 2), (2, 0), (0, 3)] {
             graph.wait(age(who, 0), age(holder, 0));

@@ -7,7 +7,7 @@ use crate::participant::Participation;
 
 /// How often a participant in doubt asks the coordinator.
 pub const ASK_EVERY_MS: u64 = 2_000;
-/// With three-phase commit, participants that are in doubt for longer decide without the coordinator.
+/// With three-phase commit, participants that have been in doubt for longer than this decide without the coordinator.
 const TAKE_OVER_AFTER_MS: u64 = 10_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -16,11 +16,12 @@ pub enum DoubtMove {
     End { commits: bool },
     /// Take over, so that the participants decide without the coordinator.
     TakeOver,
-    /// Ask again later. With two-phase commit there is no alternative, however long it takes.
+    /// Ask the coordinator again later. With two-phase commit there is no alternative, however long it takes.
     Wait,
 }
 
-/// `fate` is the coordinator's response, if there was one. `now_ms` is wall-clock time.
+/// Chooses a participant's next action after it has queried the coordinator. `fate` is the response, if any, and `now_ms` is wall-clock
+/// time.
 pub fn after_asking(prepared: &Participation, fate: Option<Fate>, now_ms: u64) -> DoubtMove {
     let is_old = now_ms.saturating_sub(prepared.since_ms) > TAKE_OVER_AFTER_MS;
     match fate {
@@ -34,11 +35,11 @@ pub fn after_asking(prepared: &Participation, fate: Option<Fate>, now_ms: u64) -
 /// The cluster to which a participant name resolves, determined by querying all of its members.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct NamedCluster {
-    /// `None` if no member responded.
+    /// The cluster that currently responds under this name, or `None` if no member responded.
     pub now: Option<ClusterHistory>,
     /// The cluster that last responded under this name.
     pub before: Option<ClusterHistory>,
-    /// An administrator has declared the cluster destroyed.
+    /// Whether an administrator has declared the cluster destroyed.
     pub is_given_up: bool,
 }
 
@@ -59,8 +60,8 @@ fn whereabouts(cluster: u64, own: ClusterHistory, named: &[NamedCluster]) -> Whe
     if named.iter().any(may_be_it) { Whereabouts::Silent } else { Whereabouts::Unknown }
 }
 
-/// The number of acceptors that can never vote again. A restored acceptor has lost its promises and accepts nothing for its
-/// earlier history. An unreachable one does not count, because it may have decided during a partition.
+/// The number of acceptors that can never vote again. A restored acceptor has lost its Paxos promises and accepts nothing for its
+/// earlier history. An unreachable acceptor is not counted, because it may have decided during a partition.
 fn count_lost(acceptors: &[ClusterHistory], own: ClusterHistory, named: &[NamedCluster]) -> usize {
     let given_up = || named.iter().filter(|one| one.is_given_up && one.now.is_none());
     // Each destroyed cluster of unknown identity may have been an acceptor.
@@ -87,7 +88,7 @@ fn count_lost(acceptors: &[ClusterHistory], own: ClusterHistory, named: &[NamedC
 /// Why a manual decision is refused: other clusters may have decided differently, or may still do so.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PersonRefused {
-    #[error("coordinator_is_gone: cluster {0:x} coordinates the transaction and answers: leave that out")]
+    #[error("coordinator_is_gone: the coordinating cluster {0:x} still responds: omit this option")]
     CoordinatorAnswers(u64),
     #[error(
         "decision: cluster {0:x} coordinates the transaction and does not answer: wait for it, or give coordinator_is_gone if it never \
@@ -104,7 +105,9 @@ pub enum PersonRefused {
          decision out, or name in `gone` those that were destroyed for good, as the settings participant/<name> call them"
     )]
     ParticipantsDecide { gone: usize, all: usize },
-    #[error("decision: a participant has accepted to {0} it, which others may have carried out: decide the same")]
+    #[error(
+        "decision: a participant has accepted the decision to {0}, which others may have applied: make the same decision"
+    )]
     Accepted(&'static str),
 }
 
@@ -119,7 +122,7 @@ pub struct PersonsWord {
 /// gone.
 ///
 /// # Errors
-/// If a reachable cluster knows the outcome or can still decide it.
+/// Fails if a reachable cluster knows the outcome or can still decide it.
 pub fn may_person_decide(
     id: TransactionId,
     prepared: &Participation,
@@ -185,10 +188,18 @@ mod tests {
             may_person_decide(id, prepared, history(1), word, named)
         };
         assert_eq!(may(&two, true, &[answers(2), silent(9)]), Ok(()));
-        assert_eq!(may(&two, true, &[answers(2), NamedCluster::default()]), Ok(()), "that may have been it");
+        assert_eq!(
+            may(&two, true, &[answers(2), NamedCluster::default()]),
+            Ok(()),
+            "the unidentified cluster may be the coordinator"
+        );
         assert_eq!(may(&two, true, &[silent(2), answers(9)]), Err(PersonRefused::CoordinatorAnswers(9)));
         assert_eq!(may(&two, true, &[silent(2), answers(3)]), Err(PersonRefused::CoordinatorUnknown(9)));
-        assert_eq!(may(&two, false, &[answers(9)]), Ok(()), "it was restored, and says that it does not know");
+        assert_eq!(
+            may(&two, false, &[answers(9)]),
+            Ok(()),
+            "the coordinator was restored and does not know the outcome"
+        );
         assert_eq!(may(&two, false, &[silent(9)]), Err(PersonRefused::CoordinatorSilent(9)), "it may know");
         assert_eq!(may(&two, false, &[answers(2)]), Err(PersonRefused::CoordinatorSilent(9)), "another one says so");
 
@@ -198,14 +209,22 @@ mod tests {
         let free = three(None);
         let refused = |gone| Err(PersonRefused::ParticipantsDecide { gone, all: 3 });
         assert_eq!(may(&free, true, &[silent(9), answers(2), answers(3)]), refused(0));
-        assert_eq!(may(&free, true, &[silent(9), silent(2), silent(3)]), refused(0), "they may be cut off");
+        assert_eq!(
+            may(&free, true, &[silent(9), silent(2), silent(3)]),
+            refused(0),
+            "unreachable participants may only be partitioned"
+        );
         assert_eq!(may(&free, true, &[silent(9), given_up(2), silent(3)]), refused(1));
         assert_eq!(
             may(&free, true, &[silent(9), given_up(2), answers(2), given_up(3)]),
             refused(1),
             "2 answers elsewhere"
         );
-        assert_eq!(may(&free, true, &[silent(9), named(None, None, true)]), refused(1), "one name is one cluster");
+        assert_eq!(
+            may(&free, true, &[silent(9), named(None, None, true)]),
+            refused(1),
+            "each name accounts for only one cluster"
+        );
         assert_eq!(may(&free, true, &[silent(9), given_up(2), restored]), Ok(()));
         assert_eq!(may(&free, false, &[answers(9), given_up(2), given_up(3)]), Ok(()), "they can never decide");
         let accepted = three(Some((Ballot::default(), true)));

@@ -25,14 +25,14 @@ const LOCK_POLL_MAX_MS: u64 = 50;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ParticipantWord {
     Voted(Vote),
-    /// The participant has not voted, because it is waiting for this transaction's lock.
+    /// The participant has not voted, because it is waiting for a lock that the given transaction holds.
     Behind(TransactionAge),
     /// The participant has done nothing, and wants to be prepared after the others have voted yes.
     Deferred,
     Acceptor(AcceptorAnswer),
     /// The participant applied the decision at this revision.
     Done(i64),
-    /// No usable response.
+    /// The participant sent no usable response.
     Silence,
 }
 
@@ -42,9 +42,9 @@ pub struct DueQuestion {
     /// The participant's position in the record.
     pub at: usize,
     pub question: Question,
-    /// For a prepare: whether the participant may wait for locks.
+    /// For a prepare request, whether the participant may wait for locks.
     pub waits: bool,
-    /// For a prepare: whether the participant may respond with [`ParticipantWord::Deferred`].
+    /// For a prepare request, whether the participant may respond with [`ParticipantWord::Deferred`].
     pub may_defer: bool,
 }
 
@@ -61,7 +61,7 @@ pub struct DriveMoves {
 #[derive(Clone, Copy, Debug)]
 struct AskedParticipant {
     question: Question,
-    /// A request is in flight.
+    /// Whether a request to this participant is in flight.
     is_out: bool,
     failures: u32,
     again_ms: u64,
@@ -141,7 +141,7 @@ impl Drive {
                 waits.wait(self.age, holder);
                 return waits.victim(self.age);
             }
-            // If outbid, a participant is taking over, and a later response will report its decision.
+            // A rejected ballot means that a participant is taking over, and a later response will report its decision.
             ParticipantWord::Silence | ParticipantWord::Acceptor(AcceptorAnswer::Outbid(_)) => {
                 asked.again_ms = now_ms + pause_ms(asked.failures, random);
                 asked.failures += 1;
@@ -151,7 +151,7 @@ impl Drive {
         None
     }
 
-    /// Resets all backoff after contact from another cluster, which suggests that failed links work again.
+    /// Resets all retry backoff after a message from another cluster, which suggests that failed links work again.
     pub fn hear_from_afar(&mut self) {
         for asked in self.asked.values_mut().filter(|asked| asked.failures > 0) {
             (asked.failures, asked.again_ms) = (0, 0);
@@ -163,7 +163,7 @@ impl Drive {
         self.attempt.refuse(why);
     }
 
-    /// Removes the transaction's waits when it finishes or leadership is lost.
+    /// Removes the transaction's lock waits when it finishes or leadership is lost.
     pub fn end(&self, waits: &mut WaitGraph) {
         waits.end(self.age);
     }

@@ -1,9 +1,9 @@
 //! Atomic commit across clusters: one transaction changes keys in several clusters, or in none of them.
 //!
-//! One cluster *coordinates* the transaction, and each cluster whose keys it touches is a *participant*. A cluster's log survives
-//! the failure of any one member, so the classic failure of two-phase commit, a coordinator that dies with the decision, becomes
-//! a leader change. This crate has the rules, as functions of the replicated state. The member carries the messages, and the state
-//! machine stores the records.
+//! One cluster *coordinates* the transaction, and each cluster whose keys it touches is a *participant*. A cluster's log survives the
+//! failure of any one member, so the classic failure of two-phase commit, a coordinator that dies with the decision, becomes a leader
+//! change. This crate implements the rules as functions of the replicated state. The member sends the messages, and the state machine
+//! stores the records.
 //!
 //! # Two-phase commit
 //!
@@ -26,18 +26,18 @@
 //! # Three-phase commit
 //!
 //! In two-phase commit, a participant in doubt depends on the coordinator: while that whole cluster is down, the participant's keys
-//! stay locked. Textbook three-phase commit lets participants decide after a timeout: those that received the pre-commit commit,
-//! and the others abort. Under a partition both happen at once. Here the decision is one consensus value instead, with the
-//! participants as acceptors ([`consensus`]):
+//! stay locked. Textbook three-phase commit lets participants decide after a timeout: they commit if they received the pre-commit
+//! message and abort otherwise, so a partition can produce both outcomes. Here the decision is instead a single consensus value, with
+//! the participants as acceptors ([`consensus`]):
 //!
 //! ```text
 //! coordinator   … PREPARED ─► PRE_COMMITTING ─► PRE_COMMITTED ─► COMMITTING ─► COMMITTED
 //! ```
 //!
-//! `PREPARED` is then not a decision. In `PRE_COMMITTING` the participants are asked to accept the commit, and a majority of durable
-//! accepts is the decision. If the coordinator is unreachable, any participant may take over and finish with a majority. This needs
-//! at least three participants, and a participant that cannot reach the others votes no.
-//! `tests/integration/textbook.rs` shows the split outcome, and the same partition with this protocol.
+//! In three-phase commit, `PREPARED` is not a decision. In `PRE_COMMITTING` the participants are asked to accept the commit, which is
+//! decided once a majority has durably accepted it. If the coordinator is unreachable, any participant may take over and finish with a
+//! majority. This needs at least three participants, and a participant that cannot reach the others votes no.
+//! `tests/integration/textbook.rs` shows a partition that splits the outcome of the textbook protocol but not of this protocol.
 //!
 //! # Waiting for locks
 //!

@@ -10,19 +10,19 @@ use crate::consensus::Acceptor;
 use crate::deadlock::TransactionAge;
 use crate::id::{ClusterHistory, TransactionId};
 
-/// Maximum number of finished transactions stored per coordinator. Older ones are covered by the highest evicted number.
+/// Maximum number of finished transactions stored per coordinator. For older transactions, only the highest evicted number is kept.
 pub const TOMBSTONES_MAX: u64 = 512;
 
-/// Maximum number of transactions that wait for locks. Further ones are rejected.
+/// Maximum number of transactions that wait for locks. Transactions above the limit are rejected.
 pub const WAITING_MAX: usize = 256;
 
 /// A participant's state. A transaction without a record is also `ACTIVE`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[repr(u8)]
 pub enum ParticipantState {
-    /// Waiting for locks; has not voted.
+    /// The participant is waiting for locks and has not voted.
     Active = 4,
-    /// Voted yes, and must apply the coordinator's decision whenever it arrives.
+    /// The participant has voted yes and must apply the coordinator's decision whenever it arrives.
     Prepared = 1,
     Committed = 2,
     Aborted = 3,
@@ -77,14 +77,14 @@ pub trait LockTables {
 /// Storage for the participant's state.
 pub trait ParticipantTables: LockTables {
     fn set_participation(&mut self, id: TransactionId, participation: Option<Participation>);
-    /// The tombstone with the lowest number.
+    /// Returns the coordinator's tombstone with the lowest transaction number.
     fn oldest_tombstone(&self, coordinator: ClusterHistory) -> Option<TransactionId>;
     fn coordinator(&self, coordinator: ClusterHistory) -> CoordinatorNote;
     fn set_coordinator(&mut self, coordinator: ClusterHistory, note: CoordinatorNote);
     fn set_lock(&mut self, key: &[u8], holder: Option<TransactionId>);
 }
 
-/// The addressing of a coordinator's message: its transaction and the cluster history that it is meant for.
+/// Identifies the transaction that a coordinator's message is about and the cluster history that it is addressed to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Addressed {
     pub id: TransactionId,
@@ -104,7 +104,7 @@ impl Addressed {
 pub enum NoVote {
     #[error("Cannot acquire lock for key: {}: transaction {} comes first", String::from_utf8_lossy(.key), .holder.id)]
     Locked { key: Bytes, holder: TransactionAge },
-    /// Not a vote yet. A retry gets the lock once the earlier transactions have released it.
+    /// The participant has not voted yet. A retry gets the lock once the earlier transactions have released it.
     #[error("Cannot acquire lock for key: {}: transaction {} comes first", String::from_utf8_lossy(.key), .holder.id)]
     Waiting { key: Bytes, holder: TransactionAge },
     #[error("this cluster lives in history {own}, not in {to}: it was restored or recovered since it was asked first")]
@@ -136,7 +136,7 @@ pub enum Unresolvable {
         "transaction {id} was prepared in history {to} of this cluster, which lives in {own} now: compare the clusters, and put right by hand what is missing"
     )]
     OtherHistory { id: TransactionId, to: ClusterHistory, own: ClusterHistory },
-    #[error("transaction {id} was ended here so long ago that its decision is forgotten: its coordinator knows it")]
+    #[error("transaction {id} ended so long ago that this cluster no longer has its decision: ask its coordinator")]
     Forgotten { id: TransactionId },
     #[error("transaction {id} is {} here, and the coordinator says the opposite: compare the clusters by hand", .state.map_or("unknown", ParticipantState::name))]
     Contradiction { id: TransactionId, state: Option<ParticipantState> },
@@ -154,7 +154,7 @@ pub struct WriteIntent<'a> {
     pub operations: Bytes,
     pub now_ms: u64,
     pub began_ms: u64,
-    /// Whether to wait for locks that others hold.
+    /// Whether to wait for locks that other transactions hold.
     pub waits: bool,
     /// All participants of a three-phase transaction. Empty for two-phase commit.
     pub acceptors: Vec<ClusterHistory>,
@@ -216,8 +216,8 @@ pub fn still_waits<T: LockTables>(tables: &T, id: TransactionId) -> Option<NoVot
     Some(NoVote::Waiting { key, holder })
 }
 
-/// Finds a transaction that holds one of the keys, or an older one that waits for it. Younger transactions never overtake older
-/// ones.
+/// Finds a transaction that holds one of the keys, or an older transaction that waits for one of them. Younger transactions never
+/// overtake older transactions.
 fn who_comes_first<T: LockTables>(tables: &T, age: TransactionAge, keys: &[Bytes]) -> Option<(Bytes, TransactionAge)> {
     let held = keys.iter().find_map(|key| Some((key.clone(), tables.lock_holder(key)?)));
     if let Some((key, id)) = held {
@@ -269,7 +269,7 @@ fn stop_waiting<T: ParticipantTables>(tables: &mut T, id: TransactionId) {
 /// revision, or 0 once the tombstone is evicted.
 ///
 /// # Errors
-/// [`Unresolvable`]; nothing has changed.
+/// Returns [`Unresolvable`] without changing any state.
 pub fn commit<T: ParticipantTables>(
     tables: &mut T,
     message: Addressed,
@@ -304,10 +304,10 @@ pub fn commit<T: ParticipantTables>(
     }
 }
 
-/// Releases a prepared transaction, or leaves a tombstone so that it can never be prepared.
+/// Aborts the transaction: releases any locks, and leaves a tombstone so that it can never be prepared later.
 ///
 /// # Errors
-/// [`Unresolvable`]; nothing has changed.
+/// Returns [`Unresolvable`] without changing any state.
 pub fn abort<T: ParticipantTables>(tables: &mut T, message: Addressed) -> Result<(), Unresolvable> {
     let Addressed { id, to, own } = message;
     let known = tables.participation(id);
@@ -338,7 +338,7 @@ pub fn abort<T: ParticipantTables>(tables: &mut T, message: Addressed) -> Result
     }
 }
 
-/// Stores a tombstone, and evicts the oldest if the coordinator has too many.
+/// Stores a tombstone, and evicts the oldest tombstone if there are too many for this coordinator.
 fn bury<T: ParticipantTables>(tables: &mut T, id: TransactionId, ended: Participation) {
     let tombstone = Participation { keys: Vec::new(), operations: Bytes::new(), acceptor: None, ..ended };
     tables.set_participation(id, Some(tombstone));

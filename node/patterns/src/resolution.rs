@@ -1,7 +1,7 @@
-//! Ending transactions that the protocol cannot finish because a cluster was restored or destroyed.
+//! Resolves transactions that the protocol cannot finish because a cluster was restored or destroyed.
 //!
-//! A decision that any cluster has recorded is final and may be completed automatically. Without one, an administrator
-//! decides, and the functions here refuse any decision that a reachable cluster contradicts or could still contradict.
+//! A decision that any cluster has recorded is final and may be completed automatically. If no decision is recorded, an administrator
+//! decides, and this module rejects any decision that a reachable cluster contradicts or could still contradict.
 
 use crate::abort::{AbortKind, AbortReason};
 use crate::consensus::{Ballot, is_majority};
@@ -19,7 +19,7 @@ pub enum ShareStatus {
     /// The cluster has not voted yes in its current incarnation.
     Absent,
     Prepared,
-    /// Committed, aborted, or too old to be remembered.
+    /// The transaction was committed or aborted, or is so old that its record was evicted.
     Ended,
 }
 
@@ -29,10 +29,10 @@ pub struct TransactionEvidence {
     pub history: ClusterHistory,
     /// The histories that this cluster was restored from.
     pub predecessors: Vec<ClusterHistory>,
-    /// The recorded decision, with true for commit. It is never presumed.
+    /// The recorded decision, where true means commit. A missing record is not reported as a presumed abort.
     pub decision: Option<bool>,
     pub share: ShareStatus,
-    /// With three-phase commit, the last value accepted.
+    /// With three-phase commit, the last ballot and value that the cluster accepted.
     pub accepted: Option<(Ballot, bool)>,
 }
 
@@ -46,7 +46,7 @@ pub struct ResolutionRequest {
     pub gone: Vec<String>,
 }
 
-/// Why a transaction is not resolved as requested. The text follows the transaction's ID.
+/// Why a transaction cannot be resolved as requested. The message is printed after the transaction's ID.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ResolutionRefused {
     #[error("was decided otherwise: leave decision out")]
@@ -73,7 +73,7 @@ pub enum ResolutionRefused {
     Unsafe(#[from] PersonRefused),
 }
 
-/// The decision that the clusters have recorded. `None` if there is none, or if manual decisions conflict.
+/// The decision that the clusters have recorded. `None` if they have recorded no decision, or if manual decisions conflict.
 pub fn recorded_decision<'a>(evidence: impl IntoIterator<Item = &'a TransactionEvidence>) -> Option<bool> {
     let mut decisions = evidence.into_iter().filter_map(|one| one.decision);
     let first = decisions.next()?;
@@ -116,7 +116,7 @@ impl ParticipantCase<'_> {
     /// Decides whether the participant commits its part of the transaction.
     ///
     /// # Errors
-    /// If the request could contradict another cluster's decision.
+    /// Fails if the request could contradict another cluster's decision.
     pub fn resolve(&self, request: &ResolutionRequest) -> Result<bool, ResolutionRefused> {
         let commits = match (self.fate, request.commits) {
             (Fate::Commit, _) => return request.agree_with(true),
@@ -133,7 +133,7 @@ impl ParticipantCase<'_> {
         Ok(commits)
     }
 
-    /// A cluster that was restored under a new ID stands in for its predecessor, as if it had kept the ID.
+    /// Returns the clusters that were restored under a new ID. Each replaces its predecessor, as if it had kept the ID.
     fn successors(&self) -> impl Iterator<Item = NamedCluster> {
         let acceptors = self.prepared.acceptor.iter().flat_map(|acceptor| &acceptor.acceptors);
         acceptors.chain([&self.id.coordinator]).filter_map(|old| {
@@ -144,7 +144,7 @@ impl ParticipantCase<'_> {
     }
 }
 
-/// The value accepted under the highest ballot may have been chosen by a majority that is now lost.
+/// Checks a manual decision against the value accepted with the highest ballot, which a majority that is now lost may have chosen.
 fn check_accepted<'a>(
     evidence: impl IntoIterator<Item = &'a TransactionEvidence>,
     commits: bool,
@@ -168,7 +168,7 @@ pub struct CoordinatorCase<'a> {
 }
 
 impl CoordinatorCase<'_> {
-    /// Whether [`CoordinatorCase::resolve`] looks at the evidence. A plain abort must not wait for slow participants.
+    /// Whether [`CoordinatorCase::resolve`] uses the participants' reports. A plain abort must not wait for slow participants.
     pub fn needs_evidence(&self, request: &ResolutionRequest) -> bool {
         self.id.coordinator != self.own || !request.gone.is_empty() || self.awaits_acceptors()
     }
@@ -177,7 +177,7 @@ impl CoordinatorCase<'_> {
     /// after a step.
     ///
     /// # Errors
-    /// If the request could contradict another cluster's decision.
+    /// Fails if the request could contradict another cluster's decision.
     pub fn resolve(&self, request: &ResolutionRequest) -> Result<(bool, Vec<CoordinatorStep>), ResolutionRefused> {
         let is_restored = self.id.coordinator != self.own;
         if request.coordinator_is_gone && !is_restored {

@@ -1,8 +1,8 @@
 //! Decides whether a read may ignore a prepared write and return the earlier values.
 //!
-//! A transaction takes effect in all clusters when its coordinator has counted the votes and checked its fence, which is before
-//! any cluster applies the commit. A read may therefore ignore a prepared write only if that had not happened when the read took
-//! its view, or if the transaction aborts. A report that was requested after the view was taken is proof.
+//! A transaction takes effect in all clusters when its coordinator has counted the votes and checked its fence, which is before any
+//! cluster applies the commit. A read may therefore ignore a prepared write only if the transaction had not taken effect when the read
+//! took its view, or if it aborts. Only a report that was requested after the view was taken can prove that.
 
 use crate::coordinator::Fate;
 use crate::id::ClusterHistory;
@@ -21,8 +21,8 @@ pub enum WriterStatus {
     Unknown,
     /// The read may ignore the write.
     Uncommitted,
-    /// The transaction is decided. The decision must be applied before the read, even if it is an abort, because a coordinator reports
-    /// a commit as an abort once it has deleted the record.
+    /// The transaction is decided. The decision must be applied before the read, even if it is an abort, because a coordinator also
+    /// reports an abort for a committed transaction whose record it has deleted.
     Decided {
         commits: bool,
     },
@@ -59,7 +59,7 @@ impl WriterInquiry {
         &self.unconfirmed
     }
 
-    /// The request for `report` must have been sent after the view was taken.
+    /// Records a report about the transaction. The report must have been requested after the read took its view.
     pub fn record(&mut self, report: WriterReport) {
         if self.status != WriterStatus::Unknown {
             return;
@@ -67,14 +67,15 @@ impl WriterInquiry {
         self.status = match report {
             WriterReport::Coordinator(Fate::Commit) => WriterStatus::Decided { commits: true },
             WriterReport::Coordinator(Fate::Abort) => WriterStatus::Decided { commits: false },
-            // With three-phase commit, "undecided" includes the time after the votes were counted.
+            // With three-phase commit, the coordinator also reports "undecided" after the votes were counted, so this proves nothing.
             WriterReport::Coordinator(Fate::Undecided) if self.is_three_phase => WriterStatus::Unknown,
             WriterReport::Coordinator(Fate::Undecided) => WriterStatus::Uncommitted,
             // The coordinator has lost its record, but this cluster can still take over.
             WriterReport::Coordinator(Fate::Unknowable) if self.is_three_phase && !self.is_restored => {
                 WriterStatus::Unknown
             }
-            // A restore has lost the outcome, like any write after the backup. Waiting would not end without an administrator.
+            // The outcome was lost in a restore, like any write after the backup. Do not wait, because only an administrator can
+            // resolve the transaction.
             WriterReport::Coordinator(Fate::Unknowable) => WriterStatus::Uncommitted,
             WriterReport::Acceptor(evidence) => self.record_acceptor(&evidence),
         };
@@ -84,7 +85,7 @@ impl WriterInquiry {
     /// acceptor has accepted a commit yet: the fence may have been checked already, and the next holder of the lock must see the write.
     /// A transaction that has all its votes finishes without any further vote, so waiting for it cannot deadlock.
     fn record_acceptor(&mut self, evidence: &TransactionEvidence) -> WriterStatus {
-        // A restored participant reports another history. It may have lost its vote.
+        // Ignore a restored participant, which reports a different history, because it may have lost its vote.
         if !self.unconfirmed.contains(&evidence.history) {
             return WriterStatus::Unknown;
         }
@@ -130,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_coordinator_without_a_decision_suffices_only_if_the_participants_cannot_decide() {
+    fn an_undecided_coordinator_unblocks_a_read_only_if_the_participants_cannot_decide() {
         use WriterStatus::{Decided, Uncommitted, Unknown};
         for (acceptors, incarnation, undecided, unknowable) in
             [(0, 1, Uncommitted, Uncommitted), (3, 1, Unknown, Unknown), (3, 2, Unknown, Uncommitted)]
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_passes_three_phase_commit_only_if_a_vote_is_missing_or_it_has_aborted() {
+    fn a_read_ignores_a_three_phase_write_only_if_a_vote_is_missing_or_it_aborted() {
         let restored = ClusterHistory { incarnation: 2, ..history(3) };
         for (third, passes) in [
             (report(history(3), ShareStatus::Absent, None), true),

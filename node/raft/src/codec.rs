@@ -27,7 +27,7 @@ pub const MEMBER_URLS_MAX: usize = 16;
 /// Longest URL, in bytes.
 pub const URL_BYTES_MAX: usize = 2_048;
 
-/// The only kind of member so far: a voter or learner with a log and state. The tag allows for other kinds, such as a witness.
+/// The tag of the only member kind so far: a voter or learner with a log and state. The tag allows for other kinds, such as a witness.
 const MEMBER_FULL: u8 = 0;
 /// The encoded size of an entry's term, index and kind.
 const ENTRY_HEADER_BYTES: usize = 8 + 8 + 1;
@@ -51,7 +51,7 @@ pub enum WireError {
 
 type Result<T> = std::result::Result<T, WireError>;
 
-// Primitives.
+// Encoding and decoding of primitive values.
 
 fn need(buf: &Bytes, wanted: usize, field: &'static str) -> Result<()> {
     let left = buf.remaining();
@@ -129,7 +129,7 @@ fn put_ids(buf: &mut BytesMut, ids: &BTreeSet<MemberId>) {
     }
 }
 
-// Configurations and positions.
+// Encoding and decoding of configurations and log positions.
 
 fn get_urls(buf: &mut Bytes, field: &'static str) -> Result<Vec<String>> {
     let count = get_count(buf, MEMBER_URLS_MAX, 4, field)?;
@@ -257,7 +257,7 @@ pub fn decode_hard_state(buf: &mut Bytes) -> Result<HardState> {
     Ok(HardState { term, vote: (vote != 0).then_some(MemberId(vote)) })
 }
 
-// Entries.
+// Encoding and decoding of log entries.
 
 /// The encoded size of an entry with a command of `data_bytes`.
 pub fn entry_encoded_len(data_bytes: usize) -> usize {
@@ -317,7 +317,7 @@ fn get_entries(buf: &mut Bytes) -> Result<Vec<Entry>> {
     Ok(entries)
 }
 
-// Messages.
+// Encoding and decoding of Raft messages.
 
 const TAG_PRE_VOTE: u8 = 1;
 const TAG_PRE_VOTE_REPLY: u8 = 2;
@@ -343,7 +343,7 @@ fn put_head(buf: &mut BytesMut, tag: u8, words: &[u64]) {
     }
 }
 
-/// Appends one message. A frame can contain several.
+/// Appends one encoded message to `buf`. A frame can contain several messages.
 pub fn encode(msg: &Msg, buf: &mut BytesMut) {
     match msg {
         Msg::PreVote { term, last } => put_head(buf, TAG_PRE_VOTE, &[*term, last.term, last.index]),
@@ -412,7 +412,7 @@ pub fn decode(buf: &mut Bytes) -> Result<Msg> {
         }
         TAG_APPEND_REPLY => Msg::AppendReply { term, matched: word(buf)? },
         TAG_APPEND_REJECT => {
-            // Unlike all other messages, this one encodes the index of its position before the term.
+            // Unlike all other messages, this message encodes the index of its log position before the term.
             let (prev_index, hint_index, hint_term) = (word(buf)?, word(buf)?, word(buf)?);
             Msg::AppendReject { term, prev_index, hint: LogPosition { term: hint_term, index: hint_index } }
         }

@@ -1,7 +1,7 @@
 //! Tracks which writes have completed, and how far that makes the log durable.
 //!
-//! Writes complete in the order of their sequence numbers. Completions refer to those numbers and not to log indexes,
-//! so a write from before a truncation never counts for the entries that replaced it.
+//! Writes complete in the order of their sequence numbers. Completions refer to those numbers and not to log indexes, so a write from
+//! before a truncation never marks the replacement entries as durable.
 
 use std::collections::VecDeque;
 
@@ -29,7 +29,7 @@ struct Pending {
 }
 
 impl Durable {
-    /// After a restart everything recovered is durable.
+    /// Creates the tracker after a restart, when all recovered entries are durable.
     pub(crate) fn recovered(last_index: Index) -> Durable {
         Durable {
             issued: WriteSeq(0),
@@ -78,7 +78,7 @@ impl Durable {
         self.next()
     }
 
-    /// Caps at `to` the log index that any write issued so far can make durable.
+    /// Limits the log index that any write issued so far can make durable to at most `to`.
     fn cap(&mut self, to: Index) {
         self.index = self.index.min(to);
         for pending in &mut self.pending {
@@ -94,7 +94,7 @@ impl Durable {
 
     /// Records that all writes up to `upto` are durable. Returns false if that was already known.
     pub(crate) fn written(&mut self, upto: WriteSeq) -> bool {
-        assert!(upto <= self.issued, "only what was issued can be written");
+        assert!(upto <= self.issued, "only an issued write can complete");
         if upto <= self.written {
             return false;
         }
@@ -124,7 +124,8 @@ impl Durable {
         self.written == self.issued
     }
 
-    /// The write that an acknowledgement of `index` must wait for. It covers both those entries and the term.
+    /// Returns the write that an acknowledgement of `index` must wait for. That write covers both the entries up to `index` and the
+    /// current term.
     pub(crate) fn promise(&self, index: Index) -> Option<WriteSeq> {
         let log = if index <= self.index {
             WriteSeq(0)
@@ -141,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_from_before_a_truncation_does_not_count_for_later_entries() {
+    fn a_write_from_before_a_truncation_does_not_make_later_entries_durable() {
         let mut durable = Durable::recovered(3);
         let old = durable.append(6, 30);
         durable.truncate(4);
@@ -172,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledgement_also_waits_for_the_term() {
+    fn an_acknowledgement_also_waits_until_the_term_is_durable() {
         let mut durable = Durable::recovered(9);
         let hard = durable.hard_state();
         assert_eq!(durable.promise(9), Some(hard));

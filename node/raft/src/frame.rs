@@ -26,7 +26,7 @@ pub fn begin(out: &mut BytesMut) -> usize {
 /// Writes the header of the frame that began at `start` and ends where `out` ends.
 ///
 /// # Panics
-/// If the body is 4 GiB or larger. The senders' size limits are far below that.
+/// Panics if the body is 4 GiB or larger. The senders' size limits are far below that.
 pub fn seal(out: &mut BytesMut, start: usize) {
     let body = start + HEADER_BYTES;
     let len = u32::try_from(out.len() - body).expect("a frame is below 4 GiB");
@@ -38,7 +38,7 @@ pub fn seal(out: &mut BytesMut, start: usize) {
 /// Reads the length of the body from the header, so that it can be checked before allocating.
 ///
 /// # Errors
-/// `TooLarge` if it exceeds `limit`.
+/// Returns `TooLarge` if the length exceeds `limit`.
 pub fn body_bytes(header: [u8; HEADER_BYTES], limit: usize) -> Result<usize, FrameError> {
     let [a, b, c, d, ..] = header;
     let bytes = usize::try_from(u32::from_le_bytes([a, b, c, d])).unwrap_or(usize::MAX);
@@ -46,7 +46,7 @@ pub fn body_bytes(header: [u8; HEADER_BYTES], limit: usize) -> Result<usize, Fra
 }
 
 /// # Errors
-/// `Checksum` if the body does not match the header.
+/// Returns `Checksum` if the body does not match the checksum in the header.
 pub fn check(header: [u8; HEADER_BYTES], body: &[u8]) -> Result<(), FrameError> {
     let [.., a, b, c, d] = header;
     if crc32c::crc32c(body) == u32::from_le_bytes([a, b, c, d]) { Ok(()) } else { Err(FrameError::Checksum) }

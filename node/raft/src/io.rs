@@ -118,7 +118,8 @@ pub enum Change {
         id: MemberId,
         info: crate::types::MemberInfo,
     },
-    /// Refused if the learner is more than `lag_max` entries behind the commit index or has not responded recently.
+    /// Promotes a learner to a voter. Refused if the learner is more than `lag_max` entries behind the commit index or has not
+    /// responded recently.
     Promote {
         id: MemberId,
         lag_max: u64,
@@ -129,9 +130,9 @@ pub enum Change {
     },
     /// Removes a voter or learner.
     ///
-    /// If this removes the leader, it starts a transfer and refuses with `Refusal::Transferring`, and the caller asks
-    /// the new leader. If there is no target for a transfer, the leader appends the change and steps down once it is
-    /// committed. `Demote` and `Swap` of the leader work the same way.
+    /// If this removes the leader, the leader starts a leadership transfer and refuses with `Refusal::Transferring`, and the caller
+    /// retries on the new leader. If there is no transfer target, the leader appends the change and steps down once it is committed.
+    /// `Demote` and `Swap` of the leader work the same way.
     Remove {
         id: MemberId,
     },
@@ -221,7 +222,7 @@ pub enum RequestOutcome {
     Committed { term: Term, index: Index },
     /// Leadership moved to the target.
     Transferred,
-    /// The transfer did not finish within the election timeout. Held proposals were released.
+    /// The leadership transfer did not finish within the election timeout. The proposals that were held during it have been released.
     TransferAborted,
     /// The request did not and will not take effect.
     Refused(Refusal),
@@ -314,8 +315,8 @@ pub enum RaftEvent {
         term: Term,
         why: StepDown,
     },
-    /// This member acknowledged entries up to `held`, but its log ends earlier, so its disk was lost or replaced. It
-    /// has stopped and must stay stopped after a restart. It has to be replaced under a new ID.
+    /// This member acknowledged entries up to `held`, but its log ends earlier, so its disk was lost or replaced. The member has
+    /// stopped, must stay stopped after a restart, and has to be replaced under a new ID.
     Reverted {
         held: Index,
         last_index: Index,

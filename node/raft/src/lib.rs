@@ -47,8 +47,8 @@
 //!    [`io::Effect::Commit`], and the proposer [`io::RequestOutcome::Committed`]. Followers learn the commit index from
 //!    the next message.
 //!
-//! If leadership ends first, the proposer receives [`io::RequestOutcome::Unknown`], because the next leader may still
-//! commit the entry.
+//! If the leader steps down before the entry commits, the proposer receives [`io::RequestOutcome::Unknown`], because the next leader
+//! may still commit the entry.
 //!
 //! # Reads
 //!

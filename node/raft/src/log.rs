@@ -48,12 +48,12 @@ impl Log {
         self.bytes
     }
 
-    /// The size of this many entries of average size.
+    /// Estimates the size of `entries` entries from the average entry size.
     pub(crate) fn average_bytes(&self, entries: u64) -> u64 {
         entries.saturating_mul(self.bytes as u64) / (self.entries.len() as u64).max(1)
     }
 
-    /// The term of an entry or of the base.
+    /// The term of the entry at `index`, which may be the last compacted entry.
     pub(crate) fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.base.index {
             return Some(self.base.term);
@@ -66,7 +66,7 @@ impl Log {
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
-    /// The position of an entry or of the base.
+    /// The position of the entry at `index`, which may be the last compacted entry.
     pub(crate) fn position_at(&self, index: Index) -> Option<LogPosition> {
         self.term_at(index).map(|term| LogPosition { term, index })
     }
@@ -86,7 +86,7 @@ impl Log {
     }
 
     /// # Panics
-    /// If the entry does not directly follow the last entry of the log.
+    /// Panics if the entry does not directly follow the last entry of the log.
     pub(crate) fn push(&mut self, entry: Entry) {
         assert_eq!(entry.index, self.last_index() + 1, "entries are contiguous");
         assert!(entry.term >= self.last_term(), "terms never decrease along a log");
@@ -96,7 +96,7 @@ impl Log {
 
     /// Drops every entry above `index`.
     pub(crate) fn truncate_to(&mut self, index: Index) {
-        assert!(index >= self.base.index, "nothing before the cut can be truncated");
+        assert!(index >= self.base.index, "compacted entries cannot be truncated");
         while self.last_index() > index {
             let entry = self.entries.pop_back().expect("an index above the base belongs to an entry");
             self.bytes -= entry.size_bytes();
@@ -105,7 +105,7 @@ impl Log {
 
     /// Drops every entry at or below `index`.
     pub(crate) fn cut_to(&mut self, index: Index) {
-        assert!(index <= self.last_index(), "a cut does not pass the end of the log");
+        assert!(index <= self.last_index(), "compaction cannot go past the end of the log");
         while self.base.index < index {
             let entry = self.entries.pop_front().expect("an index below the last belongs to an entry");
             self.bytes -= entry.size_bytes();
@@ -115,12 +115,13 @@ impl Log {
 
     /// Copies the entries in `from..=upto` that fit in `bytes_max`. The first is copied even if it does not fit.
     pub(crate) fn slice(&self, from: Index, upto: Index, bytes_max: usize) -> Vec<Entry> {
-        assert!(from > self.base.index, "entries before the cut are gone");
+        assert!(from > self.base.index, "compacted entries cannot be read");
         let upto = upto.min(self.last_index());
         let mut entries = Vec::new();
         let mut bytes = 0;
         let start = usize::try_from(from - self.base.index - 1).expect("an index of an entry in memory");
-        let count = usize::try_from((upto + 1).saturating_sub(from)).expect("a count of entries in memory");
+        let count =
+            usize::try_from((upto + 1).saturating_sub(from)).expect("a count of in-memory entries fits in usize");
         for entry in self.entries.iter().skip(start).take(count) {
             bytes += entry.size_bytes();
             if bytes > bytes_max && !entries.is_empty() {
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slice_respects_its_budget_but_has_at_least_one_entry() {
+    fn a_slice_respects_the_byte_limit_but_has_at_least_one_entry() {
         let log = log(at(1, 5), &[1, 1, 1]);
         assert_eq!(log.slice(6, 8, 1).len(), 1);
         assert_eq!(log.slice(6, 8, 64).len(), 2);

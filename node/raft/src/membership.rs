@@ -33,7 +33,7 @@ impl ConfigHistory {
     }
 
     pub(crate) fn newest(&self) -> &ConfigEntry {
-        self.0.back().expect("a history is never empty")
+        self.0.back().expect("the configuration history is never empty")
     }
 
     /// The configuration that is active at `index`.
@@ -46,7 +46,7 @@ impl ConfigHistory {
         self.0.push_back(placed);
     }
 
-    /// Forgets configurations above `index`. Returns whether there were any.
+    /// Removes the configurations after `index`, and returns whether any were removed.
     pub(crate) fn truncate_to(&mut self, index: Index) -> bool {
         let before = self.0.len();
         while self.0.len() > 1 && self.newest().at.index > index {
@@ -55,7 +55,7 @@ impl ConfigHistory {
         self.0.len() < before
     }
 
-    /// Forgets configurations that a later one at or below `index` replaced.
+    /// Removes the configurations that were superseded at or before `index`.
     pub(crate) fn cut_to(&mut self, index: Index) {
         while self.0.get(1).is_some_and(|second| second.at.index <= index) {
             self.0.pop_front();
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_swap_keeps_the_old_voter_until_the_joint_configuration_is_left() {
+    fn a_swap_keeps_the_old_voter_until_the_joint_configuration_ends() {
         let start = config(&[1, 2, 3], &[4], &[]);
         let joint = changed(&start, &Change::Swap { new: MemberId(4), old: MemberId(3), lag_max: 0 }).unwrap();
         assert_eq!((&joint.voters, &joint.voters_outgoing), (&ids(&[1, 2, 4]), &ids(&[1, 2, 3])));

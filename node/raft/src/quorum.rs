@@ -1,4 +1,4 @@
-//! Quorum arithmetic. A joint configuration needs a majority of each half.
+//! Quorum arithmetic. A joint configuration needs a majority of both the old and the new voter set, which are called its halves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ pub fn majority(count: usize) -> usize {
     count / 2 + 1
 }
 
-/// The largest value that a majority of both halves has reached. 0 (the default) for a configuration without voters.
+/// Returns the largest value that a majority of each voter set has reached, or the default value if the configuration has no voters.
 pub fn reached<V: Ord + Default + Copy>(config: &Membership, value_of: impl Fn(MemberId) -> V) -> V {
     let incoming = reached_by_majority(&config.voters, &value_of).unwrap_or_default();
     match reached_by_majority(&config.voters_outgoing, &value_of) {
@@ -57,7 +57,7 @@ pub fn tally(config: &Membership, votes: &BTreeMap<MemberId, bool>) -> Tally {
     }
 }
 
-/// For the half that is closest to losing its majority, returns the number of live voters and the number that it needs.
+/// For the voter set that is closest to losing its majority, returns the number of live voters and the number that it needs.
 pub fn worst_half(config: &Membership, is_live: impl Fn(MemberId) -> bool) -> (usize, usize) {
     let half = |voters: &BTreeSet<MemberId>| (voters.iter().filter(|id| is_live(**id)).count(), majority(voters.len()));
     let incoming = half(&config.voters);
@@ -81,7 +81,7 @@ mod tests {
         (0..5).filter(|bit| bits & (1 << bit) != 0).map(|bit| MemberId(base + bit)).collect()
     }
 
-    /// Halves that are disjoint, equal or overlapping, of every size up to 5.
+    /// Returns pairs of voter sets that are disjoint, equal or overlapping, of every size up to 5.
     fn halves() -> Vec<(BTreeSet<MemberId>, BTreeSet<MemberId>)> {
         let mut all = Vec::new();
         for incoming in 1..=5_u32 {
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn reached_equals_its_definition_for_every_assignment_of_five_plus_five() {
+    fn reached_matches_the_reference_implementation_for_up_to_five_voters_per_set() {
         for (incoming, outgoing) in halves() {
             let config = config(&incoming, &outgoing);
             let ids: Vec<MemberId> = incoming.union(&outgoing).copied().collect();
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tally_is_won_or_lost_exactly_when_no_missing_answer_could_change_it() {
+    fn an_election_is_decided_exactly_when_missing_votes_cannot_change_the_result() {
         for (incoming, outgoing) in halves() {
             let config = config(&incoming, &outgoing);
             let ids: Vec<MemberId> = incoming.union(&outgoing).copied().collect();
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn the_worst_half_is_the_one_nearest_to_losing() {
+    fn worst_half_returns_the_voter_set_closest_to_losing_its_majority() {
         let config = config(&set(0b111, 1), &set(0b11111, 1));
         assert_eq!(worst_half(&config, |id| id.0 <= 3), (3, 3));
         assert_eq!(worst_half(&config, |id| id.0 >= 3), (1, 2));

@@ -78,7 +78,7 @@ pub struct WriteSeq(pub u64);
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Payload {
-    /// The first entry of a term, or the barrier before a change of the voters.
+    /// An empty entry, which the leader appends at the start of its term and before a change of the voters.
     Noop,
     /// A state machine command, which is opaque to the core.
     Data(Bytes),
@@ -99,7 +99,7 @@ impl Entry {
         LogPosition { term: self.term, index: self.index }
     }
 
-    /// The entry's size for budgets: its payload plus a fixed overhead.
+    /// The size that the entry counts against size limits: its payload plus a fixed overhead.
     pub fn size_bytes(&self) -> usize {
         match &self.payload {
             Payload::Noop => ENTRY_OVERHEAD_BYTES,
@@ -135,7 +135,7 @@ pub struct MemberInfo {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Membership {
     pub voters: BTreeSet<MemberId>,
-    /// The old half of a joint configuration; empty when not joint.
+    /// The old voters of a joint configuration. Empty if the configuration is not joint.
     pub voters_outgoing: BTreeSet<MemberId>,
     pub learners: BTreeSet<MemberId>,
     pub members: BTreeMap<MemberId, MemberInfo>,
@@ -161,8 +161,8 @@ impl Membership {
     }
 }
 
-/// Identifies a configuration for compare-and-set. The index alone would be ambiguous, because another entry can take
-/// it after a truncation. The bootstrap configuration has term 0 and index 0.
+/// Identifies a configuration for compare-and-set. The index alone would be ambiguous, because a truncation can put another entry at
+/// the same index. The bootstrap configuration has term 0 and index 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct ConfigId {
     pub incarnation: u64,

@@ -89,7 +89,7 @@ pub enum Msg {
         ctx: u64,
         lease: bool,
     },
-    /// `index` is `None` if the sender cannot provide one. The read can be retried.
+    /// The response to `ReadIndex`. `index` is `None` if the sender cannot provide a read index, and the read can then be retried.
     ReadIndexReply {
         term: Term,
         ctx: u64,
@@ -103,7 +103,7 @@ pub enum Msg {
     /// The sender's committed configuration has removed the receiver.
     YouAreRemoved {
         term: Term,
-        /// The position of that configuration.
+        /// The log position of the configuration that removed the receiver.
         config: LogPosition,
     },
     /// The receiver has acknowledged entries up to `held`. If its log ends earlier, it has lost data and stops before

@@ -25,7 +25,7 @@ impl<D: Disk> DurableReplica<D> {
     /// Loads the member's epoch and registers. `is_new` means that the member cannot have acknowledged anything yet.
     ///
     /// # Errors
-    /// After any [`RegisterError`] the member must not serve registers, because it may have lost acknowledged state.
+    /// Returns a [`RegisterError`], after which the member must not serve registers, because it may have lost acknowledged state.
     pub fn open(
         disk: D,
         owner: RegisterOwner,
@@ -47,7 +47,7 @@ impl<D: Disk> DurableReplica<D> {
     /// Handles the requests in order, with one flush for all of them.
     ///
     /// # Errors
-    /// A disk operation failed, now or earlier. The member must not reply to these or any later requests.
+    /// Fails if a disk operation failed, now or earlier. The member must not reply to these or any later requests.
     pub fn answer(&mut self, asked: &[Asked]) -> Result<Vec<Reply>, RegisterError> {
         if self.has_failed {
             return Err(RegisterError::Failed);
@@ -82,7 +82,7 @@ impl<D: Disk> DurableReplica<D> {
 #[derive(Debug)]
 pub enum RegisterFileState {
     Intact,
-    /// The last batch is unreadable, which a torn write also causes.
+    /// The last batch is unreadable, which may be the result of a torn write.
     TornTail,
     /// The file is missing, is damaged or belongs to another member.
     Unreadable(RegisterError),

@@ -6,10 +6,10 @@
 //! zeros                  preallocated, so that an append changes no file metadata
 //! ```
 //!
-//! An incomplete batch at the end is treated as never flushed, and therefore never acknowledged, and is discarded. As
-//! in the Raft log, this cannot be distinguished from the disk losing exactly the last batch. An invalid batch followed
-//! by a valid one is corruption, and the member must stop serving registers. The mark depends on a secret salt and on
-//! the offset, so client data cannot be mistaken for a batch.
+//! An incomplete batch at the end is treated as never flushed, and therefore never acknowledged, and is discarded. As in the Raft log,
+//! this cannot be distinguished from the disk losing exactly the last batch. An invalid batch followed by a valid batch is corruption,
+//! and the member must stop serving registers. Each batch's marker depends on a secret salt and on its offset, so client data cannot be
+//! mistaken for a batch.
 
 use std::io;
 
@@ -34,7 +34,7 @@ const BATCH_BYTES: usize = 1 << 20;
 const BATCH_BYTES_MAX: usize = 64 << 20;
 /// How much space is preallocated with zeros.
 const AHEAD_BYTES: u64 = 64 << 10;
-/// The read size when scanning for valid batches after the last one.
+/// The read size when scanning the rest of the file after the last valid batch.
 const SCAN_BYTES: usize = 1 << 20;
 /// Free space reserved on the volume for the Raft log and for epoch records.
 const FREE_BYTES_MIN: u64 = 32 << 20;

@@ -39,7 +39,7 @@ pub enum Task {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Done {
-    /// A register that was never written has the zero tag.
+    /// The result of a read. A register that was never written has the zero tag.
     Read {
         stamped: Stamped,
         held_by: Vec<MemberId>,
@@ -69,7 +69,7 @@ pub enum Unreached {
     )]
     Unknown(Count),
     /// The epoch changed during a handover, which must start over.
-    #[error("the registers have moved on to epoch {0}")]
+    #[error("the registers have advanced to epoch {0}")]
     Moved(u64),
 }
 
@@ -99,9 +99,9 @@ impl std::fmt::Display for Count {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Phase {
-    /// Querying for the highest tag.
+    /// The first phase, which queries a quorum for the highest tag.
     Asking,
-    /// Storing the value on a quorum.
+    /// The second phase, which stores the value on a quorum.
     Storing(Stamped),
 }
 
@@ -139,7 +139,7 @@ pub struct Operation {
 /// on only one.
 fn holders(epoch: &Epoch, task: &Task) -> (BTreeSet<MemberId>, usize) {
     let (Task::Survey { lost, .. } | Task::Carry { lost, .. }) = task else { return (BTreeSet::new(), 0) };
-    // If all old members are lost, read from the new ones, which may already have some registers.
+    // If all old members are lost, read from the new members, which may already have some registers.
     let known = if epoch.old.is_subset(lost) { &epoch.new } else { &epoch.old };
     let left: BTreeSet<MemberId> = known.difference(lost).copied().collect();
     let need = blocking(known.len()).min(left.len());
@@ -213,7 +213,7 @@ impl Operation {
             }
             (Task::Carry { .. }, Phase::Storing(_)) => return vec![(new, least)],
             (Task::Read { key }, Phase::Asking) => quorums_of(fixed, key, new.len()).1,
-            // A majority intersects every later read quorum, regardless of the configured sizes.
+            // A majority suffices for this phase, because it intersects every other quorum regardless of the configured sizes.
             (Task::Read { .. }, Phase::Storing(_)) | (Task::Write { .. }, Phase::Asking) => least,
             (Task::Write { key, .. }, Phase::Storing(_)) => quorums_of(fixed, key, new.len()).0,
         };

@@ -26,7 +26,7 @@ impl FixedQuorum {
     /// Parses a specification such as `N=3 W=3 R=2`. The three terms can be in any order.
     ///
     /// # Errors
-    /// The message gives the problem, its column and the remedy.
+    /// Fails with a message that states the problem, its column and the remedy.
     pub fn parse(prefix: &str, text: &str) -> Result<FixedQuorum, String> {
         if prefix.is_empty() || prefix.len() > PREFIX_BYTES_MAX {
             return Err(format!("a register prefix must be 1 to {PREFIX_BYTES_MAX} bytes long"));
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_prefix_applies_only_at_its_member_count() {
+    fn the_longest_matching_prefix_applies_only_if_the_member_count_matches() {
         let quorum = |prefix: &str, text: &str| FixedQuorum::parse(prefix, text).expect("valid");
         let fixed = [quorum("a/", "N=3 W=3 R=2"), quorum("a/b/", "N=3 W=2 R=3")];
         assert_eq!(quorums_of(&fixed, b"a/x", 3), (3, 2));

@@ -32,7 +32,7 @@ pub struct Stamped {
 /// A request from a coordinator to a replica, which may be on the same member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RegisterQuestion {
-    /// Only announces the request's epoch.
+    /// Announces the request's epoch without accessing a register.
     Epoch,
     /// Reads the register's tag without its value.
     Tag {
@@ -79,7 +79,7 @@ pub enum Reply {
     },
     /// The durably stored tag and value. The value is empty if only the tag was requested.
     Holds(Stamped),
-    /// The value, or a newer one, is stored durably.
+    /// The value, or a newer value, is stored durably.
     Done,
     /// The value exceeds the quota or the free disk space.
     Full,
@@ -244,7 +244,7 @@ impl Replica {
 /// Validates a key from a client.
 ///
 /// # Errors
-/// The key is empty or too long.
+/// Fails if the key is empty or too long.
 pub fn check_key(key: &[u8]) -> Result<(), String> {
     match key.len() {
         0 => Err("key is empty: name a register".to_owned()),
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn keeps_the_highest_tag_and_rejects_earlier_epochs() {
+    fn a_replica_keeps_the_highest_tag_and_rejects_earlier_epochs() {
         let mut replica = Replica::default();
         assert_eq!(take(&mut replica, &asked(2, store("k", 5, "new")), 1 << 20), (Reply::Done, 2));
         assert_eq!(take(&mut replica, &asked(2, store("k", 4, "old")), 1 << 20), (Reply::Done, 0));

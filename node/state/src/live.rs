@@ -1,7 +1,7 @@
 //! The current state, shared by one writer thread and many readers.
 //!
-//! A view shares its data with the machine, which must then copy whatever it modifies. Views are therefore created only on
-//! demand. While no view exists, entries modify the machine in place, which is much cheaper.
+//! A view shares its data with the state machine, which must then copy whatever it modifies. Views are therefore created only on
+//! demand. While no view exists, entries modify the state machine in place, which is much cheaper.
 //!
 //! The writer applies entries in batches, called turns. A reader that arrives during a turn waits for at most one fast entry; the
 //! writer then finishes the turn on a clone.
@@ -18,7 +18,7 @@ struct SharedState {
     live: Mutex<Live>,
     /// Number of readers waiting for the lock.
     waiting: AtomicUsize,
-    /// Updated before `live` is unlocked, so it is never older than any view.
+    /// The latest state without its keys. It is updated before `live` is unlocked, so it is never older than any view.
     overview: RwLock<Arc<Overview>>,
 }
 
@@ -172,7 +172,7 @@ impl StateTurn<'_> {
     }
 }
 
-const THERE: &str = "a turn holds either the lock or a clone";
+const THERE: &str = "a batch of changes holds either the lock or a clone";
 
 #[cfg(test)]
 mod tests {
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_do_not_wait_for_the_end_of_a_long_turn() {
+    fn readers_do_not_wait_for_the_end_of_a_long_batch() {
         let mut writer = StateWriter::new(Machine::new());
         let reader = writer.reader();
         let mut changes = writer.turn();
@@ -245,7 +245,7 @@ mod tests {
             changes.apply(*index, 1, Some(&put("a", "1")));
             reading.is_finished()
         });
-        assert!(last.is_some(), "the reader was blocked for the whole turn");
+        assert!(last.is_some(), "the reader was blocked for the whole batch");
         let applied = changes.publish().overview.applied_index();
         assert!(reading.join().expect("reads") <= applied);
     }

@@ -241,7 +241,8 @@ async fn transactions() {
     let Some(Answer::ResponseRange(found)) = &second.responses[0].response else { panic!("{second:?}") };
     assert_eq!(found.kvs[0].value, "1");
 
-    // Later operations see earlier ones, all in one revision. Nested compares see the state before the transaction.
+    // Later operations see the effects of earlier operations, all in one revision. Nested compares see the state before the
+    // transaction.
     let inner = pb::TxnRequest {
         compare: vec![if_mod("new", 0)],
         success: vec![op(Op::RequestPut(put("inner", "x")))],
@@ -292,7 +293,7 @@ async fn a_watch_from_an_old_revision_catches_up_without_a_gap() {
 }
 
 #[tokio::test]
-async fn watchers_share_a_stream() {
+async fn several_watchers_can_share_one_stream() {
     let member = Member::ready();
     let channel = member.channel().await;
     let mut kv = KvClient::new(channel.clone());
@@ -477,7 +478,7 @@ async fn a_member_reports_its_status() {
 async fn adding_a_learner_is_idempotent_and_checks_the_expected_configuration() {
     let member = Member::ready();
     let mut operator = member.admin().await;
-    // The member publishes its own name through a membership change, which blocks other changes meanwhile.
+    // Wait until the member has published its name. It does so through a membership change, which blocks other changes.
     let status = until("it has told its name", || async {
         let status = member.cluster.members[0].status().await?;
         status.members.iter().all(|m| !m.client_urls.is_empty()).then_some(status)
@@ -505,7 +506,7 @@ async fn adding_a_learner_is_idempotent_and_checks_the_expected_configuration() 
 }
 
 #[tokio::test]
-async fn a_seed_rejects_clients_until_it_is_activated() {
+async fn a_seed_member_rejects_clients_until_it_is_activated() {
     let member = Member::start(&["--await-activation"]);
     let mut kv = KvClient::new(member.channel().await);
     let (code, text) = refused(kv.put(put("k", "v")).await);

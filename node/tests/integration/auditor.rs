@@ -141,7 +141,7 @@ async fn assert_quarantined_until_removed(cluster: &Cluster, odd: usize, id: u64
         .await;
     assert_eq!(corrupt_alarm(diverged, "GET", 0).await["alarms"][0]["memberID"], id.to_string());
 
-    // A disarmed alarm is raised again, and ends a watch that began in the meantime.
+    // The auditor raises the alarm again after it is disarmed, which ends a watch that began in the meantime.
     let mut watch = until("a watch begins", || async {
         corrupt_alarm(diverged, "DEACTIVATE", id).await;
         JsonSocket::watch(diverged).await

@@ -32,7 +32,7 @@ pub async fn succeeds(cluster: &Cluster, members: &[usize], words: &[&str]) -> S
     said
 }
 
-/// The part of the output from the key count to the checksum, without the revision.
+/// Returns the part of the output from the key count to the checksum, without the revision.
 pub fn content(said: &str) -> (String, String) {
     let keys = said.split_whitespace().zip(said.split_whitespace().skip(1)).find(|(_, next)| *next == "keys");
     let checksum = said.split("checksum ").nth(1).and_then(|rest| rest.split(' ').next());
@@ -92,7 +92,7 @@ async fn backup_and_restore_preserve_the_keys_despite_member_failures() {
     let copied = copied.to_str().unwrap();
     assert_eq!(content(&succeeds(&copy, &others, &["save", copied]).await), saved);
 
-    // A second restore would mix two clusters, so it is rejected without effect.
+    // A second restore would mix the data of two clusters, so it is rejected without effect.
     let refused = backup(&copy, &others, &["restore", copied]).await;
     assert!(!refused.status.success());
     assert!(String::from_utf8_lossy(&refused.stderr).contains("--overwrite"));

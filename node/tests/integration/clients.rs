@@ -95,7 +95,7 @@ async fn a_cluster_starts_with_etcd_flags_and_a_member_joins_with_etcdctl_variab
         ("ETCD_INITIAL_ADVERTISE_PEER_URLS", url(ports[3].1)),
         ("ETCD_INITIAL_CLUSTER_STATE", "existing".to_owned()),
     ];
-    // etcdctl does not print the cluster token, and etcd members join without it.
+    // etcdctl does not print the cluster token, because etcd members can join without it.
     running.push(start(dir.path(), "m3", &own(3), &variables.map(|(name, value)| (name.to_owned(), value))));
     until("the new member is a voter and has published its name", || async {
         voters(ports[0].0).await?.iter().any(|name| name == "m3").then_some(())
@@ -263,7 +263,7 @@ fn field(name: &str, value: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_request_with_an_invalid_authority_is_served() {
+async fn a_request_with_an_invalid_authority_header_is_served() {
     const SETTINGS: u8 = 4;
     let (cluster, port) = ready().await;
     let headers = [
@@ -317,7 +317,7 @@ async fn the_leader_exports_peer_latency_traffic_and_send_failures() {
 }
 
 #[tokio::test]
-async fn dashboards_made_for_etcd_find_their_metrics() {
+async fn the_metrics_used_by_etcd_dashboards_are_exported() {
     let (cluster, port) = ready().await;
     cluster.members[0].put_surely("k", "v").await;
     let mut unknown = tonic::client::Grpc::new(channel(port));

@@ -40,7 +40,7 @@ async fn acknowledged_writes_survive_losing_the_leader_and_then_all_members() {
 }
 
 #[tokio::test]
-async fn a_late_joiner_catches_up_by_snapshot_votes_and_leaves() {
+async fn a_late_joiner_catches_up_by_snapshot_and_can_be_promoted_and_removed() {
     let mut cluster = Cluster::start(3, &["--snapshot-count", "20", "--snapshot-catchup-entries", "5"]);
     for n in 0..200 {
         cluster.members[0].put_surely(&format!("k{n}"), "v").await;
@@ -93,7 +93,7 @@ async fn a_late_joiner_catches_up_by_snapshot_votes_and_leaves() {
 }
 
 #[tokio::test]
-async fn a_stopping_leader_transfers_leadership_and_fails_no_request() {
+async fn a_stopping_leader_transfers_leadership_without_failing_requests() {
     // With a long election timeout, a slow disk or a pause of the machine causes no other change of leader.
     let mut cluster = Cluster::start(3, &["--election-timeout=3000"]);
     cluster.members[0].put_surely("k", "v").await;
@@ -146,7 +146,7 @@ async fn a_write_too_large_for_the_leader_is_rejected_promptly_on_any_member() {
 }
 
 #[tokio::test]
-async fn a_member_that_lost_its_disk_does_not_count_under_its_old_id() {
+async fn a_member_that_lost_its_disk_cannot_rejoin_under_its_old_id() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.members[0].put_surely("k0", "v").await;
     for at in 0..3 {
@@ -156,7 +156,7 @@ async fn a_member_that_lost_its_disk_does_not_count_under_its_old_id() {
     let (lost, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let id = cluster.members[lost].status().await.expect("it runs").member_id;
     cluster.members[lost].kill();
-    // The other members still reject it after they restart.
+    // The other members still reject the wiped member after they restart.
     cluster.members[other].kill();
     cluster.run(other, "new");
     std::fs::remove_dir_all(cluster.data_dir(lost)).expect("the disk is lost");
@@ -177,7 +177,7 @@ async fn a_member_that_lost_its_disk_does_not_count_under_its_old_id() {
 }
 
 #[tokio::test]
-async fn a_seed_serves_clients_only_after_activation_which_is_permanent() {
+async fn a_seed_member_serves_clients_only_after_permanent_activation() {
     let mut cluster = Cluster::start(1, &["--await-activation"]);
     let cluster_id = until("it leads", || async {
         cluster.members[0].status().await.filter(|s| s.own_term_applied).map(|s| s.cluster_id)
@@ -226,7 +226,7 @@ async fn a_learner_serves_local_requests() {
     let write = learner.put("k", "w").await.expect_err("it has no vote");
     assert_eq!(write.code(), Code::FailedPrecondition);
 
-    // Updating its URLs neither promotes it nor prevents its promotion.
+    // Updating the learner's URLs neither promotes it nor prevents its promotion.
     let peer_ur_ls = vec![learner.peer_url(), "http://localhost:1".to_owned()];
     cluster.members[0].cluster().member_update(pb::MemberUpdateRequest { id, peer_ur_ls }).await.expect("updates");
     let list = cluster.members[0].cluster().member_list(MemberListRequest::default()).await.expect("lists");
@@ -240,7 +240,7 @@ async fn a_learner_serves_local_requests() {
 }
 
 #[tokio::test]
-async fn a_member_joins_while_another_is_down_and_the_latter_rejoins_with_a_new_id() {
+async fn a_member_can_join_while_another_is_down_and_later_replaced() {
     let mut cluster = Cluster::start(3, &["--snapshot-count", "20", "--snapshot-catchup-entries", "5"]);
     for n in 0..100 {
         cluster.members[0].put_surely(&format!("k{n}"), "v").await;
@@ -295,7 +295,7 @@ async fn a_resumed_member_serves_no_stale_read() {
 }
 
 #[tokio::test]
-async fn the_last_member_reports_no_leader_and_keeps_its_connections() {
+async fn a_member_without_a_quorum_reports_no_leader_and_keeps_its_connections() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.members[0].put_surely("k", "v").await;
     cluster.await_count(2, 1).await;

@@ -13,7 +13,7 @@ pub async fn corrupt_alarm(member: &Member, action: &str, id: u64) -> Value {
 }
 
 #[tokio::test]
-async fn the_alarm_stops_all_writes_until_it_is_disarmed() {
+async fn the_corrupt_alarm_stops_all_writes_until_it_is_disarmed() {
     let mut cluster = Cluster::start(3, &["--snapshot-count=5", "--audit-interval=50ms"]);
     for member in &cluster.members {
         member.put_surely("a", "x").await;
@@ -58,7 +58,7 @@ async fn the_alarm_stops_all_writes_until_it_is_disarmed() {
 }
 
 #[tokio::test]
-async fn the_alarm_needs_cluster_version_0_3() {
+async fn the_corrupt_alarm_requires_cluster_version_0_3() {
     let cluster = Cluster::start(1, &["--max-cluster-version=0.2"]);
     cluster.members[0].put_surely("a", "x").await;
     let refused = corrupt_alarm(&cluster.members[0], "ACTIVATE", 0).await;

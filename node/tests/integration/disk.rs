@@ -16,7 +16,7 @@ fn segment(data_dir: &Path) -> PathBuf {
     data_dir.join("log/wal-0000000000000001.seg")
 }
 
-/// Overwrites 512 bytes in the middle of what the log holds.
+/// Overwrites 512 bytes in the middle of the log's data.
 fn damage(data_dir: &Path) -> Vec<u8> {
     let path = segment(data_dir);
     let mut bytes = std::fs::read(&path).expect("the log is there");
@@ -105,7 +105,7 @@ async fn a_duplicated_data_directory_halts_both_the_copy_and_the_original() {
     std::fs::rename(&copy, &original).expect("renamable");
     cluster.run(2, "new");
     until("the second one is told", || async { cluster.log(2).contains("has halted permanently").then_some(()) }).await;
-    // The halt is permanent, for either directory.
+    // The halt is permanent for both directories.
     cluster.members[2].kill();
     cluster.run(2, "new");
     until("it is told again", || async {
@@ -126,7 +126,7 @@ fn start_unobserved(data_dir: &Path, nonces: std::ops::Range<u64>) {
 }
 
 #[tokio::test]
-async fn starts_that_no_peer_observed_neither_exclude_the_original_directory_nor_hide_a_copy() {
+async fn unobserved_starts_do_not_confuse_the_detection_of_copied_directories() {
     let mut cluster = Cluster::start(3, &[&format!("--log-segment-bytes={SEGMENT_BYTES}")]);
     cluster.members[0].put_surely("k", "v").await;
     cluster.await_count(2, 1).await;
@@ -145,7 +145,7 @@ async fn starts_that_no_peer_observed_neither_exclude_the_original_directory_nor
 }
 
 #[tokio::test]
-async fn a_shortened_log_is_detected_after_the_leader_that_knew_its_length_has_failed() {
+async fn lost_log_entries_are_detected_even_after_the_leader_has_failed() {
     let mut cluster = Cluster::start(3, &[&format!("--log-segment-bytes={SEGMENT_BYTES}")]);
     let leader = cluster.leader().await;
     let (reverted, witness) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -155,7 +155,8 @@ async fn a_shortened_log_is_detected_after_the_leader_that_knew_its_length_has_f
     cluster.members[reverted].signal(Signal::STOP).expect("the member runs");
     copy_dir(&original, &copy);
     cluster.members[reverted].signal(Signal::CONT).expect("the member runs");
-    // Reports of sealed indexes are not observable, so keep writing for longer than their interval.
+    // The test cannot observe the leader's reports of each member's stored index, so keep writing for longer than the reporting
+    // interval.
     for _ in 0..30 {
         cluster.members[reverted].put_surely("k", "v").await;
         tokio::time::sleep(Duration::from_millis(50)).await;

@@ -51,7 +51,7 @@ async fn errors_name_the_field_the_value_and_the_expected_form() {
 }
 
 #[tokio::test]
-async fn refusing_a_request_takes_little_memory_whatever_its_shape() {
+async fn rejecting_a_malformed_request_uses_little_memory() {
     const BODY_BYTES: usize = 600_000;
     let cluster = ready().await;
     let member = &cluster.members[0];
@@ -130,7 +130,7 @@ async fn a_replication_error_arrives_before_the_deadline_and_names_the_replicas(
 }
 
 #[tokio::test]
-async fn registers_and_transactions_have_routes() {
+async fn registers_and_transactions_are_available_through_the_gateway() {
     let cluster = ready().await;
     let member = &cluster.members[0];
     let call = async |route, request: Value| post(member, route, &[], &request.to_string()).await.into_body();

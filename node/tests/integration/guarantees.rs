@@ -17,15 +17,15 @@ const FENCE: &str = "quorate-fence";
 const REQUEST_ID: &str = "quorate-request-id";
 const ACK: &str = "quorate-ack";
 const SESSION: &str = "quorate-session";
-/// Columns that are not headers: the cluster's synchronous policy, and the locks of a prepared transaction.
+/// Two guarantees that are not requested by a header: the cluster's synchronous policy, and the locks of a prepared transaction.
 const POLICY: &str = "policy";
 const LOCKS: &str = "locks";
 const ALL: &[&str] = &[FENCE, REQUEST_ID, ACK, SESSION, POLICY, LOCKS];
 
 const EXECUTE: &str = "quorate.v1.Transactions/Execute";
 
-/// The gRPC method, its gateway path, and the guarantees that hold. Every other header is refused by name. A path without
-/// `POLICY` needs only a majority, and one without `LOCKS` does not write the key that it names.
+/// Each gRPC method, its gateway path, and the guarantees that it supports. Any other header is rejected with an error that names it. A
+/// method without `POLICY` needs only a majority, and a method without `LOCKS` does not write the key that it names.
 const PATHS: &[(&str, &str, &[&str])] = &[
     ("etcdserverpb.KV/Put", "v3/kv/put", ALL),
     ("etcdserverpb.KV/DeleteRange", "v3/kv/deleterange", ALL),
@@ -228,7 +228,7 @@ impl GuaranteeCell<'_> {
 }
 
 #[tokio::test]
-async fn every_write_path_keeps_or_refuses_every_guarantee() {
+async fn every_write_path_honors_or_rejects_each_guarantee() {
     let cluster = DegradedCluster::start().await;
     for &(method, gateway, kept) in PATHS {
         for (route, &guarantee) in
@@ -251,7 +251,7 @@ async fn every_write_path_keeps_or_refuses_every_guarantee() {
 }
 
 #[tokio::test]
-async fn only_stale_reads_are_not_blocked_by_a_prepared_write_of_unknown_outcome() {
+async fn a_prepared_write_of_unknown_outcome_blocks_all_but_stale_reads() {
     let (cluster, key) = (DegradedCluster::start().await, new_key());
     let written = cluster.call("v3/kv/put", &json!({"key": key, "value": "old0"}), &[]).await.done();
     let commit = cluster.prepare(&key).await;

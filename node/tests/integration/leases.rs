@@ -87,7 +87,8 @@ async fn list(member: &Member) -> Option<usize> {
 async fn leases_expire_but_never_early_while_leaders_are_killed() {
     const LEASES: i64 = 1_000;
     const KILLS: usize = 4;
-    /// A leader kill proves nothing if this machine was too slow to renew the leases in time, so the test then kills again.
+    /// The maximum number of leader kills. A kill is repeated if this machine was too slow to renew the leases in time, because it then
+    /// proves nothing.
     const KILLS_MAX: usize = 12;
     const TTL: Duration = Duration::from_secs(15);
     let mut cluster = Cluster::start(3, &[]);
@@ -135,7 +136,7 @@ async fn leases_expire_but_never_early_while_leaders_are_killed() {
 }
 
 #[tokio::test]
-async fn abandoned_leases_expire_although_no_leader_lasts_half_their_ttl() {
+async fn abandoned_leases_expire_despite_frequent_leader_changes() {
     let cluster = Cluster::start(3, &[]);
     until("a lease is granted", || async { grant(&cluster.members[0], 5_000, 1).await.ok() }).await;
     let granted = futures::future::join_all((1..=200).map(|id| grant(&cluster.members[0], id, 3))).await;
@@ -158,7 +159,7 @@ fn requiring_leader<T>(message: T) -> tonic::Request<T> {
 }
 
 #[tokio::test]
-async fn streams_waits_and_repeatable_writes_end_when_the_leader_is_lost() {
+async fn streams_lock_waits_and_retryable_writes_end_when_the_leader_is_lost() {
     let mut cluster = Cluster::start(3, &[]);
     for id in [1, 2] {
         until("a lease is granted", || async { grant(&cluster.members[0], id, 600).await.ok() }).await;
@@ -226,7 +227,7 @@ async fn a_lock_goes_to_the_oldest_waiter_and_never_to_a_waiter_with_an_expired_
     given_up.abort();
     in_line(3).await;
 
-    // The waiter fails immediately, not when its turn would have come.
+    // Revoking a waiter's lease fails its call immediately, without waiting for its turn in the queue.
     revoke(&members[0], 2).await.expect("it is there");
     let refused = second.await.expect("no panic").expect_err("its lease has ended");
     assert_eq!(refused.message(), "mutex: session is expired");
@@ -239,7 +240,7 @@ async fn a_lock_goes_to_the_oldest_waiter_and_never_to_a_waiter_with_an_expired_
 
 /// A client that gets no response retries on another member with the same lease.
 #[tokio::test]
-async fn a_retried_lock_call_takes_over_its_place_in_the_queue() {
+async fn a_retried_lock_call_keeps_its_place_in_the_queue() {
     let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader().await;
     let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -268,13 +269,13 @@ async fn a_retried_lock_call_takes_over_its_place_in_the_queue() {
 
     members[first].resume();
     members[first].put_surely("awake", "v").await;
-    // Long enough for the abandoned call to remove the key, if it were going to.
+    // Wait long enough for the abandoned call to remove the key, which it must not do.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let keys: Vec<_> = in_line(&members[leader], 2).await.into_iter().map(|kv| kv.key).collect();
     assert_eq!(keys, ["l/2", "l/3"], "the lock is taken from its holder");
     assert!(!behind.is_finished());
 
-    // The first call's key reaches the head of the queue, but that call does not learn of it.
+    // The first call's key reaches the head of the queue, but that call is not notified.
     LockClient::new(channel(&members[leader])).unlock(UnlockRequest { key: "l/2".into() }).await.expect("unlocked");
     assert_eq!(behind.await.expect("no panic").expect("its turn").into_inner().key, "l/3");
     let early = lock(&members[first], 2);

@@ -53,7 +53,7 @@ async fn a_member_serves_and_stops_even_if_its_log_output_is_broken() {
     drop(unread);
 }
 
-/// Log rotation tools may send such signals.
+/// Log rotation tools may send signals that the member does not use.
 #[tokio::test]
 async fn unused_signals_do_not_stop_a_member() {
     let mut cluster = Cluster::start(1, &[]);
@@ -130,7 +130,7 @@ async fn connections_beyond_the_open_file_limit_are_refused_and_the_member_conti
         cluster.log(0).contains("connections of client are refused").then_some(())
     })
     .await;
-    // New segments and checkpoints need files.
+    // Write enough to need new segment and checkpoint files.
     for _ in 0..120 {
         put().await.expect("who is in is served");
     }

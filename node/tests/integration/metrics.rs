@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::common::{Cluster, Member, http, until};
 use quorate_proto::admin::v1::Progress;
 
-/// The names of all series, except those that a restart or a client may add.
+/// The names of all metric series, except the series that appear only after a restart or a client call.
 fn metrics(member: &Member) -> BTreeSet<String> {
     let (_, page) = http(member.client_address(), "/metrics").expect("a response");
     let names = page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());

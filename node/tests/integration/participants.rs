@@ -89,7 +89,7 @@ impl House {
         Endpoint::from_shared(self.url()).expect("a valid address").tls_config(tls)?.connect().await
     }
 
-    /// The first call that a member of another cluster makes.
+    /// Calls `Identify`, which is the first call that a member of another cluster makes.
     async fn identify(&self, shown: &Credentials) -> Result<u64, Status> {
         let channel = self.channel(shown).await.map_err(|error| Status::unauthenticated(error.to_string()))?;
         Ok(ParticipantClient::new(channel).identify(pb::IdentifyRequest {}).await?.into_inner().cluster_id)

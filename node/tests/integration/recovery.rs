@@ -106,7 +106,7 @@ async fn assert_exits_with(cluster: &mut Cluster, at: usize, message: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_restore_of_one_file_with_the_same_flags_is_a_new_history() {
+async fn each_restore_of_the_same_file_begins_a_new_incarnation() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_str().unwrap();
     let mut cluster = Cluster::start(1, &[SMALL, "--snapshot-count=3"]);
@@ -134,7 +134,7 @@ async fn each_restore_of_one_file_with_the_same_flags_is_a_new_history() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_overwrite_cancels_watches_and_reaches_a_member_that_was_down() {
+async fn an_overwriting_restore_cancels_watches_and_reaches_a_member_that_was_down() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_str().unwrap();
     let mut cluster = Cluster::start(3, &[SMALL, "--snapshot-catchup-entries=1"]);
@@ -188,7 +188,7 @@ async fn recovery_from_a_restarted_survivor_keeps_all_data_and_refuses_old_membe
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_recovered_cluster_drops_learners_grows_and_ignores_the_leftover_flag() {
+async fn a_recovered_cluster_can_grow_and_ignores_a_leftover_force_flag() {
     let mut cluster = Cluster::start(1, &[SMALL, "--snapshot-count=2"]);
     let old = OldHistory::write(&cluster.members[0]).await;
     let new = cluster.add();
@@ -214,7 +214,7 @@ async fn a_recovered_cluster_drops_learners_grows_and_ignores_the_leftover_flag(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pending_write_is_recovered_and_a_live_quorum_is_not_split() {
+async fn recovery_keeps_a_pending_write_and_is_refused_while_a_quorum_is_alive() {
     let mut cluster = Cluster::start(3, &[SMALL]);
     let leader = cluster.leader().await;
     let down = (leader + 1) % 3;
@@ -259,7 +259,7 @@ async fn a_member_killed_during_recovery_completes_it_at_the_next_start() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bad_source_never_starts_an_empty_cluster() {
+async fn an_invalid_restore_source_never_starts_an_empty_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let (file, source) = (dir.path().join("backup"), Cluster::start(1, &[SMALL]));
     source.members[0].put_surely("k", "v").await;
@@ -282,7 +282,7 @@ async fn a_bad_source_never_starts_an_empty_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_empty_replacement_does_not_displace_the_backups_of_the_lost_cluster() {
+async fn backups_of_an_empty_replacement_do_not_prune_the_lost_clusters_backups() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_str().unwrap();
     let mut cluster = Cluster::start(1, &[SMALL]);

@@ -73,7 +73,7 @@ impl Clients {
                 let end = call(&mut client, &key, value.as_deref()).await;
                 let returned = order.fetch_add(1, Ordering::SeqCst);
                 if matches!(end, RegisterEnd::Refused | RegisterEnd::Unknown) {
-                    // The member may be down, so back off before trying the next one.
+                    // The member may be down, so back off before trying the next member.
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
                 seen.lock().expect("the lock is not poisoned").push(RegisterCall {
@@ -202,7 +202,7 @@ async fn registers_survive_membership_changes_under_load() {
 }
 
 #[tokio::test]
-async fn a_member_without_its_register_file_stops_serving_and_errors_report_the_quorum() {
+async fn a_member_without_its_register_file_stops_serving_registers() {
     let mut cluster = Cluster::start(3, &[]);
     epoch(&cluster, &[0, 1, 2], |_| true).await;
     let settings = [("register-quorum/all/".to_owned(), "N=3 W=3 R=2".to_owned())].into();
@@ -260,7 +260,8 @@ async fn a_member_that_lost_its_disk_does_not_count_toward_quorums() {
     std::fs::remove_dir_all(cluster.data_dir(1)).expect("the directory can be removed");
     // With an empty disk and the same flags, the member bootstraps again under the same ID.
     cluster.run(1, "new");
-    // It halts as soon as it reaches a member that knew its old disk, so wait for it before starting another.
+    // The wiped member halts as soon as it reaches a member that knew its old disk, so wait until it is up before starting another
+    // member.
     until("the member without its disk is up", || cluster.members[1].status()).await;
     cluster.run(2, "new");
     until("the other member is up", || cluster.members[2].status()).await;

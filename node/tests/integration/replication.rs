@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
 use quorate_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest};
 use tonic::{Code, Request, Response, Status};
 
-/// How often a leader is killed between the two entries of a write, and the variable that overrides it.
+/// The environment variable for how often a leader is killed between the two log entries of a write, and its default.
 const KILLS: (&str, usize) = ("TEST_KILLS", 4);
 
 fn asking<T>(message: T, headers: &[(&'static str, &str)]) -> Request<T> {
@@ -53,7 +53,7 @@ async fn standing(cluster: &Cluster, is_so: impl Fn(&Replication) -> bool) -> Re
 async fn a_write_reports_acknowledging_and_missing_replicas() {
     let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader().await;
-    // The cluster version rises soon after the start.
+    // Retry, because the cluster version is raised only shortly after startup.
     let first =
         until("all acknowledge", || async { put(&cluster.members[leader], "a", &[("quorate-ack", "all")]).await.ok() });
     let acked = trailer(&first.await, "quorate-acked").expect("it says who");

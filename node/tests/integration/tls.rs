@@ -167,7 +167,7 @@ impl Cluster {
 
     fn run(&mut self, at: usize, mode: &str) {
         let file = |name: &str| self.file(at, name).display().to_string();
-        // Waiting for a CPU on a busy machine must not start an election.
+        // Use a long election timeout, so that waiting for a CPU on a busy machine does not start an election.
         let mut flags = vec!["--election-timeout=600".to_owned(), "--heartbeat-interval=100".to_owned()];
         if mode != "disabled" {
             for (prefix, pair) in [("", "server"), ("peer-", "peer"), ("admin-", "server")] {
@@ -293,7 +293,7 @@ impl Writer {
 }
 
 #[tokio::test]
-async fn each_port_accepts_only_its_own_role() {
+async fn each_port_accepts_only_certificates_for_its_role() {
     let (authority, other) = (Authority::new("ours"), Authority::new("theirs"));
     let mut cluster = Cluster::new(1, &authority);
     cluster.run(0, "required");
@@ -325,7 +325,7 @@ async fn each_port_accepts_only_its_own_role() {
     );
     assert!(status(admin_port, ca, Some(&client)).await.is_err(), "the admin port accepted a client certificate");
     assert!(status(admin_port, ca, None).await.is_err(), "the admin port accepted a caller without a certificate");
-    // The peer port rejects these in the TLS handshake, so it does not matter that they send gRPC.
+    // The peer port rejects these certificates in the TLS handshake, so it does not matter that the test sends gRPC.
     for (what, pair) in [("a client certificate", &client), ("an admin certificate", &admin)] {
         assert!(put(peer_port, ca, Some(pair)).await.is_err(), "the peer port accepted {what}");
         until("the rejection is logged", || async {

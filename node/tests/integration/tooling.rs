@@ -1,4 +1,5 @@
-//! What generic gRPC tools and etcd's deployment tools expect: reflection, the version, the ready line and automatic TLS.
+//! Tests what generic gRPC tools and etcd's deployment tools expect: reflection, the version output, the readiness log line and
+//! automatic TLS.
 #![allow(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
 use std::os::unix::process::CommandExt;
@@ -41,7 +42,7 @@ async fn both_versions_of_reflection_describe_every_listed_service() {
 }
 
 #[test]
-fn under_the_name_etcd_the_version_has_etcds_format() {
+fn a_binary_named_etcd_prints_its_version_in_etcds_format() {
     let output = Command::new(env!("CARGO_BIN_EXE_quorate-node")).arg0("/bin/etcd").arg("--version").output().unwrap();
     assert!(output.stdout.starts_with(b"etcd Version: 3.7.3\nQuorate Version: "), "{output:?}");
 }

@@ -96,7 +96,7 @@ async fn execute(member: &Member, shares: Vec<Share>) -> Result<Transaction, Sta
 }
 
 #[tokio::test]
-async fn a_transaction_reads_compares_and_writes_in_two_clusters_or_in_none() {
+async fn a_transaction_across_two_clusters_is_atomic() {
     let [a, b] = start().await;
     let (here, there) = (&a.members[1], &b.members[2]);
     here.put_surely("x", "1").await;
@@ -193,7 +193,7 @@ async fn reads_from_b(member: &Member) -> Option<()> {
 }
 
 #[tokio::test]
-async fn every_member_soon_recognizes_a_recreated_participant() {
+async fn every_member_recognizes_a_recreated_participant() {
     let mut clusters = [Cluster::start(3, &[]), Cluster::start(1, &[])];
     introduce(&clusters, &NAMES, "http").await;
     for member in &clusters[0].members {
@@ -287,7 +287,7 @@ async fn a_bad_request_is_refused_with_the_reason_and_locks_nothing() {
     is_untouched(member, &["k0", "k1"]).await;
 }
 
-/// The test acts as the other cluster, and reports that one of the two was restored.
+/// The test acts as the other cluster, and reports that the coordinator or the participant was restored.
 #[tokio::test]
 async fn after_a_restore_only_a_safe_manual_decision_is_accepted() {
     let clusters = [Cluster::start(1, &[])];
@@ -344,7 +344,7 @@ async fn in_doubt_transactions_of_a_lost_coordinator_do_not_delay_other_transact
             (participant.clone(), pb::PrepareRequest { id, to: Some(own), share, ..Default::default() });
         async move { assert!(participant.prepare(request).await.expect("it answers").get_ref().yes) }
     };
-    // Cluster 1 sorts first and is not configured.
+    // Cluster 1 sorts first by ID and is not configured as a participant.
     futures::future::join_all((1..=LOST).map(|number| prepare(format!("1.1.{number}"), format!("lost/{number}"))))
         .await;
     prepare(format!("{:x}.{}.1", own.cluster_id, own.incarnation), "x".to_owned()).await;
@@ -416,7 +416,7 @@ struct Told {
     aborted: BTreeSet<String>,
 }
 
-/// A client that moves money between the clusters until it is told to stop.
+/// A client that transfers money between the clusters until it is stopped.
 async fn transfer(number: u64, members: [Vec<Channel>; 2], told: Arc<Mutex<Told>>, is_over: Arc<AtomicBool>) {
     let mut random = number;
     let mut below = |bound: u64| {
@@ -513,8 +513,8 @@ async fn is_locked(member: &Member, key: &str) -> bool {
     }
 }
 
-/// Pauses a whole cluster while the other cluster has prepared one of its transactions, and checks that those keys stay locked and
-/// other keys stay writable. A decision made just before the pause may still arrive, in which case this tries again.
+/// Pauses a whole cluster while the other cluster has prepared one of its transactions, and checks that the transaction's keys stay
+/// locked and other keys stay writable. A decision made just before the pause may still arrive, in which case the function retries.
 async fn stand_still(still: &Cluster, other: &Cluster, written: &AtomicU64) {
     until("a participant waits for a coordinator that stands still", || async {
         still.members.iter().for_each(|member| member.freeze());

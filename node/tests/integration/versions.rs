@@ -113,7 +113,7 @@ async fn a_new_cluster_serves_every_feature_from_its_first_request() {
 }
 
 #[tokio::test]
-async fn max_cluster_version_on_one_member_limits_every_leader_but_never_lowers_the_version() {
+async fn max_cluster_version_on_one_member_caps_the_cluster_version_without_lowering_it() {
     let mut cluster = unstarted(3);
     let run_held = |cluster: &mut Cluster| {
         cluster.flags = vec!["--max-cluster-version=0.1".to_owned()];
@@ -124,7 +124,7 @@ async fn max_cluster_version_on_one_member_limits_every_leader_but_never_lowers_
     (1..3).for_each(|at| cluster.run(at, "new"));
     await_version(&cluster, FIRST_RELEASE).await;
     let assert_held = async |cluster: &Cluster| {
-        // A leader reconsiders the version twice a second.
+        // Wait for several checks, since a leader re-evaluates the cluster version twice a second.
         tokio::time::sleep(std::time::Duration::from_millis(1_500)).await;
         cluster.members[1].put_surely("k", "v").await;
         assert_eq!(cluster.members[1].status().await.expect("it runs").cluster_version, "0.1");
@@ -168,7 +168,7 @@ async fn an_unknown_entry_stops_the_member_and_stays_in_its_log() {
     let dir = cluster.data_dir(0).join("log");
     let open = || Log::open(RealDisk::open_dir(&dir).expect("unlocked"), Options::new(1), None).expect("intact");
     let (mut log, before) = open();
-    // Origin and token, command format 1, and an unassigned command tag.
+    // The payload has a zero origin and token, command format 1, and an unassigned command tag.
     let payload = Payload::Data([&[0; 16][..], &[1, 0xfe]].concat().into());
     let entry = Entry { term: log.hard_state().term, index: log.last_index() + 1, payload };
     log.append(&[(WriteSeq(1), Record::Append(vec![entry.clone()]))]).expect("appended");

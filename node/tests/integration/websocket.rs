@@ -19,7 +19,7 @@ const WATCH_A: &str = r#"{"create_request":{"key":"YQ=="}}"#;
 pub struct JsonSocket(WebSocketStream<TcpStream>);
 
 impl JsonSocket {
-    /// The error is the HTTP status of a refused handshake.
+    /// Opens a WebSocket. If the handshake is refused, the error is its HTTP status.
     async fn open(member: &Member, route: &str, headers: &[(&str, &str)]) -> Result<JsonSocket, u16> {
         let request = ClientRequestBuilder::new(format!("ws://member/v3/{route}").parse().unwrap());
         let request = headers.iter().fold(request, |request, (name, value)| request.with_header(*name, *value));
@@ -69,7 +69,7 @@ fn budget_used(member: &Member, budget: &str) -> u64 {
 }
 
 #[tokio::test]
-async fn a_watch_delivers_large_events_takes_more_requests_and_reports_shutdown() {
+async fn a_websocket_watch_delivers_large_events_and_reports_shutdown() {
     let cluster = ready(&[]).await;
     let member = &cluster.members[0];
     let mut socket = JsonSocket::watch(member).await.unwrap();
@@ -106,7 +106,7 @@ async fn websockets_also_serve_other_streams_and_unary_calls() {
 }
 
 #[tokio::test]
-async fn a_bad_message_is_explained_and_closes_the_socket() {
+async fn an_invalid_message_gets_an_error_and_closes_the_socket() {
     let cluster = ready(&[]).await;
     let oversized = " ".repeat(70_000);
     for (request, words) in

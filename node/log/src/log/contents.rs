@@ -9,7 +9,7 @@ use quorate_raft::types::{Entry, Index, LogPosition, Record, SnapshotMeta, Term}
 pub(crate) struct TermIndex {
     mark: LogPosition,
     pub(super) last: Index,
-    /// The first entry of each term, ascending.
+    /// The position of the first entry of each term, in ascending order.
     runs: Vec<LogPosition>,
 }
 
@@ -61,7 +61,7 @@ impl TermIndex {
         self.runs.drain(..behind);
     }
 
-    /// Applies one record, or describes why it is invalid. Returns false if the record is a mark that discards all entries.
+    /// Applies one record, or describes why it is invalid. Returns false if the record is a snapshot mark that discards all entries.
     pub(super) fn apply(&mut self, record: &Record) -> Result<bool, String> {
         match record {
             Record::HardState(_) => {}

@@ -8,11 +8,11 @@ use crate::error::{LogError, is_shortage};
 
 use super::{Log, RESERVE_NAME, SPARE_NAME, failed, segment_name};
 
-/// Bytes zeroed by one call of [`Log::do_background_work`]. Small, so that it delays an append only briefly.
+/// The number of bytes zeroed by one call of [`Log::do_background_work`]. It is small, so that the call delays an append only briefly.
 const IDLE_CHUNK_BYTES: u64 = 1 << 20;
-/// Bytes zeroed after an append under load. Takes a fraction of the time of one flush.
+/// The number of bytes zeroed after each append under load. Zeroing them takes a fraction of the time of one flush.
 const PACE_CHUNK_BYTES: u64 = 256 << 10;
-/// The number of calls to skip after preallocation ran out of space. This is about 30 seconds on an idle log.
+/// The number of background work calls to skip after preallocation ran out of space. This is about 30 seconds on an idle log.
 const SPARE_PAUSE_CALLS: u32 = 64;
 
 /// A segment that is being filled with zeros ahead of its use.
@@ -30,7 +30,8 @@ pub struct VolumeSpace {
     pub free_bytes: u64,
     /// The space that is preallocated for the next segment and the reserve file.
     pub reserved_bytes: u64,
-    /// Writes that add data must be rejected. The remaining space is for votes and for operations that free space.
+    /// Whether space is so low that writes that add data must be rejected. The remaining space is for votes and for operations that
+    /// free space.
     pub is_low: bool,
 }
 
@@ -130,7 +131,7 @@ impl<D: Disk> Log<D> {
         Ok(true)
     }
 
-    /// Handles a failed operation on the spare. The spare holds no data, so on resource exhaustion it is removed and the log
+    /// Handles a failed operation on the spare segment. The spare holds no data, so on resource exhaustion it is removed and the log
     /// continues; rotation reports a full disk if it needs the space. Any other error is a disk failure.
     fn abandon_spare(&mut self, file: FileId, operation: &'static str, error: io::Error) -> Result<bool, LogError> {
         if !is_shortage(&error) {
@@ -155,8 +156,8 @@ impl<D: Disk> Log<D> {
         Ok(false)
     }
 
-    /// Measures the available space. It is low once the reserve and one more segment no longer fit, since votes, truncations,
-    /// marks and entries from the leader need them.
+    /// Measures the available space. Space is low once the reserve file and one more segment no longer fit, because votes, truncations,
+    /// snapshot marks and entries from the leader need that much.
     pub fn space(&mut self) -> Result<VolumeSpace, LogError> {
         let free_bytes = self.disk.free_bytes().map_err(failed("measuring the free space", "."))?;
         let spare_bytes = self.spare.as_ref().map_or(0, |spare| spare.filled_bytes);

@@ -1,4 +1,4 @@
-//! Extracts entries from a batch that fails its checksum. Each entry has its own checksum; the other records have none.
+//! Extracts entries from a batch that fails its checksum. Each entry has its own checksum, but other records do not.
 
 use bytes::{Buf, Bytes};
 use quorate_raft::types::Entry;
@@ -10,7 +10,7 @@ use crate::format::{
     decode_records, take,
 };
 
-/// The kind and length that precede each record.
+/// The size of the kind and length fields that precede each record.
 const RECORD_HEADER_BYTES: usize = 5;
 
 pub(super) struct DamagedBatch {
@@ -18,19 +18,19 @@ pub(super) struct DamagedBatch {
     entries: Vec<Option<Entry>>,
     /// The summary from the batch's own header, if that is intact.
     summary: Option<BatchEntries>,
-    /// A torn write cannot explain the damage: a block is unreadable, or there is data after the end of the batch.
+    /// Whether a torn write cannot explain the damage, because a block is unreadable or there is data after the end of the batch.
     pub(super) exceeds_one_write: bool,
 }
 
 impl DamagedBatch {
-    /// `bytes` extend from the start of the batch to the next valid header or the end of the segment.
+    /// Parses a damaged batch. `bytes` extend from the start of the batch to the next valid header or the end of the segment.
     pub(super) fn read(bytes: &[u8], header: Option<BatchHeader>) -> DamagedBatch {
         let beyond = header.as_ref().and_then(|header| bytes.get(batch_len_bytes(header.body_bytes as usize)..));
         let exceeds_one_write = beyond.is_some_and(|beyond| beyond.iter().any(|byte| *byte != 0))
             || bytes.chunks(BLOCK_BYTES).any(|block| block.iter().all(|byte| *byte == UNREADABLE_BYTE));
         let mut rest = Bytes::copy_from_slice(bytes.get(HEADER_BYTES..).unwrap_or_default());
         let mut entries = Vec::new();
-        // Every batch has a record, so zeros at the start are damage and not padding.
+        // Every batch has at least one record, so leading zeros are damage and not padding.
         loop {
             if read_record(&mut rest, &mut entries).is_none() {
                 entries.push(None);
@@ -43,7 +43,7 @@ impl DamagedBatch {
         DamagedBatch { entries, summary: header.map(|header| header.held), exceeds_one_write }
     }
 
-    /// `summary` is the description of this batch in the next batch's header.
+    /// Adds the readable entries to `runs`. `summary` is the description of this batch in the next batch's header.
     pub(super) fn replay(self, summary: Option<BatchEntries>, runs: &mut Runs) {
         let Some(summary) = self.summary.or(summary) else {
             // Without a summary, nothing confirms that an entry after the damage belongs to this batch.

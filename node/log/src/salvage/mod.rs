@@ -41,22 +41,24 @@ pub struct LogDamage {
     pub offset_bytes: u64,
 }
 
-/// The entries that the log had, or may have had, after those that were salvaged.
+/// The entries after the last salvaged entry that the log contained or may have contained.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogLoss {
     pub first_index: Index,
-    /// `None` if the damage hides where the log ended.
+    /// The index of the last lost entry, or `None` if the damage makes it unknown.
     pub last_index: Option<Index>,
     /// The lost entries that are intact, but cannot be applied because an earlier entry is missing.
     pub readable: Vec<Entry>,
-    /// Only the last batch is affected, and nothing shows that it was ever durable. A power loss during a write looks the same.
+    /// Whether only the last batch is affected and nothing shows that it was ever durable. A power loss during a write has the same
+    /// effect.
     pub may_be_torn_write: bool,
 }
 
 /// Reads the entries after `checkpoint`, and reports those that cannot be recovered.
 ///
 /// # Errors
-/// `Missing`, `Format` and `Io`; `Corrupt` if no file names the log's owner, or if an intact batch cannot be decoded.
+/// Returns `Missing`, `Format` or `Io` if the log cannot be read, and `Corrupt` if no file identifies the log's owner or an intact
+/// batch cannot be decoded.
 pub fn salvage_log<D: Disk>(disk: &mut D, checkpoint: LogPosition) -> Result<SalvagedLog, LogError> {
     let names = disk.list().map_err(failed("listing", "."))?;
     if !names.iter().any(|name| name == META_NAME) {
@@ -85,11 +87,11 @@ pub fn salvage_log<D: Disk>(disk: &mut D, checkpoint: LogPosition) -> Result<Sal
             None => scan.skip_segment(),
         }
     }
-    let owner = owner.ok_or_else(|| corrupt(META_NAME, 0, "neither slot nor any segment header can be read"))?;
+    let owner = owner.ok_or_else(|| corrupt(META_NAME, 0, "neither meta slot nor any segment header can be read"))?;
     Ok(scan.finish(owner, slot.map_or(0, |slot| slot.durable_seq)))
 }
 
-/// Returns `None` if the meta file is damaged. The segment headers name the owner too.
+/// Returns the newest meta slot, or `None` if the meta file is damaged. The log's owner can then be read from the segment headers.
 fn newest_slot<D: Disk>(disk: &mut D) -> Result<Option<MetaSlot>, LogError> {
     let read = read_meta(disk).and_then(|meta| {
         disk.close(meta.file);
@@ -102,7 +104,7 @@ fn newest_slot<D: Disk>(disk: &mut D) -> Result<Option<MetaSlot>, LogError> {
     }
 }
 
-/// Reads a file. After an I/O error it reads each block separately, so that a bad sector costs only its own block.
+/// Reads a file. After an I/O error it reads each block separately, so that a bad sector loses only the block that contains it.
 fn read_segment<D: Disk>(disk: &mut D, name: &str) -> Result<Vec<u8>, LogError> {
     let file = disk.open(name).map_err(failed("opening", name))?;
     disk.sync_and_forget(file).map_err(failed("flushing", name))?;
@@ -172,7 +174,8 @@ impl Scan {
         Ok(())
     }
 
-    /// Accounts for everything before batch `seq`. `header` is that batch's header, or `None` at the start of a segment.
+    /// Accounts for pending damage and missing batches before batch `seq`. `header` is that batch's header, or `None` at the start of a
+    /// segment.
     fn reach(&mut self, seq: u64, header: Option<&BatchHeader>, place: LogDamage) {
         let mut expected = *self.last_seq.get_or_insert(seq - 1) + 1;
         if let Some((damage, batch)) = self.pending.take() {

@@ -1,7 +1,7 @@
-//! Collects the entries of a damaged log in runs. A run is a sequence of entries that the log certainly held together.
+//! Collects the entries of a damaged log in runs. A run is a sequence of entries that are known to have been consecutive in the log.
 //!
-//! Damage that may hide an entry starts a new run, because entries on its two sides may belong to different leaders' logs. The
-//! last run is the end of the real log. Nothing is lost if it reaches back to the checkpoint.
+//! Damage that may hide an entry starts a new run, because the entries before and after it may belong to different leaders' logs. The
+//! last run is the end of the real log. No entry is lost if that run starts at or before the checkpoint.
 
 use quorate_raft::types::{Entry, Index, LogPosition, Payload, SnapshotMeta};
 
@@ -12,7 +12,7 @@ pub(super) struct Runs {
     checkpoint: LogPosition,
     earlier: Vec<Vec<Entry>>,
     current: Vec<Entry>,
-    /// While `current` is empty: the index that the next entry will have, or `None` if damage hides it.
+    /// While `current` is empty, this is the index that the next entry will have, or `None` if damage makes it unknown.
     next_index: Option<Index>,
     mark: SnapshotMeta,
     follows_damage: bool,
@@ -34,7 +34,8 @@ impl Runs {
         }
     }
 
-    /// Replays a record of an intact batch. Entries before a mark are kept, since only an older checkpoint may be readable.
+    /// Replays a record of an intact batch. Entries before a snapshot mark are kept, because the only readable checkpoint may be older
+    /// than the mark.
     pub(super) fn replay(&mut self, record: StoredRecord) {
         match record {
             StoredRecord::HardState(_) => {}
@@ -67,7 +68,7 @@ impl Runs {
             self.interrupt(None);
         }
         if entry.index <= self.checkpoint.index {
-            // Only the position is needed. Dropping the payload bounds memory use.
+            // Only the entry's position is needed, so drop its payload to bound memory use.
             entry.payload = Payload::Noop;
         } else if entry.index == self.checkpoint.index + 1 {
             self.resumes_after_damage = self.follows_damage && entry.term >= self.checkpoint.term;
@@ -105,7 +106,7 @@ impl Runs {
         self.last_index().is_some_and(|last| last <= covered.max(joined))
     }
 
-    /// Returns the checkpoint's position with the mark's configuration, the entries that follow it, and what is lost.
+    /// Returns the checkpoint's position with the snapshot mark's configuration, the entries that follow the checkpoint, and any loss.
     pub(super) fn finish(mut self) -> (SnapshotMeta, Vec<Entry>, Option<LogLoss>) {
         let LogPosition { index: covered, term } = self.checkpoint;
         let (is_complete, last_index) = (self.is_complete(), self.last_index());

@@ -33,7 +33,8 @@ fn a_crash_at_any_operation_of_a_full_disk_loses_nothing_that_was_acknowledged()
     }
 }
 
-/// The disk is full during the batches in `full`. It reports this on write or, if `is_late`, on flush.
+/// Crashes at every disk operation in turn. The disk is full during the batches in `full`, and reports that on write or, if `is_late`,
+/// on flush.
 fn crash_everywhere(full: Range<usize>, is_late: bool) {
     let restarts = [4, 9, 15];
     let recorded = FaultyDisk::new(0);
@@ -90,7 +91,7 @@ fn crash_everywhere(full: Range<usize>, is_late: bool) {
     assert!(recoveries > 500, "only {recoveries} recoveries");
 }
 
-/// A log whose last batch spans several blocks, with the file, the offset and the length of that batch.
+/// Builds a log whose last batch spans several blocks. Returns the disk, and the file name, offset and length of that batch.
 pub(crate) fn with_last_batch(seal: bool) -> (FaultyDisk, String, usize, usize) {
     let disk = FaultyDisk::new(4);
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
@@ -186,7 +187,7 @@ fn misdirected_and_zeroed_sectors_are_refused_or_harmless() {
 }
 
 #[test]
-fn any_flipped_byte_of_a_meta_slot_still_gives_the_newest_vote() {
+fn the_newest_vote_survives_any_flipped_byte_in_a_meta_slot() {
     let (disk, _, _, _) = with_last_batch(true);
     let generation = Log::open(disk.fork(0), options(2), None).expect("opens").0.generation();
     let mut checked = 0;
@@ -228,7 +229,7 @@ fn a_vote_is_durable_in_both_copies_before_it_is_acknowledged() {
         let (_, found) = Log::open(copy, options(2), Some(&ID)).expect("the log has it");
         assert_eq!(found.hard, vote);
     }
-    // Corrupt the vote in the log. The slot shows that it was durable, so it must not be lost silently.
+    // Corrupt the vote in the log. The meta slot shows that the vote was durable, so it must not be lost silently.
     let copy = disk.fork(9);
     copy.overwrite(name, *offset_bytes as usize, &[0; BLOCK_BYTES]);
     match Log::open(copy, options(2), Some(&ID)) {
@@ -252,7 +253,7 @@ fn every_open_raises_the_generation_whatever_slot_is_lost() {
         let (mut log, _) = Log::open(disk.clone(), options(round), Some(&ID)).expect("opens");
         assert!(log.generation() > highest, "{} after {highest}", log.generation());
         highest = log.generation();
-        // Only one slot records this start, and that slot may be the one that is lost.
+        // Only one meta slot records this start, so test the loss of each slot.
         for slot in 0..2 {
             let copy = disk.fork(slot);
             copy.rot("meta", slot as usize * BLOCK_BYTES + 20, 1);
@@ -268,7 +269,7 @@ fn every_open_raises_the_generation_whatever_slot_is_lost() {
 fn each_record_changes_what_the_log_holds_as_it_says_and_no_more() {
     let run = |term, from, to| Record::Append((from..=to).map(|i| entry(term, i, 900)).collect());
     let histories = [
-        // A mark that conflicts with the log discards all entries, including later ones.
+        // A snapshot mark that conflicts with the log discards all entries, including those after the mark.
         vec![run(1, 1, 9), Record::SnapshotMark(mark(5, 3)), run(3, 6, 7)],
         // A snapshot mark in the middle of the log keeps exactly the entries after it, which span several segments.
         vec![run(1, 1, 40), run(1, 41, 80), Record::SnapshotMark(mark(38, 1)), run(1, 81, 82)],
@@ -306,7 +307,7 @@ fn a_segment_stays_while_one_entry_in_it_is_above_the_mark() {
             last += 1;
             log.append(&[(WriteSeq(last), Record::Append(vec![entry(1, last, 3000)]))]).expect("appends");
         }
-        // The last entry went into the second segment already.
+        // The last entry is already in the second segment.
         let first_segment_ends = last - 1;
         let marked = first_segment_ends - above;
         log.append(&[(WriteSeq(last + 1), Record::SnapshotMark(mark(marked, 1)))]).expect("marks");
@@ -389,7 +390,7 @@ fn a_batch_of_another_history_is_refused() {
 }
 
 #[test]
-fn both_slots_lost_is_refused() {
+fn open_fails_if_both_meta_slots_are_lost() {
     let (disk, _, _, _) = with_last_batch(true);
     disk.rot("meta", 20, 1);
     disk.rot("meta", BLOCK_BYTES + 20, 1);
@@ -398,7 +399,7 @@ fn both_slots_lost_is_refused() {
 }
 
 #[test]
-fn a_directory_of_another_format_is_refused_by_its_version() {
+fn another_format_version_is_rejected_with_a_version_error() {
     let disk = FaultyDisk::new(1);
     drop(Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates"));
     let mut block = disk.medium("meta").expect("is there")[..BLOCK_BYTES].to_vec();
@@ -493,7 +494,7 @@ fn a_full_disk_rejects_the_batch_and_keeps_acknowledged_entries() {
 }
 
 #[test]
-fn writes_out_of_order_are_refused_and_change_nothing() {
+fn out_of_order_writes_are_rejected_without_effect() {
     let disk = FaultyDisk::new(1);
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
     log.append(&[(WriteSeq(1), Record::Append(vec![entry(1, 1, 2)]))]).expect("appends");
@@ -570,7 +571,7 @@ fn out_of_range_numbers_are_rejected_without_overflow() {
 }
 
 #[test]
-fn a_real_directory_works_and_is_locked() {
+fn a_log_in_a_real_directory_reopens_and_holds_a_lock() {
     let dir = tempfile::tempdir().expect("a temp dir");
     let path = dir.path().join("data");
     let mut log = Log::create(RealDisk::open_dir(&path).expect("opens"), options(1), ID, mark(0, 0)).expect("creates");

@@ -1,4 +1,4 @@
-//! Tests of the log on a simulated disk. Each checks one guarantee.
+//! Tests of the log on a simulated disk. Each test checks one guarantee.
 
 mod basics;
 mod repair;

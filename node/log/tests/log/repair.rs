@@ -387,7 +387,7 @@ fn damage_below_the_snapshot_mark_is_repaired_without_peers() {
 }
 
 #[test]
-fn a_crash_at_any_step_of_a_rewrite_leaves_it_repeatable() {
+fn a_rewrite_can_be_repeated_after_a_crash_at_any_step() {
     let (disk, model) = compacted_log();
     let damaged = disk.fork(1);
     let name = &segments_of(&damaged)[0];

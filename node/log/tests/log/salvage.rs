@@ -60,7 +60,7 @@ fn check(found: &SalvagedLog, expected: &Model, place: &str) {
 }
 
 #[test]
-fn any_damaged_byte_yields_all_entries_or_an_exact_loss() {
+fn salvage_after_any_damaged_byte_returns_all_entries_or_reports_the_exact_loss() {
     let (mut complete, mut lossy) = (0, 0);
     for batches in [5, 9, 13, 15, 17] {
         let records =
@@ -81,7 +81,7 @@ fn any_damaged_byte_yields_all_entries_or_an_exact_loss() {
 }
 
 #[test]
-fn a_damaged_entry_is_a_loss_only_above_the_checkpoint() {
+fn a_damaged_entry_is_lost_only_if_it_follows_the_checkpoint() {
     let (disk, _log) = write([vec![append(1, 1..=6)], vec![append(1, 7..=9)]]);
     damage_entry(&disk, 1, 4);
     let covered = salvage(&disk, 4, 1);
@@ -125,7 +125,7 @@ fn entries_of_different_leaders_are_not_joined_across_damage() {
 }
 
 #[test]
-fn entries_after_a_snapshot_survive_damage_to_its_mark() {
+fn entries_after_a_snapshot_survive_damage_to_the_snapshot_mark() {
     let (disk, _log) = write([vec![append(1, 1..=5)], vec![Record::SnapshotMark(mark(4, 2))], vec![append(2, 5..=6)]]);
     disk.rot(FIRST_SEGMENT, 3 * BLOCK_BYTES + HEADER_BYTES + 8, 1);
     let found = salvage(&disk, 4, 2);
@@ -133,7 +133,7 @@ fn entries_after_a_snapshot_survive_damage_to_its_mark() {
 }
 
 #[test]
-fn entries_before_the_mark_replace_an_unreadable_checkpoint() {
+fn entries_before_the_snapshot_mark_compensate_for_an_unreadable_checkpoint() {
     let (disk, _log) = write([vec![append(1, 1..=5)], vec![Record::SnapshotMark(mark(4, 1))]]);
     let found = salvage(&disk, 2, 1);
     assert_eq!((indexes(&found.log.entries), found.loss), (vec![3, 4, 5], None));

@@ -1,4 +1,4 @@
-//! On a full volume, the log reports low space early and still stores votes, truncations and marks.
+//! On a full volume, the log reports low space early and still stores votes, truncations and snapshot marks.
 
 use quorate_log::faulty::{Op, Survival};
 use quorate_log::{ErrorVerdict, FaultyDisk, Log, LogError};
@@ -37,7 +37,7 @@ fn a_full_volume_is_low_and_votes_truncations_and_marks_go_on_in_the_reserve() {
     append(&mut log, hard(2, 3)).expect("stores the vote");
     append(&mut log, Record::TruncateTo(9)).expect("stores the truncation");
     append(&mut log, Record::SnapshotMark(mark(9, 1))).expect("stores the mark");
-    // The mark allows the first segment to be removed, which frees space for a new reserve.
+    // The snapshot mark allows the first segment to be removed, which frees space for a new reserve.
     for _ in 0..10 {
         log.do_background_work().expect("tends");
     }
@@ -92,7 +92,7 @@ fn a_spare_without_room_is_dropped_and_tried_again_later_and_nothing_else_stops(
     for is_late in [false, true] {
         let disk = FaultyDisk::new(1);
         let mut log = with_reserve(&disk);
-        // Start the next spare, then fill the volume.
+        // Start preallocating the next segment, then fill the volume.
         log.do_background_work().expect("tends");
         disk.refuse_late(is_late);
         disk.set_capacity(Some(disk.used_bytes()));

@@ -72,7 +72,7 @@ fn stale_terms_and_states_are_ignored() {
 fn expiries_ms(term_ms: u64, machine: &mut Machine, renewed: Option<(i64, u64)>, until_ms: u64) -> Vec<(i64, u64)> {
     let (mut expired, mut renew_us) = (Vec::new(), 0);
     for term in 1..=until_ms.div_ceil(term_ms) {
-        // Each leader has just restarted, so only the log connects it to the previous one.
+        // Each leader has just restarted, so it knows about the previous leader only from the log.
         let (mut lessor, began_us, mut age_us) = (Lessor::default(), (term - 1) * term_ms * 1_000, 0);
         while age_us < term_ms * 1_000 {
             let now = Time(began_us + age_us);
@@ -110,7 +110,7 @@ fn abandoned_leases_expire_and_renewed_ones_survive_however_often_leaders_change
 }
 
 #[test]
-fn remainders_are_whole_seconds_before_cluster_version_0_4() {
+fn remaining_lease_times_are_whole_seconds_before_cluster_version_0_4() {
     let mut machine = Machine::new();
     assert!(apply(&mut machine, 1, &Command::ClusterVersion(ClusterVersion::new(0, 3))));
     assert!(apply(&mut machine, 1, &Command::LeaseGrant { id: 1, ttl: 12 }));
@@ -119,7 +119,7 @@ fn remainders_are_whole_seconds_before_cluster_version_0_4() {
 }
 
 #[test]
-fn one_failover_of_a_stable_cluster_records_no_remainders() {
+fn a_single_failover_logs_no_remaining_lease_times() {
     let (view, mut lessor) = (machine(&[6]).overview(), Lessor::default());
     lessor.follow(1, at(0));
     for tenths in 600..625 {
@@ -130,7 +130,7 @@ fn one_failover_of_a_stable_cluster_records_no_remainders() {
 }
 
 #[test]
-fn a_member_that_leads_repeatedly_measures_its_own_previous_term() {
+fn a_reelected_leader_measures_the_length_of_its_own_previous_term() {
     let (view, mut lessor) = (machine(&[60]).overview(), Lessor::default());
     lessor.follow(1, at(0));
     for (term, began, is_recorded) in [(2, 600, false), (3, 1_200, false), (5, 1_210, true)] {
@@ -141,10 +141,10 @@ fn a_member_that_leads_repeatedly_measures_its_own_previous_term() {
 }
 
 #[test]
-fn every_later_leader_continues_from_the_remainder() {
+fn every_later_leader_resumes_from_the_logged_remaining_time() {
     let mut machine = machine(&[3_600]);
     let mut lessor = Lessor::default();
-    // An unrenewed lease of an hour, as Kubernetes uses for Events.
+    // Use a one-hour lease that is never renewed, as Kubernetes does for Events.
     for second in 0..=300 {
         assert!(lessor.look(at(10 * second), 1, &machine.overview()));
     }
@@ -182,7 +182,7 @@ enum Bug {
     None,
     /// An expiry that was decided in one term takes effect in another.
     TermIgnored,
-    /// An expiry applies to whichever lease now has the ID.
+    /// An expiry applies to a later lease that reuses the ID.
     GrantIgnored,
     /// A leader answers keep-alives without confirming its leadership.
     NoProof,
@@ -344,7 +344,7 @@ impl World {
     }
 
     fn step(&mut self, is_calm: bool) -> Result<(), String> {
-        // Occasionally everything pauses.
+        // Occasionally, all members pause at the same time.
         self.now += if !is_calm && self.below(50) == 0 { self.below(100) } else { 1 };
         if !is_calm {
             match self.below(12) {
@@ -390,7 +390,7 @@ impl World {
 }
 
 #[test]
-fn every_lease_expires_and_none_early() {
+fn every_lease_expires_and_no_lease_expires_early() {
     let ended: usize = (0..100).map(|seed| World::new(seed, Bug::None).run().expect("no lease ends early")).sum();
     assert!(ended > 1_000, "{ended}");
     use Bug::{BesideLog, GrantIgnored, LateNote, LateRenewal, NoProof, TermIgnored};

@@ -1,6 +1,6 @@
 use super::*;
 
-/// Peers with these match indexes.
+/// Builds the status of peers with the given match indexes.
 fn peers(matched: &[(u64, Index)]) -> Vec<PeerStatus> {
     let peer = |(id, matched): &(u64, Index)| PeerStatus {
         id: MemberId(*id),
@@ -37,7 +37,7 @@ fn lag_is_the_age_of_the_oldest_missing_entry() {
 }
 
 #[test]
-fn each_rise_above_a_limit_is_one_alert() {
+fn each_crossing_of_a_lag_limit_raises_one_alert() {
     let mut lags = ReplicaLags::default();
     let mut look = |ms: u64, last: Index, matched: Index| {
         lags.examine(at(ms), (1, last), &peers(&[(2, matched)]));
@@ -64,7 +64,7 @@ fn lag_is_reset_for_removed_members_and_new_terms() {
 
 /// Memory use is bounded under any load, and every lag is accurate to a few percent.
 #[test]
-fn a_long_absence_is_measured_in_little_memory() {
+fn a_long_replica_outage_is_measured_with_bounded_memory() {
     let mut lags = ReplicaLags::default();
     let hour_ms: u64 = 3_600_000;
     for ms in (0..=hour_ms).step_by(20) {
@@ -86,7 +86,7 @@ fn a_long_absence_is_measured_in_little_memory() {
 }
 
 #[test]
-fn six_elections_in_a_minute_are_a_storm_and_five_are_none() {
+fn an_election_storm_requires_more_than_five_elections_in_a_minute() {
     let mut elections = Elections::default();
     let mut look = |seconds: u64, term: Term| {
         elections.look(at(seconds * 1_000), term);

@@ -1,5 +1,5 @@
-//! Waiting for replication on the member that received a write. It asks the current leader which replicas have the write, until it gets
-//! a response or times out.
+//! Waits for replication on the member that received a write. The member asks the current leader which replicas have the write, until
+//! it gets a response or times out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,15 +11,16 @@ use super::{ReplicationDemand, ReplicationReport};
 use crate::io::{CallError, MemberEffect, PeerMessage};
 use crate::member::Member;
 
-/// The leader answers at the timeout, so a member waits at least this much longer. It covers the round trip of a distant follower.
+/// The leader responds when the timeout expires, so a member waits at least this much longer than the timeout. The extra time covers a
+/// distant follower's round trip.
 const ANSWER_GRACE_US: u64 = 1_000_000;
 
 /// The event that a client of this member waits for after its write was proposed.
 #[derive(Debug)]
 enum Wanted {
-    /// The replicas of a committed write.
+    /// The client waits for a committed write to reach its replicas.
     Replicas { index: Index, demand: Arc<ReplicationDemand> },
-    /// The decision on a pending write. `kept` is the token of the command that logs it.
+    /// The client waits for the decision on a pending write. `kept` is the token of the command that logs the write.
     Decision { kept: Token },
 }
 
@@ -37,7 +38,7 @@ struct ReplicaQuestion {
 pub(crate) struct ReplicaQuestions {
     questions: BTreeMap<Token, ReplicaQuestion>,
     due: BTreeSet<(Time, Token)>,
-    /// Indexed by the token of the command that logs the write.
+    /// The waiting requests' tokens, keyed by the token of the command that logs the pending write.
     kept: BTreeMap<Token, Token>,
 }
 
@@ -125,7 +126,7 @@ impl Member {
     /// Sends the requests that are due to the leader, and abandons those that have timed out.
     pub(crate) fn ask_leader(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         while let Some((_, token)) = self.asking.due.first().copied().filter(|(due, _)| *due <= now) {
-            let question = self.asking.take(token).expect("every due token has a question");
+            let question = self.asking.take(token).expect("every due token has a waiting request");
             let ReplicaQuestion { wanted: Wanted::Replicas { index, demand }, until, .. } = &question else {
                 out.push(question.wanted.unanswered(token));
                 continue;
@@ -161,7 +162,7 @@ impl Member {
         }
     }
 
-    /// Sends the leader's report to the member that asked, which may be this one.
+    /// Sends the leader's replication report to the member that requested it, which may be the leader itself.
     pub(super) fn answer_replicas(
         &mut self,
         to: MemberId,
@@ -176,7 +177,7 @@ impl Member {
         }
     }
 
-    /// Ignores the report if the client has given up or an earlier leader has answered.
+    /// Handles the leader's replication report. It is ignored if the client has given up or an earlier leader has already responded.
     pub(crate) fn on_replicas_answer(&mut self, token: Token, report: ReplicationReport, out: &mut Vec<MemberEffect>) {
         if self.asking.remove(token) {
             out.push(MemberEffect::Replicated { token, report: Some(report) });

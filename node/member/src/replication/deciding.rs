@@ -21,10 +21,10 @@ use crate::requests::Request;
 const AGAIN_US: u64 = 50_000;
 
 impl Member {
-    /// Starts tracking the pending writes applied since the last call. A new leader picks up those of its predecessors and
-    /// restarts their timeouts.
+    /// Starts tracking the pending writes applied since the last call. A new leader takes over the pending writes of its predecessors
+    /// and restarts their timeouts.
     pub(crate) fn watch_pending(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
-        // The pending writes on a replica are those of its source, which decides them.
+        // On a replica cluster, pending writes come from the source cluster, which also decides them.
         if !self.is_serving_leader() || self.overview.catalog().site().followed().is_some() {
             return;
         }
@@ -40,7 +40,8 @@ impl Member {
         self.decide(now, dropped, out);
     }
 
-    /// Returns `None` if the write predates a restore or its requirement comes from a later release.
+    /// Returns the replication requirement of a pending write, or `None` if the write predates a restore or the requirement comes from
+    /// a later release.
     fn demand_of(&self, pending: &PendingWrite) -> Option<Arc<ReplicationDemand>> {
         let is_ours = pending.incarnation == self.settings.incarnation;
         ReplicationDemand::decode(&mut pending.demand.clone()).filter(|_| is_ours).map(Arc::new)

@@ -46,13 +46,13 @@ pub struct ReplicaState {
     pub after_us: Option<u64>,
 }
 
-/// Whether a replica is available: it responds, is not receiving a snapshot and has not lost log entries. If `is_early`, the
-/// leader was elected so recently that a replica is assumed to respond.
+/// Whether a replica is available: it responds, is not receiving a snapshot and has not lost log entries. `is_early` means that the
+/// leader was just elected, so every replica is assumed to respond.
 pub fn is_there(peer: &PeerStatus, is_early: bool) -> bool {
     (peer.is_active || is_early) && !peer.is_snapshotting && !peer.is_reverted
 }
 
-/// A voter, or all voters of one failure domain.
+/// A replica that the policy requires: one voter, or all voters of one failure domain.
 struct AskedReplica {
     name: String,
     state: ReplicaState,
@@ -110,7 +110,7 @@ fn first(choice: &DomainChoice, replicas: Vec<AskedReplica>) -> Vec<AskedReplica
     there.into_iter().chain(away).take(choice.count).collect()
 }
 
-/// The voters of one half of a configuration.
+/// The voter set of a configuration, or one of the two voter sets of a joint configuration.
 struct Voters<'a> {
     voters: &'a BTreeSet<MemberId>,
     domains: &'a FailureDomains,
@@ -119,7 +119,8 @@ struct Voters<'a> {
 }
 
 impl Voters<'_> {
-    /// One replica per voter, named by its domain, plus its own name if the domain has several voters.
+    /// Returns one replica per voter. Each is named after its failure domain, followed by the voter's name if the domain has several
+    /// voters.
     fn each(&self) -> Vec<AskedReplica> {
         let domains: Vec<(MemberId, String)> = self.voters.iter().map(|id| (*id, self.domains.domain(*id))).collect();
         let name = |(id, domain): &(MemberId, String)| {

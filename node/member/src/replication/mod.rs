@@ -1,6 +1,6 @@
-//! Synchronous replication: a write is acknowledged only after more than a majority has it.
+//! Synchronous replication, which acknowledges a write only after the replicas that its policy requires have stored it.
 //!
-//! Raft commits at a majority, so a write with that policy needs no further wait. A stricter policy waits in one of two ways.
+//! Raft commits at a majority, so a write with the `MAJORITY` policy needs no further wait. A stricter policy waits in one of two ways.
 //!
 //! **Report.** The write is committed and applied as usual. The member that received it then asks the leader to respond when the
 //! entry meets its [`ReplicationDemand`], or at a timeout (`asking`, [`PeerMessage::ReplicasAsked`]). The leader answers from the
@@ -45,14 +45,14 @@ pub(crate) use watching::Watching;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct ReplicationDemand {
     pub policy: ReplicationPolicy,
-    /// A replica counts only after it has applied the write.
+    /// Whether a replica counts only after it has applied the write, and not just stored it.
     pub needs_applied: bool,
-    /// Unreachable replicas are skipped.
+    /// Whether unreachable replicas may be skipped.
     pub may_degrade: bool,
 }
 
 impl ReplicationDemand {
-    /// Whether every committed write meets this demand.
+    /// Whether every committed write meets this requirement, so that no further wait is needed.
     pub fn is_plain(&self) -> bool {
         self.policy == ReplicationPolicy::Majority && !self.needs_applied
     }
@@ -64,7 +64,7 @@ impl ReplicationDemand {
         out.put_slice(policy.as_bytes());
     }
 
-    /// Consumes a demand from `input`. Returns `None` if it is malformed.
+    /// Consumes a replication requirement from `input`. Returns `None` if it is malformed.
     pub fn decode(input: &mut Bytes) -> Option<ReplicationDemand> {
         let flags = input.try_get_u8().ok().filter(|flags| *flags < 4)?;
         let bytes = usize::from(input.try_get_u16_le().ok()?);
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_demand_round_trips_and_truncated_input_is_rejected() {
+    fn a_replication_requirement_round_trips_and_truncated_input_is_rejected() {
         let policy = "FIRST 2 (zone-a, \"zone b\", *)".parse().expect("a policy");
         let demand = ReplicationDemand { policy, needs_applied: true, may_degrade: false };
         let mut out = BytesMut::new();

@@ -1,7 +1,8 @@
 //! Decides which response the client of a write receives.
 //!
-//! The shell proposes the write, as a pending write if it may be rolled back, and passes the result to [`after_apply`]. If that
-//! returns [`WriteProgress::AwaitReplicas`], the shell asks the leader and passes the report to [`ExecutedWrite::after_replicas`].
+//! The caller proposes the write, as a pending write if it may be rolled back, and passes the result to [`after_apply`]. If that
+//! returns [`WriteProgress::AwaitReplicas`], the caller requests a replication report from the leader and passes it to
+//! [`ExecutedWrite::after_replicas`].
 
 use quorate_state::{Command, Response, StateError};
 
@@ -36,8 +37,8 @@ pub struct ExecutedWrite {
     effect: WriteEffect,
 }
 
-/// `applied` is the result of the entry with `command`, or of the entry that decided it if it was a pending write. `demand` is
-/// `None` if the write waits only for its commit.
+/// Determines how a write proceeds after it is applied. `applied` is the result of the entry with `command` or, for a pending write, of
+/// the entry that decided it. `demand` is `None` if the write waits only for its commit.
 pub fn after_apply(
     command: &Command,
     demand: Option<&ReplicationDemand>,
@@ -56,7 +57,7 @@ pub fn after_apply(
     };
     match (demand, decision) {
         (None, _) => WriteProgress::Finished(write.done(None)),
-        // If the policy is unmet, this attempt was dropped and the response is that of an earlier one.
+        // If the policy is not met, this attempt was discarded and the response belongs to an earlier attempt.
         (Some(demand), Some(report)) if !report.is_met() || !demand.needs_applied => {
             WriteProgress::Finished(write.after_replicas(Some(report)))
         }
@@ -65,12 +66,12 @@ pub fn after_apply(
 }
 
 impl ExecutedWrite {
-    /// `report` is `None` if no leader answered in time.
+    /// Returns the outcome of the write, given the leader's replication report. `report` is `None` if no leader responded in time.
     pub fn after_replicas(self, report: Option<ReplicationReport>) -> WriteOutcome {
         match report {
             Some(report) if report.is_met() => self.done(Some(report)),
-            // The request wrote nothing, and an error would imply that it did. The report still shows which replicas may lack the data
-            // that was read.
+            // Return success, because the request wrote nothing and a replication error would imply that it did. The report still shows
+            // which replicas may lack the data that was read.
             report if self.effect.has_written == Some(false) => self.done(report.map(ReplicationReport::skip_missing)),
             report => WriteOutcome::NotReplicated { effect: self.effect, report },
         }

@@ -33,7 +33,8 @@ pub enum ReplicationPolicy {
 }
 
 impl ReplicationPolicy {
-    /// Whether this policy demands at least the replicas that `other` does, judged from the two texts alone.
+    /// Whether this policy requires at least the replicas that `other` requires, comparing only the policies and not the cluster's
+    /// members.
     pub fn is_at_least(&self, other: &ReplicationPolicy) -> bool {
         use ReplicationPolicy::{All, Any, First, Majority};
         match (self, other) {
@@ -105,7 +106,8 @@ impl std::str::FromStr for ReplicationPolicy {
             "ALL" => ReplicationPolicy::All,
             "FIRST" => ReplicationPolicy::First(text.choice(&word)?),
             "ANY" => ReplicationPolicy::Any(text.choice(&word)?),
-            // PostgreSQL also accepts a bare list. Here that would turn a misspelled keyword into a domain without members.
+            // PostgreSQL also accepts a list without a keyword. That is rejected here, because a misspelled keyword would be parsed as
+            // a domain without members.
             _ => return Err(text.refused("begin with MAJORITY, ALL, FIRST or ANY; a list is written FIRST 1 (a, b)")),
         };
         match text.next()? {
@@ -176,7 +178,7 @@ impl PolicyText<'_> {
     /// Parses a count and a list, such as `2 (a, b, *)`.
     fn choice(&mut self, word: &str) -> Result<DomainChoice, PolicyError> {
         let number = self.next()?;
-        let wrong_count = format!("give the number of replicas, from 1 to {NAMES_MAX}, as in {word} 2 (a, b)");
+        let wrong_count = format!("specify the number of replicas, from 1 to {NAMES_MAX}, as in {word} 2 (a, b)");
         let count = match number {
             Lexeme::Word(number) => number.parse().ok().filter(|count| (1..=NAMES_MAX).contains(count)),
             Lexeme::Quoted(_) | Lexeme::Mark(_) | Lexeme::End => None,
@@ -188,7 +190,8 @@ impl PolicyText<'_> {
         }
         let domains = self.domains()?;
         if count > domains.len() && !domains.contains(&DomainName::Others) {
-            let remedy = format!("{count} of {} names can never be there: lower the number or add *", domains.len());
+            let remedy =
+                format!("{count} of {} names can never be satisfied: lower the number or add *", domains.len());
             return Err(PolicyError { column: counted_at, remedy });
         }
         Ok(DomainChoice { count, domains })
@@ -204,7 +207,7 @@ impl PolicyText<'_> {
                 Lexeme::Mark(_) | Lexeme::End => return Err(self.refused("name a failure domain, or give *")),
             };
             if domains.contains(&name) {
-                return Err(self.refused("this is in the list already: leave it out"));
+                return Err(self.refused("this name is already in the list: remove it"));
             }
             if domains.len() == NAMES_MAX {
                 return Err(self.refused(format!("there may be {NAMES_MAX} names: leave some out")));
@@ -214,7 +217,7 @@ impl PolicyText<'_> {
                 Lexeme::Mark(',') => {}
                 Lexeme::Mark(')') => return Ok(domains),
                 Lexeme::Word(_) | Lexeme::Quoted(_) | Lexeme::Mark(_) | Lexeme::End => {
-                    return Err(self.refused("go on with a comma, or close the list with )"));
+                    return Err(self.refused("continue with a comma, or close the list with )"));
                 }
             }
         }

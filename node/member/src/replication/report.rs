@@ -38,7 +38,8 @@ impl ReplicationReport {
         ReplicationReport { needed: self.held, ..self }
     }
 
-    /// Combines the two halves of a joint configuration. The counts are those of a half that is unmet, if there is one.
+    /// Combines the reports for the two voter sets of a joint configuration. If either set does not meet the policy, its counts are
+    /// used.
     #[must_use]
     pub(super) fn and(self, other: ReplicationReport) -> ReplicationReport {
         let (mut worse, better) = if self.is_met() { (other, self) } else { (self, other) };

@@ -18,7 +18,7 @@ use crate::member::Member;
 pub(super) const ASK_EVERY_US: u64 = 1_000_000;
 /// A request is dropped if it is not repeated within this time.
 const FORGOTTEN_AFTER_US: u64 = 3 * ASK_EVERY_US;
-/// Maximum number of waiting requests. Further ones are ignored, and their callers get an unknown result.
+/// Maximum number of waiting requests. Requests above the limit are ignored, and their callers get an unknown result.
 const WAITING_MAX: usize = 200_000;
 /// Number of timestamps kept for the leader's appends and for each member's acknowledgements.
 const TIMES_MAX: usize = 1_024;
@@ -32,7 +32,7 @@ pub(crate) enum Awaiter {
     PendingWrite(Index),
 }
 
-/// A waiting request.
+/// A request that waits for an entry to be replicated.
 #[derive(Debug)]
 pub(super) struct Awaited {
     pub(super) demand: Arc<ReplicationDemand>,
@@ -50,7 +50,7 @@ struct Course(VecDeque<(Index, Time)>);
 impl Course {
     fn note(&mut self, now: Time, index: Index) {
         if self.0.back().is_some_and(|(last, _)| *last > index) {
-            // The member restarted from an earlier state.
+            // The index decreased because the member restarted from an earlier state, so discard its history.
             self.0.clear();
         }
         if self.0.len() >= TIMES_MAX {
@@ -76,8 +76,8 @@ impl Course {
 #[derive(Debug, Default)]
 pub(crate) struct Watching {
     awaited: BTreeMap<Awaiter, Awaited>,
-    /// The requests, grouped by replication requirement and ordered by index. If a request is not satisfied, no later one in its group
-    /// is.
+    /// The waiting requests, grouped by replication requirement and ordered by index. If a request is not satisfied, neither are the
+    /// later requests in its group.
     by_demand: BTreeMap<Arc<ReplicationDemand>, BTreeSet<(Index, Awaiter)>>,
     due: BTreeSet<(Time, Awaiter)>,
     /// Whether anything changed since the requests were last evaluated.
@@ -124,7 +124,7 @@ impl Watching {
         self.applied.entry(id).or_default().note(now, applied);
     }
 
-    /// Discards a member's applied index, because it may restart from an earlier state and serves no reads meanwhile.
+    /// Discards a member's applied index, because the member may restart from an earlier state and serves no reads in the meantime.
     pub(crate) fn forget_applied(&mut self, id: MemberId) {
         self.applied.remove(&id);
     }
@@ -148,7 +148,7 @@ impl Watching {
         }
     }
 
-    /// The highest index that a request needs replicas to apply as well as store.
+    /// The highest index that any waiting request requires replicas to apply, and not only store.
     fn last_to_apply(&self) -> Option<Index> {
         let questions = self.by_demand.iter().filter(|(demand, _)| demand.needs_applied);
         questions.filter_map(|(_, questions)| questions.last().map(|(index, _)| *index)).max()
@@ -160,7 +160,7 @@ struct Sight {
     config: Arc<Membership>,
     domains: FailureDomains,
     peers: Vec<PeerStatus>,
-    /// The leader was elected so recently that it may not have heard from every peer yet.
+    /// Whether the leader was elected so recently that it may not have heard from every peer yet.
     is_early: bool,
 }
 
@@ -200,7 +200,8 @@ impl Member {
         self.ask_what_is_applied(now, out);
     }
 
-    /// The requests that are finished. `None` marks one that was not repeated and is dropped without a response.
+    /// Returns the finished requests with their reports. `None` marks a request that was not repeated and is dropped without a
+    /// response.
     fn answers(&self, now: Time) -> BTreeMap<Awaiter, Option<ReplicationReport>> {
         let sight = self.sight(now);
         let mut answers = BTreeMap::new();

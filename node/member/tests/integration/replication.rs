@@ -1,4 +1,4 @@
-//! Replication policies on one member. The test plays the other two.
+//! Tests replication policies on one member, with the test acting as its two peers.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ fn ask(bench: &mut Bench, index: Index, demand: ReplicationDemand, within_us: u6
     bench.step(MemberInput::AwaitReplicas { token: QUESTION, index, demand: Arc::new(demand), within_us })
 }
 
-/// Returns the replication report among the effects as text. There is at most one.
+/// Returns the text of the replication report among the effects. The effects contain at most one report.
 fn said(told: &Told) -> Option<String> {
     let [(QUESTION, report)] = &told.replicated[..] else { return None };
     Some(report.as_ref().map_or("unknown".to_owned(), ReplicationReport::to_string))
@@ -115,7 +115,7 @@ fn a_distant_follower_waits_for_the_report_that_is_sent_at_the_timeout() {
 }
 
 #[test]
-fn the_next_leader_is_asked_again() {
+fn a_replication_request_is_resent_to_a_new_leader() {
     let mut bench = Bench::new(MemberSettings::default());
     bench.follow(LEADER, 1);
     bench.commit_from(LEADER, 1, 3);
@@ -204,7 +204,7 @@ fn kept(policy: &str) -> (Bench, Term, Index) {
 }
 
 #[test]
-fn a_pending_write_is_executed_once_it_is_held() {
+fn a_pending_write_is_executed_once_its_replicas_have_stored_it() {
     let (mut bench, term, index) = kept("ALL");
     assert!(bench.read("pending").is_none(), "one lacks it, so it is not executed");
     let told = bench.acknowledge(LEADER, term, index);

@@ -182,7 +182,7 @@ fn a_timeout_reports_whether_the_request_may_take_effect() {
 }
 
 #[test]
-fn a_caller_that_gives_up_is_forgotten() {
+fn a_request_is_dropped_when_its_caller_gives_up() {
     let mut bench = Bench::new(MemberSettings::default());
     bench.write(FIRST, "key", 1);
     bench.step(MemberInput::GiveUp { token: FIRST });

@@ -26,8 +26,8 @@ fn evidence(cluster: u64, word: &str) -> Option<TransactionEvidence> {
     })
 }
 
-/// `participants` has one word per participant, and `!` marks those that the request lists in `gone`. With three participants, the
-/// transaction uses three-phase commit.
+/// Resolves a transaction and returns the result as text. `participants` has one word per participant, and `!` marks a participant that
+/// the request lists in `gone`. With three participants, the transaction uses three-phase commit.
 fn resolve(incarnation: u64, state: TransactionState, participants: &str, commits: Option<bool>) -> String {
     let words: Vec<(u64, &str)> = (1..).zip(participants.split(' ')).collect();
     let enlisted =

@@ -46,8 +46,7 @@ struct Work {
     is_broken: bool,
 }
 
-/// Searches scopes until none is left. Each reserves an equal share of the remaining budget and returns what it does
-/// not use.
+/// Searches scopes until all are done. Each search reserves an equal share of the remaining state budget and returns the unused part.
 fn run(scopes: &[Scope], args: &Args, began: Instant, work: &Mutex<Work>) {
     let lock = || work.lock().expect("no search panics outside of a member");
     loop {

@@ -1,12 +1,11 @@
-//! Searches every schedule of a small group: the order of deliveries, flushes, campaigns and crashes. It runs the
-//! shipped core without time. Any member can campaign at any moment and voters ignore leader contact, which covers
-//! every order of deadlines.
+//! Searches every schedule of a small Raft group: every order of deliveries, flushes, campaigns and crashes. It runs the production
+//! core without a clock. Any member can campaign at any moment and voters ignore leader contact, which covers every order of deadlines.
 //!
 //! The search is breadth-first. Members, messages and histories are interned, so a *world* is a few numbers, and the
 //! effect of an input on a member is computed only once. Visited worlds are stored as 64-bit fingerprints.
 //!
-//! A message is delivered in any order, once, twice or never. When more messages are in flight than the bound allows,
-//! every choice of which to drop is searched, so dropping one earlier would reach no other state.
+//! Messages are delivered in any order, and each is delivered once, twice or never. When more messages are in flight than the bound
+//! allows, every choice of messages to drop is searched, so dropping a message earlier would reach no additional state.
 //!
 //! Source of the invariants: Ongaro, thesis figure 3.2.
 
@@ -29,7 +28,7 @@ use quorate_raft::{Node, Settings};
 
 const MEMBERS_MAX: usize = 4;
 const NET_MAX: usize = 6;
-/// An empty slot.
+/// The value that marks an empty slot.
 const NONE: u32 = u32::MAX;
 
 /// Bounds of one search.
@@ -49,8 +48,7 @@ pub struct Scope {
     pub doubled_max: u8,
     /// The maximum number of heartbeat rounds in a term.
     pub rounds_max: u64,
-    /// The first `alike` voters are interchangeable. Only one of the worlds that differ by a permutation of them is
-    /// searched.
+    /// The first `alike` voters are interchangeable. States that differ only by a permutation of these voters are searched once.
     pub alike: usize,
 }
 
@@ -113,7 +111,7 @@ impl Scope {
     }
 }
 
-/// Small scopes come first, so that the large ones get their unused budget.
+/// Returns the search scopes. Small scopes come first, so that large scopes get their unused budget.
 pub fn scopes() -> Vec<Scope> {
     let promote = vec![Change::Promote { id: MemberId(3), lag_max: 0 }];
     let swap = vec![Change::Swap { new: MemberId(3), old: MemberId(2), lag_max: 0 }];
@@ -223,7 +221,7 @@ impl World {
     }
 }
 
-/// A bijection that spreads every bit. Source: Steele, Lea, Flood (SplitMix64), OOPSLA 2014.
+/// Mixes the bits of a hash with a bijection. Source: Steele, Lea, Flood (SplitMix64), OOPSLA 2014.
 fn mix(value: u64) -> u64 {
     let mut mixed = value.wrapping_add(0x9E37_79B9_7F4A_7C15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -326,7 +324,7 @@ pub struct Report {
     pub states: usize,
     /// The greatest depth reached.
     pub depth: usize,
-    /// Every state within the bounds was visited.
+    /// Whether every state within the bounds was visited.
     pub is_complete: bool,
     /// The number of distinct member states, and of transitions computed for them.
     pub members: usize,
@@ -348,10 +346,10 @@ struct Origin {
     successor: u16,
 }
 
-/// A world one step away.
+/// A state of the group that is reachable in one step.
 #[derive(Clone, Copy)]
 struct Successor {
-    /// The position of the action among those of the parent world.
+    /// The position of the action in the list of the parent state's actions.
     act: usize,
     /// The permutation of member IDs that was applied to the successor.
     order: u8,
@@ -490,9 +488,9 @@ impl<'a> Search<'a> {
         number
     }
 
-    // Successors.
+    // Generation of successor states.
 
-    /// The enabled actions: the member, the action, and the world without the consumed message.
+    /// Returns the enabled actions, each with its member and the group state without the consumed message.
     fn acts(&self, world: &World) -> Vec<(usize, Act, World)> {
         let mut acts = Vec::new();
         for (at, number) in world.members.iter().enumerate().filter(|(_, number)| **number != NONE) {
@@ -547,7 +545,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Every world one step away, with the action that leads to it and the permutation of its members.
+    /// Collects every state that is reachable in one step, with the action that leads to it and the permutation of its members.
     fn successors(&mut self, world: &World, out: &mut Vec<Successor>) -> Result<(), String> {
         for (ordinal, (at, act, rest)) in self.acts(world).into_iter().enumerate() {
             let number = self.done(world.members[at], act)?;
@@ -587,9 +585,9 @@ impl<'a> Search<'a> {
         Ok(done.member == number && done.sends.is_empty() && done.told.is_empty())
     }
 
-    // Symmetry reduction.
+    // Symmetry reduction, which merges states that differ only in member IDs.
 
-    /// The smallest permutation of a world, and which permutation that is.
+    /// Returns the smallest permutation of a group state, and the number of that permutation.
     fn canonical(&mut self, world: &World) -> (u8, World) {
         let mut least = (0, *world);
         for order in 1..self.orders.len() {
@@ -675,7 +673,7 @@ impl<'a> Search<'a> {
         other
     }
 
-    // Transitions.
+    // State transitions of individual members.
 
     /// The cached result of an action on a member.
     fn done(&mut self, number: u32, act: Act) -> Result<u32, String> {
@@ -699,7 +697,7 @@ impl<'a> Search<'a> {
         result
     }
 
-    // Invariants.
+    // Checks of the Raft safety invariants.
 
     fn check(&mut self, world: &World, at: usize, done: u32) -> Result<u32, String> {
         self.check_log_matching(world, at)?;
@@ -753,7 +751,7 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    // Counterexamples.
+    // Reconstruction of the schedule that leads to a violation.
 
     /// The steps that lead to a state, and the member in each of its slots.
     fn schedule(&mut self, origins: &[Origin], state: u32) -> (Vec<String>, [u64; MEMBERS_MAX]) {
@@ -769,7 +767,7 @@ impl<'a> Search<'a> {
         let mut names = std::array::from_fn(|at| at as u64 + 1);
         for successor in path.into_iter().rev() {
             let mut successors = Vec::new();
-            self.successors(&world, &mut successors).expect("this path was walked before");
+            self.successors(&world, &mut successors).expect("this path has already been searched");
             let Successor { act: ordinal, order, world: next } = successors[usize::from(successor)];
             let (at, act, _) = self.acts(&world)[ordinal];
             words.push(self.words(&names, at, act));
@@ -796,7 +794,7 @@ impl<'a> Search<'a> {
                 return self.words(names, at, act);
             }
         }
-        unreachable!("an act of this world broke an invariant")
+        unreachable!("an action in this state violated an invariant")
     }
 
     fn words(&self, names: &[u64; MEMBERS_MAX], at: usize, act: Act) -> String {
@@ -842,7 +840,7 @@ fn choose(flights: &[u32], room: usize) -> Vec<[u32; NET_MAX]> {
         }
         net
     };
-    assert!(flights.len() < 32, "few messages are sent at once");
+    assert!(flights.len() < 32, "fewer than 32 messages are in flight");
     if flights.len() <= room {
         return vec![keep(u32::MAX)];
     }
@@ -874,7 +872,8 @@ fn check_leader(truth: &mut Truth, node: &Node) -> Result<(), String> {
     if first != node.id() {
         return Err(format!("election safety: two leaders in term {}", node.term()));
     }
-    // A leader of an older term can be elected late. It cannot commit anything.
+    // A leader of an older term can be elected after a later term has committed entries. It need not have those entries, because it
+    // cannot commit anything.
     for (_, entry) in truth.committed.iter().filter(|(term, _)| *term < node.term()) {
         if node.entry_at(entry.index) != Some(entry) {
             return Err(format!("leader completeness: a leader lacks committed entry {}", entry.index));
@@ -906,7 +905,7 @@ fn check_commit(truth: &mut Truth, node: &Node, was_leader: bool, entries: &[Ent
 
 type Made = (Member, Vec<Flight>, Vec<Told>);
 
-/// Runs an action on a member. Committed entries are applied immediately, so the timing of that is not searched.
+/// Runs an action on a member. Committed entries are applied immediately, so the search does not vary when they are applied.
 fn make(scope: &Scope, mut member: Member, act: Act, message: Option<Flight>) -> Made {
     let (mut sends, mut told) = (Vec::new(), Vec::new());
     let now = Time(0);
@@ -938,7 +937,7 @@ fn make(scope: &Scope, mut member: Member, act: Act, message: Option<Flight>) ->
         }
         Act::Change(number) => {
             let config = member.node.status().newest_config.config;
-            // Liveness checks depend on time, which the search leaves out.
+            // Skip the checks that members are responsive, because they depend on time, which the search does not model.
             if let Ok(next) = changed(&config, &scope.changes[usize::from(number)]) {
                 member.act(scope, &mut sends, &mut told, |node, out| node.append_change(next, out));
             }
@@ -964,7 +963,7 @@ impl Disk {
             }
             Record::Append(entries) => self.entries.extend(entries),
             Record::TruncateTo(index) => self.entries.retain(|entry| entry.index <= index),
-            Record::SnapshotMark(_) => unreachable!("the engine persists nothing in these scopes"),
+            Record::SnapshotMark(_) => unreachable!("these scopes never write a snapshot mark"),
         }
     }
 }

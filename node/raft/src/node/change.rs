@@ -2,9 +2,9 @@
 //!
 //! Changes run one at a time, under compare-and-set. [`crate::membership`] computes the new configuration.
 //!
-//! A configuration takes effect when it is appended, so one whose voters cannot commit it would cost the quorum. Before it
-//! changes the voters, the leader therefore appends a no-op, the *barrier*, and waits until a majority of the new voters has made
-//! it durable. Heartbeats would prove less: a member with a hung disk or a blocked replication connection still answers them.
+//! A configuration takes effect when it is appended, so the cluster would lose its quorum if the new voters could not commit it. Before
+//! it changes the voters, the leader therefore appends a no-op, the *barrier*, and waits until a majority of the new voters has made it
+//! durable. Heartbeats would not suffice, because a member with a hung disk or a blocked replication connection still answers them.
 //!
 //! Source: Ongaro, thesis chapter 4. The rule that a leader first commits an entry of its own term is from the raft-dev list,
 //! 2015 ("bug in single-server membership changes").
@@ -35,9 +35,9 @@ pub(super) struct ProposedChange {
 pub(super) struct PendingChange {
     token: Token,
     index: Index,
-    /// The entry is a joint configuration, so the caller waits for the configuration after it.
+    /// Whether the entry is a joint configuration, in which case the caller waits for the final configuration that follows it.
     is_joint: bool,
-    /// When the leader gives up on committing the entry, if it can withdraw it.
+    /// The deadline for committing the entry. After it, the leader withdraws the change if it can.
     deadline: Time,
 }
 
@@ -83,7 +83,8 @@ impl Node {
         }
     }
 
-    /// Returns `None` while the missing acknowledgements may still arrive.
+    /// Checks whether the new voters have acknowledged the barrier entry. Returns `None` while the missing acknowledgements may still
+    /// arrive.
     fn check_barrier(&self, leader: &Leader, change: &ProposedChange) -> Option<Result<(), Refusal>> {
         let has_barrier = |id: MemberId| {
             let durable = leader.peers.get(&id).map_or(self.durable.index(), |peer| peer.matched);
@@ -167,7 +168,8 @@ impl Node {
         self.replicate_all(out);
     }
 
-    /// A ready leader leaves a committed joint configuration, even one from an earlier term.
+    /// Moves from a committed joint configuration to the final configuration once the leader is ready, even if the joint configuration
+    /// is from an earlier term.
     pub(super) fn maybe_leave_joint(&mut self, out: &mut Vec<Effect>) {
         let newest = self.history.newest();
         let is_due = newest.config.is_joint() && newest.at.index <= self.commit;
@@ -241,8 +243,8 @@ impl Node {
     /// After losing its quorum, the former leader truncates a configuration that it appended and could not commit. A voter may
     /// have failed just after the barrier, and the previous configuration may still have a quorum.
     ///
-    /// This is safe because the entries are of this member's own term, it did not commit them, and it has not acknowledged them to
-    /// a later leader. To the other members it is the same as a crash before the entries reached this disk.
+    /// The truncation is safe because the entries are from this member's own term, it did not commit them, and it has not acknowledged
+    /// them to a later leader. To the other members it is the same as a crash before the entries reached this disk.
     pub(super) fn withdraw_uncommitted_config(&mut self, out: &mut Vec<Effect>) {
         if self.can_withdraw_config() {
             self.truncate_to(self.history.newest().at.index - 1, out);
@@ -260,7 +262,7 @@ impl Node {
         if at.index <= self.commit || at.term != self.hard.term {
             return false;
         }
-        // In these cases every quorum of `next` is also a quorum of `previous`, so going back cannot make an election
+        // In these cases every quorum of `next` is also a quorum of `previous`, so reverting to `previous` cannot make an election
         // harder.
         let previous = &self.history.at(at.index - 1).config;
         let is_stricter = next.is_joint() || (!previous.is_joint() && previous.voters.len() % 2 == 1);

@@ -1,8 +1,7 @@
 //! Pre-votes and elections.
 //!
-//! A voter refuses while it is in contact with a leader and just after it starts, because a read lease may rely on that
-//! refusal. Otherwise its decision depends on the candidate's log and never on its own view of the configuration, which
-//! may be stale.
+//! A voter refuses to vote while it is in contact with a leader and just after it starts, because a read lease may rely on that
+//! refusal. Otherwise its decision depends on the candidate's log and never on its own view of the configuration, which may be stale.
 //!
 //! Source: Ongaro, thesis §4.2.3 (disruptive servers) and §9.6 (pre-vote).
 
@@ -23,10 +22,10 @@ impl Node {
         self.election_due = from.after(self.rng.between(min, max));
     }
 
-    /// A voter of the active configuration may campaign. So may a voter that an uncommitted configuration removes,
-    /// because it may be the only member with that entry (thesis §4.2.2). The configuration before that one is always
-    /// committed, even if this member has restarted and does not know it, because a leader waits for that before it
-    /// appends another.
+    /// Whether this member may start an election. A voter of the active configuration may. So may a voter that an uncommitted
+    /// configuration removes, because it may be the only member with that entry (thesis §4.2.2). The previous configuration is always
+    /// committed, even if this member has restarted and does not know that, because a leader appends a configuration only after the
+    /// previous configuration has committed.
     ///
     /// No member campaigns while its term or vote is not durable. Its requests would wait for that write anyway, and a
     /// hung disk must not start a new term at every election timeout.
@@ -52,13 +51,13 @@ impl Node {
         }
     }
 
-    /// Asks whether this member could win, without starting a new term.
+    /// Starts a pre-vote, which asks whether this member could win an election without starting a new term.
     pub(super) fn pre_campaign(&mut self, out: &mut Vec<Effect>) {
         self.schedule_election();
         self.leader = None;
         let votes = BTreeMap::from([(self.settings.id, true)]);
-        // Votes that are only late, behind a slow disk or link, can still win the current term. Discarding them would start one
-        // term after another for as long as a vote takes longer than the election timeout.
+        // Keep the votes of the current term, because votes that are delayed by a slow disk or link can still win it. Discarding them
+        // would start one term after another for as long as a vote takes longer than the election timeout.
         let term_votes = self.term_votes().map(std::mem::take);
         self.role = Role::PreCandidate { votes, term_votes };
         out.push(Effect::Event(RaftEvent::BecamePreCandidate { term: self.hard.term }));
@@ -79,8 +78,8 @@ impl Node {
         let seq = self.persist_hard(out);
         out.push(Effect::Event(RaftEvent::BecameCandidate { term: self.hard.term }));
         let msg = Msg::Vote { term: self.hard.term, last: self.log.last(), forced: is_forced };
-        // Requests wait for the candidate's own vote. If it forgot this term in a crash, it could otherwise win the
-        // term twice.
+        // Vote requests are sent only after the candidate's own vote is durable. Otherwise a crash could make it forget this term and
+        // win the term twice.
         self.ask_voters(&msg, Some(seq), out);
     }
 
@@ -95,10 +94,11 @@ impl Node {
     // Handling of vote requests on a voter.
 
     pub(super) fn on_pre_vote(&mut self, from: MemberId, term: Term, last: LogPosition, out: &mut Vec<Effect>) {
-        // While the voter's term is not durable, it could not send a real vote either.
+        // Refuse the pre-vote while this voter's term is not durable, because it could not send a real vote either.
         let is_able = !self.refuses_votes() && self.is_term_safe();
         let is_granted = term > self.hard.term && self.is_up_to_date(last) && is_able;
-        // Two pre-candidates that grant each other's requests would both campaign and split the vote, so one gives way.
+        // Two pre-candidates that grant each other's requests would both campaign and split the vote, so the lower-ranked candidate
+        // yields.
         let is_outranked = (last, from) > (self.log.last(), self.settings.id);
         if is_granted && is_outranked && matches!(self.role, Role::PreCandidate { .. }) {
             self.role = Role::Follower;
@@ -117,7 +117,7 @@ impl Node {
     ) {
         let is_refused = self.refuses_votes() && !is_forced;
         if term < self.hard.term || is_refused {
-            // The term is unchanged, so that a candidate cannot depose a working leader.
+            // Reject the vote without adopting the candidate's term, so that the candidate cannot depose a working leader.
             return self.answer_vote(from, false, out);
         }
         let is_up_to_date = self.is_up_to_date(last);
@@ -135,7 +135,7 @@ impl Node {
         self.answer_vote(from, is_granted, out);
     }
 
-    /// The response waits until the term and vote are durable.
+    /// Sends a vote response once the term and vote are durable.
     fn answer_vote(&self, to: MemberId, granted: bool, out: &mut Vec<Effect>) {
         let after = self.durable.promise(0);
         out.push(Effect::Send { to, msg: Msg::VoteReply { term: self.hard.term, granted }, after });
@@ -154,7 +154,7 @@ impl Node {
         hears_leader || is_fresh
     }
 
-    /// If a committed configuration has removed the sender of a request, tells it so and returns true.
+    /// If a committed configuration has removed the sender of a request, notifies the sender and returns true.
     pub(super) fn reject_removed_sender(&self, from: MemberId, msg: &Msg, out: &mut Vec<Effect>) -> bool {
         let asks = matches!(msg, Msg::PreVote { .. } | Msg::Vote { .. } | Msg::ReadIndex { .. });
         let committed = self.committed_config();
@@ -170,7 +170,7 @@ impl Node {
 
     pub(super) fn on_pre_vote_reply(&mut self, from: MemberId, term: Term, granted: bool, out: &mut Vec<Effect>) {
         if !granted && term > self.hard.term {
-            // A pre-candidate must learn the current term, or it would keep asking for an old one.
+            // A pre-candidate must adopt the current term, or it would keep requesting votes for an old term.
             return self.enter_term(term, None, out);
         }
         let is_mine = if granted { term == self.hard.term + 1 } else { true };
@@ -231,12 +231,12 @@ impl Node {
         }
     }
 
-    // Early elections.
+    // Early elections after the connection to the leader is lost.
 
     /// If the replication connection to the leader broke, a follower campaigns early. It wins only if a majority has
     /// lost the leader too. A random delay keeps followers that noticed at the same time from splitting the vote.
     ///
-    /// With lease reads this hint is ignored, because a broken connection does not prove that the lease holder is down.
+    /// With lease reads enabled, a broken connection is ignored, because it does not prove that the lease holder is down.
     pub(super) fn on_peer_gone(&mut self, peer: MemberId) {
         if self.is_leader() {
             return self.suspect_loss(peer);

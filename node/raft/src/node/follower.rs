@@ -1,7 +1,7 @@
 //! The follower: appends, heartbeats, commit indexes and snapshots from the leader.
 //!
-//! The response to an append waits until the entries are durable. The response to a heartbeat never waits, so it
-//! reports only what an append of this term has matched.
+//! The response to an append waits until the entries are durable. The response to a heartbeat never waits, so it reports only the index
+//! that an append in this term has matched.
 
 use crate::io::{Effect, RaftEvent};
 use crate::log::Log;
@@ -37,9 +37,9 @@ impl Node {
         true
     }
 
-    // Appends.
+    // Handling of append messages.
 
-    /// `prev` is the position before `entries`.
+    /// Handles an append from the leader. `prev` is the log position that precedes `entries`.
     pub(super) fn on_append(
         &mut self,
         from: MemberId,
@@ -74,7 +74,7 @@ impl Node {
         self.send(to, Msg::AppendReject { term: self.hard.term, prev_index, hint }, out);
     }
 
-    /// Drops the committed entries from an append and returns its new `prev`. They match every later leader's log, and
+    /// Drops the already committed entries from an append and returns its new `prev`. Those entries match every later leader's log, and
     /// may already be compacted here.
     fn skip_committed(&self, prev: LogPosition, entries: &mut Vec<Entry>) -> LogPosition {
         if prev.index >= self.commit {
@@ -85,11 +85,11 @@ impl Node {
             let held = self.log.term_at(entry.index);
             assert!(held.is_none_or(|term| term == entry.term), "a leader holds every committed entry");
         }
-        self.log.position_at(self.commit).expect("the commit index is at or above the cut")
+        self.log.position_at(self.commit).expect("the commit index is not below the compaction point")
     }
 
-    /// Truncates conflicting entries and appends new ones. Returns how many were dropped because too much is waiting
-    /// for the disk. The leader treats those as lost and sends them again after a heartbeat.
+    /// Truncates conflicting entries and appends new entries. Returns how many entries were dropped because too much data is waiting
+    /// for the disk. The leader treats them as lost and resends them after a heartbeat.
     fn merge(&mut self, mut entries: Vec<Entry>, out: &mut Vec<Effect>) -> u64 {
         let held = entries.iter().take_while(|entry| self.log.holds(entry.position())).count();
         entries.drain(..held);
@@ -105,7 +105,7 @@ impl Node {
         left_out as u64
     }
 
-    /// How many of these entries fit in the budget of unflushed bytes. One always fits if nothing is unflushed.
+    /// Returns how many of these entries fit within the limit on unflushed bytes. If nothing is unflushed, at least one entry fits.
     fn fitting(&self, entries: &[Entry]) -> usize {
         let limit = self.settings.unflushed_bytes_max();
         let mut bytes = self.durable.pending_bytes();
@@ -118,7 +118,7 @@ impl Node {
     }
 
     pub(super) fn truncate_to(&mut self, index: Index, out: &mut Vec<Effect>) {
-        assert!(index >= self.commit, "nothing committed is ever truncated");
+        assert!(index >= self.commit, "committed entries are never truncated");
         self.log.truncate_to(index);
         let seq = self.durable.truncate(index);
         self.matched_in_term = self.matched_in_term.min(index);
@@ -136,7 +136,7 @@ impl Node {
         }
     }
 
-    // Heartbeats.
+    // Handling of heartbeats.
 
     pub(super) fn on_heartbeat(
         &mut self,
@@ -175,7 +175,7 @@ impl Node {
         self.follow_commit(commit.min(self.matched_in_term), out);
     }
 
-    // Snapshots.
+    // Handling of snapshots from the leader.
 
     /// A snapshot at or below the commit index is ignored. If the log contains its position, only the commit index
     /// advances. Otherwise it replaces both the state and the log.

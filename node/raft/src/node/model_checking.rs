@@ -10,8 +10,8 @@ use crate::types::{Index, MemberId, Membership, Time};
 use super::{NEVER, Node, Role};
 
 impl Node {
-    /// Resets all times, the random generator and the write numbers, so that there is no leader contact and every
-    /// deadline is due. Returns the amount by which write numbers were lowered.
+    /// Resets all times, the random generator and the write sequence numbers, so that there is no leader contact and every deadline is
+    /// due. Returns the amount by which the sequence numbers were lowered.
     pub fn forget_time(&mut self) -> u64 {
         self.now = Time(0);
         self.rng = CoreRng::new(0);

@@ -27,11 +27,12 @@ pub(super) enum ReadOrigin {
 
 /// A follower's reads that are waiting for a read index from the leader.
 ///
-/// Requests are numbered. A response resolves every read that arrived before its request was sent, so a late response is
-/// still useful and a lost one is covered by the next.
+/// Read index requests are numbered. A response resolves every read that arrived before its request was sent, so a late response is
+/// still useful and a lost response is covered by the next response.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct ForwardedReads {
-    /// Added to request numbers on the wire. It is random, so that a response to an earlier process matches no request.
+    /// A random offset that is added to request numbers on the wire, so that a response meant for an earlier process matches no
+    /// request.
     ctx_base: u64,
     /// The number of requests sent so far, and when the last was sent.
     sent: u64,
@@ -80,7 +81,7 @@ impl Node {
         self.request_read_index_if_idle(out);
     }
 
-    /// Whether a new read would wait for an outstanding confirmation and then share the next one.
+    /// Whether a leadership confirmation is outstanding, so that a new read would wait for it and then share the next confirmation.
     pub fn is_confirming_reads(&self) -> bool {
         match &self.role {
             Role::Leader(leader) => !leader.rounds_with_reads.is_empty() && !self.holds_lease(),
@@ -156,7 +157,7 @@ impl Node {
         })
     }
 
-    // Leases.
+    // Leases for reads on the leader.
 
     fn holds_lease(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
@@ -172,7 +173,7 @@ impl Node {
         }
         Some(reached(self.config(), |id| {
             if id == self.settings.id {
-                // A leader grants no votes.
+                // A leader never grants a vote, so its own refusal to vote does not expire.
                 return NEVER;
             }
             let promise = leader.peers.get(&id).and_then(|peer| Some((peer.acked_sent?, peer.promise_us)));
@@ -254,7 +255,7 @@ impl Node {
         }
     }
 
-    /// Called on becoming the leader, which confirms its own reads.
+    /// Takes over the reads that were waiting for a read index when this member becomes the leader, which confirms its own reads.
     pub(super) fn adopt_forwarded(&mut self, out: &mut Vec<Effect>) {
         for read in std::mem::take(&mut self.forwarded.reads) {
             self.queue_read(ReadOrigin::Local(read.token), read.mode, out);
@@ -270,7 +271,8 @@ impl Node {
         out: &mut Vec<Effect>,
     ) {
         let request = ctx.wrapping_sub(self.forwarded.ctx_base);
-        // An index is valid even if this member has timed out on its leader since: only the term's leader sends one.
+        // A read index is valid even if this member has since lost contact with its leader, because only the term's leader sends a read
+        // index.
         let is_from_leader = index.is_some() || self.leader == Some(from);
         if term != self.hard.term || !is_from_leader || self.is_leader() || request > self.forwarded.sent {
             return;

@@ -23,7 +23,8 @@ impl Node {
         durable.map(|(id, index)| (id, index.min(self.commit).max(self.sealed_index(id)))).collect()
     }
 
-    /// A sealed index never decreases, so a report is valid whatever its age or term.
+    /// Merges the sealed indexes that a leader reported. A sealed index never decreases, so a report is valid regardless of its age or
+    /// term.
     pub(super) fn on_sealed_indexes(&mut self, indexes: &[(MemberId, Index)]) {
         for (id, index) in indexes {
             let sealed = self.sealed.entry(*id).or_default();
@@ -41,7 +42,7 @@ impl Node {
         self.on_sealed_indexes(&[(id, matched.min(self.commit))]);
     }
 
-    /// Tells a member its sealed index, so that it halts if its log is shorter. A candidate sends this ahead of each vote request.
+    /// Sends a member its sealed index, so that it halts if its log is shorter. A candidate sends this before each vote request.
     pub(super) fn send_sealed_index(&self, to: MemberId, after: Option<WriteSeq>, out: &mut Vec<Effect>) {
         let held = self.sealed_index(to);
         if held > 0 {
@@ -49,7 +50,7 @@ impl Node {
         }
     }
 
-    /// Rejects a vote request from a log that ends below the candidate's sealed index, and returns whether it did.
+    /// Rejects a vote request if the candidate's log ends below its sealed index. Returns whether the request was rejected.
     pub(super) fn reject_reverted_candidate(&self, from: MemberId, msg: &Msg, out: &mut Vec<Effect>) -> bool {
         let (Msg::PreVote { last, .. } | Msg::Vote { last, .. }) = msg else { return false };
         let is_reverted = last.index < self.sealed_index(from);
@@ -59,7 +60,8 @@ impl Node {
         is_reverted
     }
 
-    /// Halts if the log ends below `held`. Only this member can decide that, since the sender may have seen a delayed message.
+    /// Halts this member if its log ends below `held`. The member checks this itself, because the sender may have acted on a delayed
+    /// message.
     pub(super) fn on_log_reverted(&mut self, held: Index, out: &mut Vec<Effect>) {
         let last_index = self.log.last_index();
         if last_index < held {

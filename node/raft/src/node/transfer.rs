@@ -12,11 +12,11 @@ use crate::wire::Msg;
 
 use super::{Node, Role};
 
-/// A transfer in progress.
+/// A leadership transfer in progress.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct LeadershipTransfer {
     pub(super) to: MemberId,
-    /// `None` if the leader started the transfer on its own.
+    /// The token of the transfer request, or `None` if the leader started the transfer on its own.
     pub(super) token: Option<Token>,
     pub(super) deadline: Time,
     pub(super) is_timeout_now_sent: bool,
@@ -51,7 +51,8 @@ impl Node {
         if is_able { Ok(()) } else { Err(Refusal::BadTransferee { to }) }
     }
 
-    /// A voter whose round trip exceeds the check-quorum timeout would depose this leader and then fail to lead.
+    /// Whether a peer is fit to become the leader. A voter whose round trip exceeds the check-quorum timeout would depose this leader
+    /// and then fail to lead.
     fn could_lead(&self, id: MemberId, peer: &Progress) -> bool {
         self.config().is_voter(id)
             && peer.is_active(self.now, self.settings.et_us())
@@ -127,7 +128,8 @@ impl Node {
         self.best_peer(|id, peer| is_allowed(id) && peer.matched >= self.commit)
     }
 
-    /// Prefers peers that can finish an election within the election timeout, and among those the longest log.
+    /// Selects the best transfer target. It prefers peers that can finish an election within the election timeout, and then the peer
+    /// with the longest log.
     fn best_peer(&self, is_allowed: impl Fn(MemberId, &Progress) -> bool) -> Option<MemberId> {
         let Role::Leader(leader) = &self.role else { return None };
         let able = leader.peers.iter().filter(|(id, peer)| self.could_lead(**id, peer) && is_allowed(**id, peer));
@@ -135,7 +137,7 @@ impl Node {
         best.map(|(id, _)| *id)
     }
 
-    /// Ends a transfer after stepping down. Held proposals were never appended, so they are refused.
+    /// Ends a leadership transfer after stepping down. The proposals that were held during it were never appended, so they are refused.
     pub(super) fn end_transfer(&mut self, transfer: LeadershipTransfer, out: &mut Vec<Effect>) {
         for (token, _) in transfer.held {
             let outcome = RequestOutcome::Refused(Refusal::NotLeader { leader: None });

@@ -90,7 +90,7 @@ fn bytes_of(encode: impl FnOnce(&mut BytesMut)) -> Bytes {
 
 proptest! {
     #[test]
-    fn messages_round_trip_and_leave_the_rest(first in msg(), second in msg()) {
+    fn messages_round_trip_without_consuming_trailing_bytes(first in msg(), second in msg()) {
         let mut bytes = bytes_of(|buf| { wire::encode(&first, buf); wire::encode(&second, buf) });
         prop_assert_eq!(wire::decode(&mut bytes), Ok(first));
         prop_assert_eq!(wire::decode(&mut bytes), Ok(second));
@@ -139,7 +139,7 @@ proptest! {
     }
 
     #[test]
-    fn garbage_never_panics(tag in 0_u8..17, tail in prop::collection::vec(prop_oneof![Just(0_u8), Just(1), any::<u8>()], 0..200)) {
+    fn decoding_random_bytes_never_panics(tag in 0_u8..17, tail in prop::collection::vec(prop_oneof![Just(0_u8), Just(1), any::<u8>()], 0..200)) {
         let mut bytes = vec![tag];
         bytes.extend(tail);
         let _ = wire::decode_entry(&mut Bytes::from(bytes.clone()));
@@ -171,7 +171,7 @@ fn a_count_beyond_the_input_is_rejected_before_allocating() {
 }
 
 #[test]
-fn a_payload_is_a_slice_of_the_input() {
+fn a_decoded_payload_shares_the_input_buffer() {
     let data = Bytes::from(vec![7_u8; 4096]);
     let entry = Entry { term: 1, index: 1, payload: Payload::Data(data) };
     let mut bytes = bytes_of(|buf| wire::encode_entry(&entry, buf));
@@ -202,7 +202,7 @@ fn configurations_that_break_an_invariant_are_refused() {
 
 /// The format allows future kinds of members, which this release must not mistake for the known kind.
 #[test]
-fn a_member_of_an_unknown_kind_is_refused_by_name() {
+fn an_unknown_member_kind_is_rejected_with_a_specific_error() {
     let members = BTreeMap::from([(MemberId(5), MemberInfo::default())]);
     let config = Membership { voters: BTreeSet::from([MemberId(5)]), members, ..Membership::default() };
     let mut bytes = bytes_of(|buf| wire::encode_config(&config, buf)).to_vec();

@@ -1,4 +1,4 @@
-//! The short form of the exhaustive search; `cargo run --release -p quorate-raft --example exhaustive` is the long one.
+//! A short run of the exhaustive search. For the long run, use `cargo run --release -p quorate-raft --example exhaustive`.
 
 use std::time::Duration;
 

@@ -13,7 +13,7 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
     }
 }
 
-/// Effects that some schedule must produce, or the schedules cover too little.
+/// Effects that at least one schedule must produce. A missing effect means that the schedules have too little coverage.
 const MUST_HAPPEN: &[&str] = &[
     "Write TruncateTo",
     "Write SnapshotMark",
@@ -85,7 +85,7 @@ fn no_schedule_breaks_safety_and_every_healed_group_serves() {
 }
 
 #[test]
-fn no_schedule_of_leases_makes_a_read_stale() {
+fn lease_reads_are_never_stale_under_random_schedules() {
     let mut reads = 0;
     for seed in seeds(150) {
         let Ok(net) = std::panic::catch_unwind(|| crate::chaos::run_lease_schedule(seed)) else {

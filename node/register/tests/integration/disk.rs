@@ -25,8 +25,8 @@ fn store(epoch: u64, key: &str, counter: u64, bytes: usize) -> Asked {
     Asked { epoch, question: RegisterQuestion::Store { key: Bytes::copy_from_slice(key.as_bytes()), stamped } }
 }
 
-/// Returns batches of small and large writes across several epochs, enough to trigger a file rewrite. Their tags and
-/// epochs are higher than those of any earlier `life`.
+/// Returns batches of small and large writes across several epochs, enough to trigger a file rewrite. `life` counts restarts, and each
+/// life uses higher tags and epochs than the previous life.
 fn questions(life: u64) -> Vec<Vec<Asked>> {
     let store = |epoch, key, counter, bytes| store(10 * life + epoch, key, 20 * life + counter, bytes);
     let large = (1..=11).map(|counter| vec![store(counter / 4, "large", counter, 220 << 10)]);
@@ -108,7 +108,7 @@ fn a_missing_foreign_or_damaged_file_is_rejected() {
         DurableReplica::open(disk.clone(), stranger, BYTES_MAX, false),
         Err(RegisterError::Foreign { member_id: 2, .. })
     ));
-    // Corrupt only the first two batches: a damaged last batch looks like one that was never flushed.
+    // Corrupt only the first two batches, because a damaged last batch is indistinguishable from a batch that was never flushed.
     let bytes = disk.medium(FILE).expect("a file");
     let last = bytes.windows(100).rposition(|window| window == [3; 100]).expect("the third value") - 80;
     for at in (0..last).step_by(3) {

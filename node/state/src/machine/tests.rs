@@ -187,14 +187,14 @@ fn commands_proposed_before_a_restore_are_refused() {
 }
 
 #[test]
-fn a_cluster_that_awaits_its_restore_presumes_no_abort() {
+fn a_cluster_that_awaits_its_restore_does_not_presume_an_abort() {
     let (_, [id, ..]) = backup();
     let empty = View::of(State { applied_index: 1_000, ..TestCoordinator::new(2).0 });
     assert_eq!(empty.fate(OLD.cluster, id, ClusterHistory { cluster: 2, ..OLD }), Fate::Unknowable);
 }
 
 #[test]
-fn overwriting_a_cluster_with_its_backup_keeps_later_outcomes() {
+fn restoring_a_cluster_from_its_own_backup_keeps_later_transaction_outcomes() {
     let mut cluster = TestCoordinator::new(2);
     let ids = [(); 2].map(|()| cluster.start(TransactionCommand::Begin(begin(None))));
     assert!(cluster.votes_yes(ids[0], vec![TxnOp::Put(put("x"))]));
@@ -207,14 +207,14 @@ fn overwriting_a_cluster_with_its_backup_keeps_later_outcomes() {
 }
 
 #[test]
-fn a_decision_in_a_log_tail_counts_only_if_a_later_step_confirms_it() {
+fn a_salvaged_commit_decision_counts_only_if_a_later_step_confirms_it() {
     let steps = [(7, decide()), (8, decide()), (9, abort()), (8, abort()), (7, CoordinatorStep::Commit)];
     let commands = steps.map(|(number, step)| Command::Transaction(TransactionCommand::Step { number, step }));
     assert_eq!(unconfirmed_decisions((1..).zip(commands)), [2, 4].into());
 }
 
 #[test]
-fn a_damaged_export_is_rejected_or_usable() {
+fn a_damaged_transaction_export_is_rejected_or_restores_a_usable_state() {
     let (exported, _) = backup();
     assert!((1..exported.len()).all(|len| describe_transactions(&exported.slice(..len)).is_err()));
     for (at, flip) in (0..exported.len()).flat_map(|at| [1, 2, 4, 0x80, 0xff].map(|flip| (at, flip))) {

@@ -1,8 +1,8 @@
 //! The cluster version, and the features that it gates.
 //!
-//! A command may enter the log only when every member can apply it. [`crate::Command::ClusterVersion`] raises the agreed
-//! version at one log index, and the machine refuses newer commands before that. The version never falls, because the log keeps
-//! its entries: a program that supports less must not apply what follows.
+//! A command may enter the log only when every member can apply it. [`crate::Command::ClusterVersion`] raises the agreed version at one
+//! log index, and the machine rejects newer commands before that. The version never decreases, because the log keeps the newer entries,
+//! which a program that supports only a lower version must not apply.
 
 use std::fmt;
 
@@ -54,8 +54,8 @@ pub enum Feature {
     LeaseRemainders,
     /// A restored cluster continues from a higher revision.
     RevisionBumps,
-    /// Transactions take fences, can be resolved without destroyed participants, and block compares of prepared writes.
-    /// A retried request reports its first outcome under every replication policy.
+    /// Transactions accept fences, can be resolved without destroyed participants, and block compares on keys with prepared writes. A
+    /// retried request reports its first outcome under every replication policy.
     CombinedGuarantees,
     /// A transaction may put keys directly after an open-ended delete that covers them.
     ReplacedKeys,
@@ -73,9 +73,9 @@ pub enum Feature {
     SettledFences,
     /// The record of an aborted transaction stores a structured cause.
     AbortCauses,
-    /// Quotas, and a holder and a share for the entries of shared tables.
+    /// Quotas, and per-user ownership and limits for the entries of shared tables.
     Quotas,
-    /// Shared locks and semaphores: a fence can hold although its key is not the oldest in the queue.
+    /// Shared locks and semaphores, whose fences are valid even if their key is not the oldest in the queue.
     SharedLocks,
     /// A restore records its source, chooses a revision below 10^14, and works under the CORRUPT alarm.
     RecordedRestores,

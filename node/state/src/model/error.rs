@@ -8,13 +8,13 @@ use super::replica_refusal::ReplicaRefusal;
 /// A rejected request. Clients identify errors by their text, as with etcd, so the messages are part of the API.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]
 pub enum StateError {
-    /// The revision asked for is below the compact revision.
+    /// The requested revision is below the compact revision.
     #[error("etcdserver: mvcc: required revision has been compacted")]
     Compacted,
-    /// The revision asked for does not exist yet.
+    /// The requested revision does not exist yet.
     #[error("etcdserver: mvcc: required revision is a future revision")]
     FutureRevision,
-    /// The revision can only be raised, and only before the store's first write.
+    /// A revision bump was requested after the store's first write, or its target is out of range.
     #[error("etcdserver: the revision can be raised before the first write only: restore into a new cluster")]
     AlreadyWritten,
     /// A backup was not installed.
@@ -56,7 +56,7 @@ pub enum StateError {
     /// The cluster already has [`crate::lease::LEASES_MAX`] leases.
     #[error("etcdserver: too many leases: revoke some first")]
     TooManyLeases,
-    /// A lease expiry was appended in a later term than the one in which it was decided, so the lease may have been renewed since.
+    /// A lease expiry was decided in one term but appended in a later term, so the lease may have been renewed in between.
     #[error("etcdserver: leader changed")]
     LeaderChanged,
     /// A NOSPACE alarm is raised and the command would add data.
@@ -94,7 +94,7 @@ pub enum StateError {
     /// A pending write was dropped. It was never executed, and never will be.
     #[error("etcdserver: the write was rolled back")]
     RolledBack,
-    /// A pending write was dropped, but another one with the same request ID may still be executed.
+    /// A pending write was dropped, but another pending write with the same request ID may still be executed.
     #[error(
         "request id: another attempt of this request is still waiting for its replicas: send it again to learn the outcome"
     )]
@@ -119,7 +119,7 @@ pub enum StateError {
         "request id: its session is over or never was, so nothing was done now; an earlier attempt may have been executed: read, then go on under a new lease"
     )]
     SessionNotFound,
-    /// The request is older than those whose outcomes the session still stores.
+    /// The request is older than the oldest request whose outcome the session still stores.
     #[error(
         "request id: the session keeps only its newest requests, so nothing was done now; an earlier attempt may have been executed: read, then use a higher number"
     )]

@@ -1,6 +1,7 @@
 //! The incarnation of the data. Each restore or recovery begins a new incarnation.
 //!
-//! Session tokens, fences and transaction IDs name their incarnation, so members recognize those of an abandoned history.
+//! Session tokens, fences and transaction IDs include their incarnation, so members recognize the values that were issued before a
+//! restore.
 //!
 //! A restore cannot know how far the lost cluster advanced, or how often the same backup was restored before. Only the
 //! wall clock orders these histories, so the new incarnation and revision both derive from the time. The incarnation counts
@@ -9,14 +10,15 @@
 /// The incarnation of a cluster that was never restored.
 pub const FIRST_INCARNATION: u64 = 1;
 
-/// 2026-01-01 in Unix microseconds. Counting from here keeps incarnations exact as JSON numbers for 285 years.
+/// 2026-01-01 in Unix microseconds. Counting from this date keeps incarnations exactly representable as JSON numbers for 285 years.
 const EPOCH_US: u64 = 1_767_225_600_000_000;
 /// The range of the random jitter that distinguishes restores that read the same time from a coarse clock.
 const JITTER_US: u64 = 1_000;
-/// The minimum amount by which a restore advances past the old history's value if the clock is not ahead of it.
+/// The minimum amount by which a restore increases the old incarnation or revision if the clock is not ahead of that value.
 const FALLBACK_DISTANCE: u64 = 1_000_000_000;
 
-/// Lua's JSON encoder rounds numbers from 10^14 on. At this rate, restored revisions stay below that until 2043.
+/// Microseconds per restored revision. Lua's JSON encoder rounds numbers from 10^14 on, and at this rate restored revisions stay below
+/// that until 2043.
 const US_PER_REVISION: u64 = 10;
 /// The restored revision at [`EPOCH_US`]. Below cluster version 0.4, restored revisions count microseconds from 0, and this
 /// offset keeps the slower count ahead of them until August 2027.
@@ -47,7 +49,7 @@ impl RestoreStamp {
         if elapsed_us > 0 && clock > known {
             return clock + self.nonce % JITTER_US / US_PER_REVISION;
         }
-        // The old history is ahead of the clock, so count from its own restore. The incarnation is the time of that restore.
+        // The old revision is ahead of the clock, so add the time since the previous restore, which the incarnation records.
         let spread = match elapsed_us.saturating_sub(incarnation) {
             0 => self.nonce % FALLBACK_DISTANCE,
             since_us => since_us / US_PER_REVISION,

@@ -1,8 +1,8 @@
 //! The remaining time of leases, recorded so that the next leader continues their countdowns instead of restarting them.
 //!
-//! A leader records a lease's remaining time, and clears the record before it acknowledges a renewal. Its commands can reach the log
-//! out of order, so they are numbered: a record is ignored if a later command has already cleared one. Clearing is always safe. Both
-//! operations are valid only in the term of their leader.
+//! A leader records a lease's remaining time, and clears the record before it acknowledges a renewal. These commands can reach the log
+//! out of order, so they are numbered: a record is ignored if a command with a higher number has already cleared a record. Clearing is
+//! always safe. Both operations are valid only in the term of the leader that issued them.
 
 use bytes::{Bytes, BytesMut};
 
@@ -22,7 +22,7 @@ pub struct LeaseRemainders {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaseRemainder {
     pub id: i64,
-    /// Identifies the lease, because IDs can be reused.
+    /// The log index at which the lease was granted, which identifies the lease because IDs can be reused.
     pub granted_at: u64,
     /// The remaining time in whole seconds, or in milliseconds tagged by [`LeaseRemainder::tag_millis`]. Zero clears it after a
     /// renewal.

@@ -1,4 +1,4 @@
-//! Quotas: named limits on what users and key prefixes may take of a cluster.
+//! Quotas: named limits on the cluster resources that users and key prefixes may consume.
 //!
 //! Quotas are stored in the catalog as text, and backups carry them among the settings. Independently of quotas, every user is limited
 //! to a [share](is_within_share) of each table that all users have in common.
@@ -19,26 +19,27 @@ use super::setting::SETTING_BYTES_MAX;
 pub const QUOTA_SETTING: &str = "quota/";
 /// The maximum number of quotas. Every checkpoint contains all of them.
 pub const QUOTAS_MAX: usize = 4_096;
-/// A caller from another cluster is named after its roles, which that cluster chooses, so the name is cut to this length.
+/// The maximum length of the name of a caller from another cluster. The name is built from roles that the other cluster chooses, so it
+/// is truncated.
 pub(crate) const DELEGATED_NAME_BYTES_MAX: usize = 256;
 const REPORT_ONLY: &str = "report-only";
 
 /// # Invariants
-/// After [`Quota::validated`], `users` and `prefixes` are sorted, and no prefix begins with another prefix.
+/// A named set of limits. After [`Quota::validated`], `users` and `prefixes` are sorted, and no prefix begins with another prefix.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Quota {
     pub name: QuotaName,
     /// The [tenants](tenant_name) that share the limits on rates and counts.
     pub users: Vec<Bytes>,
-    /// The keys that share the limits on sizes. If there are no users, the writes to these keys also share the limits on rates.
+    /// The key prefixes that share the size limits. If the quota has no users, writes to these prefixes also share the rate limits.
     pub prefixes: Vec<Bytes>,
-    /// Breaches are counted, and nothing is refused or delayed.
+    /// If set, violations are only counted, and no request is rejected or delayed.
     pub is_report_only: bool,
     limits: [Option<u64>; Resource::ALL.len()],
 }
 
 impl Quota {
-    /// A quota that covers and limits nothing.
+    /// Creates a quota without users, prefixes or limits.
     pub fn new(name: QuotaName) -> Quota {
         let limits = [None; Resource::ALL.len()];
         Quota { name, users: Vec::new(), prefixes: Vec::new(), is_report_only: false, limits }
@@ -71,10 +72,10 @@ impl Quota {
         Some(QuotaRefusal { quota: Some(self.name), resource, limit, used })
     }
 
-    /// Checks the quota and brings it into its canonical form.
+    /// Validates the quota and converts it to its canonical form.
     ///
     /// # Errors
-    /// A limit has nothing to apply to, a rate is 0, or the quota is too long to store.
+    /// Fails if a limit has nothing to apply to, a rate is 0, or the quota is too long to store.
     pub fn validated(mut self) -> Result<Quota, String> {
         self.users = self.users.iter().map(tenant_name).collect();
         self.users.sort_unstable();
@@ -108,7 +109,7 @@ impl Quota {
     /// Parses the stored form, such as `user=shop prefix=shop/ bytes=1048576 report-only`.
     ///
     /// # Errors
-    /// The name or the value is invalid.
+    /// Fails if the name or the value is invalid.
     pub fn parse(name: &str, value: &str) -> Result<Quota, String> {
         let mut quota = Quota::new(QuotaName::new(name)?);
         for field in value.split_ascii_whitespace() {
@@ -127,7 +128,7 @@ impl Quota {
     }
 }
 
-/// The stored form, without the name.
+/// Formats the quota in its stored form, which omits the name.
 impl fmt::Display for Quota {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let users = self.users.iter().map(|user| format!("user={}", escape(user)));
@@ -164,7 +165,7 @@ fn unescape(text: &str) -> Result<Bytes, String> {
     Ok(bytes.into())
 }
 
-/// The name under which a user holds resources.
+/// Returns the tenant name under which a user's resources are counted.
 ///
 /// The operator gives a `ConsistentUser` a new login `k8s_NAME_XXXXXXXX` at each rotation of its credentials. All these logins are the
 /// tenant `k8s_NAME`, so that a rotation neither resets its usage nor ends its leases. Every other user is a tenant of its own.
@@ -189,8 +190,8 @@ pub(crate) fn holding_bytes(caller: &Caller) -> u64 {
 
 /// Whether a user that holds `held` units of a shared table may take more while `free` units are left.
 ///
-/// One user can take three quarters of an empty table, the next user three quarters of the rest, and so on. A user that holds nothing is
-/// refused only if the table is full.
+/// One user can take three quarters of an empty table, the next user three quarters of the rest, and so on. A user that holds no
+/// entries is rejected only if the table is full.
 pub fn is_within_share(held: u64, free: u64) -> bool {
     held < free.saturating_mul(3)
 }

@@ -1,10 +1,10 @@
-//! The error for a request that exceeds a quota or a share, and the names that it contains.
+//! The error for a request that exceeds a quota or a user's share of a table, and the resource and quota names in that error.
 
 use std::fmt;
 
 const NAME_BYTES_MAX: usize = 63;
 
-/// Something that a quota or a share limits.
+/// A resource that is limited by a quota or by a user's share of a table.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Resource {
     Bytes,
@@ -52,7 +52,7 @@ impl Resource {
     }
 
     /// # Errors
-    /// No resource has this name.
+    /// Fails if no resource has this name.
     pub fn named(name: &str) -> Result<Resource, String> {
         Resource::ALL.into_iter().find(|resource| resource.name() == name).ok_or_else(|| {
             format!("{name:?} is not a resource: use one of {}", Resource::ALL.map(Resource::name).join(", "))
@@ -89,7 +89,7 @@ pub struct QuotaName([u8; NAME_BYTES_MAX]);
 
 impl QuotaName {
     /// # Errors
-    /// The name is empty, too long, or has a character that is not allowed.
+    /// Fails if the name is empty, too long, or has a character that is not allowed.
     pub fn new(name: &str) -> Result<QuotaName, String> {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_allowed) {
@@ -115,12 +115,12 @@ impl fmt::Debug for QuotaName {
 /// A request that exceeds a quota, or its user's share of a table.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct QuotaRefusal {
-    /// `None` for a share.
+    /// The exceeded quota, or `None` if the user's share of a table was exceeded.
     pub quota: Option<QuotaName>,
     pub resource: Resource,
-    /// The limit of the quota. For a share, the capacity of the table.
+    /// The quota's limit or, if a user's share of a table was exceeded, the table's capacity.
     pub limit: u64,
-    /// The usage before the request. 0 for a rate.
+    /// The usage before the request, or 0 for a rate limit.
     pub used: u64,
 }
 

@@ -77,7 +77,7 @@ impl ClientSession {
                 get_outcome(self.requests.slice_ref(kept.outcome)).map(Some).map_err(|_| StateError::RequestForgotten)
             }
             None if number <= self.forgotten => Err(StateError::RequestForgotten),
-            // The request is older than all stored ones, so its outcome would be evicted immediately.
+            // The request is older than all stored requests, so its outcome would be evicted immediately.
             None if older.is_empty() && self.count >= REQUESTS_KEPT => Err(StateError::RequestForgotten),
             None => Ok(None),
         }
@@ -92,7 +92,7 @@ impl ClientSession {
         outcome: &Result<Response, StateError>,
         version: ClusterVersion,
     ) -> Option<Bytes> {
-        /// Four variable-length integers and the content hash.
+        /// The maximum size of a request's fields: four variable-length integers and the content hash.
         const FIELDS_BYTES_MAX: usize = 48;
         let outcome = kept_outcome(outcome, version)?;
         let (mut older, newer) = self.split(number);
@@ -126,9 +126,9 @@ mod tests {
 
     use super::*;
 
-    /// The bytes are part of the state hash, so they must equal those of release 0.1.
+    /// The encoded session is part of the state hash, so it must match the encoding of release 0.1.
     #[test]
-    fn splicing_gives_the_bytes_of_a_full_encoding() {
+    fn splicing_a_request_matches_encoding_the_whole_session() {
         let (outcome, version) = (Err(StateError::LockLost), ClusterVersion::SUPPORTED);
         let (mut session, mut kept, mut forgotten) = (ClientSession::default(), BTreeSet::new(), 0);
         for number in (8..400).map(|n: u64| n ^ 5) {

@@ -1,7 +1,7 @@
 //! Admits calls while authentication may be enabled.
 //!
-//! A member's state can lag behind a login or a grant that the caller has just made. A call may therefore be admitted on the
-//! local state, but it is refused only on the latest one. Calls that are not checked again later need a fresh state either way.
+//! A member's state can lag behind a login or a grant that the caller has just made. A call may therefore be admitted on the local
+//! state, but it is rejected only on the latest state. Calls that are not checked again later need a fresh state in both cases.
 
 use bytes::Bytes;
 
@@ -15,15 +15,15 @@ use crate::view::Overview;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AccessRule {
     Open,
-    /// A valid token, or a verified certificate even if its name is not a user.
+    /// Requires a valid token or a verified certificate, even if the certificate's name is not a user.
     Identified,
-    /// An existing user. The handler checks the permissions that the request needs.
+    /// Requires an existing user. The handler checks the permissions that the request needs.
     User,
     /// Requires the root role. It is checked on a state that a quorum has confirmed, because most of these calls are not checked again.
     Root,
     /// Requires the root role, checked on the local state if there is no quorum. A handler that returns keys must check again.
     LocalRoot,
-    /// A cluster that the settings name as a participant.
+    /// Requires the caller to be a cluster that the settings name as a transaction participant.
     Participant,
     /// The handler checks everything, because it answers some requests without valid credentials.
     InHandler,
@@ -35,9 +35,9 @@ pub enum AccessRule {
 pub enum Freshness {
     /// The state that this member has applied, however old it is.
     Local,
-    /// At most a few seconds old.
+    /// A state that is at most a few seconds old.
     Recent,
-    /// Linearizable.
+    /// The latest state, obtained with a linearizable read.
     Latest,
     /// `Recent` if there is a quorum, and otherwise `Local`.
     RecentOrLocal,
@@ -52,7 +52,8 @@ pub enum TokenRefusal {
     Ahead,
 }
 
-/// The caller behind a token whose signature and expiry are valid. Its user and password are checked with each permission.
+/// Returns the caller for a token whose signature and expiry are valid. That the user and password are still current is verified with
+/// each permission check.
 ///
 /// # Errors
 /// Returns [`TokenRefusal::Ahead`] if the token refers to a state that this member has not reached.
@@ -66,16 +67,16 @@ pub fn token_caller(state: &Overview, user: Bytes, revision: u64) -> Result<Call
 /// The credentials of a request. Each method is called only if the decision needs it, because both may use cryptography.
 pub trait PresentedCredentials {
     /// # Errors
-    /// If the request has a token that `state` does not accept.
+    /// Fails if the request has a token that `state` does not accept.
     fn caller(&self, state: &Overview) -> Result<Caller, TokenRefusal>;
-    /// Whether the request comes from a cluster that the settings in `state` name.
+    /// Whether the request comes from a cluster that the settings in `state` name as a participant.
     fn is_participant(&self, state: &Overview) -> bool;
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CallAdmission {
     Admit(Caller),
-    /// Decide again on a state of this freshness.
+    /// Repeat the admission check on a state that is at least this fresh.
     Refresh(Freshness),
     Deny(AuthError),
     UnknownCluster,
@@ -145,7 +146,7 @@ pub enum WriteAdmission {
     Propose,
     /// Propose this command, which carries the caller.
     ProposeAs(Box<Command>),
-    /// Decide again on the latest state.
+    /// Repeat the admission check on the latest state.
     Refresh,
     Deny(AuthError),
 }
@@ -162,7 +163,8 @@ pub fn admit_write(command: &Command, caller: &Caller, state: &Overview, is_late
     }
 }
 
-/// Whether a command was refused only because it was proposed before this member learned of authentication. It can be repeated.
+/// Whether a command was rejected only because this member proposed it before learning that authentication is enabled. Such a command
+/// can be retried.
 pub fn lacked_caller(
     proposed: &Command,
     outcome: &Result<Response, StateError>,
@@ -174,7 +176,8 @@ pub fn lacked_caller(
         && needs_caller(caller, state)
 }
 
-/// Members of earlier releases cannot decode a caller, and they can be present until the first user or role is added.
+/// Whether a command must carry its caller. Members of earlier releases cannot decode a caller, and they may be present until the first
+/// user or role is added.
 fn needs_caller(caller: &Caller, state: &Overview) -> bool {
     state.catalog().auth().is_in_use() && *caller != Caller::Anonymous
 }

@@ -29,7 +29,7 @@ pub fn delegated_caller(cluster: &str, roles: &[Bytes]) -> Caller {
     Caller::Delegated { roles: names.map(|role| [role, b"@", cluster.as_bytes()].concat().into()).collect() }
 }
 
-/// How to treat a decision from a cluster that this cluster does not recognize.
+/// How to handle a transaction decision from a coordinator that this cluster does not recognize.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DecisionAdmission {
     Propose,

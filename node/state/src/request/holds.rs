@@ -1,8 +1,9 @@
 //! Holds: a read that keeps failing [validation](super::validation) can delay the votes of new transactions on its keys.
 //!
-//! No transaction commits without this cluster's vote, so the prepared writes in a held range eventually finish without being replaced.
-//! A vote waits only for the holds that existed when it was requested, so readers cannot starve it. Every member keeps its own table in
-//! memory, because a coordinator may ask any member to vote. Losing a hold costs the read another round and never affects its result.
+//! No transaction commits without this cluster's vote, so the prepared writes in a held range eventually finish and no new writes take
+//! their place. A vote waits only for the holds that existed when it was requested, so readers cannot starve it. Every member keeps its
+//! own table in memory, because a coordinator may ask any member to vote. Losing a hold costs the read another round and never affects
+//! its result.
 
 use std::collections::BTreeMap;
 
@@ -12,18 +13,18 @@ use crate::model::kv::{KeyRange, Txn};
 use crate::model::transaction::written_keys;
 use crate::storage::catalog::Catalog;
 
-/// A hold expires this long after its last renewal, in case its read is blocked or its release is lost.
+/// A read's hold on votes expires this long after its last renewal, in case the read is blocked or the release message is lost.
 pub const HOLD_TTL_MS: u64 = 2_000;
-/// The longest delay of one vote. It is well below the time after which a coordinator aborts.
+/// The longest delay of one vote. It is well below the timeout after which a coordinator aborts.
 pub const VOTE_DELAY_MAX_MS: u64 = 3_000;
 /// The memory limit of the table. A hold that would exceed it is ignored.
 const TABLE_BYTES_MAX: usize = 4 << 20;
 const RANGE_OVERHEAD_BYTES: usize = 256;
 
-/// Places, renews or releases the hold of one read.
+/// Places, renews or releases a read's hold, which delays transaction votes on the keys that it reads.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HoldUpdate {
-    /// Chosen at random by the member that serves the read.
+    /// The read's ID, which the member that serves the read chooses at random.
     pub read: u64,
     /// The ranges to hold. An empty list releases the hold.
     pub ranges: Vec<KeyRange>,
@@ -58,7 +59,8 @@ impl VoteHolds {
         }
     }
 
-    /// Call once, when a request to prepare `share` arrives. A repeated vote is not delayed, because reads wait for its outcome.
+    /// Registers a vote that may be delayed. Call it once, when a request to prepare `share` arrives. A repeated vote is not delayed,
+    /// because reads wait for its transaction's outcome.
     pub fn enqueue(&self, catalog: &Catalog, id: TransactionId, share: &Txn, now_ms: u64) -> DelayedVote {
         let covers_write =
             |hold: &HoldUpdate| written_keys(share).any(|key| hold.ranges.iter().any(|range| range.contains(key)));
@@ -70,7 +72,7 @@ impl VoteHolds {
         DelayedVote { reads, deadline_ms: now_ms + VOTE_DELAY_MAX_MS }
     }
 
-    /// How much longer the vote waits unless the table changes. At 0 it may be proposed.
+    /// How much longer the vote must wait unless the holds change. If the result is 0, the vote may be proposed.
     pub fn remaining_ms(&self, vote: &DelayedVote, now_ms: u64) -> u64 {
         let expiries = vote.reads.iter().filter_map(|read| Some(self.by_read.get(read)?.1));
         expiries.max().unwrap_or(0).min(vote.deadline_ms).saturating_sub(now_ms)

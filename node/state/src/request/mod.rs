@@ -1,6 +1,6 @@
 //! Decisions that a member makes about a request outside the log: whether to admit it, and from which view to answer a read.
 //!
-//! Nothing here changes the replicated state. The member and the simulator supply the time and carry the messages.
+//! This module does not change the replicated state. The member and the simulator supply the time and send the messages.
 
 pub mod access;
 pub mod delegation;

@@ -1,7 +1,7 @@
 //! Determines which user or process created a revision, and which revision was current at a given time.
 //!
-//! Neither is part of the replicated state. A member records both as it applies entries, and a replay of the log archive derives
-//! them from the archived entries and marks.
+//! Neither the author nor the time is part of the replicated state. A member records both as it applies entries, and a replay of the
+//! log archive derives them from the archived entries and timestamps.
 
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ use crate::model::auth::Caller;
 use crate::model::command::Command;
 use crate::storage::catalog::Catalog;
 
-/// The discriminants are the numbers of `RevisionChanges.Cause` in the History service.
+/// The kind of request that caused a change. The discriminants match `RevisionChanges.Cause` in the History service.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ChangeCause {
     Request = 1,
@@ -24,7 +24,7 @@ pub enum ChangeCause {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChangeAuthor {
     pub cause: ChangeCause,
-    /// Empty if the command names no user.
+    /// The user who made the change. Empty if the command names no user.
     pub user: Bytes,
 }
 

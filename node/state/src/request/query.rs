@@ -21,7 +21,7 @@ pub enum ReadQuery<'a> {
 
 impl ReadQuery<'_> {
     /// # Errors
-    /// If the caller lacks permission for this read in `view`.
+    /// Fails if the caller lacks permission for this read in `view`.
     pub fn authorize<S>(self, view: &View<S>, caller: &Caller) -> Result<(), AuthError> {
         let rights = view.rights(caller)?;
         match self {

@@ -1,11 +1,11 @@
 //! Finds a view that can answer a read while cross-cluster transactions write to its keys.
 //!
-//! A view is *valid* if none of its prepared writers had been committed when the view was current. Each round takes a view and
-//! only then asks about its writers. If all are uncommitted, the read is answered from that view, not from a later one: a later
-//! view could show a write that depends on one of those transactions. If one has committed, another round follows.
+//! A view is *valid* if none of the prepared transactions that write to the read's keys had committed when the view was current. Each
+//! round takes a view and only then asks about those transactions. If all are uncommitted, the read is answered from that view, because
+//! a later view could show a write that depends on one of them. If any has committed, another round follows.
 //!
-//! Validation alone is linearizable, but busy keys can fail every round. From the second round on, the read therefore
-//! [holds back new votes](super::holds). It never waits for a transaction that lacks a vote, so holds cannot deadlock.
+//! Validation alone is linearizable, but on busy keys every round can fail. From the second round on, the read therefore [holds back
+//! new votes](super::holds). It never waits for a transaction that lacks a vote, so holds cannot deadlock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::view::{Overview, View};
 /// Most transactions end within this time. A read waits this long before its first request, and before it applies a decision.
 const GRACE_MS: u64 = 50;
 const RETRY_MS: u64 = 500;
-/// The local state is polled at an eighth of the round's age, within these bounds.
+/// The polling interval for the local state is an eighth of the round's age, clamped to these bounds.
 const POLL_MS: (u64, u64) = (1, 50);
 
 /// The result of checking the first view of a read.
@@ -44,7 +44,7 @@ pub struct WriterTicket {
     round: u32,
 }
 
-/// An action that a read needs. Any effect may fail or be lost, and the read then repeats those that it still needs.
+/// An action that a read needs. Any action may fail or be lost, and the read then repeats the actions that it still needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReadEffect {
     /// Ask for the outcome of the transaction that `participant`, a history of this cluster, has prepared.
@@ -95,7 +95,7 @@ pub struct ReadValidation {
 }
 
 impl ReadValidation {
-    /// `writers` are [`ReadQuery::writers`] of `view`.
+    /// Starts validating a read. `writers` is the result of [`ReadQuery::writers`] for `view`.
     pub fn new(view: Arc<View>, writers: BTreeSet<TransactionId>, now_ms: u64) -> ReadValidation {
         let writers = awaited_writers(&view, writers, now_ms + GRACE_MS);
         ReadValidation { view: Some(view), writers, round: 1, round_began_ms: now_ms }
@@ -116,7 +116,7 @@ impl ReadValidation {
         }
     }
 
-    /// `query` and `caller` must be the same in every call.
+    /// Advances the validation. `query` and `caller` must be the same in every call.
     pub fn poll(
         &mut self,
         query: ReadQuery<'_>,
@@ -174,7 +174,7 @@ impl ReadValidation {
             return Some(ReadProgress::Deny(denied));
         }
         let (ranges, writers) = (query.ranges(), query.writers(view.catalog()));
-        // The key's lock was released during this read, so its value was written or still current during this read.
+        // The key's lock was released during this read, so its value was current at some point during the read.
         let is_one_key = matches!(&ranges[..], [range] if range.is_one());
         if is_one_key || writers.is_empty() {
             return Some(ReadProgress::Answer(view));

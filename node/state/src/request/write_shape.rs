@@ -1,4 +1,4 @@
-//! What a command may write, as far as that is known before its compares are evaluated.
+//! Describes what a command may write, as far as that is known before its compares are evaluated.
 
 use std::sync::Arc;
 
@@ -50,7 +50,7 @@ impl<'a> WriteShape<'a> {
         })
     }
 
-    /// The puts of the keys that `counts` selects. Of the two branches of a transaction, the more expensive branch counts.
+    /// The cost of the puts to keys that `counts` selects. For a transaction, the more expensive branch is used.
     pub fn cost(self, counts: &dyn Fn(&[u8]) -> bool) -> PutCost {
         let of_branch = |ops: &[TxnOp]| {
             let costs = ops.iter().filter_map(WriteShape::of_op).map(|shape| shape.cost(counts));

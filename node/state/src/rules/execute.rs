@@ -69,7 +69,7 @@ pub(crate) fn execute<S: Store>(state: &mut State<S>, command: &Command) -> Exec
         Command::Audit { round } => state.mark_audit(*round),
         Command::LeaseGrant { id, ttl } => state.grant_to(caller, *id, *ttl),
         Command::LeaseRemainders(noted) => state.note_remainders(noted),
-        // The machine applies this command itself, unless another command contains it.
+        // The machine handles replica commands before this point, so this command is nested in another command, which is not allowed.
         Command::Replica(_) => Err(StateError::NotGuardable),
         Command::Guarded { .. } | Command::As { .. } => unreachable!("handled above"),
     };

@@ -1,4 +1,4 @@
-//! Records who holds each entry of the shared tables, and refuses entries beyond a quota or a user's share.
+//! Records which user holds each entry of the shared tables, and rejects entries that exceed a quota or the user's share.
 //!
 //! An entry has no holder if it was created without authentication, before cluster version 0.4, or by a restore. Such entries fill their
 //! table, but count against no user.
@@ -33,7 +33,7 @@ impl TableFill {
     }
 }
 
-/// A table of open or prepared transactions.
+/// Converts the usage of a table of open or prepared transactions.
 impl From<Usage> for TableFill {
     fn from(Usage { count, bytes }: Usage) -> TableFill {
         let capacity = TableAmount { count: TRANSACTIONS_MAX, bytes: TRANSACTION_BYTES_MAX };
@@ -96,7 +96,7 @@ impl<S: Store> State<S> {
         self.set_entry(Table::Holdings, &kind.key(id), Some(holding_value(holder, bytes)));
     }
 
-    /// Removes the holdings of this kind whose ID begins with `id`.
+    /// Removes the ownership records of this kind whose ID begins with `id`.
     pub(super) fn release(&mut self, kind: HoldingKind, id: &[u8]) {
         if self.catalog.has_holders(kind) {
             let keys: Vec<_> = self.catalog.holdings(kind, id).map(|(id, _)| kind.key(id)).collect();
@@ -104,7 +104,7 @@ impl<S: Store> State<S> {
         }
     }
 
-    /// Removes the holders of sessions and transactions, because a restore replaces those tables.
+    /// Removes the ownership records of sessions and transactions, because a restore replaces those tables.
     pub(crate) fn release_replaced_tables(&mut self) {
         use HoldingKind::{Prepared, Reservation, Session, Transaction, Waiting};
         [Session, Transaction, Prepared, Waiting, Reservation].into_iter().for_each(|kind| self.release(kind, b""));
@@ -112,8 +112,8 @@ impl<S: Store> State<S> {
 
     /// Frees the sessions and leases of a deleted user, unless another login of its tenant remains.
     ///
-    /// A lease with keys stays until it expires or is revoked, because ending it would delete the keys and detaching them would make
-    /// locks permanent. A lease that carries another user's session stays too. Both lose their holder.
+    /// A lease with keys is kept until it expires or is revoked, because ending it would delete the keys, and detaching them would make
+    /// locks permanent. A lease with another user's session is also kept. In both cases the lease no longer has a holder.
     pub(super) fn release_user(&mut self, user: &Bytes) {
         let tenant = tenant_name(user);
         if self.catalog.has_tenant(&tenant) {
@@ -121,7 +121,8 @@ impl<S: Store> State<S> {
         }
         for lease in self.lease_ids(HoldingKind::Session, &tenant) {
             self.close_session(lease);
-            // Without this mark, a retry under the same request ID would open a new session and be executed a second time.
+            // Mark the session as closed. Otherwise a retry with the same request ID would open a new session and be executed a second
+            // time.
             self.hold(HoldingKind::ClosedSession, &lease.to_be_bytes(), b"", 0);
         }
         for lease in self.lease_ids(HoldingKind::Lease, &tenant) {

@@ -17,7 +17,7 @@ use crate::storage::state::State;
 use crate::storage::store::Store;
 
 impl<S: Store> State<S> {
-    /// Grants a lease that no user holds.
+    /// Grants a lease without counting it against any user.
     pub(crate) fn grant(&mut self, id: i64, ttl: i64) -> Result<Response, StateError> {
         self.grant_to(&Caller::System, id, ttl)
     }
@@ -58,7 +58,7 @@ impl<S: Store> State<S> {
         self.release(HoldingKind::ClosedSession, &id.to_be_bytes());
         self.forget_remainder(id);
         self.discard_upload(id);
-        let lease = self.leases.remove(id).expect("the lease was looked up");
+        let lease = self.leases.remove(id).expect("the caller has checked that the lease exists");
         self.hash = self.hash.wrapping_sub(lease.hash(id));
         self.size_bytes -= LEASE_BYTES;
     }

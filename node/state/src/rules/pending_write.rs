@@ -45,7 +45,8 @@ impl<S: Store> State<S> {
             if pending.write.grows() {
                 self.check_holding(&tenant, Resource::PendingWrites, fill)?;
             } else {
-                // No quota refuses a delete. A refusal by the share is temporary, and clients retry it.
+                // Quotas never reject a delete, so check only the user's share of the table. That rejection is temporary, and clients
+                // retry it.
                 self.check_table_share(&tenant, Resource::PendingWrites, fill)?;
             }
             self.hold(HoldingKind::PendingWrite, &self.applied_index.to_be_bytes(), &tenant.name, value.len() as u64);

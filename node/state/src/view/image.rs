@@ -14,8 +14,8 @@ impl View {
         ImageSource { revision: self.revision(), incarnation: catalog.incarnation(), dataset_id }
     }
 
-    /// This state without the cross-cluster transactions that could still change its keys, and the IDs of the prepared ones.
-    /// With `keeps_committed`, a transaction stays if this cluster has already decided to commit it.
+    /// Returns this state without the cross-cluster transactions that could still change its keys, and the IDs of the prepared
+    /// transactions that were removed. With `keeps_committed`, a transaction stays if this cluster has already decided to commit it.
     pub fn without_unapplied_transactions(&self, keeps_committed: bool) -> (View, Vec<TransactionId>) {
         let mut state = self.state().clone();
         let discarded = state.discard_unapplied(keeps_committed);
@@ -39,7 +39,7 @@ impl View {
         }
     }
 
-    /// Everything that a restore carries over. Keys and values are shared with this view.
+    /// Returns all the data that a restore needs. Keys and values are shared with this view.
     pub fn image(&self, cluster: u64) -> RestoreImage {
         RestoreImage {
             keys: self.state().store.scan(&KeyRange::all(), self.revision()).cloned().collect(),

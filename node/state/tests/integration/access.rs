@@ -60,7 +60,8 @@ impl PresentedCredentials for Presented {
     }
 }
 
-/// Returns the admission decision, and the states that it needed, on a member that stays at `local` until it makes a linearizable read.
+/// Returns the admission decision and the freshness levels that it required. The member's state is `local` until it makes a
+/// linearizable read.
 fn admit(rule: AccessRule, caller: &Caller, local: &Machine, latest: &Machine) -> (CallAdmission, Vec<Freshness>) {
     let (credentials, mut taken) = (Presented { caller: caller.clone(), is_participant: false }, Vec::new());
     loop {
@@ -74,7 +75,7 @@ fn admit(rule: AccessRule, caller: &Caller, local: &Machine, latest: &Machine) -
 }
 
 #[test]
-fn each_rule_admits_its_callers() {
+fn each_access_rule_admits_the_intended_callers() {
     let state = enabled([]);
     let callers =
         [Caller::Anonymous, Caller::InvalidToken, certificate("eve"), certificate("ann"), certificate("root")];
@@ -99,7 +100,7 @@ fn each_rule_admits_its_callers() {
 }
 
 #[test]
-fn a_lagging_member_refuses_only_on_the_latest_state() {
+fn a_lagging_member_rejects_a_call_only_after_checking_the_latest_state() {
     let (local, latest) = (enabled([]), enabled([add_user("bob")]));
     let token =
         |ahead| Caller::Token { user: "bob".into(), revision: local.overview().catalog().auth().revision() + ahead };
@@ -166,7 +167,7 @@ fn remote_roles_are_qualified_by_their_cluster() {
 }
 
 #[test]
-fn an_unrecognized_coordinator_can_only_repeat_a_decision() {
+fn an_unrecognized_coordinator_can_only_repeat_a_known_decision() {
     use DecisionAdmission::{Acknowledge, Deny, Propose};
     let own = ClusterHistory { cluster: 1, incarnation: 1 };
     let message = Addressed { id: TransactionId { coordinator: own, number: 7 }, to: own, own };

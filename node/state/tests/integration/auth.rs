@@ -44,7 +44,7 @@ fn log_in(machine: &Machine) -> Caller {
     Caller::Token { user: "app".into(), revision: machine.catalog().auth().revision() }
 }
 
-/// The user `app` may read and write the prefix `app/`.
+/// Returns a machine with authentication enabled, and the user `app`, who may read and write the prefix `app/`.
 fn secured() -> (Machine, Caller) {
     let mut machine = Machine::new();
     apply(&mut machine, Command::ClusterVersion(ClusterVersion::SUPPORTED)).unwrap();
@@ -63,7 +63,7 @@ fn put(caller: &Caller) -> Command {
 }
 
 #[test]
-fn an_unused_store_leaves_no_trace_and_needs_version_0_3() {
+fn unused_authentication_adds_no_state_and_requires_version_0_3() {
     let mut machine = Machine::new();
     apply(&mut machine, Command::ClusterVersion(ClusterVersion::new(0, 2))).unwrap();
     assert_eq!(
@@ -106,7 +106,7 @@ fn a_range_is_permitted_exactly_if_each_of_its_keys_is() {
 }
 
 #[test]
-fn tokens_end_with_their_password_and_survive_other_changes() {
+fn credential_changes_invalidate_tokens_but_unrelated_changes_do_not() {
     let recreate = [AuthCommand::DeleteUser { user: "app".into() }].into_iter().chain(user("app")).collect();
     let change = vec![AuthCommand::SetPassword { user: "app".into(), password: PasswordHash("new".into()) }];
     for commands in [recreate, change, vec![AuthCommand::Disable, AuthCommand::Enable]] {
@@ -121,7 +121,7 @@ fn tokens_end_with_their_password_and_survive_other_changes() {
 }
 
 #[test]
-fn a_revocation_stops_pending_writes_and_stored_answers() {
+fn revoking_a_permission_blocks_pending_writes_and_stored_responses() {
     let (mut machine, app) = secured();
     let guard = Guard { fence: None, request: Some(RequestId { session: 1, number: 1 }) };
     let retried =
@@ -151,7 +151,7 @@ fn a_revocation_stops_pending_writes_and_stored_answers() {
 }
 
 #[test]
-fn a_checkpoint_enforces_the_same_permissions() {
+fn permissions_are_the_same_after_loading_a_checkpoint() {
     let (machine, app) = secured();
     let mut loaded = Machine::restore(machine.view().snapshot_chunks(b"")).unwrap().machine;
     assert_eq!(format!("{:?}", loaded.catalog().auth()), format!("{:?}", machine.catalog().auth()));
@@ -162,7 +162,7 @@ fn a_checkpoint_enforces_the_same_permissions() {
 }
 
 #[test]
-fn a_restore_invalidates_tokens_and_keeps_newer_definitions() {
+fn a_restore_invalidates_tokens_and_keeps_existing_users_and_roles() {
     let (mut machine, app) = secured();
     let (image, source) = (machine.view().image(1), machine.view().image_source());
     let plan = RestorePlan { source, stamp: RestoreStamp::default(), ..RestorePlan::default() };
@@ -182,7 +182,7 @@ fn a_restore_invalidates_tokens_and_keeps_newer_definitions() {
 }
 
 #[test]
-fn an_answer_is_disclosed_only_if_its_keys_are_readable() {
+fn a_stored_response_is_returned_only_if_its_keys_are_readable() {
     let (mut machine, app) = secured();
     for (key, is_readable) in [("app/k", true), ("other", false)] {
         let put = quorate_state::TxnOp::Put(Put { key: key.into(), prev_kv: true, ..Put::default() });

@@ -68,7 +68,7 @@ fn nesting_and_counts_are_bounded() {
     let too_deep = Command::decode(nested(TXN_DEPTH_MAX + 1)).unwrap_err();
     assert!(matches!(too_deep, DecodeError::TooLarge { field: "txn depth", .. }), "{too_deep}");
 
-    // A count of 2^40 compares in a few bytes must not allocate for them.
+    // A short input that claims 2^40 compares must not cause an allocation for them.
     let mut huge = BytesMut::new();
     huge.put_slice(&[1, 3, 0x80, 0x80, 0x80, 0x80, 0x80, 0x20]);
     let refused = Command::decode(huge.freeze()).unwrap_err();

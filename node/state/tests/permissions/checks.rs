@@ -106,7 +106,8 @@ fn begin(lock_key: Option<&'static str>) -> Command {
     })
 }
 
-/// Root may execute the command, and callers without valid credentials may not. A denied command changes nothing.
+/// Asserts that root may execute the command, that callers without valid credentials may not, and that a denied command changes
+/// nothing.
 fn assert_access(machine: &Machine, command: &Command, app_may: bool) {
     let overview = machine.overview();
     for (caller, expected) in [
@@ -169,7 +170,7 @@ fn an_operation_needs_the_same_permissions_in_every_command_that_contains_it() {
 }
 
 #[test]
-fn leases_fences_and_administration_need_permissions_even_under_an_alarm() {
+fn leases_fences_and_administration_require_permissions_even_during_an_alarm() {
     let machine = with_leases();
     let mut full = machine.clone();
     administer(&mut full, Command::Alarm { member: 1, is_raised: true }).unwrap();
@@ -216,7 +217,7 @@ fn a_read_needs_access_to_its_keys_and_a_backup_needs_root() {
 }
 
 #[test]
-fn the_commands_that_members_propose_need_no_caller() {
+fn internal_member_commands_need_no_caller() {
     let overview = with_leases().overview();
     for command in [
         Command::Auth(AuthCommand::AddTokenKey { public_key: "key".into() }),
@@ -271,7 +272,7 @@ fn each_kind_of_caller_gets_its_own_roles() {
 }
 
 #[test]
-fn only_a_token_from_a_later_revision_is_ahead_of_the_member() {
+fn a_token_from_a_later_auth_revision_is_reported_as_ahead_of_the_member() {
     let overview = secured().overview();
     let now = overview.catalog().auth().revision();
     let refusals = [now - 1, now, now + 1].map(|revision| token_caller(&overview, "app".into(), revision).err());
@@ -317,7 +318,7 @@ fn permissions_must_cover_a_range_without_a_gap() {
         (&[("a", "e"), ("b", "c")], ("a", "e"), true),
         (&[("a", "c"), ("b", "\0")], ("a", "\0"), true),
     ] {
-        // The second permission belongs to the same role as the first, or to another.
+        // Test the second permission both in the same role as the first and in a different role.
         for roles in [["x", "x"], ["x", "y"]] {
             let mut machine = secured();
             manage(&mut machine, &[add_role("x"), add_role("y")]);
@@ -357,10 +358,10 @@ fn decide(machine: &mut Machine, index: u64, is_executed: bool) -> Result<Respon
     }
 }
 
-/// Two requests with equal digests share a stored response. The changed bits cancel out in the digest if they are
-/// aligned with its words and with its carries, so the test tries several keys and positions.
+/// Two requests with equal digests share a stored response. The test constructs such a collision by flipping bits, which cancel out in
+/// the digest only at some alignments, so it tries several keys and positions.
 #[test]
-fn a_stored_response_to_another_request_discloses_no_key() {
+fn a_request_hash_collision_does_not_disclose_unreadable_keys() {
     let (base, mut collisions) = (with_leases(), 0);
     for (fill, at) in (b'a'..=b'h').flat_map(|fill| (0..8).map(move |at| (fill, at))) {
         let (secret, mut own) = (vec![fill; 16], vec![fill; 16]);

@@ -1,6 +1,6 @@
 //! Permission checks and the management of users and roles.
 //!
-//! These tests are a program of their own, because mutation testing builds and runs them for every mutant.
+//! These tests are a separate binary, because mutation testing builds and runs them for every mutant.
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 #[path = "../integration/access.rs"]
@@ -51,7 +51,8 @@ fn without_users() -> Machine {
     machine
 }
 
-/// Authentication is enabled. The user `app` has the role `app`, which may read `r/`, write `w/`, and do both in `rw/`.
+/// Returns a machine with authentication enabled. The user `app` has the role `app`, which may read `r/`, write `w/`, and do both in
+/// `rw/`.
 fn secured() -> Machine {
     let mut machine = without_users();
     let commands = [

@@ -40,7 +40,7 @@ fn changed(machine: &Machine, commands: &[AuthCommand]) -> Machine {
     machine
 }
 
-/// A refused command changes nothing.
+/// Asserts the outcome of a command, and that a rejected command changes nothing.
 fn assert_outcome(machine: &Machine, command: AuthCommand, expected: Result<(), AuthError>) {
     let mut after = machine.clone();
     let outcome = administer(&mut after, Command::Auth(command.clone())).map(drop);
@@ -86,7 +86,7 @@ fn invalid_changes_are_refused() {
 }
 
 #[test]
-fn root_exists_and_has_its_role_while_authentication_is_enabled() {
+fn the_root_user_and_role_cannot_be_removed_while_authentication_is_enabled() {
     assert_outcome(&without_users(), Enable, Err(RootUserMissing));
     assert_outcome(&changed(&without_users(), &[add_user("root")]), Enable, Err(RootRoleMissing));
     let enabled = changed(&secured(), &[add_role("root"), grant_role("root", "app"), grant_role("app", "root")]);
@@ -106,7 +106,7 @@ fn root_exists_and_has_its_role_while_authentication_is_enabled() {
 }
 
 #[test]
-fn a_full_store_refuses_additions_until_something_is_removed() {
+fn a_full_auth_store_rejects_additions_until_an_entry_is_removed() {
     let (base, padding) = (changed(&secured(), &[add_user("large")]), Bytes::from(vec![0; 16 << 20]));
     let with_hash_of = |bytes| changed(&base, &[set_password("large", padding.slice(..bytes))]);
     // The state has five entries: the header, three users and a role. The limit counts one byte less for each entry than the state size
@@ -123,7 +123,7 @@ fn a_full_store_refuses_additions_until_something_is_removed() {
 }
 
 #[test]
-fn a_change_affects_only_the_names_that_it_gives() {
+fn an_auth_change_affects_only_the_users_and_roles_that_it_names() {
     let base = changed(&secured(), &[add_role("other"), grant_role("app", "other"), grant_role("root", "other")]);
     let roles = |command| ["app", "root"].map(|user| roles_of(&changed(&base, std::slice::from_ref(command)), user));
     let (revocation, deletion) = (revoke_role("app", "other"), delete_role("other"));
@@ -142,7 +142,7 @@ fn a_change_affects_only_the_names_that_it_gives() {
 }
 
 #[test]
-fn a_role_has_one_permission_for_each_range_in_the_order_of_their_keys() {
+fn a_role_stores_one_permission_per_range_in_key_order() {
     let [a, b, c] = ["a", "b", "c"].map(KeyRange::one);
     let grants = [(Read, &c), (Read, &a), (Read, &b), (Write, &a)].map(|(access, key)| grant("x", access, key.clone()));
     let machine = changed(&changed(&secured(), &[add_role("x")]), &grants);
@@ -154,7 +154,7 @@ fn a_role_has_one_permission_for_each_range_in_the_order_of_their_keys() {
 }
 
 #[test]
-fn each_change_raises_the_revision_and_only_changed_credentials_invalidate_tokens() {
+fn auth_changes_raise_the_revision_but_only_credential_changes_invalidate_tokens() {
     let base = secured();
     let revision = base.catalog().auth().revision();
     for (commands, rise, stays_valid) in [
@@ -176,7 +176,7 @@ fn each_change_raises_the_revision_and_only_changed_credentials_invalidate_token
 }
 
 #[test]
-fn a_store_is_in_use_from_its_first_change() {
+fn the_auth_store_counts_as_in_use_after_its_first_change() {
     let is_in_use = |commands| changed(&without_users(), commands).catalog().auth().is_in_use();
     assert!(!is_in_use(&[Disable]));
     let (added, removed) = ([add_role("x")], [add_role("x"), delete_role("x")]);
@@ -184,7 +184,7 @@ fn a_store_is_in_use_from_its_first_change() {
 }
 
 #[test]
-fn the_newest_64_token_keys_are_kept_under_the_index_that_first_added_them() {
+fn only_the_newest_64_token_keys_are_kept() {
     let mut machine = secured();
     let (first, key) = (machine.applied_index() + 1, |number: u64| Bytes::from(number.to_string()));
     manage(
@@ -233,7 +233,7 @@ fn a_restore_replaces_users_and_roles_only_while_authentication_is_disabled() {
 fn a_restore_never_disables_authentication_and_invalidates_every_token() {
     let (unused, enabled) = (without_users(), secured());
     let disabled = changed(&enabled, &[Disable]);
-    // This cluster's auth revision exceeds the incarnation that the next restore begins.
+    // This cluster's auth revision is higher than the incarnation number that the next restore will get.
     let restored = changed(&restore(&enabled, &enabled), &[add_role("x"), add_role("y")]);
     for (target, backup, is_enabled, is_in_use) in [
         (&unused, &unused, false, false),
@@ -255,7 +255,7 @@ fn a_restore_never_disables_authentication_and_invalidates_every_token() {
 }
 
 #[test]
-fn an_image_does_not_depend_on_when_passwords_were_set() {
+fn a_backup_of_users_does_not_depend_on_when_passwords_were_set() {
     let machine = secured();
     let image = |machine: &Machine| machine.catalog().auth().image();
     assert_eq!(image(&changed(&machine, &[set_password("app", "hash")])), image(&machine));

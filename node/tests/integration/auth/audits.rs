@@ -6,7 +6,7 @@ use super::rpc::key;
 use super::secured;
 
 #[tokio::test]
-async fn audits_continue_and_find_nothing_under_authentication() {
+async fn audits_run_without_violations_when_authentication_is_enabled() {
     let cluster = secured(3, &["--audit-interval=50ms"]).await;
     let total = |name: &str| -> u64 {
         let pages: String = cluster.bed.members.iter().filter_map(|member| member.get("/metrics")).collect();

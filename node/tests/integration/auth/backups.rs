@@ -54,7 +54,7 @@ async fn a_restored_cluster_has_the_users_but_not_their_tokens() {
 }
 
 #[tokio::test]
-async fn an_overwrite_under_the_corrupt_alarm_keeps_users_and_settings_and_lists_its_effects() {
+async fn an_overwriting_restore_keeps_users_and_settings_and_reports_its_effects() {
     let Secured { bed, admin, .. } = secured(1, &[]).await;
     let (url, file) = (&bed.members[0].admin_url, bed.dir().join("backup.db").display().to_string());
     let write = async |method: &str, name: &str, value: &str| {
@@ -114,9 +114,9 @@ async fn only_an_administrator_can_back_up_a_member_that_has_no_quorum() {
     let Secured { mut bed, admin, app, .. } = secured(3, &[]).await;
     admin.ok("KV/Put", key("ro/k")).await;
     app.at(&bed.members[0].client_url).ok("KV/Range", key("ro/k")).await;
-    // A member can apply entries before it has written them. This write makes all earlier ones durable on the survivor.
+    // A member can apply entries before it has flushed them. This write makes all earlier entries durable on the surviving member.
     app.with("quorate-ack", "ALL").ok("KV/Put", key("app/k")).await;
-    // No client has logged in on a follower, so its token key is not in the log.
+    // No client has logged in on a follower, so the follower's token key is not in the log.
     let survivor = (bed.leader() + 1) % 3;
     RpcCaller::to(&bed.members[survivor].admin_url).ok("KV/Range", key("app/k")).await;
     (0..3).filter(|at| *at != survivor).for_each(|at| bed.members[at].kill());

@@ -12,7 +12,7 @@ use super::rpc::{RpcCaller, b64, key, next};
 use super::{DENIED, INVALID, PASSWORD, Secured, enable, secured};
 
 #[tokio::test]
-async fn bad_credentials_change_nothing_and_no_secret_is_logged() {
+async fn bad_credentials_are_rejected_without_logging_secrets() {
     let Secured { bed, admin, anonymous, app } = secured(1, &["--log-level=debug"]).await;
     for (name, password) in [("app", "wrong-guess"), ("app", ""), (PASSWORD, "app"), ("", "")] {
         let error = anonymous.error("Auth/Authenticate", json!({"name": name, "password": password})).await;

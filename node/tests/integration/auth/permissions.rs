@@ -1,4 +1,4 @@
-//! Every path to keys and to administration checks permissions.
+//! Tests that every RPC that accesses keys or administers the cluster checks permissions.
 
 use futures::stream;
 use serde_json::{Value, json};
@@ -113,7 +113,7 @@ async fn a_revocation_cancels_only_the_watchers_it_affects() {
 }
 
 #[tokio::test]
-async fn a_revoked_waiter_leaves_the_lock_queue_and_background_work_continues() {
+async fn a_lock_waiter_whose_permission_is_revoked_leaves_the_queue() {
     let flags = ["--auto-compaction-mode=periodic", "--auto-compaction-retention=1s"];
     let Secured { bed: _bed, admin, anonymous, app } = secured(1, &flags).await;
     let count_is = async |count: Value| {
@@ -171,7 +171,7 @@ async fn lock_and_election_calls_do_not_bypass_an_enforced_policy() {
     let Secured { mut bed, admin, app, .. } = secured(3, &[]).await;
     let created = app.ok("KV/Put", key("app/k")).await["header"]["revision"].clone();
     let before = app.ok("KV/Range", key("app/k")).await["kvs"].clone();
-    // The leader may have changed since the callers connected, and their member must survive.
+    // The leader may have changed since the callers connected, and the member that they use must stay up.
     let at = bed.leader();
     let (admin, app) = (admin.at(&bed.members[at].admin_url), app.at(&bed.members[at].client_url));
     bed.members[(at + 1) % 3].kill();

@@ -60,7 +60,7 @@ async fn check_watchers_and_lock_waiters(admin: &RpcCaller, app: &RpcCaller) {
 }
 
 async fn check_rate(admin: &RpcCaller, app: &RpcCaller) {
-    // The first put is far above the burst, so the limit stays exceeded however slowly this test runs.
+    // The first put far exceeds the burst allowance, so the limit stays exceeded however slowly this test runs.
     set_quota(admin, &[("write-bytes-per-second", 1)]).await;
     app.ok("KV/Put", put("app/k", 10_000)).await;
     for error in join_all((0..3).map(|_| app.error("KV/Put", put("app/k", 1)))).await {
@@ -71,7 +71,7 @@ async fn check_rate(admin: &RpcCaller, app: &RpcCaller) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn quotas_limit_every_kind_of_request_and_deleting_the_user_frees_its_leases() {
+async fn quotas_limit_every_kind_of_request() {
     let Secured { bed, admin, app, .. } = &secured(1, &[]).await;
     check_sizes(admin, app).await;
     check_watchers_and_lock_waiters(admin, app).await;

@@ -127,7 +127,7 @@ impl RpcCaller {
         self.with("token", response["token"].as_str().unwrap())
     }
 
-    /// Each prefix ends with its only slash.
+    /// Adds a role with permissions on prefixes. Each prefix must contain exactly one slash, at its end.
     pub async fn add_role(&self, name: &str, prefixes: &[(&str, &str)]) {
         self.ok("Auth/RoleAdd", json!({"name": name})).await;
         for (access, prefix) in prefixes {

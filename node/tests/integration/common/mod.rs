@@ -148,12 +148,12 @@ impl Member {
 }
 
 pub struct Cluster {
-    /// Applies to members that are started from now on.
+    /// Extra flags for members that are started from now on.
     pub flags: Vec<String>,
-    /// In milliseconds. Applies to members that are started from now on.
+    /// The election timeout in milliseconds for members that are started from now on.
     pub election_timeout: u64,
     pub members: Vec<Member>,
-    /// Declared last, so that it is deleted after the members have printed their logs.
+    /// The cluster's directory. It is declared last, so that it is deleted after the members have printed their logs.
     dir: TempDir,
 }
 
@@ -163,7 +163,7 @@ impl Cluster {
         let mut cluster = Cluster {
             dir: tempfile::tempdir().expect("a temporary directory"),
             flags: flags.iter().map(|f| (*f).to_owned()).collect(),
-            // Tests share few cores, and CPU starvation must not trigger an election.
+            // Use a long election timeout, because tests share few cores and CPU starvation must not trigger an election.
             election_timeout: 600,
             members: Vec::new(),
         };
@@ -193,7 +193,7 @@ impl Cluster {
         self.members[at].log()
     }
 
-    /// Covers every member that was ever added.
+    /// Returns the logs of every member that was ever added.
     pub fn logs(&self) -> String {
         let files =
             std::fs::read_dir(self.dir.path()).expect("a directory").map(|entry| entry.expect("an entry").path());
@@ -221,7 +221,7 @@ impl Cluster {
             quorate_testbed::Testbed::SMALL_LOG.to_owned(),
         ];
         let member = &mut self.members[at];
-        // A process that has logged its refusal to start may not have exited yet.
+        // Kill any previous process, which may not have exited yet after logging its refusal to start.
         member.kill();
         member.wrapper = wrapper.iter().map(|word| (*word).to_owned()).collect();
         member.set_flags(&initial, flags.iter().chain(&self.flags));

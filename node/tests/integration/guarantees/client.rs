@@ -20,13 +20,13 @@ pub type Headers<'a> = &'a [(&'static str, &'a str)];
 #[derive(Debug)]
 pub struct WireReply {
     pub code: Code,
-    /// A failed call is represented by an object with the field `message`.
+    /// The response body. A failed call is represented by an object with the field `message`.
     pub body: Value,
     pub headers: BTreeMap<String, String>,
 }
 
 impl WireReply {
-    /// An aborted transaction is reported with the code OK.
+    /// Whether the call took effect. The status code alone is not enough, because an aborted transaction also returns OK.
     pub fn is_done(&self) -> bool {
         self.code == Code::Ok && self.body.get("state").is_none_or(|state| state == "COMMITTED")
     }

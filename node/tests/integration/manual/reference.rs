@@ -19,7 +19,7 @@ fn check_page(file: &str, title: &str, body: &str) {
 
 /// The help of a command and its subcommands. `words` begins with the program's name.
 fn help_sections(program: &std::path::Path, words: &[&str]) -> String {
-    // Help shows the current values of environment variables.
+    // Clear the environment, because the help text shows the current values of environment variables.
     let output = Command::new(program).args(&words[1..]).arg("--help").env_clear().output().expect("the program runs");
     let help = String::from_utf8(output.stdout).expect("help is UTF-8");
     assert!(output.status.success() && help.contains("Usage:"), "{words:?} --help printed: {help}");

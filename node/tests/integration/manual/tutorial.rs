@@ -11,7 +11,7 @@ use super::{read, root};
 use quorate_testbed::free_port;
 
 const HOST: &str = "127.0.0.1:";
-/// Stops at the first failure and leaves no member running.
+/// Shell setup that stops at the first failure and leaves no member running.
 const PRELUDE: &str = "set -eu\ntrap 'kill -9 $(jobs -p) 2> /dev/null || true' EXIT\nhash quoratectl\n";
 /// A timeout that is reached only if the tutorial hangs.
 const LIMIT: &str = "300s";
@@ -29,7 +29,7 @@ fn with_free_ports(page: &str) -> String {
 }
 
 #[test]
-fn the_tutorial_prints_what_it_shows() {
+fn the_tutorial_commands_print_the_documented_output() {
     let page = with_free_ports(&read(&root().join("docs/tutorial.md")));
     let (mut script, mut expected) = (PRELUDE.to_owned(), Vec::new());
     for (number, block) in page.split("```").skip(1).step_by(2).enumerate() {
@@ -48,7 +48,7 @@ fn the_tutorial_prints_what_it_shows() {
         .current_dir(dir.path())
         .env_clear()
         .env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH").expect("PATH is set")))
-        // Tests share few cores, and a starved leader must not lose an election.
+        // Use a long election timeout, because tests share few cores and a leader that is starved of CPU must not be deposed.
         .env("QUORATE_ELECTION_TIMEOUT", "1000")
         .stdin(Stdio::null())
         .output()

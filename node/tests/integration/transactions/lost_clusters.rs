@@ -9,7 +9,7 @@ const A: usize = 1;
 const B: usize = 2;
 const CLUSTERS: [&str; 3] = ["c", "a", "b"];
 const CLIENT_ID: &str = "00000000-0001-7000-8000-000000000001";
-/// A transaction of an unknown coordinator. It holds back the vote of `a`.
+/// A transaction of an unknown coordinator. Its lock delays the vote of cluster `a`.
 const BLOCKER: &str = "1.1.1";
 
 /// A transaction that writes `x=new` in `a` and in `b`.
@@ -30,7 +30,7 @@ fn run(command: &mut Command) -> (i32, String) {
 }
 
 impl StalledTransaction {
-    /// `b` has voted yes, and `a` waits for a lock.
+    /// Starts the transaction and returns once cluster `b` has voted yes while cluster `a` waits for a lock.
     async fn start() -> StalledTransaction {
         let (clusters, backups) = (CLUSTERS.map(|_| Cluster::start(1, &[])), tempfile::tempdir().expect("a directory"));
         introduce(&clusters, &CLUSTERS, "http").await;
@@ -111,7 +111,7 @@ impl StalledTransaction {
 }
 
 #[tokio::test]
-async fn a_commit_is_completed_after_a_restore_whether_or_not_the_backup_holds_the_decision() {
+async fn a_commit_completes_after_a_restore_even_if_the_backup_lacks_the_decision() {
     for (holds_decision, token) in [(true, None), (true, Some("other")), (false, None), (false, Some("other"))] {
         let mut stalled = StalledTransaction::start().await;
         stalled.backup(COORDINATOR, "save");
@@ -169,7 +169,7 @@ async fn a_destroyed_participant_can_be_abandoned_and_still_commits_if_it_return
 }
 
 #[tokio::test]
-async fn a_copy_writes_to_no_inherited_participant_until_it_is_confirmed() {
+async fn a_restored_copy_does_not_write_to_participants_until_they_are_confirmed() {
     let (source, dir) = ([Cluster::start(1, &[])], tempfile::tempdir().expect("a directory"));
     introduce(&source, &["a"], "http").await;
     let file = dir.path().join("backup").display().to_string();

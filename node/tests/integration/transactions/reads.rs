@@ -67,14 +67,15 @@ async fn a_read_skips_a_prepared_three_phase_write_only_while_a_vote_is_missing(
     for member in [b, c] {
         prepare(member, 1, "k/1", &acceptors).await;
     }
-    // The coordinator may have checked its fence by now. Only a takeover, which aborts, could end the wait.
+    // The coordinator may have checked its fence by now, so the read must wait. Only a takeover, which aborts the transaction, could
+    // end the wait.
     let result = count(a, BRIEF).await;
     let inspected = ParticipantClient::new(channel(a)).inspect(pb::InspectRequest { id: id(1) }).await;
     assert!(result.is_err() || inspected.expect("it serves").get_ref().commit == Some(false), "{result:?}");
 }
 
 #[tokio::test]
-async fn the_leader_of_an_election_waits_for_a_prepared_candidate() {
+async fn reading_an_election_leader_waits_for_a_prepared_write_to_a_candidate() {
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];
     prepare(member, 1, "k/1", &[]).await;
@@ -87,11 +88,11 @@ async fn the_leader_of_an_election_waits_for_a_prepared_candidate() {
 }
 
 #[tokio::test]
-async fn a_read_that_has_to_start_again_delays_votes_at_other_members() {
+async fn a_restarted_read_delays_votes_on_other_members() {
     let cluster = Cluster::start(3, &[]);
     let (reader, voter) = (&cluster.members[0], &cluster.members[1]);
     let mut rounds = 0;
-    // A slow member may take its first view too late to fail a round. The test then repeats with new transactions.
+    // A slow member may take its first view so late that the read never restarts. The test then repeats with new transactions.
     until("a vote waits for a read", || {
         rounds += 1;
         let [first, second, third] = [1, 2, 3].map(|step| 3 * (rounds - 1) + step);

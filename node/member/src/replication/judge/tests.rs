@@ -58,7 +58,7 @@ impl Drawn {
         policy.judge(&self.config, &domains, &state, may_degrade)
     }
 
-    /// Whether some voter of this half in this domain is among `ids`.
+    /// Whether `ids` contains a voter of the voter set `half` that is in `domain`.
     fn is_in(&self, half: &BTreeSet<MemberId>, domain: &str, ids: &BTreeSet<MemberId>) -> bool {
         self.domains.iter().any(|(id, of)| *of == domain && half.contains(id) && ids.contains(id))
     }
@@ -165,7 +165,7 @@ fn voters_in_the_same_domain_are_named_individually() {
     assert!(drawn.judge("any 2 (*)", false).is_met(), "both domains have it");
 }
 
-/// A member that has joined, and was elected before it committed anything, knows a configuration without voters.
+/// A newly joined member that is elected before it commits anything has a committed configuration without voters.
 #[test]
 fn an_empty_configuration_meets_no_policy() {
     let nobody =

@@ -77,7 +77,7 @@ fn a_txn_that_wrote_nothing_gets_its_response_when_the_policy_is_missed() {
 }
 
 #[test]
-fn a_missed_policy_reports_which_branch_wrote() {
+fn an_unmet_policy_error_reports_which_txn_branch_wrote() {
     for succeeded in [true, false] {
         let expected = WriteEffect { revision: REVISION, succeeded: Some(succeeded), has_written: Some(true) };
         let response = txn_response(succeeded, vec![put_response()]);
@@ -88,7 +88,7 @@ fn a_missed_policy_reports_which_branch_wrote() {
 }
 
 #[test]
-fn without_a_stored_response_the_request_shows_whether_it_wrote() {
+fn without_a_stored_response_the_write_effect_is_derived_from_the_request() {
     let create = || conditional(vec![put()], vec![get(0)]);
     for (txn, succeeded, has_written) in [
         (create(), Some(false), Some(false)),
@@ -110,7 +110,7 @@ fn without_a_stored_response_the_request_shows_whether_it_wrote() {
 }
 
 #[test]
-fn only_a_branch_of_ranges_is_read_again_at_its_revision() {
+fn only_a_read_only_branch_is_repeated_at_its_original_revision() {
     let command = guarded(conditional(vec![get(0), put()], vec![get(0), get(3)]));
     let reads = |succeeded| {
         let effect = WriteEffect::of(&command, &Response::NotKept { revision: REVISION, succeeded });
@@ -121,7 +121,7 @@ fn only_a_branch_of_ranges_is_read_again_at_its_revision() {
 }
 
 #[test]
-fn a_decision_ends_the_write_unless_replicas_must_apply_it() {
+fn a_decision_completes_a_pending_write_unless_replicas_must_apply_it() {
     let command = Command::from(Put::default());
     let after = |outcome, held, needs_applied| {
         after_apply(&command, Some(&all(needs_applied)), Ok(decided(outcome, &report(held))))

@@ -58,9 +58,9 @@ enum Message {
     Ask(usize, Question),
     Voted(usize, Vote),
     Done(usize, i64),
-    /// The answer to a participant in doubt.
+    /// The coordinator's response to a participant in doubt.
     Told(usize, Fate),
-    /// A takeover's request for a promise (`None`) or to accept a value.
+    /// A Paxos request during a takeover: phase 1 (`None`), or phase 2 with the value to accept.
     Ballot(usize, Ballot, Option<bool>),
     Answered(usize, Ballot, AcceptorAnswer),
 }
@@ -130,7 +130,7 @@ struct World {
     votes: BTreeMap<usize, Vote>,
     participants: Vec<Rc<Cluster>>,
     takeovers: Vec<Rc<Takeover>>,
-    /// Steps that were proposed, and messages that were sent: each may still take effect, any number of times.
+    /// The steps that were proposed and the messages that were sent. Each may still take effect any number of times.
     steps: Set,
     messages: Set,
 }
@@ -182,7 +182,7 @@ struct Search<'a> {
     scope: &'a Scope,
     steps: Names<CoordinatorStep>,
     messages: Names<Message>,
-    /// Whether a step may still apply from a state.
+    /// Caches whether a step can still take effect, starting from a given state.
     useful: RefCell<HashMap<(TransactionState, u8), bool>>,
 }
 
@@ -193,7 +193,7 @@ fn fingerprint(world: &World) -> u64 {
     hasher.finish()
 }
 
-/// Visits every state.
+/// Visits every reachable state of the model within `scope`.
 pub fn search(scope: &Scope) -> Result<Found, Broken> {
     let search = Search {
         scope,
@@ -331,7 +331,7 @@ impl Search<'_> {
             world.votes.clear();
         }
         for is_from_start in [true, false] {
-            // Model both the original leader and a new one. Deliver responses eagerly: their consequences are optional, so this
+            // Model both the original leader and a new leader. Responses are delivered immediately. Acting on them is optional, so this
             // also covers their loss.
             let mut attempt = Attempt { is_from_start, votes: world.votes.clone(), ..Attempt::default() };
             for message in members(world.messages) {
@@ -452,7 +452,7 @@ impl Search<'_> {
         let restored_participants = world.participants.iter().filter(|one| one.history.incarnation > 1).count();
         for at in 0..u8::try_from(world.participants.len()).expect("few") {
             acts.push(Act::AskForFate(at));
-            // Participants are symmetric, so the first that has not taken over represents the rest.
+            // Participants are symmetric, so only the first participant that has not yet taken over needs to be tried.
             if world.takeovers.len() < self.scope.takeovers && usize::from(at) <= world.takeovers.len() {
                 acts.push(Act::TakeOverBy(at));
             }
@@ -588,7 +588,7 @@ impl Search<'_> {
                 }
                 match committed {
                     Ok(revision) => Message::Done(at, revision),
-                    // This needs manual resolution, so no response is sent.
+                    // This error needs manual resolution, so no response is sent.
                     Err(_) => return Ok(()),
                 }
             }
@@ -612,8 +612,8 @@ impl Search<'_> {
             None => promise(cluster, addressed, ballot),
             Some(commits) => accept(cluster, addressed, ballot, commits),
         };
-        // Omit these responses: an outbid proposer does a subset of what it would do otherwise, and decisions are delivered in
-        // `drive`.
+        // Omit these responses, because a proposer whose ballot was rejected only does less than it otherwise would, and `drive`
+        // delivers decisions.
         let is_update =
             |answer: &AcceptorAnswer| !matches!(answer, AcceptorAnswer::Outbid(_) | AcceptorAnswer::Decided(_));
         let answer = answered.ok().filter(is_update);

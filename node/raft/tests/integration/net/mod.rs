@@ -1,5 +1,5 @@
-//! A group in which the test triggers every delivery, flush, apply and crash. Raft's safety properties are checked
-//! after each step, against the members' disks and messages instead of their own state.
+//! A simulated Raft group in which the test triggers every delivery, flush, apply and crash. Raft's safety properties are checked after
+//! each step, against the members' disks and messages instead of their own state.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
@@ -31,7 +31,7 @@ pub fn bootstrap(voters: &[u64]) -> SnapshotMeta {
     }
 }
 
-/// The durable log, record by record.
+/// A simulated disk that stores the log as a list of records.
 #[derive(Clone, Debug)]
 pub struct Disk {
     pub recovered: Recovered,
@@ -134,7 +134,7 @@ pub struct Member {
     pub installing: Option<SnapshotMeta>,
     boots: u64,
     was_wiped: bool,
-    /// The member has no disk space for a snapshot.
+    /// Whether the member has no disk space for a snapshot.
     pub is_full: bool,
     /// How much faster the member's clock runs than the test's, in parts per million.
     pub rate_ppm: i64,
@@ -169,7 +169,7 @@ pub struct Truth {
     committed_in: Vec<Term>,
     entries: BTreeMap<(Index, Term), (Entry, Option<Term>)>,
     votes: BTreeMap<(MemberId, Term), MemberId>,
-    /// Highest index whose proposer was told that it is committed.
+    /// The highest index whose commit was reported to its proposer.
     acknowledged: Index,
     reads: BTreeMap<Token, Index>,
     proposals: BTreeMap<Token, Bytes>,
@@ -275,7 +275,7 @@ impl Net {
         leaders.max_by_key(|id| self.member(*id).node().term())
     }
 
-    // Crashes and restarts.
+    // Simulation of crashes and restarts.
 
     /// A power failure. The first `writes_kept` pending writes reach the disk, the state reverts to its checkpoint, and
     /// unsent messages are lost.
@@ -324,7 +324,7 @@ impl Net {
         }
     }
 
-    // Inputs.
+    // Delivery of inputs to members.
 
     pub fn step(&mut self, id: MemberId, input: Input) {
         let now = self.local(id);
@@ -374,7 +374,7 @@ impl Net {
         token
     }
 
-    /// The next `count` writes become durable.
+    /// Makes the member's next `count` writes durable.
     pub fn flush(&mut self, id: MemberId, count: usize) {
         let member = self.member_mut(id);
         let mut upto = None;
@@ -393,7 +393,7 @@ impl Net {
         self.step(id, Input::Written { upto });
     }
 
-    /// The machine applies the next `count` committed entries.
+    /// Applies the member's next `count` committed entries to its state machine.
     pub fn apply(&mut self, id: MemberId, count: usize) {
         let member = self.member_mut(id);
         if member.installing.is_some() {
@@ -432,12 +432,12 @@ impl Net {
         member.engine = staged;
         member.persisted = member.engine.clone();
         member.to_apply.clear();
-        // `Persisted` can overtake `Installed`.
+        // Test the case in which the `Persisted` input arrives before `Installed`.
         self.step(id, Input::Persisted { meta: meta.clone() });
         self.step(id, Input::Installed { index: meta.index });
     }
 
-    // The network.
+    // Simulation of the network.
 
     fn send(&mut self, from: MemberId, to: MemberId, msg: Msg) {
         if let Msg::VoteReply { term, granted: true } = msg {
@@ -486,7 +486,7 @@ impl Net {
         }
     }
 
-    // Effects.
+    // Execution and checking of the members' effects.
 
     fn take(&mut self, id: MemberId, was_leader: bool, effect: Effect) {
         match effect {
@@ -600,7 +600,8 @@ impl Net {
         let first = *self.truth.leaders.entry(term).or_insert(id);
         assert_eq!(first, id, "two leaders in term {term}");
         let node = self.members[&id].node();
-        // A leader of an older term can be elected late. It cannot commit anything.
+        // A leader of an older term can be elected after a later term has committed entries. It need not have those entries, because it
+        // cannot commit anything.
         let before = self.truth.committed_in.iter().take_while(|committed_in| **committed_in < term).count();
         for entry in &self.truth.committed[..before] {
             if entry.index > node.status().compacted {
@@ -643,12 +644,12 @@ impl Net {
         }
     }
 
-    /// The number of unresolved requests to members that have not crashed since.
+    /// The number of unresolved requests, excluding requests to members that crashed after receiving them.
     pub fn unanswered_since_boot(&self) -> usize {
         self.asked.len()
     }
 
-    // Running without faults.
+    // Helpers that run the group without faults.
 
     /// Delivers, flushes, applies and installs until nothing is pending, without advancing time.
     pub fn settle(&mut self, is_cut: impl Fn(MemberId, MemberId) -> bool) {
@@ -695,7 +696,7 @@ impl Net {
         }
     }
 
-    /// One line per member.
+    /// Summarizes the group's state, with one line per member.
     pub fn summary(&self) -> String {
         let mut text = String::new();
         for (id, member) in &self.members {

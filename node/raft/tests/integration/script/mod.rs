@@ -288,7 +288,7 @@ impl Script {
             !net.truth.outcomes.contains_key(&token) && !net.member(leader).node().status().is_change_in_flight
         };
         while is_waiting(&self.net) {
-            // The leader's disk comes last, so that everything else has happened when the configuration is appended.
+            // Flush the leader's disk last, so that all other members have finished when the configuration is appended.
             self.net.up().into_iter().filter(|id| *id != leader).for_each(|id| self.net.flush(id, usize::MAX));
             let flights = &self.net.flights;
             match flights.iter().position(|flight| flight.to != leader).or((!flights.is_empty()).then_some(0)) {

@@ -18,7 +18,7 @@ use quorate_register::{
 const KEYS: [&str; 2] = ["a", "b"];
 const CALLS_MAX: usize = 6;
 const CALL_US: u64 = 2_000_000;
-/// Handover attempts after faults stop. Without faults each attempt succeeds, but two epoch changes may be pending.
+/// The number of handover attempts after faults stop. Without faults each attempt succeeds, but two epoch changes may be pending.
 const HANDOVERS_MAX: usize = 3;
 const SKEW_US: u64 = 3_000_000;
 

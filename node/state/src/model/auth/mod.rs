@@ -15,7 +15,7 @@ use super::codec::DecodeError;
 use super::kv::KeyRange;
 use super::layout::StoredField;
 
-/// The role that permits everything, and the user who must have it.
+/// The name of the role that has all permissions, and of the user who must have that role.
 pub const ROOT: &[u8] = b"root";
 
 pub(crate) const FIRST_REVISION: u64 = 1;
@@ -152,13 +152,13 @@ impl AuthImage {
         *self == AuthImage::default()
     }
 
-    /// The value of [`crate::RestoreImage::auth`].
+    /// Encodes the users and roles for [`crate::RestoreImage::auth`].
     pub fn encode(&self) -> Vec<u8> {
         if self.is_empty() { Vec::new() } else { self.to_bytes().into() }
     }
 
     /// # Errors
-    /// The bytes are not a result of [`AuthImage::encode`].
+    /// Fails if the bytes are not a result of [`AuthImage::encode`].
     pub fn decode(bytes: &[u8]) -> Result<AuthImage, DecodeError> {
         let input = &mut Bytes::copy_from_slice(bytes);
         let image = if input.is_empty() { AuthImage::default() } else { AuthImage::get(input)? };

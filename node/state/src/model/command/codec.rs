@@ -180,7 +180,7 @@ impl Command {
                 Command::RegisterEpoch { follows: get_u64(input, "epoch before")?, epoch: get_bytes(input, "epoch")? }
             }
             40 => Command::Restore(RestoreCommand::get(input)?),
-            28 => Command::BumpRevision { revision: get_i64(input, "revision to go on from")? },
+            28 => Command::BumpRevision { revision: get_i64(input, "revision to continue from")? },
             11 => {
                 let guard = get_guard(input)?;
                 let kind = get_u8(input, "guarded command")?;
@@ -194,7 +194,7 @@ impl Command {
             REPLICA_KIND => ReplicaCommand::get(input)?.into(),
             AS_CALLER => {
                 let caller = StoredField::get(input)?;
-                // These commands can contain a caller themselves. Refusing to nest them bounds the recursion.
+                // These commands can themselves contain a caller. Reject nesting them, which bounds the recursion.
                 if let Some(&got @ (AS_CALLER | REPLICA_KIND | 15)) = input.first() {
                     return Err(DecodeError::Tag { field: "command with a caller", got });
                 }

@@ -100,7 +100,7 @@ pub enum Command {
     },
     /// Changes users or roles.
     Auth(AuthCommand),
-    /// Changes the role of the cluster, or feeds a replica.
+    /// Changes the role of the cluster, or applies changes from a replica's source.
     Replica(Box<ReplicaCommand>),
     /// A command with its caller. Without this wrapper the caller is anonymous.
     As {
@@ -191,7 +191,7 @@ impl Command {
             Command::LeaseGrant { .. } => true,
             Command::DeleteRange(delete) => delete.range.is_one(),
             Command::Txn(txn) => txn.is_brief(),
-            // Checking a fence scans all waiters for its lock.
+            // A write with a fence is not fast, because checking the fence scans all waiters for its lock.
             Command::Guarded { guard, write } => guard.fence.is_none() && write.is_brief(),
             _ => false,
         }

@@ -24,7 +24,7 @@ pub const PENDING_TEXT_BYTES_MAX: usize = 16_384;
 /// Upper bound on the catalog overhead of a pending write, including the entry that holds the totals.
 const PENDING_OVERHEAD_BYTES: u64 = 512;
 
-/// A write that waits for the entry that decides on it.
+/// A write that is stored until a later log entry executes or discards it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PendingWrite {
     /// The member that waits for the outcome. `token` is that member's number for the request.
@@ -64,7 +64,7 @@ impl PendingWrite {
         let (origin, token) = (number("origin of a pending write")?, number("token of a pending write")?);
         let (incarnation, timeout_us) =
             (number("incarnation of a pending write")?, number("timeout of a pending write")?);
-        let demand = get_bytes(input, "demand of a pending write")?;
+        let demand = get_bytes(input, "replication requirement of a pending write")?;
         let write = get_bytes(input, "pending write")?;
         // Check the kind before decoding, to prevent unbounded recursion.
         match write.get(1).copied() {
@@ -86,7 +86,7 @@ impl PendingWrite {
         self.write.validate(limits)
     }
 
-    /// The size of the stored request. Growth from executing it is counted at execution.
+    /// The size of the stored request. The data that the request adds is counted only when it is executed.
     pub(crate) fn growth(&self) -> u64 {
         let mut bytes = BytesMut::new();
         self.put(&mut bytes);

@@ -155,7 +155,7 @@ impl KeyRange {
         KeyRange { key, range_end: end.into() }
     }
 
-    /// Every key.
+    /// The range of all keys.
     pub fn all() -> KeyRange {
         KeyRange { key: Bytes::from_static(FROM_KEY), range_end: Bytes::from_static(FROM_KEY) }
     }

@@ -61,7 +61,7 @@ impl Txn {
         Ok(())
     }
 
-    /// If `ops` begins with a delete that has no upper bound, returns the plain puts that directly follow it.
+    /// If `ops` begins with a delete that has no upper bound, returns the plain puts that directly follow the delete.
     ///
     /// etcd accepts this overlap, and clients use it to replace all keys at once. No operation can observe the state between the
     /// delete and these puts, so a replaced key needs no tombstone and keeps one version per revision.
@@ -103,9 +103,9 @@ impl Txn {
 /// delete; rejecting it preserves the invariant of one version per key and main revision.
 #[derive(Default)]
 struct Changes<'a> {
-    /// The key, the position of its operation in the list, and its group.
+    /// Each put's key, the position of its operation in the list, and its group.
     puts: Vec<(&'a Bytes, usize, usize)>,
-    /// The range and its group. A delete may overlap only the puts of its own group.
+    /// Each delete's range and group. A delete may overlap only the puts of its own group.
     deletes: Vec<(&'a KeyRange, usize)>,
 }
 
@@ -138,7 +138,8 @@ impl<'a> Changes<'a> {
         if all.has_conflict() { Err(StateError::DuplicateKey) } else { Ok(all) }
     }
 
-    /// Requires sorted puts. Takes O(n log n), because nesting admits tens of thousands of operations and every member runs this.
+    /// Whether two operations change the same key. The puts must be sorted. The check is O(n log n), because nesting allows tens of
+    /// thousands of operations and every member runs it.
     fn has_conflict(&self) -> bool {
         if self.puts.windows(2).any(|pair| pair[0].0 == pair[1].0 && pair[0].1 != pair[1].1) {
             return true;

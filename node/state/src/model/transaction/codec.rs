@@ -428,14 +428,15 @@ pub(crate) fn get_participation(input: &mut Bytes) -> Result<Participation> {
     Ok(Participation { state, history, began_ms, keys, operations, since_ms, revision, acceptor })
 }
 
-/// `at` is the index of the log entry that wrote the note.
+/// Encodes a coordinator's tombstone counters. `at` is the index of the log entry that wrote them.
 pub(crate) fn put_note(out: &mut BytesMut, note: CoordinatorNote, at: u64) {
     put_u64(out, note.forgotten);
     put_u64(out, note.tombstones);
     put_u64(out, at);
 }
 
-/// Decodes a note and the index of the log entry that wrote it. The index is 0 in older checkpoints that lack it.
+/// Decodes a coordinator's tombstone counters and the index of the log entry that wrote them. The index is 0 in older checkpoints,
+/// which lack it.
 pub(crate) fn get_note(input: &mut Bytes) -> Result<(CoordinatorNote, u64)> {
     let note = CoordinatorNote { forgotten: get_u64(input, "forgotten")?, tombstones: get_u64(input, "tombstones")? };
     Ok((note, if input.is_empty() { 0 } else { get_u64(input, "index")? }))

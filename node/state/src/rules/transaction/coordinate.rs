@@ -23,13 +23,13 @@ use crate::storage::store::Store;
 
 /// How long finished records are kept. A client that retries within this time gets the outcome, however many transactions followed.
 const OVER_KEPT_MS: u64 = 10 * 60 * 1000;
-/// This many finished records are kept for longer, for inspection.
+/// This many finished records are kept beyond their retention time, for inspection.
 const OVER_KEPT: u64 = 4_096;
 /// The size limit for finished records, which is enough for about 50,000 write-only transactions.
 const OVER_BYTES_MAX: u64 = 8 << 20;
 /// The maximum number of records deleted when a transaction begins. It lets a backlog shrink without making any entry slow to apply.
 const FORGOTTEN_AT_ONCE: usize = 4;
-/// The maximum number of records deleted to make space for a newly finished record, which may be much larger than the oldest ones.
+/// The maximum number of records deleted to make space for a newly finished record, which may be much larger than the oldest records.
 const EVICTIONS_MAX: usize = 1_000;
 
 impl<S: Store> State<S> {
@@ -74,7 +74,7 @@ impl<S: Store> State<S> {
         Ok(number)
     }
 
-    /// `value` is the encoding of `record`.
+    /// Inserts a transaction record. `value` is the encoding of `record`.
     pub(super) fn insert_record(&mut self, number: u64, record: &TransactionRecord, value: Bytes) {
         self.keep(if record.state.is_over() { OVER } else { OPEN }, number, Some(value));
         if let Some(id) = record.client_id {
@@ -82,8 +82,8 @@ impl<S: Store> State<S> {
         }
     }
 
-    /// Turns the decision to commit into an abort if the fence no longer holds. Every key is locked at this point, so the next holder
-    /// of the lock cannot read or write ahead of a transaction that passes this check.
+    /// Turns the decision to commit into an abort if the fence no longer holds. All of the transaction's keys are locked at this point,
+    /// so the lock's next holder cannot access them before a transaction that passes this check.
     fn fenced(&self, number: u64, step: &CoordinatorStep) -> CoordinatorStep {
         let is_own = |id: TransactionId| {
             id.number == number && self.catalog.prepared(id).is_some_and(|share| share.history == id.coordinator)
@@ -190,14 +190,14 @@ impl<S: Store> State<S> {
         }
     }
 
-    /// Refuses every unknown client ID made up to `until_ms`. A restore calls this with its own time, because transactions that
-    /// ran after the backup have no record here and must not run twice in other clusters.
+    /// Rejects every unknown client ID that was created up to `until_ms`. A restore calls this with its own time, because transactions
+    /// that ran after the backup have no record here and must not run twice in other clusters.
     pub(crate) fn expire_client_ids(&mut self, until_ms: u64) {
         let forgotten = self.catalog.forgotten_ms().max(until_ms);
         self.set_entry(Table::Transactions, &[FORGOTTEN], Some(write(|out| put_u64(out, forgotten))));
     }
 
-    /// Deletes IDs that outlived their records, oldest first.
+    /// Deletes the client IDs whose transaction records have already been deleted, oldest first.
     fn forget_client_ids(&mut self, now_ms: u64) {
         let oldest = self.catalog.client_ids().take(FORGOTTEN_AT_ONCE);
         let left: Vec<u128> =

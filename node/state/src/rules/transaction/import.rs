@@ -19,7 +19,7 @@ impl<S: Store> State<S> {
     /// begun. Returns the IDs of the prepared transactions that were removed. With `keeps_committed`, a transaction stays if this
     /// cluster has already decided to commit it.
     ///
-    /// This is never applied through the log. It is used on a copy of the state that is about to become a backup.
+    /// This change is never applied through the log. It is made on a copy of the state that is about to become a backup.
     pub(crate) fn discard_unapplied(&mut self, keeps_committed: bool) -> Vec<TransactionId> {
         let (catalog, mut discarded) = (self.catalog.clone(), Vec::new());
         for (id, share) in catalog.in_doubt(TransactionId::default()) {
@@ -40,11 +40,12 @@ impl<S: Store> State<S> {
         discarded
     }
 
-    /// A cluster that is overwritten with its own backup may be the only one that knows how the open transactions ended.
+    /// Keeps the known outcomes of transactions that are open in the backup. A cluster that is overwritten with its own backup may be
+    /// the only cluster that knows them.
     fn keep_replaced_outcomes(&mut self, exported: &ExportedTransactions, replaced: &Catalog) {
         let records = exported.open_records().map(|(id, record)| (id, record.began_ms));
         for (id, began_ms) in records.chain(exported.prepared().map(|(id, share)| (*id, share.began_ms))) {
-            // The replaced history's ID is not known here, so a record is matched by its number and start time.
+            // The ID of the history that is being replaced is not known here, so match a record by its number and start time.
             let record = replaced.transaction(id.number).filter(|(record, _)| record.began_ms == began_ms);
             let decision = match replaced.participation(id).map(|share| share.state) {
                 Some(ParticipantState::Committed) => Some(true),
@@ -56,7 +57,7 @@ impl<S: Store> State<S> {
         }
     }
 
-    /// Replaces all transaction state. Bytes that [`describe_transactions`] rejects change nothing.
+    /// Replaces all transaction state. If [`describe_transactions`] would reject the bytes, nothing changes.
     pub(crate) fn import_transactions(&mut self, exported: &Bytes) {
         let Ok(exported) = get_whole(exported.clone(), ExportedTransactions::get) else { return };
         let replaced = self.catalog.clone();

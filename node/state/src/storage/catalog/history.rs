@@ -21,8 +21,8 @@ impl Catalog {
         self.history_number(INCARNATION).unwrap_or(FIRST_INCARNATION)
     }
 
-    /// A random number that identifies the data across restores, drawn at the first backup. Cluster IDs cannot do that:
-    /// they derive from flags, so an empty replacement of a lost cluster has the same one.
+    /// A random number that identifies the data across restores, generated at the first backup. Cluster IDs are unsuitable because they
+    /// derive from flags, so an empty replacement of a lost cluster has the same ID.
     pub fn dataset_id(&self) -> Option<u64> {
         self.history_number(DATASET_ID)
     }
@@ -32,7 +32,7 @@ impl Catalog {
         self.history_number(ORIGIN)
     }
 
-    /// Whether the lease was granted in an earlier incarnation. Such a lease runs out but cannot be renewed, because its
+    /// Whether the lease was granted in an earlier incarnation. Such a lease lasts until it expires but cannot be renewed, because its
     /// owner may rely on a lock or a write that the restore lost.
     pub fn is_inherited(&self, lease: Lease) -> bool {
         self.history_number(RESTORED_INDEX).is_some_and(|index| lease.granted_at <= index)

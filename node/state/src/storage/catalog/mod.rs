@@ -33,7 +33,7 @@ const ENTRY_OVERHEAD_BYTES: u64 = 128;
 pub enum Table {
     /// Request defaults, and information about members from the operator.
     Settings = 1,
-    /// Writes that wait until enough members have them.
+    /// Writes that are waiting until enough members have stored them.
     PendingWrites = 2,
     /// Client sessions and the outcomes of their recent requests.
     Sessions = 3,
@@ -57,13 +57,13 @@ pub enum Table {
     Quotas = 13,
     /// The user that holds each lease, session, pending write and transaction.
     Holdings = 14,
-    /// The role of this cluster, and the tokens that it has used or declined.
+    /// The role of this cluster, and the handover tokens that it has used or declined.
     Site = 15,
     /// Parts of a copy of the source that is being uploaded to a replica.
     SeedParts = 16,
     /// The active CORRUPT alarms.
     CorruptAlarms = 20,
-    /// Users, roles and the public keys of tokens.
+    /// Users, roles and the public keys that verify auth tokens.
     Auth = 40,
 }
 
@@ -71,7 +71,7 @@ pub enum Table {
 #[derive(Clone, Default)]
 pub struct Catalog {
     entries: OrdMap<Bytes, Bytes>,
-    /// Derived from the entries of [`Table::Auth`], because every request consults them.
+    /// The decoded entries of [`Table::Auth`], cached because every request reads them.
     auth: Arc<AuthStore>,
     tenants: TenantIndex,
     site: SiteIndex,
@@ -118,7 +118,7 @@ impl Catalog {
         entries.take_while(move |(key, _)| key[0] == table as u8).map(|(key, value)| (&key[1..], value))
     }
 
-    /// Does not allocate a key, so it is cheap enough for every read.
+    /// Whether a table has any entries. This does not allocate a key, so it is cheap enough for every read.
     pub(crate) fn has_entries(&self, table: Table) -> bool {
         self.entries.get_next(&[table as u8][..]).is_some_and(|(key, _)| key[0] == table as u8)
     }

@@ -1,4 +1,4 @@
-//! The table of pending writes, keyed by the index of the entry that stored each one.
+//! The table of pending writes, keyed by the index of the log entry that stored the write.
 
 use bytes::Bytes;
 

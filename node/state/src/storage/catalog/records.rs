@@ -32,7 +32,7 @@ impl AuditMark {
 }
 
 impl Catalog {
-    /// Returns `None` before the first audit.
+    /// Returns the auditor's latest probe write, or `None` before the first audit.
     pub fn audit_mark(&self) -> Option<AuditMark> {
         let (index, round) = self.get(Table::Audit, b"")?.split_at_checked(8)?;
         let number = |bytes: &[u8]| Some(u64::from_le_bytes(bytes.try_into().ok()?));

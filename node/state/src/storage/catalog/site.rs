@@ -1,4 +1,4 @@
-//! The table that stores the cluster's role, and the division of the catalog into data and the site's own entries.
+//! The table that stores the cluster's role, and the division of the catalog into data that replicas copy and cluster-local entries.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::model::hash;
 use crate::model::layout::StoredField;
 use crate::model::replica::ClusterSite;
 
-/// The key of the [`ClusterSite`] record. The other keys of its table are the nonces of tokens that were used or declined.
+/// The key of the [`ClusterSite`] record. The table's other keys are the nonces of handover tokens that were used or declined.
 pub(crate) const SITE_KEY: &[u8] = b"";
 
 /// The entries that replicas do not copy, as tables and key prefixes. No rule may let them affect the data, except through
@@ -26,16 +26,16 @@ pub(crate) const SITE_ENTRIES: [(Table, &[u8]); 7] = [
     (Table::Auth, &[TOKEN_KEY]),
 ];
 
-/// What the catalog derives from the site's entries.
+/// Values that the catalog derives from the cluster-local entries, which replicas do not copy.
 #[derive(Clone, Default, Debug)]
 pub(super) struct SiteIndex {
     record: Arc<ClusterSite>,
-    /// The sum of the hashes of the site's entries.
+    /// The sum of the hashes of the cluster-local entries.
     hash: u64,
 }
 
 impl SiteIndex {
-    /// Must be called before an entry of `entries` is set to `after`. `key` includes the table's prefix.
+    /// Updates the derived values. It must be called before an entry of `entries` is set to `after`. `key` includes the table's prefix.
     pub(super) fn update(&mut self, entries: &OrdMap<Bytes, Bytes>, key: &Bytes, after: Option<&Bytes>) {
         let Some((&table, rest)) = key.split_first() else { return };
         if !SITE_ENTRIES.iter().any(|(local, prefix)| *local as u8 == table && rest.starts_with(prefix)) {

@@ -1,4 +1,4 @@
-//! The quotas, and who holds the entries of the shared tables. The catalog keeps these indexes in step with its entries.
+//! Indexes of the quotas and of the users that hold entries of the shared tables. The catalog updates them whenever an entry changes.
 
 use std::sync::Arc;
 
@@ -11,7 +11,8 @@ use crate::model::quota::{DELEGATED_NAME_BYTES_MAX, QUOTA_SETTING, Quota, QuotaN
 
 /// The kind of an entry of [`Table::Holdings`]. It is the first byte of the key, so the numbers must never change.
 ///
-/// The rest of the key identifies what is held. The value has its size as eight bytes, and then the name of the holder.
+/// The rest of the key identifies the held resource. The value contains the resource's size as eight bytes, followed by the holder's
+/// name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum HoldingKind {
     Lease = 0,
@@ -61,19 +62,19 @@ fn decode_holding(value: &Bytes) -> Option<(Bytes, u64)> {
     Some((holder, bytes))
 }
 
-/// The number and total size of some entries of one table.
+/// The number and total size of a set of entries in one table.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct TableAmount {
     pub count: u64,
     pub bytes: u64,
 }
 
-/// An authenticated caller, as quotas and shares see it.
+/// An authenticated caller, as identified for quotas and for shares of tables.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Tenant {
     /// See [`tenant_name`].
     pub name: Bytes,
-    /// A caller with the root role is exempt from shares, but not from quotas.
+    /// Whether the caller has the root role, which exempts it from per-user shares of tables but not from quotas.
     pub is_root: bool,
 }
 
@@ -150,7 +151,8 @@ impl QuotaIndex {
         let Some(new) = text.and_then(|text| Quota::parse(name.as_str(), text).ok()).map(Arc::new) else { return };
         for (index, keys) in [(&mut self.by_user, &new.users), (&mut self.by_prefix, &new.prefixes)] {
             for key in keys {
-                // The order decides which quota a refusal names, so it must not depend on whether a checkpoint was loaded.
+                // Keep the quotas sorted. Their order decides which quota an error names, so it must not depend on whether a checkpoint
+                // was loaded.
                 let quotas = index.entry(key.clone()).or_default();
                 quotas.insert(quotas.partition_point(|quota| quota.name < name), new.clone());
             }
@@ -163,12 +165,12 @@ impl QuotaIndex {
 #[derive(Clone, Default, Debug)]
 pub(super) struct TenantIndex {
     quotas: Arc<QuotaIndex>,
-    /// For each [`HoldingKind`], the sums by holder.
+    /// For each [`HoldingKind`], the total usage of each holder.
     held: Arc<[OrdMap<Bytes, TableAmount>; HOLDING_KINDS]>,
 }
 
 impl TenantIndex {
-    /// Must be called before an entry of `entries` is set to `after`. `key` includes the table's prefix.
+    /// Updates the derived values. It must be called before an entry of `entries` is set to `after`. `key` includes the table's prefix.
     pub(super) fn update(&mut self, entries: &OrdMap<Bytes, Bytes>, key: &Bytes, after: Option<&Bytes>) {
         match &key[..] {
             [table, name @ ..] if *table == Table::Quotas as u8 => Arc::make_mut(&mut self.quotas).update(name, after),
@@ -194,7 +196,7 @@ impl Catalog {
         &self.tenants.quotas
     }
 
-    /// The quotas as settings of a backup.
+    /// The quotas, encoded as the settings that a backup stores.
     pub fn quota_settings(&self) -> impl Iterator<Item = (String, String)> {
         self.quotas().iter().map(|quota| (format!("{QUOTA_SETTING}{}", quota.name.as_str()), quota.to_string()))
     }

@@ -1,4 +1,4 @@
-//! The size of everything in the state that is not a key.
+//! Reports the size of the state's internal tables, that is, everything except user keys.
 
 use std::collections::BTreeMap;
 

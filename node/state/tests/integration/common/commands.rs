@@ -24,7 +24,7 @@ pub fn key_range(rng: &mut Rng) -> KeyRange {
     }
 }
 
-/// A revision around `0..=current + 1`.
+/// Returns a random revision in or near `0..=current + 1`.
 pub fn revision(rng: &mut Rng, current: i64) -> i64 {
     i64::try_from(rng.below(u64::try_from(current).unwrap() + 3)).unwrap() - 1
 }
@@ -121,7 +121,7 @@ fn op(rng: &mut Rng, current: i64, depth: usize) -> TxnOp {
     }
 }
 
-/// Uses few locks and request IDs, so that they collide.
+/// Generates a guarded write. It uses only a few locks and request IDs, so that they collide.
 fn guarded(rng: &mut Rng, current: i64) -> Command {
     let fence = Fence { lock_key: key(rng), token: revision(rng, current) };
     let request = RequestId { session: lease(rng), number: rng.below(6) };
@@ -143,7 +143,7 @@ pub fn command(rng: &mut Rng, current: i64) -> Command {
     match rng.below(24) {
         0..=8 => put(rng).into(),
         9 | 10 => delete(rng).into(),
-        // Usually rejected, because the store has already been written to.
+        // A revision bump is usually rejected, because the store has already been written to.
         13 if rng.one_in(9) => Command::BumpRevision { revision: revision(rng, current) },
         11 => Command::Compact { revision: revision(rng, current) - 3 },
         12 if rng.one_in(3) => Command::Compact { revision: revision(rng, current) },

@@ -30,7 +30,7 @@ pub(crate) const FENCE: u8 = 6;
 /// The highest number of a transaction that was committed without one of its participants.
 pub(crate) const ABANDONED: u8 = 7;
 
-/// Outcomes, known before a restore, of transactions that are still open in the backup.
+/// The outcomes that were known before a restore for transactions that are still open in the backup.
 pub(crate) const REPLACED_OUTCOME: u8 = 8;
 
 pub(crate) fn client_key(id: u128) -> Vec<u8> {
@@ -75,7 +75,7 @@ impl Catalog {
     /// Returns the transaction that was started with this client ID, or `None` if the ID is new.
     ///
     /// # Errors
-    /// The ID was used for a different request, or is too old for its outcome to be known.
+    /// Fails if the ID was used for a different request, or is too old for its outcome to be known.
     pub fn begun(&self, client_id: u128, request_hash: u64) -> Result<Option<u64>, StateError> {
         let Some(known) = self.get(Table::Transactions, &client_key(client_id)) else {
             let is_forgotten = made_ms(client_id) <= self.forgotten_ms();
@@ -89,8 +89,8 @@ impl Catalog {
         }
     }
 
-    /// The highest number of a transaction that was committed without one of its participants. Up to it, a missing record does not
-    /// prove an abort, because the abandoned participant may return.
+    /// The highest number of a transaction that was committed without one of its participants. Up to this number, a missing record does
+    /// not prove an abort, because the abandoned participant may return.
     pub(crate) fn highest_abandoned(&self) -> u64 {
         let value = self.get(Table::Transactions, &[ABANDONED]);
         value.map_or(0, |value| read(value, |input| get_u64(input, "transaction")))

@@ -1,7 +1,7 @@
 //! Transactions in a backup.
 //!
 //! A backup contains the coordinator's records, and the participant's prepared transactions and tombstones. Locks, counters and the
-//! index of client IDs are rebuilt from those. Transactions that are waiting for locks have not voted and are omitted.
+//! index of client IDs are rebuilt from this data. Transactions that are waiting for locks have not voted and are omitted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,9 +25,9 @@ const NUMBER_MAX: u64 = u64::MAX / 2;
 
 #[derive(Default)]
 pub(crate) struct ExportedTransactions {
-    /// The cluster's past histories, ending with the one that was backed up.
+    /// The cluster's past histories, ending with the history that was backed up.
     pub lineage: Vec<PastHistory>,
-    /// Unknown client IDs made up to this time are refused.
+    /// Unknown client IDs that were created up to this time are rejected.
     pub forgotten_ms: u64,
     /// The coordinator's records by transaction number, each with the hash of its request.
     pub records: BTreeMap<u64, (TransactionRecord, u64)>,
@@ -134,7 +134,7 @@ impl ExportedTransactions {
         for (id, noted) in &self.shares {
             if noted.state == ParticipantState::Prepared {
                 let share = get_whole(noted.operations.clone(), |input| get_txn(input, TXN_DEPTH_MAX))?;
-                ensure(share_keys(&share).is_ok_and(|keys| keys == noted.keys), "keys of a prepared share")?;
+                ensure(share_keys(&share).is_ok_and(|keys| keys == noted.keys), "keys of a prepared transaction")?;
                 ensure(share.validate(Limits::APPLY).is_ok(), "prepared share")?;
                 ensure(noted.keys.iter().all(|key| locked.insert(key)), "locked keys")?;
             } else {
@@ -147,7 +147,7 @@ impl ExportedTransactions {
 }
 
 impl Catalog {
-    /// Everything that a backup must carry about transactions. Empty if this cluster has never taken part in one.
+    /// Encodes the transaction state for a backup. The result is empty if this cluster has never taken part in a transaction.
     pub fn export_transactions(&self, own: ClusterHistory) -> Bytes {
         let numbers = self.open_transactions(0).chain(self.transactions(true, 0).map(|(number, _)| number));
         let mut exported = ExportedTransactions {
@@ -175,7 +175,7 @@ impl Catalog {
 /// state, and the keys that it has locked in this cluster.
 ///
 /// # Errors
-/// The bytes are damaged, inconsistent or in a newer format.
+/// Fails if the bytes are damaged, inconsistent or in a newer format.
 pub fn describe_transactions(exported: &Bytes) -> Result<Vec<String>, DecodeError> {
     let exported = get_whole(exported.clone(), ExportedTransactions::get)?;
     let mut open = BTreeMap::<TransactionId, Vec<String>>::new();

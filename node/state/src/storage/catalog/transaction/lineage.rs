@@ -13,7 +13,7 @@ use crate::model::codec::{DecodeError, get_u64, put_u64};
 use crate::model::transaction::codec::{get_history, get_list, put_history, put_list, read};
 use crate::storage::catalog::{Catalog, Table};
 
-/// A history that this cluster was restored from. That history began the records above the previous history's `last_number`.
+/// A history that this cluster was restored from. It issued the transaction numbers above the previous history's `last_number`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PastHistory {
     pub history: ClusterHistory,
@@ -70,7 +70,8 @@ impl Catalog {
         (self.transaction_id(cluster, id.number) == id).then_some(record)
     }
 
-    /// Whether a record was backed up before its votes were counted. The lost history may have decided either way.
+    /// Whether a record was backed up before its votes were counted. The transaction may have been committed or aborted after the
+    /// backup.
     pub fn is_orphaned(&self, number: u64, record: &TransactionRecord) -> bool {
         record.is_voting() && number <= self.last_restored_number()
     }

@@ -36,7 +36,7 @@ pub(crate) fn id_of(key: &[u8]) -> TransactionId {
     TransactionId { coordinator: coordinator_of(key), number: number_at(key, 17) }
 }
 
-/// `kind` is [`COORDINATOR`] or [`SILENT`].
+/// Builds the table key for a coordinator's state. `kind` is [`COORDINATOR`] or [`SILENT`].
 pub(crate) fn coordinator_key(kind: u8, coordinator: ClusterHistory) -> Vec<u8> {
     table_key(kind, [coordinator.cluster, coordinator.incarnation])
 }
