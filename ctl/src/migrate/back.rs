@@ -18,8 +18,8 @@ use super::sync::EtcdSync;
 use super::{Migration, MigrationResult, ProgressNotes, fence, is_transient};
 use crate::replica::{FollowError, FollowReason, ReplicaCall};
 
-/// Quorate is demoted when etcd has caught up, because writes pause while the backlog is replayed. If etcd has not caught up after
-/// [`CATCH_UP_STEPS`] steps, a backlog of this many revisions is accepted.
+/// Writes pause while the backlog is replayed, so Quorate is demoted only when etcd lacks at most this many revisions. After
+/// [`CATCH_UP_STEPS`] steps, the revisions that arrive during a step no longer count, so that a high write rate cannot block the move.
 const BACKLOG_MAX: i64 = 20;
 const CATCH_UP_STEPS: usize = 100;
 /// etcd executes one revision at a time, so it can be slower than Quorate.
@@ -88,18 +88,24 @@ impl Migration {
         for steps in 0.. {
             let backlog =
                 step(&mut sync, guard, &mut notes).await?.context("another command has moved back to etcd")?;
-            let accepted = if steps < CATCH_UP_STEPS { 0 } else { BACKLOG_MAX };
-            let is_ready = backlog <= accepted && sync.has_current_users().await?;
-            if is_ready && fence::fences(clusters).await?.is_empty() {
-                break;
+            if backlog <= BACKLOG_MAX && sync.has_current_users().await? && fence::fences(clusters).await?.is_empty() {
+                // A step that copies the users downloads snapshots, and Quorate may be far ahead again afterwards.
+                let current_backlog = quorate.status().await?.revision - sync.revision();
+                if current_backlog <= BACKLOG_MAX || steps >= CATCH_UP_STEPS {
+                    break;
+                }
             }
             sync.wait_for_changes().await;
         }
 
+        let primary_since = Some(quorate.status().await?.primary_since);
         guard.announce(MigrationStep::Demoting).await?;
         let paused_at = Instant::now();
-        let demote =
-            ReplicaDemoteRequest { successor: Some(Successor::Etcd(true)), leave_registers: self.leave_registers };
+        let demote = ReplicaDemoteRequest {
+            successor: Some(Successor::Etcd(true)),
+            leave_registers: self.leave_registers,
+            primary_since,
+        };
         let drain = async {
             let revision = quorate.send(ReplicaCall::Demote(demote)).await?.revision;
             sync.finish(revision).await.map(|()| revision)

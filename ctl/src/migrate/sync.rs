@@ -142,9 +142,12 @@ impl<'a> EtcdSync<'a> {
             self.advance(last, last).await?;
         }
         self.copy_leases().await?;
-        etcd.renew(&Vec::from_iter(self.etcd_leases.iter().copied())).await?;
-        ensure!(self.has_current_users().await?, "Quorate's users changed during the pause: run the command again");
-        ensure!(fence::fences(&self.migration.clusters).await?.is_empty(), "etcd was fenced during the pause");
+        let leases = Vec::from_iter(self.etcd_leases.iter().copied());
+        let (renewed, has_current_users, fences) =
+            tokio::join!(etcd.renew(&leases), self.has_current_users(), fence::fences(&self.migration.clusters));
+        renewed?;
+        ensure!(has_current_users?, "Quorate's users changed during the pause: run the command again");
+        ensure!(fences?.is_empty(), "etcd was fenced during the pause");
         let revision = etcd.revision().await?;
         if revision > last {
             self.advance(revision, last).await?;

@@ -87,6 +87,10 @@ pub(super) fn possible_loss(status: &ReplicaStatus, now_us: u64) -> Vec<String> 
         let (last, count) = (status.source_revision, status.source_revision - status.revision);
         lines.push(format!("the source had reached revision {last}, so at least {count} revisions are lost"));
     }
+    if status.has_earlier_data {
+        lines
+            .push("warning: no copy of the source was installed, so the cluster's own earlier data returns".to_owned());
+    }
     lines.push("locks and leases are lost, and watches must read their keys again".to_owned());
     if status.halt() == Halt::Diverged {
         lines.push(format!("warning: the replica's data differs from the source's: {}", status.problem));

@@ -67,12 +67,15 @@ pub struct ResumeArgs {
     force: bool,
 }
 
+/// Demotes the primary, unless it has been demoted and made the primary again since it reported `status`.
 pub(super) async fn demote(
     primary: &Client,
+    status: &ReplicaStatus,
     successor: u64,
     leave_registers: bool,
 ) -> quorate_client::Result<ReplicaStatus> {
-    let request = ReplicaDemoteRequest { successor: Some(Successor::ReplicaId(successor)), leave_registers };
+    let (successor, primary_since) = (Some(Successor::ReplicaId(successor)), Some(status.primary_since));
+    let request = ReplicaDemoteRequest { successor, leave_registers, primary_since };
     ReplicaCall::Demote(request).status_after(primary).await
 }
 
@@ -117,7 +120,8 @@ fn print_primary(invocation: &Invocation, status: &ReplicaStatus) -> Result<()> 
 
 impl DemoteArgs {
     pub(super) async fn run(&self, invocation: &Invocation) -> Result<()> {
-        let status = demote(invocation.client().await?, self.successor, self.leave_registers).await?;
+        let client = invocation.client().await?;
+        let status = demote(client, &replica_status(client).await?, self.successor, self.leave_registers).await?;
         invocation.print([&status.token], status_json(&status))
     }
 }
@@ -137,7 +141,10 @@ impl FailoverArgs {
             Role::Primary if status.predecessor_cluster_id != 0 => return print_primary(invocation, &status),
             Role::Primary => bail!("cluster {id:x} is not a replica"),
             Role::Fenced => bail!("cluster {id:x} is demoted and has all its writes: use `quoratectl replica resume`"),
-            Role::Replica => ensure!(status.position.is_some(), "cluster {id:x} has no copy of the source's data yet"),
+            Role::Replica => ensure!(
+                status.position.is_some() || status.has_earlier_data,
+                "cluster {id:x} has no copy of the source's data yet"
+            ),
         }
         let loss = possible_loss(&status, unix_us());
         if !self.yes {

@@ -185,7 +185,7 @@ impl Switchover<'_> {
             if status.phase == FollowerPhase::Following && status.lag_seconds.is_some_and(|lag| lag < LAG_MAX_SECONDS) {
                 let paused = Instant::now();
                 self.is_demotion_in_doubt.store(true, Ordering::Relaxed);
-                let result = demote(&self.source, new.replica_id, self.args.leave_registers).await;
+                let result = demote(&self.source, old, new.replica_id, self.args.leave_registers).await;
                 let is_in_doubt = result.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown);
                 self.is_demotion_in_doubt.store(is_in_doubt, Ordering::Relaxed);
                 match result {

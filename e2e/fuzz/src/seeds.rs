@@ -244,7 +244,7 @@ fn replica() -> Vec<Command> {
         ReplicaCommand::entry(source, after, 2, Some(ReplicaCommand::Resume { token }.into()), check),
         ReplicaCommand::Etcd { source, after, term: 3, change },
         ReplicaCommand::Report { report: FollowerReport { check, halt: Some(ReplicaHalt::Gap), ..Default::default() } },
-        ReplicaCommand::Demote { nonce: 1, successor: 2, cluster_id: 1 },
+        ReplicaCommand::Demote { nonce: 1, successor: 2, cluster_id: 1, register_epoch: 3 },
         ReplicaCommand::Promote { token },
         ReplicaCommand::FinishCutover { cutover: 1, revision: 3 },
         ReplicaCommand::Failover { revision: 3, cluster_id: 2, stamp: Default::default() },

@@ -8,7 +8,7 @@
 mod actors;
 mod cluster;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_state::replica::{FollowRequest, HandoverToken, ReplicaCommand};
@@ -55,6 +55,8 @@ pub(crate) struct Sites {
     promised_us: BTreeMap<i64, u64>,
     /// The events of each revision, from the first cluster that applied it.
     events: BTreeMap<i64, Vec<Event>>,
+    /// The nonces of the demotions that have taken effect.
+    demotions: BTreeSet<u64>,
     pub counts: BTreeMap<&'static str, u64>,
 }
 
@@ -83,6 +85,7 @@ impl Sites {
             acknowledged: Vec::new(),
             promised_us: BTreeMap::new(),
             events: BTreeMap::new(),
+            demotions: BTreeSet::new(),
             counts: BTreeMap::new(),
         }
     }
@@ -217,6 +220,9 @@ impl Sites {
             if before.followed().is_some_and(|before| before.upload.installed != followed.upload.installed) {
                 self.count("seeds installed");
             }
+        }
+        if let Some(token) = after.fence().filter(|_| before.is_primary()) {
+            hold!(self.demotions.insert(token.nonce), "I22 a duplicate of {command:?} has fenced cluster {site} again");
         }
         if after.is_primary() && !before.is_primary() {
             self.count(if before.followed().is_some() { "promotions" } else { "cancelled switchovers" });

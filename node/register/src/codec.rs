@@ -202,7 +202,7 @@ impl RegisterRecord {
 pub fn samples() -> (Vec<Asked>, Vec<Reply>, Vec<RegisterRecord>) {
     let key = Bytes::from_static(b"key");
     let members = [quorate_raft::types::MemberId(7)];
-    let epoch = Arc::new(Epoch { number: 3, old: members.into(), new: members.into(), fixed: Vec::new() });
+    let epoch = Arc::new(Epoch { number: 3, old: members.into(), new: members.into(), ..Epoch::default() });
     let stamped = Stamped { tag: Tag { counter: 1, nonce: 9 }, value: Bytes::from_static(b"value") };
     let questions = [
         RegisterQuestion::Epoch,

@@ -24,7 +24,13 @@ pub struct Epoch {
     pub new: BTreeSet<MemberId>,
     /// Quorum sizes that an administrator configured for key prefixes.
     pub fixed: Vec<FixedQuorum>,
+    /// Whether clients are refused, because the cluster is being demoted or is no longer the primary. Backups and handovers continue.
+    /// Members below cluster version 0.4 cannot decode a closed epoch.
+    pub is_closed: bool,
 }
+
+/// This bit of the encoded number of fixed quorums marks a closed epoch.
+const CLOSED: u8 = 0x80;
 
 impl Epoch {
     /// Whether a handover is in progress. Operations then need a majority of both `old` and `new`.
@@ -44,12 +50,18 @@ impl Epoch {
             return None;
         }
         let old = if self.number == 0 { voters } else { &self.old };
-        Some(Epoch { number: 0, old: old.clone(), new: voters.clone(), fixed: fixed.to_vec() })
+        Some(Epoch {
+            number: 0,
+            old: old.clone(),
+            new: voters.clone(),
+            fixed: fixed.to_vec(),
+            is_closed: self.is_closed,
+        })
     }
 
     /// Returns the epoch to propose once a majority of the new members stores every register.
     pub fn arrived(&self) -> Epoch {
-        Epoch { number: 0, old: self.new.clone(), new: self.new.clone(), fixed: self.fixed.clone() }
+        Epoch { number: 0, old: self.new.clone(), ..self.clone() }
     }
 
     /// Whether the registers survive if only the members in `left` remain. Both sets are checked, because `new` becomes
@@ -65,7 +77,8 @@ impl Epoch {
             out.put_u8(u8::try_from(members.len()).expect("a configuration has few members"));
             members.iter().for_each(|id| out.put_u64_le(id.0));
         }
-        out.put_u8(u8::try_from(self.fixed.len()).expect("few quorums are fixed"));
+        let count = u8::try_from(self.fixed.len()).expect("few quorums are fixed");
+        out.put_u8(if self.is_closed { count | CLOSED } else { count });
         for FixedQuorum { prefix, members, write, read } in &self.fixed {
             put_bytes(out, prefix);
             out.put_slice(&[*members, *write, *read]);
@@ -76,7 +89,8 @@ impl Epoch {
     /// The input is not a valid result of [`Epoch::encode`].
     pub fn decode(number: u64, input: &mut Bytes) -> Result<Epoch, CodecError> {
         let (old, new) = (get_members(input)?, get_members(input)?);
-        let count = usize::from(get_u8(input)?);
+        let flagged = get_u8(input)?;
+        let (count, is_closed) = (usize::from(flagged & !CLOSED), flagged & CLOSED != 0);
         if count > FIXED_MAX {
             return Err(CodecError::TooLarge);
         }
@@ -85,7 +99,7 @@ impl Epoch {
             let (members, write, read) = (get_u8(input)?, get_u8(input)?, get_u8(input)?);
             Ok(FixedQuorum { prefix, members, write, read })
         });
-        Ok(Epoch { number, old, new, fixed: fixed.collect::<Result<_, _>>()? })
+        Ok(Epoch { number, old, new, fixed: fixed.collect::<Result<_, _>>()?, is_closed })
     }
 }
 
@@ -158,7 +172,8 @@ mod tests {
     #[test]
     fn epoch_round_trips_and_rejects_truncated_or_trailing_bytes() {
         let fixed = FixedQuorum { prefix: Bytes::from_static(b"a/"), members: 3, write: 3, read: 2 };
-        let epoch = Epoch { number: 9, old: ids(&[1, 2]), new: ids(&[2, 3, 4]), fixed: vec![fixed] };
+        let epoch = Epoch { number: 9, old: ids(&[1, 2]), new: ids(&[2, 3, 4]), fixed: vec![fixed], is_closed: true };
+        assert!(epoch.arrived().is_closed && epoch.following(&ids(&[1]), &[]).is_some_and(|next| next.is_closed));
         let mut out = BytesMut::new();
         epoch.encode(&mut out);
         assert_eq!(decode_whole(9, &out), Ok(epoch));

@@ -9,6 +9,7 @@ use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::archive_client::ArchiveClient;
+use quorate_proto::quorate::v1::register_client::RegisterClient;
 use quorate_proto::quorate::v1::replica_client::ReplicaClient;
 use quorate_proto::quorate::v1::replica_demote_request::Successor;
 use quorate_proto::quorate::v1::replica_promote_request::Proof;
@@ -32,6 +33,17 @@ fn assert_refused<T>(result: Result<T, Status>, code: Code, reason: &str) {
     let error = result.map(drop).expect_err("the call is refused");
     let given = error.metadata().get("quorate-reason").and_then(|reason| reason.to_str().ok());
     assert_eq!((error.code(), given), (code, Some(reason)), "{error:?}");
+}
+
+/// A request that was prepared while the cluster had never changed its role.
+fn demotion(successor: u64, leave_registers: bool) -> pb::ReplicaDemoteRequest {
+    let successor = Some(Successor::ReplicaId(successor));
+    pb::ReplicaDemoteRequest { successor, leave_registers, primary_since: Some(0) }
+}
+
+async fn write_register(member: &Member) -> Result<(), Status> {
+    let request = pb::WriteRegisterRequest { key: "register".into(), value: "value".into() };
+    RegisterClient::new(member.client_channel()).write(request).await.map(drop)
 }
 
 async fn copy(from: &Member, to: &Member, discard_revision: Option<i64>) {
@@ -122,8 +134,7 @@ async fn clients_are_refused_by_name_or_continue_at_each_step_of_a_switchover() 
     let (before, waiter, mut leader_watch) =
         (status(old).await.revision, tokio::spawn(lock(8)), watch(old, true).await);
     until("the waiter is queued", || async { (status(old).await.revision > before).then_some(()) }).await;
-    let successor = Some(Successor::ReplicaId(status(new).await.replica_id));
-    let demoted = service(old).demote(pb::ReplicaDemoteRequest { successor, leave_registers: false }).await.unwrap();
+    let demoted = service(old).demote(demotion(status(new).await.replica_id, false)).await.unwrap();
     let handover = demoted.into_inner().status.unwrap().token;
     assert_refused(waiter.await.unwrap(), Code::Unavailable, "REPLICA");
     assert_refused(leader_watch.message().await, Code::Unavailable, "REPLICA");
@@ -138,4 +149,44 @@ async fn clients_are_refused_by_name_or_continue_at_each_step_of_a_switchover() 
     service(new).promote(promote).await.unwrap();
     assert_eq!((keep_alive(new, 7).await.unwrap(), read_after(new, &token).await.unwrap()), (600, 2));
     assert_eq!(new.put("key", "3").await.unwrap(), before + 2);
+}
+
+#[tokio::test]
+async fn a_cancelled_demotion_reopens_the_registers_and_its_duplicate_is_refused() {
+    let cluster = Cluster::start(1, &[]);
+    let member = &cluster.members[0];
+    until("a register is written", || async { write_register(member).await.ok() }).await;
+    assert_refused(service(member).demote(demotion(7, false)).await, Code::FailedPrecondition, "REPLICA_STATE");
+    write_register(member).await.unwrap();
+
+    let token = service(member).demote(demotion(7, true)).await.unwrap().into_inner().status.unwrap().token;
+    assert_refused(write_register(member).await, Code::Unavailable, "REPLICA");
+    service(member).resume(pb::ReplicaResumeRequest { token, force: true, ..Default::default() }).await.unwrap();
+    assert_refused(service(member).demote(demotion(7, true)).await, Code::FailedPrecondition, "REPLICA_STATE");
+    member.put("key", "1").await.unwrap();
+    until("the registers are open again", || async { write_register(member).await.ok() }).await;
+}
+
+#[tokio::test]
+async fn a_member_that_missed_the_demotion_acknowledges_no_register_write() {
+    let mut cluster = Cluster::start(3, &[]);
+    for member in &cluster.members {
+        until("a register is written", || async { write_register(member).await.ok() }).await;
+    }
+    let leader = cluster.leader().await;
+    let lagging = (leader + 1) % 3;
+    cluster.members[lagging].kill();
+    let member = &cluster.members[leader];
+    until("the cluster is demoted", || async { service(member).demote(demotion(7, true)).await.ok() }).await;
+
+    // The election timeout is longer than the test, so no leader sends the demotion to the lagging member.
+    cluster.members.iter_mut().for_each(|member| member.kill());
+    cluster.election_timeout = 50_000;
+    (0..3).for_each(|at| cluster.run(at, "new"));
+    let member = &cluster.members[lagging];
+    until("the write is refused because of the demotion", || async {
+        let error = write_register(member).await.expect_err("a demoted cluster acknowledges no write");
+        (error.metadata().get("quorate-reason")? == "REPLICA").then_some(())
+    })
+    .await;
 }

@@ -17,11 +17,12 @@ pub(super) async fn change_role(channel: Channel, change: RoleChange) -> Result<
         RoleChange::BecomeReplica { discard_revision } => {
             client.follow(wire::ReplicaFollowRequest { discard_revision, ..Default::default() }).await
         }
-        RoleChange::Demote { successor, leave_registers } => {
+        RoleChange::Demote { successor, leave_registers, primary_since } => {
             client
                 .demote(wire::ReplicaDemoteRequest {
                     successor: Some(Successor::ReplicaId(successor)),
                     leave_registers,
+                    primary_since: Some(primary_since),
                 })
                 .await
         }
@@ -58,6 +59,8 @@ pub(super) fn report(status: wire::ReplicaStatus) -> ReplicaReport {
         revision: status.revision,
         is_empty: status.is_empty,
         is_seeded: status.position.is_some(),
+        has_earlier_data: status.has_earlier_data,
+        primary_since: status.primary_since,
         source_name: status.source_name,
         source_revision: status.source_revision,
         lag_ms: status.lag_ms,

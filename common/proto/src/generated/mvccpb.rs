@@ -3,18 +3,18 @@
 pub struct KeyValue {
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
-    /// Main revision at which the key last came into being.
+    /// The revision at which the key was last created.
     #[prost(int64, tag = "2")]
     pub create_revision: i64,
-    /// Main revision that made this version.
+    /// The revision that wrote this version.
     #[prost(int64, tag = "3")]
     pub mod_revision: i64,
-    /// Counts the puts since the key came into being, from 1.
+    /// The number of puts since the key was created, starting at 1.
     #[prost(int64, tag = "4")]
     pub version: i64,
     #[prost(bytes = "bytes", tag = "5")]
     pub value: ::prost::bytes::Bytes,
-    /// 0: no lease.
+    /// The ID of the attached lease, or 0 if there is none.
     #[prost(int64, tag = "6")]
     pub lease: i64,
 }
@@ -22,7 +22,7 @@ pub struct KeyValue {
 pub struct Event {
     #[prost(enumeration = "event::EventType", tag = "1")]
     pub r#type: i32,
-    /// Of a delete: key and mod_revision only.
+    /// For a delete, only key and mod_revision are set.
     #[prost(message, optional, tag = "2")]
     pub kv: ::core::option::Option<KeyValue>,
     #[prost(message, optional, tag = "3")]

@@ -24,12 +24,12 @@ pub struct Member {
     #[prost(bool, tag = "6")]
     pub is_outgoing: bool,
 }
-/// What the leader knows of one member. Present on the leader only.
+/// The replication progress of one member. Present on the leader only.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Progress {
     #[prost(uint64, tag = "1")]
     pub member_id: u64,
-    /// durable at that member, verified in this term
+    /// the highest log index that is durable on that member, verified in this term
     #[prost(uint64, tag = "2")]
     pub matched: u64,
     /// time since its last response; 18446744073709551615 if none in this term
@@ -59,7 +59,7 @@ pub struct StatusResponse {
     pub name: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
     pub incarnation: u64,
-    /// starts of this data directory
+    /// the number of times that a member has started with this data directory
     #[prost(uint64, tag = "5")]
     pub generation: u64,
     #[prost(string, tag = "6")]
@@ -69,7 +69,7 @@ pub struct StatusResponse {
     pub role: ::prost::alloc::string::String,
     #[prost(uint64, tag = "8")]
     pub term: u64,
-    /// 0: none known
+    /// 0 if no leader is known
     #[prost(uint64, tag = "9")]
     pub leader_id: u64,
     #[prost(uint64, tag = "10")]
@@ -89,14 +89,14 @@ pub struct StatusResponse {
     /// elections that this process has seen, including those without a winner
     #[prost(uint64, tag = "16")]
     pub elections: u64,
-    /// leader: index of its own no-op, else 0
+    /// on the leader, the index of its no-op entry; otherwise 0
     #[prost(uint64, tag = "17")]
     pub own_term_index: u64,
     #[prost(bool, tag = "18")]
     pub own_term_committed: bool,
     #[prost(bool, tag = "19")]
     pub own_term_applied: bool,
-    /// leader: since a majority last answered
+    /// on the leader, the time since a majority last responded
     #[prost(uint64, tag = "20")]
     pub quorum_confirmed_age_ms: u64,
     /// newest committed configuration
@@ -107,7 +107,7 @@ pub struct StatusResponse {
     pub change_in_flight: bool,
     #[prost(bool, tag = "23")]
     pub joint: bool,
-    /// of the committed configuration
+    /// the members of the committed configuration
     #[prost(message, repeated, tag = "24")]
     pub members: ::prost::alloc::vec::Vec<Member>,
     /// leader only
@@ -120,7 +120,7 @@ pub struct StatusResponse {
     pub last_failover_ms: u64,
     #[prost(bool, tag = "28")]
     pub activated: bool,
-    /// what /readyz says
+    /// the result of /readyz
     #[prost(bool, tag = "29")]
     pub ready: bool,
     #[prost(string, tag = "30")]
@@ -146,7 +146,7 @@ pub struct StatusResponse {
     /// one entry for each listener role
     #[prost(message, repeated, tag = "38")]
     pub tls: ::prost::alloc::vec::Vec<TlsPlane>,
-    /// leader: since it became leader of this term, else 0
+    /// on the leader, the time since it became the leader of this term; otherwise 0
     #[prost(uint64, tag = "39")]
     pub led_ms: u64,
     /// the version that all members support, as applied by this member
@@ -171,7 +171,7 @@ pub struct StatusResponse {
     pub replication: ::core::option::Option<Replication>,
     #[prost(message, optional, tag = "63")]
     pub transactions: ::core::option::Option<TransactionCounts>,
-    /// since the last audit that this member made as the leader; 18446744073709551615: never
+    /// time since this member's last audit as the leader; 18446744073709551615 if there was none
     #[prost(uint64, optional, tag = "64")]
     pub audit_age_ms: ::core::option::Option<u64>,
     /// as far as this member has applied
@@ -221,13 +221,13 @@ pub struct TransactionCounts {
     /// start of the oldest, or 0 if there is none
     #[prost(uint64, tag = "2")]
     pub in_doubt_since_ms: u64,
-    /// coordinated here
+    /// unfinished transactions that this cluster coordinates
     #[prost(uint64, tag = "3")]
     pub open: u64,
     /// start of the oldest, or 0 if there is none
     #[prost(uint64, tag = "4")]
     pub open_since_ms: u64,
-    /// the participants that they need
+    /// the participants that these transactions wait for
     #[prost(string, repeated, tag = "5")]
     pub awaited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// start of the newest open or in-doubt transaction, or 0 if there is none
@@ -298,7 +298,7 @@ pub struct RegisterStatus {
     /// the members that will store them; equal to old_members except during a move
     #[prost(uint64, repeated, tag = "3")]
     pub new_members: ::prost::alloc::vec::Vec<u64>,
-    /// on this member
+    /// the number of registers on this member
     #[prost(uint64, tag = "4")]
     pub count: u64,
     #[prost(uint64, tag = "5")]
@@ -323,7 +323,7 @@ pub struct ProbeResponse {
 pub struct AddLearnerRequest {
     #[prost(message, optional, tag = "1")]
     pub expect: ::core::option::Option<ConfigId>,
-    /// the record's UID: a repeat returns the same member
+    /// the UID of the member's StatefulSet; a repeated call returns the same member
     #[prost(string, tag = "2")]
     pub idempotency_key: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
@@ -671,7 +671,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("quorate.admin.v1.Admin", "TransferLeader"));
             self.inner.unary(req, path, codec).await
         }
-        /// Tells a seed started with --await-activation that the operator has durably recorded "bootstrapped". The member stores this durably.
+        /// Notifies the first member, which was started with --await-activation, that the operator has durably recorded the cluster as
+        /// bootstrapped. The member stores this durably.
         pub async fn activate(
             &mut self,
             request: impl tonic::IntoRequest<super::ActivateRequest>,
@@ -780,7 +781,8 @@ pub mod admin_server {
             tonic::Response<super::TransferLeaderResponse>,
             tonic::Status,
         >;
-        /// Tells a seed started with --await-activation that the operator has durably recorded "bootstrapped". The member stores this durably.
+        /// Notifies the first member, which was started with --await-activation, that the operator has durably recorded the cluster as
+        /// bootstrapped. The member stores this durably.
         async fn activate(
             &self,
             request: tonic::Request<super::ActivateRequest>,

@@ -25,7 +25,7 @@ pub struct LogMark {
     /// no later entry was acknowledged before this time; 0 if unknown
     #[prost(uint64, tag = "6")]
     pub complete_us: u64,
-    /// of the part of the state that replicas copy; 0 before release 0.4
+    /// the hash of the part of the state that replicas copy; 0 before release 0.4
     #[prost(fixed64, tag = "7")]
     pub data_hash: u64,
 }
@@ -1093,7 +1093,10 @@ pub struct ReplicaStatus {
     /// a primary that Follow accepts without discard_revision
     #[prost(bool, tag = "8")]
     pub is_empty: bool,
-    /// The fields up to cutover are set only on a replica.
+    /// the log index at which this cluster last became the primary, or 0
+    #[prost(uint64, tag = "9")]
+    pub primary_since: u64,
+    /// The fields up to has_earlier_data are set only on a replica.
     #[prost(message, optional, tag = "10")]
     pub source: ::core::option::Option<ReplicaSource>,
     /// for display, as the follower gave it
@@ -1131,6 +1134,9 @@ pub struct ReplicaStatus {
     /// the latest cutover from etcd, or 0. In the response of Decline, the one that this call began
     #[prost(fixed64, tag = "22")]
     pub cutover: u64,
+    /// the data that Follow agreed to discard remains until the seed is installed, and a failover restores it
+    #[prost(bool, tag = "23")]
+    pub has_earlier_data: bool,
     /// The token of a demotion: on a fenced cluster its own, and on a replica that of its source, once the replica has every write.
     #[prost(string, tag = "30")]
     pub token: ::prost::alloc::string::String,
@@ -1360,6 +1366,9 @@ pub struct ReplicaDemoteRequest {
     /// registers are not replicated, so a cluster that has any is demoted only if this is set
     #[prost(bool, tag = "3")]
     pub leave_registers: bool,
+    /// From the status. The demotion is refused if the cluster has become the primary again since, so a delayed duplicate has no effect.
+    #[prost(uint64, optional, tag = "4")]
+    pub primary_since: ::core::option::Option<u64>,
     #[prost(oneof = "replica_demote_request::Successor", tags = "1, 2")]
     pub successor: ::core::option::Option<replica_demote_request::Successor>,
 }
@@ -4667,7 +4676,7 @@ pub struct BumpRevisionRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BumpRevisionResponse {
-    /// of the cluster now
+    /// the cluster's current revision
     #[prost(int64, tag = "1")]
     pub revision: i64,
 }
@@ -4708,7 +4717,7 @@ pub struct StageRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StageResponse {
-    /// what will not be carried over
+    /// the parts of the backup that will not be restored
     #[prost(string, repeated, tag = "1")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// false if the cluster is below version 0.3 and has ignored auth
@@ -4785,7 +4794,7 @@ pub struct InstallRequest {
     /// of the backup; 0 if unknown
     #[prost(uint64, tag = "6")]
     pub dataset_id: u64,
-    /// least distance from the backup's revision; 0 continues directly after it
+    /// the minimum number of revisions to skip after the backup's revision; 0 continues directly after it
     #[prost(uint64, optional, tag = "7")]
     pub bump_revision: ::core::option::Option<u64>,
     /// the cluster may have keys; those that are not in the backup remain
@@ -5471,19 +5480,19 @@ pub struct SizesEntry {
     pub depth: u32,
     #[prost(message, optional, tag = "5")]
     pub sizes: ::core::option::Option<KeySizes>,
-    /// the part of sizes that the listed children lack; unset if the entry was not expanded
+    /// the part of `sizes` that the listed children do not cover; unset if the entry was not expanded
     #[prost(message, optional, tag = "6")]
     pub unlisted: ::core::option::Option<KeySizes>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SizesResponse {
-    /// of the requested prefix
+    /// the size of the requested prefix
     #[prost(message, optional, tag = "1")]
     pub total: ::core::option::Option<KeySizes>,
     /// each entry is followed by its children
     #[prost(message, repeated, tag = "2")]
     pub entries: ::prost::alloc::vec::Vec<SizesEntry>,
-    /// the part of total that the entries of depth 1 lack
+    /// the part of `total` that the entries of depth 1 do not cover
     #[prost(message, optional, tag = "3")]
     pub unlisted: ::core::option::Option<KeySizes>,
     /// with the order NAME: start of the next page; empty after the last page
@@ -6123,7 +6132,7 @@ pub mod quotas_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Limits what users and key prefixes may take of a cluster. Needs cluster version 0.4.
+    /// Limits the resources that users and key prefixes may use in a cluster. Needs cluster version 0.4.
     #[derive(Debug, Clone)]
     pub struct QuotasClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -6339,7 +6348,7 @@ pub mod quotas_server {
             request: tonic::Request<super::HoldersRequest>,
         ) -> std::result::Result<tonic::Response<super::HoldersResponse>, tonic::Status>;
     }
-    /// Limits what users and key prefixes may take of a cluster. Needs cluster version 0.4.
+    /// Limits the resources that users and key prefixes may use in a cluster. Needs cluster version 0.4.
     #[derive(Debug)]
     pub struct QuotasServer<T> {
         inner: Arc<T>,

@@ -152,7 +152,7 @@ pub mod election_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Answers when the candidate is elected.
+        /// Waits until the candidate is elected.
         pub async fn campaign(
             &mut self,
             request: impl tonic::IntoRequest<super::CampaignRequest>,
@@ -282,7 +282,7 @@ pub mod election_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ElectionServer.
     #[async_trait]
     pub trait Election: std::marker::Send + std::marker::Sync + 'static {
-        /// Answers when the candidate is elected.
+        /// Waits until the candidate is elected.
         async fn campaign(
             &self,
             request: tonic::Request<super::CampaignRequest>,

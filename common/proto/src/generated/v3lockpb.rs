@@ -115,7 +115,7 @@ pub mod lock_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Answers when the lock is held.
+        /// Waits until the lock is acquired.
         pub async fn lock(
             &mut self,
             request: impl tonic::IntoRequest<super::LockRequest>,
@@ -167,7 +167,7 @@ pub mod lock_server {
     /// Generated trait containing gRPC methods that should be implemented for use with LockServer.
     #[async_trait]
     pub trait Lock: std::marker::Send + std::marker::Sync + 'static {
-        /// Answers when the lock is held.
+        /// Waits until the lock is acquired.
         async fn lock(
             &self,
             request: tonic::Request<super::LockRequest>,

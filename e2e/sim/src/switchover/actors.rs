@@ -9,8 +9,8 @@ use quorate_state::replica::{
     SourceProgress,
 };
 use quorate_state::{
-    AlarmOrigin, AuthCommand, Command, CorruptAlarm, DeleteRange, Guard, KeyRange, PendingWrite, Put, RequestId,
-    SettingChange, WriteDecision,
+    AlarmOrigin, AuthCommand, Command, CorruptAlarm, DeleteRange, Guard, KeyRange, Machine, PendingWrite, Put,
+    RequestId, SettingChange, WriteDecision,
 };
 
 use super::{Reaction, SESSION, SHORT_TTL, SITES, Sites, written_key};
@@ -18,6 +18,10 @@ use crate::oracle::BrokenPromise;
 
 const PART_BYTES: usize = 8 << 10;
 const ENTRIES_PER_PUSH_MAX: u64 = 80;
+
+fn register_epoch(machine: &Machine) -> u64 {
+    machine.catalog().register_epoch().map_or(0, |(number, _)| number)
+}
 
 impl Sites {
     pub(super) fn act(&mut self) -> Result<(), BrokenPromise> {
@@ -88,6 +92,7 @@ impl Sites {
                 let Some((index, _)) = machine.catalog().pending_writes(0).next() else { return };
                 Command::DecideWrite(WriteDecision { index, is_executed: !is_raised, report: Bytes::new() })
             }
+            20 => Command::RegisterEpoch { follows: register_epoch(machine), epoch: key },
             _ => return,
         };
         self.send(target, vec![command], &Reaction::Ignore);
@@ -122,11 +127,9 @@ impl Sites {
         let (cluster_id, successor) = (self.clusters[site].id, self.clusters[other].site().replica_id);
         match self.clusters[site].site().role {
             ClusterRole::Primary if self.has_faults && other != site && successor != 0 && self.rng.chance(400) => {
-                self.send(
-                    site,
-                    vec![ReplicaCommand::Demote { nonce, successor, cluster_id }.into()],
-                    &Reaction::Ignore,
-                );
+                let register_epoch = register_epoch(&self.clusters[site].machine);
+                let demote = ReplicaCommand::Demote { nonce, successor, cluster_id, register_epoch };
+                self.send(site, vec![demote.into()], &Reaction::Ignore);
             }
             ClusterRole::Fenced { token } => {
                 // Every cluster is offered the token, and another administrator may cancel at the same time.

@@ -14,7 +14,7 @@ fn members(ids: &[u64]) -> BTreeSet<MemberId> {
 /// A write that three of five members acknowledged may be on only one of the three survivors.
 #[test]
 fn all_survivors_must_answer_when_two_of_five_are_lost() {
-    let epoch = Epoch { number: 1, old: members(&[1, 2, 3, 4, 5]), new: members(&[1, 2, 3]), fixed: Vec::new() };
+    let epoch = Epoch { number: 1, old: members(&[1, 2, 3, 4, 5]), new: members(&[1, 2, 3]), ..Epoch::default() };
     let task = Task::Survey { after: Bytes::new(), lost: Arc::new(members(&[4, 5])) };
     let deadline = Time(1);
     let outcome = Operation::begin(Arc::new(epoch), task, 0, deadline).outcome(deadline);

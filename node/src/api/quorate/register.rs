@@ -7,6 +7,7 @@ use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::register_server::Register;
 use quorate_raft::types::MemberId;
 use quorate_register::{Done, FixedQuorum, Tag, Task, Unreached, VALUE_BYTES_MAX, check_key};
+use quorate_state::replica::ReplicaRefusal;
 use quorate_state::{KeyAccess, StateError};
 use tonic::{Request, Response, Status};
 
@@ -99,7 +100,16 @@ impl Api {
             }
             None => None,
         };
-        self.registers().call(task).await.map_err(|error| of_error(&error))
+        let fenced = || status::of_role(ReplicaRefusal::IsFenced);
+        if self.registers().are_closed() {
+            return Err(fenced());
+        }
+        match self.registers().call(task).await.map_err(|error| of_error(&error))? {
+            // The value is stored in this cluster, and becomes visible if the cluster is the primary again.
+            (Done::Written { .. }, epoch) if epoch.is_closed => Err(fenced().outcome_unknown("REPLICA")),
+            (_, epoch) if epoch.is_closed => Err(fenced()),
+            (done, epoch) => Ok((done, epoch.number)),
+        }
     }
 }
 

@@ -17,6 +17,7 @@ use quorate_register::{Asked, Epoch, FixedQuorum, Handover, RegisterQuestion, ep
 use quorate_state::{Command, Feature, Overview};
 use tokio::time::{Instant, sleep};
 
+use super::closure::ClosureTimer;
 use super::{RegisterCallError, Registers};
 use crate::config::settings::{REGISTER_QUORUM, REGISTERS_LOST};
 use crate::replica::handle::{CallError, Handle};
@@ -49,7 +50,7 @@ pub(crate) fn surplus_quorums(overview: &Overview) -> impl Iterator<Item = Fixed
 }
 
 /// Returns the members that an administrator has declared permanently lost.
-fn lost_members(overview: &Overview) -> BTreeSet<MemberId> {
+pub(super) fn lost_members(overview: &Overview) -> BTreeSet<MemberId> {
     let said = overview.catalog().settings(REGISTERS_LOST);
     said.filter_map(|(name, _)| u64::from_str_radix(name.strip_prefix(REGISTERS_LOST)?, 16).ok())
         .map(MemberId)
@@ -60,6 +61,7 @@ impl Registers {
     /// Persists new epochs and, on the leader, proposes epochs and runs handovers. Never returns.
     pub(crate) async fn follow(self) {
         let mut told = 0;
+        let mut closure = ClosureTimer::default();
         loop {
             self.0.handle.pause(POLL_INTERVAL).await;
             let (overview, status) = (self.0.handle.overview(), self.0.handle.status());
@@ -68,6 +70,10 @@ impl Registers {
                 told = newest.number;
                 self.worker().learn(&newest);
                 self.worker().ask(Asked { epoch: newest.clone(), question: RegisterQuestion::Epoch }).await;
+            }
+            if closure.must_reopen(&newest, &overview) && status.raft.role == RoleName::Leader {
+                self.reopen(&newest).await;
+                continue;
             }
             let config = &status.raft.committed_config.config;
             if status.raft.role != RoleName::Leader
@@ -92,13 +98,18 @@ impl Registers {
         }
     }
 
-    async fn begin_epoch(&self, follows: u64, next: &Epoch) {
-        tracing::info!(follows, old = ?next.old, new = ?next.new, "proposing a new register epoch");
+    /// Returns the log index of the proposal once it is applied. The proposal has no effect if `follows` is not the latest epoch.
+    pub(super) async fn begin_epoch(&self, follows: u64, next: &Epoch) -> Option<u64> {
+        tracing::info!(follows, old = ?next.old, new = ?next.new, closed = next.is_closed, "proposing a new register epoch");
         let mut epoch = BytesMut::new();
         next.encode(&mut epoch);
         let command = Command::RegisterEpoch { follows, epoch: Bytes::from(epoch) };
-        if let Err(error) = self.0.handle.propose(&command).await {
-            tracing::debug!("cannot propose the register epoch: {error}");
+        match self.0.handle.propose(&command).await {
+            Ok(applied) => Some(applied.index),
+            Err(error) => {
+                tracing::debug!("cannot propose the register epoch: {error}");
+                None
+            }
         }
     }
 

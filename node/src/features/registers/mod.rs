@@ -3,6 +3,7 @@
 //!
 //! Only epoch changes, which are log entries, need the driver or a leader.
 
+mod closure;
 mod epochs;
 mod export;
 mod sizes;
@@ -110,9 +111,9 @@ impl Registers {
         (own, others)
     }
 
-    /// Runs a client's call, starting in the latest known epoch. Returns the result and the number of the epoch in
-    /// which it completed.
-    pub(crate) async fn call(&self, task: Task) -> Result<(Done, u64), RegisterCallError> {
+    /// Runs a client's call, starting in the latest known epoch. Returns the result and the epoch in which the call
+    /// completed.
+    pub(crate) async fn call(&self, task: Task) -> Result<(Done, Arc<Epoch>), RegisterCallError> {
         if self.worker().epoch().number == 0 {
             self.0.handle.initialized().await;
         }
@@ -148,7 +149,7 @@ impl Registers {
         }
     }
 
-    async fn carry_out(&self, task: Task, epoch: Arc<Epoch>) -> Result<(Done, u64), RegisterCallError> {
+    async fn carry_out(&self, task: Task, epoch: Arc<Epoch>) -> Result<(Done, Arc<Epoch>), RegisterCallError> {
         let nonce = crate::random().map_err(RegisterCallError::NoChance)?;
         let timeout_us = u64::try_from(CALL_TIMEOUT.as_micros()).unwrap_or(u64::MAX);
         let mut operation = Operation::begin(epoch, task, nonce, clock::now().after(timeout_us));
@@ -159,7 +160,7 @@ impl Registers {
             }
             if let Some(outcome) = operation.outcome(clock::now()) {
                 self.worker().learn(operation.epoch());
-                return Ok((outcome?, operation.epoch().number));
+                return Ok((outcome?, operation.epoch().clone()));
             }
             let pause = Duration::from_micros(operation.wakes_at().since(clock::now()));
             tokio::select! {

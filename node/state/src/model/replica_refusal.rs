@@ -26,6 +26,7 @@ pub enum ReplicaRefusal {
     SourceTooOld,
     SourceNewer,
     TransactionsOpen,
+    DemotionOutdated,
     OtherSuccessor,
     TokenNotReached,
     TokenNotCurrent,
@@ -91,6 +92,9 @@ impl ReplicaRefusal {
             }
             ReplicaRefusal::TransactionsOpen => {
                 "replica: the cluster has open cross-cluster transactions: set transactions=refused and wait for them to finish, or resolve them with quorate-tx"
+            }
+            ReplicaRefusal::DemotionOutdated => {
+                "replica: the cluster's role or membership changed after this demotion was requested: read its status, and demote it again if that is still intended"
             }
             ReplicaRefusal::OtherSuccessor => {
                 "replica: the demotion names another cluster as its successor: use that cluster, or cancel the switchover"

@@ -125,9 +125,17 @@ impl TestSite {
         }
     }
 
-    fn demote(&mut self, successor: u64) -> HandoverToken {
+    fn register_epoch(&self) -> u64 {
+        self.machine.catalog().register_epoch().map_or(0, |(number, _)| number)
+    }
+
+    fn demotion(&self, successor: u64) -> ReplicaCommand {
         let nonce = self.machine.applied_index() << 8 | self.id;
-        self.must(ReplicaCommand::Demote { nonce, successor, cluster_id: self.id });
+        ReplicaCommand::Demote { nonce, successor, cluster_id: self.id, register_epoch: self.register_epoch() }
+    }
+
+    fn demote(&mut self, successor: u64) -> HandoverToken {
+        self.must(self.demotion(successor));
         self.machine.catalog().site().fence().unwrap()
     }
 
@@ -283,6 +291,64 @@ fn a_declined_token_never_promotes_and_the_replica_follows_the_resumed_primary()
 }
 
 #[test]
+fn a_late_duplicate_of_a_demotion_fences_neither_the_resumed_primary_nor_its_replica() {
+    let mut primary = TestSite::primary(1);
+    let mut replica = TestSite::replica_of(2, &primary);
+    let demotion = primary.demotion(2);
+    primary.must(demotion.clone());
+    primary.must(ReplicaCommand::Resume { token: primary.machine.catalog().site().fence().unwrap() });
+    assert_eq!(primary.run(demotion), refusal(DemotionOutdated));
+    primary.must(put("a", 0));
+    replica.catch_up(&primary);
+    assert_eq!((replica.followed().fence, replica.machine.revision()), (None, 3));
+}
+
+#[test]
+fn of_a_demotion_and_a_concurrent_change_of_the_register_epoch_only_the_first_takes_effect() {
+    let mut primary = TestSite::primary(1);
+    let mut replica = TestSite::replica_of(2, &primary);
+    let reopen = |site: &TestSite| Command::RegisterEpoch { follows: site.register_epoch(), epoch: "open".into() };
+    let demotion = primary.demotion(2);
+    primary.must(reopen(&primary));
+    assert_eq!(primary.run(demotion), refusal(DemotionOutdated));
+
+    primary.must(Command::RegisterEpoch { follows: primary.register_epoch(), epoch: "closed".into() });
+    let late = reopen(&primary);
+    let token = primary.demote(2);
+    primary.must(late);
+    assert_eq!(primary.machine.catalog().register_epoch(), Some((token.index, &b"closed"[..])));
+    replica.catch_up(&primary);
+    assert_eq!(replica.followed().conditions.register_epoch, token.index);
+    replica.must(ReplicaCommand::Promote { token });
+}
+
+#[test]
+fn the_token_keys_of_a_replica_do_not_count_toward_the_size_limit_of_users() {
+    let mut primary = TestSite::primary(1);
+    let mut replica = TestSite::replica_of(2, &primary);
+    // This key alone would fill the limit. It is applied directly, because `run` would copy it.
+    let key = Command::Auth(AuthCommand::AddTokenKey { public_key: vec![0; 16 << 20].into() });
+    let machine = &mut replica.machine;
+    machine.apply(machine.applied_index() + 1, 2, Some(&key)).outcome.unwrap();
+    primary.must(Command::Auth(AuthCommand::AddRole { role: "app".into() }));
+    let (position, command, check) = primary.log.pop().unwrap();
+    let after = SourcePosition { index: position.index - 1, ..position };
+    let entry = ReplicaCommand::entry(primary.identity(), after, position.term, Some(command), Some(check));
+    machine.apply(machine.applied_index() + 1, 2, Some(&entry.into())).outcome.unwrap();
+    assert_eq!((replica.followed().halt, replica.machine.data_hash()), (None, check.data_hash));
+}
+
+#[test]
+fn a_cluster_that_loses_its_source_before_the_new_copy_fails_over_to_its_earlier_data() {
+    let (mut old, source) = (TestSite::primary(1), TestSite::primary(2));
+    old.must(put("own", 0));
+    old.follow(&source, Some(3)).unwrap();
+    old.must(ReplicaCommand::Failover { revision: 3, cluster_id: 1, stamp: STAMP });
+    old.must(put("later", 0));
+    assert!(old.machine.catalog().incarnation() > 1 && old.machine.view().get(b"own").is_some());
+}
+
+#[test]
 fn a_successor_that_is_still_fenced_can_decline_but_one_that_has_failed_over_cannot() {
     let mut first = TestSite::primary(1);
     let mut second = TestSite::replica_of(2, &first);
@@ -321,7 +387,7 @@ fn transaction_numbers_rise_across_a_switchover_and_an_open_transaction_blocks_t
     old.hand_over_to(&mut new);
     let number = begin_transaction(&mut new);
     assert!(number > old.machine.applied_index());
-    assert_eq!(new.run(ReplicaCommand::Demote { nonce: 1, successor: 9, cluster_id: 1 }), refusal(TransactionsOpen));
+    assert_eq!(new.run(new.demotion(9)), refusal(TransactionsOpen));
     old.catch_up(&new);
     assert_eq!(old.machine.catalog().site().fence(), None);
     assert_eq!(old.machine.view().image(9).transactions, new.machine.view().image(1).transactions);

@@ -60,6 +60,10 @@ pub struct ReplicaReport {
     pub is_empty: bool,
     /// Whether a replica has installed its first copy of the source.
     pub is_seeded: bool,
+    /// Whether a replica without a copy still has the data that the copy will replace.
+    pub has_earlier_data: bool,
+    /// The log index at which the cluster last became the primary, or 0.
+    pub primary_since: u64,
     /// The source as the follower named it.
     pub source_name: String,
     /// 0 until a follower has reached the source.
@@ -84,6 +88,11 @@ impl ReplicaReport {
 
     pub(crate) fn awaits_copy(&self) -> bool {
         self.role == ObservedRole::Replica && !self.is_seeded
+    }
+
+    /// Whether the cluster has data that it could serve as a primary.
+    pub(crate) fn has_data(&self) -> bool {
+        !self.awaits_copy() || self.has_earlier_data
     }
 
     /// The time before which the replica has every write of its source.
@@ -189,8 +198,8 @@ pub struct FollowerTemplate {
 pub enum RoleChange {
     /// Makes the cluster a replica that awaits a copy. The cluster must be empty, or still be at `discard_revision`.
     BecomeReplica { discard_revision: Option<i64> },
-    /// Stops writes, and names the only replica that may take over.
-    Demote { successor: u64, leave_registers: bool },
+    /// Stops writes, and names the only replica that may take over. The cluster must still report `primary_since`.
+    Demote { successor: u64, leave_registers: bool, primary_since: u64 },
     /// Completes a switchover.
     Promote { token: String },
     /// Promotes a replica that is still at this revision, without a handover.

@@ -92,6 +92,9 @@ pub struct Report {
     pub failover_token: Option<String>,
     /// The value with which a user can request a new copy, while the cluster cannot follow its source.
     pub reseed_token: Option<String>,
+    /// The leader of a replica that is promoted as soon as the demotion of its source arrives. Writes pause until then, so the
+    /// platform should poll this member between passes.
+    pub awaits_handover_at: Option<MemberId>,
     /// The first step that was skipped because it failed recently, with the error.
     pub refused: Option<String>,
     /// Whether the cluster needs a new voter. None without a confirmed leader.

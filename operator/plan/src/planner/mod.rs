@@ -23,7 +23,7 @@ use crate::concerns::recovery::restore::{delete_superseded, finish_restore};
 use crate::concerns::removal::{clean_up_removed, mark_leavers, move_volumes, remove_retiring, shrink, shrink_down};
 use crate::concerns::repair::awaited;
 use crate::concerns::replica::follower::{keep_follower, stop_follower};
-use crate::concerns::replica::role::{await_role, change_role, failover_token, reseed_token};
+use crate::concerns::replica::role::{await_role, awaits_handover, change_role, failover_token, reseed_token};
 use crate::concerns::rollout::{heal_without_leader, roll};
 use crate::concerns::scale_to_zero::scale_to_zero;
 use crate::concerns::settings::configure;
@@ -73,6 +73,7 @@ fn plan_run(cluster: &ValidatedCluster, observed: &Observation, now_ms: u64, see
     pass.report.needs_voter = leader.map(|leader| needs_voter(&pass, leader));
     pass.report.failover_token = leader.and_then(|leader| failover_token(&pass, leader));
     pass.report.reseed_token = leader.and_then(|leader| reseed_token(&pass, leader));
+    pass.report.awaits_handover_at = leader.filter(|leader| awaits_handover(&pass, *leader)).map(|leader| leader.id());
     note_transactions(&mut pass);
     let held = hold_if_paused(cluster, decided);
     let next = hold_for_approval(&mut pass, held);

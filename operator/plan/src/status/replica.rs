@@ -63,7 +63,7 @@ pub(super) fn replica_status(facts: &StatusFacts<'_>) -> Option<ClusterReplicaSt
     (cluster.is_some() || state.role != ObservedRole::Primary).then(|| ClusterReplicaStatus {
         role: state.role,
         source: facts.source_label(state).filter(|_| is_replica),
-        revision: (!state.awaits_copy()).then_some(state.revision),
+        revision: state.has_data().then_some(state.revision),
         source_revision: (state.source_revision > 0).then_some(state.source_revision),
         complete_time: state.complete_time(),
         lag_seconds: state.lag_ms.map(|ms| number(ms / 1_000)),

@@ -33,7 +33,7 @@ Examples:
   kubectl quorate switchover orders-standby                            its source is in the same namespace
   kubectl quorate --context east switchover orders --from-context west    its source is at another site
 
-The command sets spec.replica.role on both clusters. No write is lost, and writes pause for a few seconds. If it is interrupted, run
+The command sets spec.replica.role on both clusters. No write is lost, and writes pause briefly. If it is interrupted, run
 it again. If a GitOps tool manages the clusters, exchange the roles in the manifests instead.")]
 pub struct SwitchoverCommand {
     /// Name of the replica that becomes the primary

@@ -2,6 +2,7 @@
 //!
 //! Steady clusters are checked against the watch cache, so they put almost no load on the API server.
 
+mod handover;
 pub(super) mod lease;
 mod ownership;
 
@@ -10,11 +11,13 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
+use futures::channel::mpsc;
 use kube::runtime::controller::{Action, Config, Controller};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, ResourceExt};
 use quorate_api::{AwaitedVoterStatus, ConsistentCluster, EventReason, names};
 use quorate_plan::{Decision, Intent, ObjectStep, Step};
+use tokio::task::JoinSet;
 
 use super::KubernetesPlatform;
 use super::act::orphans;
@@ -52,6 +55,8 @@ struct Context {
     known: Mutex<HashMap<String, ClusterMemory>>,
     /// When the last sweep for deleted clusters ran.
     swept: Mutex<Instant>,
+    /// Schedules an immediate pass for a cluster.
+    triggers: mpsc::UnboundedSender<ObjectRef<ConsistentCluster>>,
 }
 
 /// The state that is kept for a cluster between passes.
@@ -65,6 +70,8 @@ struct ClusterMemory {
     other: Option<ownership::Other>,
     /// A copy of the status field, which the CRD of release 0.3 cannot store.
     awaited_voter: Option<AwaitedVoterStatus>,
+    /// The task that polls a replica for the demotion of its source. Dropping the set stops the task.
+    handover_poll: JoinSet<()>,
 }
 
 #[derive(Debug)]
@@ -108,7 +115,8 @@ pub(super) async fn run(
     let publisher = Publisher::new(client.clone(), &lease.identity, &platform.home);
     let swept = Mutex::new(Instant::now());
     let known = Mutex::default();
-    let context = Arc::new(Context { platform, members: MemberClients::default(), publisher, metrics, known, swept });
+    let (members, (triggers, triggered)) = (MemberClients::default(), mpsc::unbounded());
+    let context = Arc::new(Context { platform, members, publisher, metrics, known, swept, triggers });
     let looked_after = context.clone();
     let sweeps = async {
         loop {
@@ -130,6 +138,7 @@ pub(super) async fn run(
         .watches_stream(recoveries, |request| {
             Some(ObjectRef::new(&request.spec.cluster_name).within(&request.namespace()?))
         })
+        .reconcile_on(triggered)
         .run(reconcile, error_policy, context)
         .for_each(|outcome| async move {
             if let Err(error) = outcome {
@@ -181,6 +190,7 @@ async fn reconcile(cached: Arc<ConsistentCluster>, context: Arc<Context>) -> Res
         let is_steady = is_steady(&pass) && !matches!(check_cache, CacheCheck::Outdated);
         known.steady = is_steady.then(|| LastSteady { at: started, requested: RequestedState::of(&cluster) });
     });
+    context.poll_for_handover(&cluster, &pass);
     let told = context.publisher.tell(&cluster, &intent, &pass).await;
     context.metrics.observe(&intent, &pass, started.elapsed());
     if let Err(error) = told {
@@ -235,6 +245,21 @@ impl Context {
         self.platform.users.note(&intent, &pass.seen);
         self.metrics.observe(&intent, &pass, started.elapsed());
         CacheCheck::Current(Action::requeue(self.pause(&identity.uid, &pass)))
+    }
+
+    /// Replaces the cluster's polling task. The task schedules a live pass as soon as the replica can be promoted.
+    fn poll_for_handover(self: &Arc<Self>, cluster: &ConsistentCluster, pass: &PassResult) {
+        let (uid, mut poll) = (cluster.uid().unwrap_or_default(), JoinSet::new());
+        if let Some(channel) = handover::channel_to_poll(&self.members, pass) {
+            let (context, uid, object) = (self.clone(), uid.clone(), ObjectRef::from_obj(cluster));
+            poll.spawn(async move {
+                handover::arrival(channel).await;
+                context.note(&uid, |known| known.steady = None);
+                // The receiver is gone only while the operator shuts down.
+                let _ = context.triggers.unbounded_send(object);
+            });
+        }
+        self.note(&uid, |known| std::mem::swap(&mut known.handover_poll, &mut poll));
     }
 
     /// The namespace of another operator that manages this cluster.

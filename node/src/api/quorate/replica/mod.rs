@@ -1,6 +1,7 @@
 //! `quorate.v1.Replica`: feeds a replica and changes the cluster's role. The state machine makes the decisions; see
 //! [`quorate_state::replica`].
 
+mod demote;
 mod push;
 mod status;
 mod wire;
@@ -12,7 +13,7 @@ use quorate_proto::quorate::v1::replica_demote_request::Successor;
 use quorate_proto::quorate::v1::replica_promote_request::Proof;
 use quorate_proto::quorate::v1::replica_server::Replica;
 use quorate_state::replica::{ClusterRole, FollowRequest, RejoinTicket, ReplicaCommand};
-use quorate_state::{Command, Feature, Overview};
+use quorate_state::{Command, Feature, Machine, Overview, View};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
@@ -20,6 +21,7 @@ use crate::api::request::details::ErrorDetails;
 use crate::api::request::status::{not_all_members_can, of_call, of_role, of_state};
 use crate::api::{Api, ForLearner};
 use crate::recovery;
+use demote::Demotion;
 
 /// The size limit of a request. One log entry or one revision of etcd must fit, whatever `--max-request-bytes` is.
 pub(crate) const REQUEST_BYTES_MAX: usize = 20 << 20;
@@ -33,6 +35,14 @@ fn nonce() -> Result<u64, Status> {
 
 fn refused(why: String) -> Status {
     Status::failed_precondition(why).not_applied("REPLICA_STATE")
+}
+
+/// Applies a command to a copy of the state, and returns the copy.
+fn rehearse(view: &View, command: ReplicaCommand) -> Result<Machine, Status> {
+    let mut copy = view.to_machine();
+    let applied = copy.apply(view.applied_index() + 1, view.applied_term(), Some(&Command::from(command)));
+    applied.outcome.map_err(of_state)?;
+    Ok(copy)
 }
 
 impl Api {
@@ -69,16 +79,6 @@ impl Api {
     fn replica_response(&self) -> pb::ReplicaResponse {
         pb::ReplicaResponse { status: self.replica_status(), ..Default::default() }
     }
-
-    async fn check_no_registers(&self) -> Result<(), Status> {
-        let count = match self.registers().worker().count() {
-            0 => self.registers().export().await.map_err(|why| Status::unavailable(why.to_string()))?.len(),
-            count => count,
-        };
-        let why =
-            format!("replica: the cluster has {count} registers, which are not replicated: agree to leave them behind");
-        if count == 0 { Ok(()) } else { Err(refused(why)) }
-    }
 }
 
 #[tonic::async_trait]
@@ -108,10 +108,7 @@ impl Replica for Api {
         let command = ReplicaCommand::Follow { request };
         // Idle followers repeat this call, so it reaches the log only if it has an effect.
         let view = self.handle().view();
-        let mut copy = view.to_machine();
-        let rehearsed =
-            copy.apply(view.applied_index() + 1, view.applied_term(), Some(&Command::from(command.clone())));
-        rehearsed.outcome.map_err(of_state)?;
+        let copy = rehearse(&view, command.clone())?;
         if copy.catalog().site() == view.catalog().site() {
             return Ok(Response::new(self.replica_response()));
         }
@@ -156,12 +153,13 @@ impl Replica for Api {
             Some(Successor::ReplicaId(id)) if id != 0 && id != site.replica_id => id,
             _ => return Err(Status::invalid_argument("successor: give the replica_id from the status of the replica")),
         };
-        if site.is_primary() && !request.leave_registers {
-            self.check_no_registers().await?;
-        }
-        let cluster_id = self.handle().identity().cluster_id;
-        let demote = ReplicaCommand::Demote { nonce: nonce()?, successor, cluster_id };
-        self.commit_replica_command(demote).await.map(Response::new)
+        let demotion = Demotion {
+            successor,
+            primary_since: request.primary_since.unwrap_or(site.primary_since),
+            leave_registers: request.leave_registers,
+        };
+        Box::pin(self.demote_cluster(demotion)).await?;
+        Ok(Response::new(self.replica_response()))
     }
 
     async fn promote(&self, request: Request<pb::ReplicaPromoteRequest>) -> Reply {

@@ -30,6 +30,7 @@ impl Api {
             data_hash: machine.data_hash(),
             history: Some(pb::LogHistory { cluster_id, incarnation: image.incarnation, dataset_id: image.dataset_id }),
             is_empty: machine.is_unused(),
+            primary_since: site.primary_since,
             token: site.fence().map(|token| token.to_string()).unwrap_or_default(),
             successor: site.fence().map_or(0, |token| token.successor),
             rejoin_ticket: site.ticket.as_ref().map(|ticket| ticket.encode()).unwrap_or_default(),
@@ -60,6 +61,7 @@ fn following(followed: &FollowedSource, revision: i64) -> pb::ReplicaStatus {
         problem: String::from_utf8_lossy(&followed.problem).into_owned(),
         auth_revision: followed.auth_revision,
         cutover: followed.cutover,
+        has_earlier_data: followed.discards_data && followed.position.is_none(),
         ..Default::default()
     }
 }

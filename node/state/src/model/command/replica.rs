@@ -36,8 +36,9 @@ pub enum ReplicaCommand {
     Etcd { source: SourceIdentity, after: SourcePosition, term: u64, change: EtcdChange },
     /// Records what a follower knows about the source.
     Report { report: FollowerReport },
-    /// Fences a primary. The fields become those of the [`HandoverToken`].
-    Demote { nonce: u64, successor: u64, cluster_id: u64 },
+    /// Fences a primary, if `register_epoch` is still the number of the epoch in which the proposer closed the registers. The other
+    /// fields become those of the [`HandoverToken`].
+    Demote { nonce: u64, successor: u64, cluster_id: u64, register_epoch: u64 },
     /// Makes a fenced cluster the primary again. The caller has made sure that the successor will not use the token.
     Resume { token: HandoverToken },
     /// Makes a replica the primary again if it was empty and has no seed.
@@ -219,7 +220,7 @@ layout!(enum ReplicaCommand {
     4 => Entry { source, after, term, check, command },
     5 => Etcd { source, after, term, change },
     6 => Report { report },
-    7 => Demote { nonce, successor, cluster_id },
+    7 => Demote { nonce, successor, cluster_id, register_epoch },
     8 => Resume { token },
     9 => Abandon {},
     10 => Promote { token },

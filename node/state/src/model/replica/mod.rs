@@ -60,6 +60,8 @@ pub struct ApplyConditions {
     pub cluster_version: ClusterVersion,
     pub no_space_alarms: BTreeSet<u64>,
     pub corrupt_alarms: Vec<CorruptAlarm>,
+    /// The number of the register epoch, which decides whether a demotion succeeds.
+    pub register_epoch: u64,
 }
 
 impl ApplyConditions {
@@ -190,6 +192,8 @@ pub struct ClusterSite {
     pub ticket: Option<RejoinTicket>,
     /// The revision at which a promotion without a token found the cluster, so that a retry can be recognized.
     pub promoted_at: Option<i64>,
+    /// The index of the log entry that last made this cluster the primary, or 0 if the cluster has always been a primary.
+    pub primary_since: u64,
 }
 
 impl ClusterSite {
@@ -263,11 +267,11 @@ layout!(enum ClusterRole { 0 => Primary {}, 1 => Fenced { token }, 2 => Replica 
 layout!(struct SourceIdentity { kind, cluster_id, incarnation, dataset_id });
 layout!(struct SourcePosition { index, term });
 layout!(struct DataCheck { revision, data_hash });
-layout!(struct ApplyConditions { cluster_version, no_space_alarms, corrupt_alarms });
+layout!(struct ApplyConditions { cluster_version, no_space_alarms, corrupt_alarms, register_epoch });
 layout!(struct SourceProgress { source_revision, complete_us, contact_us, delay_ms });
 layout!(struct SeedUpload { id, bytes, installed });
 layout!(struct RejoinTicket { token, position, conditions, data_hash });
-layout!(struct ClusterSite { role, replica_id, peer_cluster_id, replaced_histories, ticket, promoted_at });
+layout!(struct ClusterSite { role, replica_id, peer_cluster_id, replaced_histories, ticket, promoted_at, primary_since });
 layout!(struct FollowedSource {
     source, name, position, conditions, fence, progress, halt, problem, upload, discards_data, auth_revision, cutover
 });

@@ -34,8 +34,9 @@ impl AuthStore {
         self.role(name).map(<[_]>::to_vec).ok_or(AuthError::RoleNotFound)
     }
 
-    fn check_change(&self, command: &AuthCommand) -> Result<(), AuthError> {
-        let has_capacity = ensure(self.size_bytes < STORE_BYTES_MAX, AuthError::StoreFull);
+    /// `used_bytes` is the size that counts toward [`STORE_BYTES_MAX`].
+    fn check_change(&self, command: &AuthCommand, used_bytes: u64) -> Result<(), AuthError> {
+        let has_capacity = ensure(used_bytes < STORE_BYTES_MAX, AuthError::StoreFull);
         let keeps_root = |is_root: bool| ensure(!(self.is_enabled() && is_root), AuthError::InvalidManagement);
         match command {
             AuthCommand::Enable => {
@@ -74,7 +75,9 @@ impl<S: Store> State<S> {
     pub(crate) fn manage_auth(&mut self, command: &AuthCommand) -> Result<Response, StateError> {
         self.require(Feature::Authentication)?;
         let before = self.catalog.auth().clone();
-        before.check_change(command)?;
+        // A replica cluster has other token keys than its source, and must reach the same result.
+        let exempt_bytes = if self.require(Feature::Replicas).is_ok() { before.token_key_bytes } else { 0 };
+        before.check_change(command, before.size_bytes - exempt_bytes)?;
         if let Some(header) = self.change_auth(&before, command)? {
             self.put_auth(HEADER, b"", &header);
         }

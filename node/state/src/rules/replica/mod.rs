@@ -37,7 +37,9 @@ impl<S: Store> State<S> {
                 self.apply_etcd_change(*source, *after, *term, change).map(|made| events = made)
             }
             ReplicaCommand::Report { report } => self.record_report(report),
-            ReplicaCommand::Demote { nonce, successor, cluster_id } => self.demote(*nonce, *successor, *cluster_id),
+            ReplicaCommand::Demote { nonce, successor, cluster_id, register_epoch } => {
+                self.demote(*nonce, *successor, *cluster_id, *register_epoch)
+            }
             ReplicaCommand::Resume { token } => self.resume(token),
             ReplicaCommand::Abandon => self.abandon_following(),
             ReplicaCommand::Promote { token } => self.promote(token),

@@ -44,6 +44,7 @@ impl<S: Store> State<S> {
             cluster_version: self.cluster_version,
             no_space_alarms: self.alarms.clone(),
             corrupt_alarms: self.catalog.corrupt_alarms().collect(),
+            register_epoch: self.catalog.register_epoch().map_or(0, |(number, _)| number),
         }
     }
 

@@ -89,6 +89,9 @@ impl<S: Store> State<S> {
                 alarms.retain(|other| other != alarm);
                 alarms.extend((*is_raised && alarms.len() < ALARMS_MAX).then_some(*alarm));
             }
+            Command::RegisterEpoch { follows, .. } if *follows == followed.conditions.register_epoch => {
+                followed.conditions.register_epoch = self.applied_index;
+            }
             // These two change only the source's conditions, which are in place of this cluster's.
             Command::ClusterVersion(_) | Command::Alarm { .. } => drop(authorize_and_execute(self, command)),
             _ if command.is_site_local() || followed.fence.is_some() => {}
@@ -103,8 +106,13 @@ impl<S: Store> State<S> {
         change: &ReplicaCommand,
     ) -> Result<(), (ReplicaHalt, String)> {
         match change {
-            ReplicaCommand::Demote { nonce, successor, cluster_id } if followed.fence.is_none() => {
+            ReplicaCommand::Demote { nonce, successor, cluster_id, register_epoch }
+                if followed.fence.is_none() && *register_epoch == followed.conditions.register_epoch =>
+            {
                 followed.fence = self.fence_data(*nonce, *successor, *cluster_id).ok();
+                if followed.fence.is_some() {
+                    followed.conditions.register_epoch = self.applied_index;
+                }
             }
             ReplicaCommand::Resume { token } if followed.fence == Some(*token) => {
                 self.restart_leases(self.applied_index);

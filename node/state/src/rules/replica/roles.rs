@@ -146,7 +146,13 @@ impl<S: Store> State<S> {
         Ok(HandoverToken { nonce, successor, cluster_id, index: self.applied_index, data_hash: self.data_hash() })
     }
 
-    pub(super) fn demote(&mut self, nonce: u64, successor: u64, cluster_id: u64) -> Result<(), ReplicaRefusal> {
+    pub(super) fn demote(
+        &mut self,
+        nonce: u64,
+        successor: u64,
+        cluster_id: u64,
+        register_epoch: u64,
+    ) -> Result<(), ReplicaRefusal> {
         match &self.catalog.site().role {
             ClusterRole::Primary => {}
             ClusterRole::Fenced { token } => {
@@ -154,7 +160,13 @@ impl<S: Store> State<S> {
             }
             ClusterRole::Replica { .. } => return Err(ReplicaRefusal::NotPrimary),
         }
+        let (number, placement) = self.catalog.register_epoch().unwrap_or_default();
+        ensure(number == register_epoch, ReplicaRefusal::DemotionOutdated)?;
+        let placement = placement.to_vec();
         let token = self.fence_data(nonce, successor, cluster_id)?;
+        // Renumbering the epoch invalidates every duplicate of this command, and any proposal in flight that would reopen the registers.
+        self.begin_register_epoch(register_epoch, &placement)
+            .expect("every cluster version with replicas supports registers");
         self.update_site(|site| site.role = ClusterRole::Fenced { token });
         Ok(())
     }
@@ -165,8 +177,9 @@ impl<S: Store> State<S> {
             ClusterRole::Fenced { token: own } if own == token => {}
             _ => return Err(ReplicaRefusal::TokenNotCurrent),
         }
-        self.restart_leases(self.applied_index);
-        self.update_site(|site| site.role = ClusterRole::Primary);
+        let index = self.applied_index;
+        self.restart_leases(index);
+        self.update_site(|site| (site.role, site.primary_since) = (ClusterRole::Primary, index));
         Ok(())
     }
 
@@ -275,8 +288,10 @@ impl<S: Store> State<S> {
 
     fn become_primary(&mut self, ticket: Option<RejoinTicket>, promoted_at: Option<i64>) {
         self.remove_entries(Table::SeedParts, |_| true);
+        let index = self.applied_index;
         self.update_site(|site| {
-            (site.role, site.ticket, site.promoted_at) = (ClusterRole::Primary, ticket, promoted_at)
+            (site.role, site.primary_since) = (ClusterRole::Primary, index);
+            (site.ticket, site.promoted_at) = (ticket, promoted_at);
         });
     }
 

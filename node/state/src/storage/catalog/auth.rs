@@ -40,6 +40,8 @@ pub struct AuthStore {
     /// Public keys by the big-endian log index that added them.
     pub(crate) token_keys: OrdMap<Bytes, Bytes>,
     pub(crate) size_bytes: u64,
+    /// The part of `size_bytes` that the token keys take.
+    pub(crate) token_key_bytes: u64,
 }
 
 impl AuthStore {
@@ -100,7 +102,10 @@ impl AuthStore {
             Some(HEADER) => self.header = decode(after).unwrap_or_default(),
             Some(USER) => set(&mut self.users, key.slice(1..), decode(after)),
             Some(ROLE) => set(&mut self.roles, key.slice(1..), decode(after).map(RoleRecord::new)),
-            Some(TOKEN_KEY) => set(&mut self.token_keys, key.slice(1..), decode(after)),
+            Some(TOKEN_KEY) => {
+                self.token_key_bytes = self.token_key_bytes + bytes(after) - bytes(before);
+                set(&mut self.token_keys, key.slice(1..), decode(after));
+            }
             _ => {}
         }
     }

@@ -26,7 +26,7 @@ use crate::pass::{Next, Pass};
 use crate::view::ConfirmedLeader;
 
 /// Writes pause until the successor has caught up, so a primary is not demoted in favor of a replica that is further behind.
-const SWITCHOVER_LAG_MS_MAX: u64 = 5_000;
+const SWITCHOVER_LAG_MS_MAX: u64 = 2_000;
 /// A replica that was current more recently than this still has a live source.
 const SOURCE_SILENT_MS_MIN: u64 = 10_000;
 
@@ -85,6 +85,15 @@ pub(crate) fn hold_activation(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) 
 /// Whether a demotion waits for cross-cluster transactions, so that members must refuse new ones.
 pub(crate) fn awaits_transactions(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
     matches!(verdict(pass, leader), RoleVerdict::Drain(_))
+}
+
+/// Whether the cluster is a replica that is meant to be the primary, and its source may hand over at any moment.
+pub(crate) fn awaits_handover(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
+    RoleFacts::of(pass, leader).is_some_and(|facts| {
+        (facts.wanted.role, facts.state.role) == (ReplicaRole::Primary, ObservedRole::Replica)
+            && facts.state.token.is_none()
+            && facts.is_source_alive()
+    })
 }
 
 /// None unless the cluster is meant to be the primary, and its source does not respond.
@@ -245,6 +254,7 @@ impl<'a> RoleFacts<'a> {
                 successor: source.replica_id,
                 // Registers must not keep a second primary writable.
                 leave_registers: self.wanted.leave_registers || self.is_superseded(),
+                primary_since: state.primary_since,
             })
         };
         let open = self.leader.transactions.as_ref().map_or(0, |report| report.open + report.in_doubt);
@@ -294,7 +304,7 @@ impl<'a> RoleFacts<'a> {
             return RoleVerdict::Change(RoleChange::Promote { token });
         }
         match (self.may_fail_over(), self.is_source_alive()) {
-            (true, _) if state.is_seeded => RoleVerdict::Change(RoleChange::Failover { revision: state.revision }),
+            (true, _) if state.has_data() => RoleVerdict::Change(RoleChange::Failover { revision: state.revision }),
             (true, _) => RoleVerdict::Change(RoleChange::Resume { token: None }),
             (false, true) => RoleVerdict::Wait(format!(
                 "this replica takes over once {other} has handed over: set spec.replica.role to Replica there. No failover is possible \

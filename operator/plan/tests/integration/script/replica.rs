@@ -27,6 +27,8 @@ impl Stage {
                     revision: number("revision").unwrap_or(900).cast_signed(),
                     is_empty: number("revision") == Some(1),
                     is_seeded: number("lag").is_some(),
+                    has_earlier_data: words.contains(&"earlier-data"),
+                    primary_since: number("since").unwrap_or(0),
                     lag_ms: number("lag").map(|seconds| seconds * 1_000),
                     delay_ms: number("delay").unwrap_or(0) * 1_000,
                     complete_us: number("lag").map_or(0, |seconds| (NOW_MS - seconds * 1_000) * 1_000),
@@ -44,6 +46,10 @@ impl Stage {
             ["request-reseed"] => {
                 let token = self.next_status().replica?.reseed_token?;
                 self.asked.insert(names::ANNOTATION_RESEED.to_owned(), token);
+            }
+            ["polls-for-handover", expected] => {
+                let report = plan(&self.intent(), &self.observed, NOW_MS, names::seed("c1")).report;
+                assert_eq!(report.awaits_handover_at.is_some(), expected == "yes");
             }
             // Makes the stored conditions a minute older.
             ["minute-later"] => {

@@ -1,0 +1,88 @@
+//! `Replica.Demote`: closes the registers, and then commits the demotion on the condition that they are still closed.
+
+use quorate_register::{Epoch, Unreached};
+use quorate_state::StateError;
+use quorate_state::replica::{ReplicaCommand, ReplicaRefusal};
+use tonic::Status;
+
+use super::{nonce, refused, rehearse};
+use crate::api::Api;
+use crate::api::request::details::ErrorDetails;
+use crate::api::request::status::{of_call, of_role, of_state};
+use crate::features::registers::RegisterCallError;
+
+/// An attempt is repeated if the register epoch changes meanwhile, as it does during a membership change.
+const ATTEMPTS: usize = 4;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Demotion {
+    pub successor: u64,
+    /// The demotion is refused if the cluster has become the primary again since the caller read this value.
+    pub primary_since: u64,
+    pub leave_registers: bool,
+}
+
+fn has_registers() -> Status {
+    refused("replica: the cluster has registers, which are not replicated: agree to leave them behind".to_owned())
+}
+
+impl Api {
+    pub(super) async fn demote_cluster(&self, demotion: Demotion) -> Result<(), Status> {
+        for _ in 0..ATTEMPTS {
+            let overview = self.latest_overview().await?;
+            let site = overview.catalog().site();
+            if site.primary_since != demotion.primary_since {
+                break;
+            }
+            // Callers repeat a refused demotion, so the usual refusals must not interrupt the clients of the registers.
+            self.check_demotion(demotion)?;
+            if !site.is_primary() {
+                return Ok(());
+            }
+            if !demotion.leave_registers && self.registers().worker().count() > 0 {
+                return Err(has_registers());
+            }
+            let Some(closed) = self.registers().close(&overview).await else { continue };
+            match self.commit_demotion(demotion, &closed).await {
+                Ok(true) => return Ok(()),
+                Ok(false) => {}
+                Err(error) => {
+                    self.registers().reopen(&closed).await;
+                    return Err(error);
+                }
+            }
+        }
+        Err(of_role(ReplicaRefusal::DemotionOutdated))
+    }
+
+    fn demote_command(&self, demotion: Demotion, register_epoch: u64) -> Result<ReplicaCommand, Status> {
+        let cluster_id = self.handle().identity().cluster_id;
+        Ok(ReplicaCommand::Demote { nonce: nonce()?, successor: demotion.successor, cluster_id, register_epoch })
+    }
+
+    fn check_demotion(&self, demotion: Demotion) -> Result<(), Status> {
+        let view = self.handle().view();
+        let register_epoch = view.catalog().register_epoch().map_or(0, |(number, _)| number);
+        rehearse(&view, self.demote_command(demotion, register_epoch)?).map(drop)
+    }
+
+    /// Returns false if another epoch has replaced `closed`.
+    async fn commit_demotion(&self, demotion: Demotion, closed: &Epoch) -> Result<bool, Status> {
+        match self.registers().announce_closure(closed).await {
+            Err(RegisterCallError::Unreached(Unreached::Moved(_))) => return Ok(false),
+            // Registers that have no quorum must not keep a primary writable if the caller has given them up.
+            _ if demotion.leave_registers => {}
+            Ok(false) => {}
+            Ok(true) => return Err(has_registers()),
+            Err(error) => {
+                let why = format!("replica: cannot check whether the cluster has registers: {error}");
+                return Err(Status::unavailable(why).not_applied("NO_QUORUM"));
+            }
+        }
+        let command = self.demote_command(demotion, closed.number)?;
+        match self.handle().propose(&command.into()).await.map_err(of_call)?.outcome {
+            Err(StateError::Replica(ReplicaRefusal::DemotionOutdated)) => Ok(false),
+            outcome => outcome.map(|_| true).map_err(of_state),
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Closes the registers for a demotion, and reopens them when the cluster is the primary again.
+//!
+//! Register calls bypass the log, so a member that has not applied the demotion could keep serving them. The demotion therefore first
+//! commits a closed epoch and announces it to a set of members that intersects every majority. Every later call learns of that epoch.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_register::{Done, Epoch, Task};
+use quorate_state::Overview;
+use tokio::time::Instant;
+
+use super::epochs::{epoch_of, lost_members};
+use super::{RegisterCallError, Registers};
+
+/// The leader reopens the registers of a primary after this time, because the member that began the demotion may have stopped.
+const CLOSURE_MAX: Duration = Duration::from_secs(5);
+
+/// Measures how long the registers of a primary have been closed.
+#[derive(Default, Debug)]
+pub(super) struct ClosureTimer(Option<Instant>);
+
+impl ClosureTimer {
+    /// Call this periodically, with the epoch that `overview` contains.
+    pub(super) fn must_reopen(&mut self, epoch: &Epoch, overview: &Overview) -> bool {
+        let site = overview.catalog().site();
+        if !epoch.is_closed || !site.is_primary() {
+            self.0 = None;
+            return false;
+        }
+        let has_become_primary = (epoch.number..=overview.applied_index()).contains(&site.primary_since);
+        has_become_primary || self.0.get_or_insert_with(Instant::now).elapsed() >= CLOSURE_MAX
+    }
+}
+
+impl Registers {
+    /// Whether the latest epoch that this member knows is closed.
+    pub(crate) fn are_closed(&self) -> bool {
+        if !self.worker().epoch().is_closed {
+            return false;
+        }
+        // The member may have applied the reopening since the background task last ran.
+        self.worker().learn(&Arc::new(epoch_of(&self.0.handle.overview())));
+        self.worker().epoch().is_closed
+    }
+
+    /// Returns the epoch of `overview` if that is closed, and otherwise commits a closed epoch that directly follows it. Returns `None`
+    /// if the proposal failed or another epoch came first.
+    pub(crate) async fn close(&self, overview: &Overview) -> Option<Epoch> {
+        let mut epoch = epoch_of(overview);
+        if epoch.is_closed {
+            return Some(epoch);
+        }
+        if epoch.number == 0 {
+            let voters = self.0.handle.status().raft.committed_config.config.voters.clone();
+            (epoch.old, epoch.new) = (voters.clone(), voters);
+        }
+        epoch.is_closed = true;
+        let index = self.begin_epoch(epoch.number, &epoch).await?;
+        Some(epoch_of(&self.0.handle.overview())).filter(|committed| committed.number == index)
+    }
+
+    /// Announces a committed, closed epoch, so that no call can complete in an earlier epoch. Returns whether any register exists.
+    pub(crate) async fn announce_closure(&self, closed: &Epoch) -> Result<bool, RegisterCallError> {
+        let survey = Task::Survey { after: Bytes::new(), lost: Arc::new(lost_members(&self.0.handle.overview())) };
+        let (done, _) = self.carry_out(survey, Arc::new(closed.clone())).await?;
+        Ok(matches!(done, Done::Surveyed { keys, .. } if !keys.is_empty()))
+    }
+
+    /// Has no effect if a demotion has been committed since `closed`, because a demotion renumbers the epoch.
+    pub(crate) async fn reopen(&self, closed: &Epoch) {
+        self.begin_epoch(closed.number, &Epoch { is_closed: false, ..closed.clone() }).await;
+    }
+}

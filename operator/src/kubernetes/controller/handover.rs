@@ -1,0 +1,38 @@
+//! Detects the moment at which a replica can be promoted.
+//!
+//! No cluster accepts writes between the demotion of the source and the promotion, and no Kubernetes object changes when the demotion
+//! reaches the replica. Polling the replica's leader is much cheaper than running passes at the same rate.
+
+use std::time::Duration;
+
+use quorate_proto::quorate::v1::ReplicaStatusRequest;
+use quorate_proto::quorate::v1::replica_client::ReplicaClient;
+use tokio::time::{sleep, timeout};
+use tonic::transport::Channel;
+
+use crate::members::MemberClients;
+use crate::reconcile::PassResult;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The connection to the member that must be polled after this pass, if there is such a member.
+pub(super) fn channel_to_poll(members: &MemberClients, pass: &PassResult) -> Option<Channel> {
+    let url = pass.seen.admin_url_of(pass.plan.report.awaits_handover_at?)?;
+    members.channel(url, pass.seen.admin_tls.get(url)).ok()
+}
+
+/// Returns when the replica has applied a demotion that names it as the successor. Errors are ignored, because passes report them.
+pub(super) async fn arrival(channel: Channel) {
+    let mut client = ReplicaClient::new(channel);
+    loop {
+        sleep(POLL_INTERVAL).await;
+        if let Ok(Ok(response)) = timeout(CALL_TIMEOUT, client.status(ReplicaStatusRequest::default())).await
+            && let Some(status) = response.into_inner().status
+            && status.successor != 0
+            && status.successor == status.replica_id
+        {
+            return;
+        }
+    }
+}
