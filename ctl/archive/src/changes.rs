@@ -3,8 +3,6 @@
 //! A log entry does not say which keys it changed: that depends on the state to which it was applied. The entries are therefore
 //! replayed from a base, and their events are released only after the replayed state has matched the recorded hash.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::mvccpb::{self, event::EventType};
@@ -132,7 +130,7 @@ impl ChangeReplay {
         let revisions = found.events.chunk_by(|a, b| a.revision() == b.revision()).map(|events| {
             let revision = events[0].revision();
             let previous = |key: &[u8]| view.get_at(key, revision - 1).ok().flatten();
-            let events = events.iter().map(|event| self.wire_event(&event.kv, previous(&event.kv.key))).collect();
+            let events = events.iter().map(|event| self.wire_event(&event.kv, previous(event.kv.key()))).collect();
             RevisionChanges { revision, events, ..RevisionChanges::default() }
         });
         let revisions = revisions.collect();
@@ -170,7 +168,7 @@ impl ChangeReplay {
         let applied = self.machine.apply(entry.index, entry.term, command.as_ref());
         check_version(&self.machine)?;
         let Some(author) = author.filter(|_| applied.revision >= self.next) else { return Ok(None) };
-        let events = applied.events.into_iter().filter(|event| self.keys.contains(&event.kv.key));
+        let events = applied.events.into_iter().filter(|event| self.keys.contains(event.kv.key()));
         let events: Vec<_> = events.map(|event| self.wire_event(&event.kv, event.replaced)).collect();
         Ok((!events.is_empty()).then(|| RevisionChanges {
             revision: applied.revision,
@@ -192,17 +190,17 @@ impl ChangeReplay {
         Some(ChangePage { first_revision, last_revision, revisions, ..ChangePage::default() })
     }
 
-    fn wire_event(&self, version: &KeyValue, previous: Option<Arc<KeyValue>>) -> mvccpb::Event {
+    fn wire_event(&self, version: &KeyValue, previous: Option<KeyValue>) -> mvccpb::Event {
         let wire = |kv: &KeyValue| mvccpb::KeyValue {
-            key: kv.key.clone(),
-            value: if self.with_values { kv.value.clone() } else { Bytes::new() },
-            create_revision: kv.create_revision,
-            mod_revision: kv.mod_revision,
-            version: kv.version,
-            lease: kv.lease,
+            key: kv.copy_key(),
+            value: if self.with_values { kv.shared_value() } else { Bytes::new() },
+            create_revision: kv.create_revision(),
+            mod_revision: kv.mod_revision(),
+            version: kv.version(),
+            lease: kv.lease(),
         };
         let kind = if version.is_tombstone() { EventType::Delete } else { EventType::Put };
-        let prev_kv = previous.as_deref().filter(|_| self.with_values).map(wire);
+        let prev_kv = previous.as_ref().filter(|_| self.with_values).map(wire);
         mvccpb::Event { r#type: kind.into(), kv: Some(wire(version)), prev_kv }
     }
 }

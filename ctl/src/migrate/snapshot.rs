@@ -1,7 +1,6 @@
 //! Downloads a snapshot, which is the only way to read password hashes and the cheapest way to read old versions.
 
 use std::io::Write;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_backup::partial::PIECE_WITHIN;
@@ -11,7 +10,7 @@ use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{AuthRoleListRequest, AuthUserListRequest, SnapshotRequest};
 use quorate_state::auth::AuthImage;
 use quorate_state::replica::EtcdHistory;
-use quorate_state::{KeyValue, Machine};
+use quorate_state::{KeyValue, KeyValueFields, Machine};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -64,24 +63,23 @@ pub(super) async fn checkpoint(etcd: &ClusterConnection) -> Result<impl Iterator
 }
 
 fn history(file: &BackupFile, auth_revision: u64) -> Result<EtcdHistory, BackupError> {
-    let versions = file.versions().map(|saved| saved.map(|saved| Arc::new(version(&saved))));
-    let versions: Vec<Arc<KeyValue>> = versions.collect::<Result<_, _>>()?;
+    let versions = file.versions().map(|saved| saved.map(|saved| version(&saved)));
+    let versions: Vec<KeyValue> = versions.collect::<Result<_, _>>()?;
     let compact_revision = file.compact_revision();
     // An empty store is at revision 1.
-    let revision = versions.last().map_or(1, |last| last.mod_revision).max(compact_revision);
+    let revision = versions.last().map_or(1, |last| last.mod_revision()).max(compact_revision);
     let (leases, auth) = (file.leases().clone(), file.auth().clone());
     Ok(EtcdHistory { versions, revision, compact_revision, leases, auth, auth_revision })
 }
 
-/// Copies the key and the value, because a slice would keep its whole page in memory.
 fn version(saved: &SavedVersion) -> KeyValue {
-    KeyValue {
-        key: Bytes::copy_from_slice(&saved.key),
-        value: Bytes::copy_from_slice(&saved.value),
+    KeyValue::new(KeyValueFields {
+        key: &saved.key,
+        value: &saved.value,
         create_revision: saved.create_revision,
         mod_revision: saved.made_at.0,
         sub_revision: u32::try_from(saved.made_at.1).unwrap_or(u32::MAX),
         version: if saved.is_deletion { 0 } else { saved.version },
         lease: saved.lease,
-    }
+    })
 }

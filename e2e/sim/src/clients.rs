@@ -399,7 +399,9 @@ impl World {
     fn check_rolled_back(&mut self, id: MemberId, call: &Call, revision: Option<i64>) -> Result<(), BrokenPromise> {
         let (Call::Put { key, value }, Some(process)) = (call, self.process(id)) else { return Ok(()) };
         let versions = process.machine.view().versions();
-        let made = versions.iter().find(|kv| kv.key == key && kv.value == value && Some(kv.mod_revision) <= revision);
+        let made = versions.iter().find(|kv| {
+            kv.key() == key.as_bytes() && kv.value() == value.as_bytes() && Some(kv.mod_revision()) <= revision
+        });
         hold!(made.is_none(), "I10 {id} reports a rollback of {call:?}, which was executed: {made:?}");
         Ok(())
     }

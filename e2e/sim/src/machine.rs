@@ -152,7 +152,7 @@ impl SimMachine {
     /// Reads one key from the current state.
     pub fn read(&self, key: &str) -> Answer {
         let view = self.view();
-        let kvs: Vec<Kv> = view.get(key.as_bytes()).iter().map(|kv| seen(kv)).collect();
+        let kvs: Vec<Kv> = view.get(key.as_bytes()).iter().map(seen).collect();
         Answer::Range { revision: view.revision(), count: i64::try_from(kvs.len()).unwrap_or(i64::MAX), kvs }
     }
 
@@ -164,7 +164,7 @@ impl SimMachine {
             ..Range::default()
         };
         let found = self.view().range(&range).map(|found| found.kvs).unwrap_or_default();
-        found.iter().map(|kv| (text(&kv.key), kv.create_revision)).collect()
+        found.iter().map(|kv| (text(kv.key()), kv.create_revision())).collect()
     }
 
     /// Encodes the state as the snapshot chunks that members exchange.
@@ -181,8 +181,8 @@ impl SimMachine {
 
 fn change(event: &Event) -> KeyChange {
     KeyChange {
-        revision: event.kv.mod_revision,
-        key: text(&event.kv.key),
+        revision: event.kv.mod_revision(),
+        key: text(event.kv.key()),
         kv: (event.kind == EventKind::Put).then(|| seen(&event.kv)),
     }
 }
@@ -193,11 +193,11 @@ fn text(bytes: &[u8]) -> String {
 
 fn seen(kv: &KeyValue) -> Kv {
     Kv {
-        key: text(&kv.key),
-        value: text(&kv.value),
-        create_revision: kv.create_revision,
-        mod_revision: kv.mod_revision,
-        version: kv.version,
+        key: text(kv.key()),
+        value: text(kv.value()),
+        create_revision: kv.create_revision(),
+        mod_revision: kv.mod_revision(),
+        version: kv.version(),
     }
 }
 
@@ -206,7 +206,7 @@ fn answer(response: Response) -> Answer {
         Response::Put(put) => Answer::Put { revision: put.revision },
         Response::DeleteRange(delete) => Answer::DeleteRange { revision: delete.revision, deleted: delete.deleted },
         Response::Range(range) => {
-            let kvs = range.kvs.iter().map(|kv| seen(kv)).collect();
+            let kvs = range.kvs.iter().map(seen).collect();
             Answer::Range { revision: range.revision, kvs, count: range.count }
         }
         Response::Txn(txn) => Answer::Txn {

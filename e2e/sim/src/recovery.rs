@@ -5,7 +5,7 @@
 use quorate_log::faulty::Survival;
 use quorate_log::{SalvagedLog, salvage_log};
 use quorate_member::salvage::{position, salvage};
-use quorate_state::{KeyRange, KeyValue, Machine, Range, RestorePlan, StateError, View};
+use quorate_state::{KeyRange, KeyValue, KeyValueFields, Machine, Range, RestorePlan, StateError, View};
 
 use crate::oracle::{BrokenPromise, hold};
 use crate::world::{SimMember, World};
@@ -13,7 +13,7 @@ use crate::world::{SimMember, World};
 /// The keys as a client sees them at a revision. 0 is the newest.
 fn keys_at(view: &View, revision: i64) -> Result<Vec<KeyValue>, StateError> {
     let found = view.range(&Range { range: KeyRange::all(), revision, ..Range::default() })?;
-    Ok(found.kvs.iter().map(|kv| KeyValue { sub_revision: 0, ..KeyValue::clone(kv) }).collect())
+    Ok(found.kvs.iter().map(|kv| KeyValue::new(KeyValueFields { sub_revision: 0, ..kv.fields() })).collect())
 }
 
 impl SimMember {

@@ -227,7 +227,7 @@ fn account(number: u64) -> Bytes {
 
 fn balance(view: &View, number: u64) -> Option<i64> {
     let kv = view.get(&account(number))?;
-    std::str::from_utf8(&kv.value).ok()?.parse().ok()
+    std::str::from_utf8(kv.value()).ok()?.parse().ok()
 }
 
 /// The statistics of one multi-cluster run.

@@ -38,9 +38,9 @@ impl Contents {
             let version = version?;
             key_hash = key_hash.with(&version);
             let mut pair = digest::Context::new(&SHA256);
-            pair.update(&(version.key.len() as u64).to_le_bytes());
-            pair.update(&version.key);
-            pair.update(&version.value);
+            pair.update(&(version.key().len() as u64).to_le_bytes());
+            pair.update(version.key());
+            pair.update(version.value());
             let begin = pair.finish().as_ref().first_chunk().copied().expect("a digest has 32 bytes");
             // XOR makes the checksum independent of the key order.
             checksum ^= u64::from_le_bytes(begin);

@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::path::Path;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::mvccpb;
 use quorate_state::auth::AuthImage;
 use quorate_state::restore::SourceLabel;
-use quorate_state::{ImageSource, KeyValue, RestoreImage};
+use quorate_state::{ImageSource, KeyValue, KeyValueFields, RestoreImage};
 
 use crate::extension::{self, BackupExtension};
 use crate::pages::{PageSource, Pages, Root, TreeEntry};
@@ -114,7 +113,7 @@ impl Living<'_> {
     /// The file is damaged or cannot be read.
     pub fn image(&self) -> Result<RestoreImage, BackupError> {
         Ok(RestoreImage {
-            keys: self.keys().map(|kv| kv.map(Arc::new)).collect::<Result<_, _>>()?,
+            keys: self.keys().collect::<Result<_, _>>()?,
             leases: self.file.leases.clone(),
             settings: self.file.extension.settings.clone(),
             transactions: self.file.extension.transactions.to_vec(),
@@ -127,10 +126,17 @@ impl Living<'_> {
     pub fn keys(&self) -> impl Iterator<Item = Result<KeyValue, BackupError>> {
         self.versions().map(|saved| {
             let SavedVersion { key, value, made_at, create_revision, version, lease, .. } = saved?;
-            // Copy the key and value, because a slice would keep its whole page in memory.
-            let (key, value) = (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value));
+            let (key, value, mod_revision) = (&key[..], &value[..], made_at.0);
             let lease = if self.file.leases.contains_key(&lease) { lease } else { 0 };
-            Ok(KeyValue { key, value, create_revision, mod_revision: made_at.0, sub_revision: 0, version, lease })
+            Ok(KeyValue::new(KeyValueFields {
+                key,
+                value,
+                create_revision,
+                mod_revision,
+                sub_revision: 0,
+                version,
+                lease,
+            }))
         })
     }
 

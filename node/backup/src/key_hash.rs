@@ -20,7 +20,7 @@ impl KeyHash {
     pub fn of(view: &View, mut hashed: impl FnMut(usize)) -> KeyHash {
         let keys = view.image(0).keys;
         keys.iter().fold(KeyHash::default(), |hash, kv| {
-            hashed(kv.key.len() + kv.value.len());
+            hashed(kv.key().len() + kv.value().len());
             hash.with(kv)
         })
     }
@@ -28,10 +28,10 @@ impl KeyHash {
     pub(crate) fn with(self, kv: &KeyValue) -> KeyHash {
         let mut digest = Context::new(&SHA256);
         // A CRC of the value costs a serving member far less than its SHA-256.
-        let (length, crc) = (kv.value.len() as i64, i64::from(crc32c::crc32c(&kv.value)));
-        let numbers = [kv.create_revision, kv.mod_revision, kv.version, kv.lease, length, crc];
+        let (length, crc) = (kv.value().len() as i64, i64::from(crc32c::crc32c(kv.value())));
+        let numbers = [kv.create_revision(), kv.mod_revision(), kv.version(), kv.lease(), length, crc];
         digest.update(numbers.map(i64::to_le_bytes).as_flattened());
-        digest.update(&kv.key);
+        digest.update(kv.key());
         let first = digest.finish().as_ref().first_chunk().copied().expect("a digest has 32 bytes");
         KeyHash(self.0.wrapping_add(u128::from_le_bytes(first)))
     }

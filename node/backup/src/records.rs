@@ -1,7 +1,5 @@
 //! etcd's bucket layout, and the conversion of a state view to it.
 
-use std::sync::Arc;
-
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{self, WireType};
@@ -166,32 +164,34 @@ impl BucketEntries for Few {
 
 /// Key versions in revision order. Each is encoded only when it is written, which bounds memory use.
 #[derive(Debug)]
-struct Versions(Vec<Arc<KeyValue>>);
+struct Versions(Vec<KeyValue>);
 
 /// Converts a key version to the message that etcd stores.
 pub fn stored(version: &KeyValue) -> mvccpb::KeyValue {
     mvccpb::KeyValue {
-        key: version.key.clone(),
-        create_revision: version.create_revision,
-        mod_revision: if version.is_tombstone() { 0 } else { version.mod_revision },
-        version: version.version,
-        value: version.value.clone(),
-        lease: version.lease,
+        key: version.copy_key(),
+        create_revision: version.create_revision(),
+        mod_revision: if version.is_tombstone() { 0 } else { version.mod_revision() },
+        version: version.version(),
+        value: version.shared_value(),
+        lease: version.lease(),
     }
 }
 
-/// The integer fields of [`stored`], by field number. The writer encodes them without building that message, because the first clone of
-/// a key or value allocates a reference count that lives as long as the version.
+/// The integer fields of [`stored`], by field number. The writer encodes them without building that message, which would copy
+/// the key and the value.
 fn integer_fields(version: &KeyValue) -> [(u32, i64); 4] {
-    let mod_revision = if version.is_tombstone() { 0 } else { version.mod_revision };
-    [(2, version.create_revision), (3, mod_revision), (4, version.version), (6, version.lease)]
+    let mod_revision = if version.is_tombstone() { 0 } else { version.mod_revision() };
+    [(2, version.create_revision()), (3, mod_revision), (4, version.version()), (6, version.lease())]
 }
 
 fn stored_len(version: &KeyValue) -> usize {
     let integers = integer_fields(version).into_iter().filter(|(_, value)| *value != 0);
-    let bytes = [(1, &version.key), (5, &version.value)].into_iter().filter(|(_, bytes)| !bytes.is_empty());
+    let bytes = [(1, version.key()), (5, version.value())].into_iter().filter(|(_, bytes)| !bytes.is_empty());
+    let field_len =
+        |number: u32, len: usize| encoding::key_len(number) + encoding::encoded_len_varint(len as u64) + len;
     integers.map(|(number, value)| encoding::int64::encoded_len(number, &value)).sum::<usize>()
-        + bytes.map(|(number, bytes)| encoding::bytes::encoded_len(number, bytes)).sum::<usize>()
+        + bytes.map(|(number, bytes)| field_len(number, bytes.len())).sum::<usize>()
 }
 
 fn put_stored(version: &KeyValue, out: &mut BytesMut) {
@@ -208,9 +208,9 @@ fn put_stored(version: &KeyValue, out: &mut BytesMut) {
         }
     };
     let [revisions @ .., lease] = integer_fields(version);
-    put_bytes(1, &version.key, out);
+    put_bytes(1, version.key(), out);
     revisions.into_iter().for_each(|field| put_integer(field, out));
-    put_bytes(5, &version.value, out);
+    put_bytes(5, version.value(), out);
     put_integer(lease, out);
 }
 
@@ -225,7 +225,7 @@ impl BucketEntries for Versions {
 
     fn put_key(&self, at: usize, out: &mut BytesMut) {
         let version = &self.0[at];
-        out.put(revision_key(version.mod_revision, version.sub_revision, version.is_tombstone()));
+        out.put(revision_key(version.mod_revision(), version.sub_revision(), version.is_tombstone()));
     }
 
     fn put_value(&self, at: usize, out: &mut BytesMut) {
@@ -235,15 +235,17 @@ impl BucketEntries for Versions {
 
 #[cfg(test)]
 mod tests {
+    use quorate_state::KeyValueFields;
+
     use super::*;
 
     #[test]
     fn versions_are_written_as_the_generated_encoder_writes_them() {
-        let (key, value) = (Bytes::from("key"), Bytes::from(vec![7; 300]));
-        let tombstone = KeyValue { key, mod_revision: 200, ..KeyValue::default() };
-        let empty = KeyValue { create_revision: 2, version: 1, ..tombstone.clone() };
-        let leased = KeyValue { value, lease: -1, ..empty.clone() };
-        for version in [tombstone, empty, leased] {
+        let (key, value) = (&b"key"[..], &[7_u8; 300][..]);
+        let tombstone = KeyValueFields { key, mod_revision: 200, ..KeyValueFields::default() };
+        let empty = KeyValueFields { create_revision: 2, version: 1, ..tombstone };
+        let leased = KeyValueFields { value, lease: -1, ..empty };
+        for version in [tombstone, empty, leased].map(KeyValue::new) {
             let mut written = BytesMut::new();
             put_stored(&version, &mut written);
             assert_eq!(written, stored(&version).encode_to_vec());

@@ -92,12 +92,12 @@ proptest! {
         let file = file(&written(&view));
         let kept = view.versions();
         let expected = kept.iter().map(|version| SavedVersion {
-            key: version.key.clone(),
-            value: version.value.clone(),
-            made_at: (version.mod_revision, i64::from(version.sub_revision)),
-            create_revision: version.create_revision,
-            version: version.version,
-            lease: version.lease,
+            key: version.copy_key(),
+            value: version.shared_value(),
+            made_at: (version.mod_revision(), i64::from(version.sub_revision())),
+            create_revision: version.create_revision(),
+            version: version.version(),
+            lease: version.lease(),
             is_deletion: version.is_tombstone(),
         });
         prop_assert_eq!(versions(file.path(), false).unwrap(), expected.collect::<Vec<_>>());

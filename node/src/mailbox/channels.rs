@@ -172,5 +172,5 @@ impl EventBatch {
 }
 
 pub fn value_bytes(event: &Event) -> usize {
-    event.kv.value.len() + event.replaced.as_ref().map_or(0, |replaced| replaced.value.len())
+    event.kv.value().len() + event.replaced.as_ref().map_or(0, |replaced| replaced.value().len())
 }

@@ -65,7 +65,7 @@ pub(crate) struct Applier {
     checkpoint_every: u64,
     checkpointed: Index,
     /// The changes since the last checkpoint.
-    changes: Vec<Arc<KeyValue>>,
+    changes: Vec<KeyValue>,
     applied_bytes: u64,
     is_checkpointing: bool,
     /// The throttle of the latest checkpoint, if idleness alone triggered it.

@@ -120,7 +120,7 @@ impl<S: Store> Machine<S> {
 
     /// The length of a key's current value, or 0 if the key does not exist.
     pub fn value_bytes(&self, key: &[u8]) -> u64 {
-        self.state.living(key).map_or(0, |kv| kv.value.len() as u64)
+        self.state.living(key).map_or(0, |kv| kv.value().len() as u64)
     }
 
     pub fn catalog(&self) -> &Catalog {

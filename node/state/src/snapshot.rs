@@ -18,7 +18,6 @@
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;
-use std::sync::Arc;
 use std::vec::IntoIter;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -27,7 +26,7 @@ use crate::model::cluster_version::ClusterVersion;
 use crate::model::codec::{DecodeError, get_i64, get_u8, get_u16, get_u64, put_bytes, put_i64, put_u64};
 use crate::model::hash;
 use crate::model::lease::{LEASE_BYTES, Lease};
-use crate::model::version::{ChangePosition, KeyValue};
+use crate::model::version::{ChangePosition, KeyValue, KeyValueFields};
 use crate::storage::catalog;
 use crate::storage::catalog::Catalog;
 use crate::storage::leases::Leases;
@@ -232,7 +231,7 @@ enum Source {
     /// All versions in a view. `after` is the last version written.
     Whole { view: Box<View>, after: Option<(Bytes, i64)> },
     /// Versions ascending by (key, revision), and the first unpruned change.
-    Changes { versions: Peekable<IntoIter<Arc<KeyValue>>>, first_unpruned: ChangePosition },
+    Changes { versions: Peekable<IntoIter<KeyValue>>, first_unpruned: ChangePosition },
 }
 
 impl SnapshotChunks {
@@ -243,16 +242,11 @@ impl SnapshotChunks {
         SnapshotChunks::new(Source::Whole { view: Box::new(view), after: None }, beside, pending)
     }
 
-    pub(crate) fn changes(
-        view: &View,
-        mut versions: Vec<Arc<KeyValue>>,
-        follows: RunEnd,
-        meta: &[u8],
-    ) -> SnapshotChunks {
+    pub(crate) fn changes(view: &View, mut versions: Vec<KeyValue>, follows: RunEnd, meta: &[u8]) -> SnapshotChunks {
         let mut pending = BytesMut::new();
         let header = RunHeader::of(view.state(), Some(follows), Bytes::copy_from_slice(meta));
         header.put(&mut pending);
-        versions.sort_unstable_by(|a, b| (&a.key, a.mod_revision).cmp(&(&b.key, b.mod_revision)));
+        versions.sort_unstable_by(|a, b| (a.key(), a.mod_revision()).cmp(&(b.key(), b.mod_revision())));
         let versions = versions.into_iter().peekable();
         SnapshotChunks::new(
             Source::Changes { versions, first_unpruned: header.first_unpruned },
@@ -327,7 +321,7 @@ impl SnapshotChunks {
                     put_record(&mut self.pending, version);
                     self.records += 1;
                     if self.pending.len() >= full {
-                        *after = Some((version.key.clone(), version.mod_revision));
+                        *after = Some((version.copy_key(), version.mod_revision()));
                     }
                 }
             }
@@ -336,7 +330,7 @@ impl SnapshotChunks {
                     let Some(version) = versions.next() else { return true };
                     // Skip a version that compaction has already removed, since the merge would drop it.
                     let is_gone =
-                        versions.peek().is_some_and(|next| next.key == version.key && next.at() < *first_unpruned);
+                        versions.peek().is_some_and(|next| next.key() == version.key() && next.at() < *first_unpruned);
                     if !is_gone {
                         put_record(&mut self.pending, &version);
                         self.records += 1;
@@ -468,15 +462,15 @@ fn get_at(input: &mut &[u8], field: &'static str) -> Result<ChangePosition, Deco
 }
 
 fn put_record(out: &mut BytesMut, version: &KeyValue) {
-    let KeyValue { key, value, create_revision, mod_revision, sub_revision, version, lease } = version;
+    let KeyValueFields { key, value, create_revision, mod_revision, sub_revision, version, lease } = version.fields();
     out.put_u8(RECORD);
     put_bytes(out, key);
     put_bytes(out, value);
-    put_i64(out, *create_revision);
-    put_i64(out, *mod_revision);
-    put_u64(out, u64::from(*sub_revision));
-    put_i64(out, *version);
-    put_i64(out, *lease);
+    put_i64(out, create_revision);
+    put_i64(out, mod_revision);
+    put_u64(out, u64::from(sub_revision));
+    put_i64(out, version);
+    put_i64(out, lease);
 }
 
 fn put_lease(out: &mut BytesMut, id: i64, lease: Lease) {
@@ -490,16 +484,15 @@ fn put_lease(out: &mut BytesMut, id: i64, lease: Lease) {
 // ---- reading ---------------------------------------------------------------------------------------------------
 
 fn get_record(input: &mut &[u8]) -> Result<KeyValue, DecodeError> {
-    Ok(KeyValue {
-        // Copy the bytes, because a slice would keep the whole chunk in memory as long as the version exists.
-        key: get_copy(input, "key")?,
-        value: get_copy(input, "value")?,
+    Ok(KeyValue::new(KeyValueFields {
+        key: get_slice(input, "key")?,
+        value: get_slice(input, "value")?,
         create_revision: get_i64(input, "create revision")?,
         mod_revision: get_i64(input, "mod revision")?,
         sub_revision: get_u32(input, "sub-revision")?,
         version: get_i64(input, "version")?,
         lease: get_i64(input, "lease")?,
-    })
+    }))
 }
 
 fn get_lease(input: &mut &[u8]) -> Result<(i64, Lease), DecodeError> {
@@ -507,11 +500,16 @@ fn get_lease(input: &mut &[u8]) -> Result<(i64, Lease), DecodeError> {
     Ok((id, Lease { ttl: get_i64(input, "ttl")?, granted_at: get_u64(input, "index of the grant")? }))
 }
 
+/// Copies the bytes, because a slice would keep the whole chunk in memory.
 fn get_copy(input: &mut &[u8], field: &'static str) -> Result<Bytes, DecodeError> {
+    get_slice(input, field).map(Bytes::copy_from_slice)
+}
+
+fn get_slice<'a>(input: &mut &'a [u8], field: &'static str) -> Result<&'a [u8], DecodeError> {
     let len = usize::try_from(get_u64(input, field)?).unwrap_or(usize::MAX);
     let (bytes, rest) = input.split_at_checked(len).ok_or(DecodeError::Short { field })?;
     *input = rest;
-    Ok(Bytes::copy_from_slice(bytes))
+    Ok(bytes)
 }
 
 fn get_u32(input: &mut &[u8], field: &'static str) -> Result<u32, DecodeError> {
@@ -524,7 +522,7 @@ fn get_u32(input: &mut &[u8], field: &'static str) -> Result<u32, DecodeError> {
 pub struct DecodedChunk {
     head: ChunkHeader,
     header: Option<RunHeader>,
-    versions: Vec<Arc<KeyValue>>,
+    versions: Vec<KeyValue>,
     leases: Vec<(i64, Lease)>,
     catalog: Vec<(Bytes, Bytes)>,
     /// The sum of the versions' hashes.
@@ -577,19 +575,31 @@ impl DecodedChunk {
         self.versions.len() + self.leases.len() + self.catalog.len()
     }
 
+    /// Replaces each version that `view` also holds with a reference to the copy in `view`, so that a member can load a snapshot
+    /// without holding its unchanged keys twice.
+    pub fn share_with(&mut self, view: &View) {
+        for version in &mut self.versions {
+            if let Some(held) = view.state().store.at(version.key(), version.mod_revision())
+                && *held == *version
+            {
+                *version = held.clone();
+            }
+        }
+    }
+
     fn take(&mut self, version: KeyValue) -> Result<(), RestoreError> {
         if self.versions.last().is_some_and(|before| !is_after(before, &version)) {
             return Err(RestoreError::Order);
         }
         self.hash = self.hash.wrapping_add(hash::of_version(&version));
         self.size_bytes += version.size_bytes();
-        self.versions.push(Arc::new(version));
+        self.versions.push(version);
         Ok(())
     }
 }
 
 fn is_after(before: &KeyValue, version: &KeyValue) -> bool {
-    (&before.key, before.mod_revision) < (&version.key, version.mod_revision)
+    (before.key(), before.mod_revision()) < (version.key(), version.mod_revision())
 }
 
 /// The run that is being read.
@@ -597,7 +607,7 @@ fn is_after(before: &KeyValue, version: &KeyValue) -> bool {
 struct TakenRun {
     place: RunPosition,
     header: Option<RunHeader>,
-    last: Option<Arc<KeyValue>>,
+    last: Option<KeyValue>,
     leases: Leases,
     catalog: Catalog,
     records: u64,
@@ -650,7 +660,7 @@ pub struct Restorer {
     /// The leases of the newest run. `catalog` also comes from that run.
     leases: Leases,
     catalog: Catalog,
-    changes: Vec<Arc<KeyValue>>,
+    changes: Vec<KeyValue>,
     hash: u64,
     size_bytes: u64,
     merge: Option<Merge>,
@@ -678,7 +688,7 @@ impl Restorer {
             let newest = self.ended.last().map_or(header, |(newest, _)| newest);
             let mut changes = std::mem::take(&mut self.changes);
             // The stable sort is fast on concatenated sorted runs.
-            changes.sort_by(|a, b| (&a.key, a.mod_revision).cmp(&(&b.key, b.mod_revision)));
+            changes.sort_by(|a, b| (a.key(), a.mod_revision()).cmp(&(b.key(), b.mod_revision())));
             self.merge = Some(Merge::new(newest.clone(), changes));
         }
         let merge = self.merge.as_mut().expect("the merge was initialized above");
@@ -719,36 +729,36 @@ impl Restorer {
 #[derive(Debug)]
 struct Merge {
     header: RunHeader,
-    changes: Peekable<IntoIter<Arc<KeyValue>>>,
+    changes: Peekable<IntoIter<KeyValue>>,
     /// The versions of one key.
-    group: Vec<Arc<KeyValue>>,
+    group: Vec<KeyValue>,
     loader: Loader,
     /// The hash sum of the dropped versions.
     hash: u64,
     size_bytes: u64,
     pruned: usize,
-    /// Keys whose newest version names a lease.
-    leased: Vec<(i64, Bytes)>,
+    /// The newest versions that name a lease.
+    leased: Vec<KeyValue>,
 }
 
 impl Merge {
-    fn new(header: RunHeader, changes: Vec<Arc<KeyValue>>) -> Merge {
+    fn new(header: RunHeader, changes: Vec<KeyValue>) -> Merge {
         let loader = Loader::new(header.first_change);
         let changes = changes.into_iter().peekable();
         Merge { header, changes, group: Vec::new(), loader, hash: 0, size_bytes: 0, pruned: 0, leased: Vec::new() }
     }
 
-    fn push(&mut self, version: Arc<KeyValue>) -> Result<(), RestoreError> {
-        while let Some(change) = self.changes.next_if(|change| change.key < version.key) {
+    fn push(&mut self, version: KeyValue) -> Result<(), RestoreError> {
+        while let Some(change) = self.changes.next_if(|change| change.key() < version.key()) {
             self.add(change)?;
         }
         self.add(version)
     }
 
-    fn add(&mut self, version: Arc<KeyValue>) -> Result<(), RestoreError> {
+    fn add(&mut self, version: KeyValue) -> Result<(), RestoreError> {
         match self.group.last() {
-            Some(last) if last.key != version.key => self.end_key(),
-            Some(last) if last.mod_revision >= version.mod_revision => return Err(RestoreError::Order),
+            Some(last) if last.key() != version.key() => self.end_key(),
+            Some(last) if last.mod_revision() >= version.mod_revision() => return Err(RestoreError::Order),
             Some(_) | None => {}
         }
         self.group.push(version);
@@ -769,8 +779,8 @@ impl Merge {
             }
             self.pruned += usize::from(first <= at && at < self.header.first_unpruned);
             // A tombstone has no lease.
-            if versions.peek().is_none() && version.lease != 0 {
-                self.leased.push((version.lease, version.key.clone()));
+            if versions.peek().is_none() && version.lease() != 0 {
+                self.leased.push(version.clone());
             }
             self.loader.push(version);
         }
@@ -787,9 +797,10 @@ impl Merge {
             self.add(change)?;
         }
         self.end_key();
-        for (id, key) in &self.leased {
-            leases.get(*id).ok_or(RestoreError::Lease { id: *id })?;
-            leases.move_key(key, 0, *id);
+        for version in &self.leased {
+            let id = version.lease();
+            leases.get(id).ok_or(RestoreError::Lease { id })?;
+            leases.move_key(version.key(), 0, id);
         }
         let hash = leases.iter().fold(hash, |hash, (id, lease)| hash.wrapping_add(lease.hash(id)));
         let hash = catalog.entries().fold(hash, |hash, (key, value)| hash.wrapping_add(hash::of_entry(key, value)));
@@ -842,7 +853,7 @@ impl View {
 
     /// Serializes an incremental run from `follows` to this view. `changes` must contain every change in between, in any order,
     /// as reported by [`crate::Applied::events`].
-    pub fn change_chunks(&self, changes: Vec<Arc<KeyValue>>, follows: RunEnd, meta: &[u8]) -> SnapshotChunks {
+    pub fn change_chunks(&self, changes: Vec<KeyValue>, follows: RunEnd, meta: &[u8]) -> SnapshotChunks {
         SnapshotChunks::changes(self, changes, follows, meta)
     }
 }

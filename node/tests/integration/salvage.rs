@@ -60,7 +60,7 @@ fn flip(path: &Path, offset: usize, mask: u8) {
 
 fn keys(survivor: &Survivor) -> BTreeMap<Bytes, Bytes> {
     let all = survivor.salvaged.view.range(&Range { range: KeyRange::all(), ..Range::default() });
-    all.expect("the current revision is readable").kvs.iter().map(|kv| (kv.key.clone(), kv.value.clone())).collect()
+    all.expect("the current revision is readable").kvs.iter().map(|kv| (kv.copy_key(), kv.shared_value())).collect()
 }
 
 #[tokio::test]

@@ -45,7 +45,7 @@ pub async fn replay(
     }
     let (leases, mut leased, mut revision) = (&living.leases(), Vec::new(), 0);
     let unleased = living.keys().filter_map(|kv| match kv {
-        Ok(kv) if kv.lease != 0 => {
+        Ok(kv) if kv.lease() != 0 => {
             leased.push(kv);
             None
         }
@@ -63,7 +63,7 @@ pub async fn replay(
     }
     drop(writes);
     // Locks and elections order contenders by create revision, so write each leased key separately, in its original order.
-    leased.sort_by_key(|kv| kv.create_revision);
+    leased.sort_by_key(KeyValue::create_revision);
     for kv in leased {
         revision = write(channel, leases, options.overwrite, vec![put(kv)]).await?;
         sent(1);
@@ -72,7 +72,7 @@ pub async fn replay(
 }
 
 fn put(kv: KeyValue) -> pb::PutRequest {
-    pb::PutRequest { key: kv.key, value: kv.value, lease: kv.lease, ..Default::default() }
+    pb::PutRequest { key: kv.copy_key(), value: kv.shared_value(), lease: kv.lease(), ..Default::default() }
 }
 
 async fn bump(channel: &Connection, revision: i64) -> Result<()> {

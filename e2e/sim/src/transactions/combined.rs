@@ -37,8 +37,8 @@ impl FencedTransfers {
 /// Returns the fencing token of the client that holds the lock in this view.
 fn holder(view: &View) -> Option<Fence> {
     let queue = view.range(&Range { range: KeyRange::prefix(LINE), ..Range::default() }).ok()?.kvs;
-    let first = queue.iter().min_by_key(|kv| kv.create_revision)?;
-    Some(Fence { lock_key: first.key.clone(), token: first.create_revision })
+    let first = queue.iter().min_by_key(|kv| kv.create_revision())?;
+    Some(Fence { lock_key: first.copy_key(), token: first.create_revision() })
 }
 
 impl Federation {

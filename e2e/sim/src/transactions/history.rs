@@ -110,8 +110,8 @@ impl FederationHistory {
         {
             self.read(call, cluster, applied.index - 1, ranges_read(txn, result.succeeded));
         }
-        for event in applied.events.iter().filter(|event| event.kv.key.starts_with(ACCOUNT_PREFIX.as_bytes())) {
-            self.versions.entry((cluster, event.kv.key.clone())).or_default().push((applied.index, call));
+        for event in applied.events.iter().filter(|event| event.kv.key().starts_with(ACCOUNT_PREFIX.as_bytes())) {
+            self.versions.entry((cluster, event.kv.copy_key())).or_default().push((applied.index, call));
         }
     }
 

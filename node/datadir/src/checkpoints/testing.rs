@@ -59,7 +59,7 @@ pub(crate) struct Member {
     pub snapshots: Arc<Snapshots>,
     pub machine: Machine,
     since: u64,
-    changes: Vec<Arc<KeyValue>>,
+    changes: Vec<KeyValue>,
 }
 
 impl Member {

@@ -36,12 +36,12 @@ impl Api {
             let view = self.view_of_election(name, &MetadataMap::new()).await?;
             let leader = lock_queue::first_in_line(&view, name)?;
             if let Some(leader) = &leader
-                && (leader.create_revision, leader.mod_revision) != told
+                && (leader.create_revision(), leader.mod_revision()) != told
             {
-                let told = (leader.create_revision, leader.mod_revision);
+                let told = (leader.create_revision(), leader.mod_revision());
                 return Ok((self.leader_response(view.revision(), leader), told));
             }
-            let range = leader.map_or_else(|| lock_queue::line_of(name), |leader| KeyRange::one(leader.key.clone()));
+            let range = leader.map_or_else(|| lock_queue::line_of(name), |leader| KeyRange::one(leader.copy_key()));
             // The wait can take days, so it must not keep the view alive.
             let revision = view.revision();
             drop(view);

@@ -239,7 +239,7 @@ fn split(result: RangeResult, bytes_max: usize) -> Vec<RangeResult> {
     loop {
         let mut bytes = 0;
         let fitting = rest.as_slice().iter().take(keys_max).take_while(|kv| {
-            bytes += kv.key.len() + kv.value.len();
+            bytes += kv.key().len() + kv.value().len();
             bytes <= bytes_max
         });
         let length = fitting.count().max(1);
@@ -255,18 +255,15 @@ fn split(result: RangeResult, bytes_max: usize) -> Vec<RangeResult> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use bytes::Bytes;
-    use quorate_state::KeyValue;
+    use quorate_state::{KeyValue, KeyValueFields};
 
     use super::*;
 
     fn result(keys: usize, value_bytes: usize) -> RangeResult {
         let kv = |n: usize| {
-            Arc::new(KeyValue {
-                key: Bytes::from(format!("{n:05}")),
-                value: Bytes::from(vec![0; value_bytes]),
+            KeyValue::new(KeyValueFields {
+                key: format!("{n:05}").as_bytes(),
+                value: &vec![0; value_bytes],
                 ..Default::default()
             })
         };
@@ -280,8 +277,8 @@ mod tests {
     #[test]
     fn chunks_contain_every_key_once_and_only_the_last_has_the_count() {
         let all = chunks(1000, 10, 2000);
-        let keys: Vec<_> = all.iter().flat_map(|c| c.kvs.iter().map(|kv| kv.key.clone())).collect();
-        assert_eq!(keys, result(1000, 10).kvs.iter().map(|kv| kv.key.clone()).collect::<Vec<_>>());
+        let keys: Vec<_> = all.iter().flat_map(|c| c.kvs.iter().map(|kv| kv.copy_key())).collect();
+        assert_eq!(keys, result(1000, 10).kvs.iter().map(|kv| kv.copy_key()).collect::<Vec<_>>());
         assert_eq!(all[0].kvs.len(), FIRST_CHUNK_KEYS);
         assert!(all.len() > 3);
         assert!(all[..all.len() - 1].iter().all(|c| c.count == 0 && !c.more));

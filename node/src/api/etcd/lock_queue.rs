@@ -80,7 +80,7 @@ pub(crate) fn deletion(key: &Bytes, revision: i64) -> Command {
 }
 
 /// The keys that a contender created at `revision` waits for. See [`HolderLimit::blockers`].
-fn blockers(view: &View, name: &[u8], limit: HolderLimit, revision: i64) -> Result<Vec<Arc<KeyValue>>, Status> {
+fn blockers(view: &View, name: &[u8], limit: HolderLimit, revision: i64) -> Result<Vec<KeyValue>, Status> {
     let older = Range {
         range: line_of(name),
         // An exclusive contender waits for its predecessor, whatever the other keys are.
@@ -94,7 +94,7 @@ fn blockers(view: &View, name: &[u8], limit: HolderLimit, revision: i64) -> Resu
 }
 
 /// The oldest key in a queue, which always holds the lock or leads the election.
-pub(crate) fn first_in_line(view: &View, name: &[u8]) -> Result<Option<Arc<KeyValue>>, Status> {
+pub(crate) fn first_in_line(view: &View, name: &[u8]) -> Result<Option<KeyValue>, Status> {
     let (sort_target, sort_order) = (SortTarget::CreateRevision, SortOrder::Ascend);
     let oldest = Range { range: line_of(name), limit: 1, sort_target, sort_order, ..Range::default() };
     Ok(view.range(&oldest).map_err(status::of_state)?.kvs.pop())
@@ -102,7 +102,7 @@ pub(crate) fn first_in_line(view: &View, name: &[u8]) -> Result<Option<Arc<KeyVa
 
 /// The error for a contender that is blocked in `view` and will not wait any longer.
 fn busy_in(view: &View, name: &[u8]) -> Result<Status, Status> {
-    Ok(busy(&first_in_line(view, name)?.map(|oldest| oldest.key.clone()).unwrap_or_default()))
+    Ok(busy(&first_in_line(view, name)?.map(|oldest| oldest.copy_key()).unwrap_or_default()))
 }
 
 /// One call's claim on a queue key. If the call is cancelled before it acquires the lock, dropping this deletes the key so that
@@ -224,9 +224,9 @@ impl Api {
             Some(Response::Range(range)) => range.kvs.first().cloned(),
             _ => None,
         };
-        let revision = found.as_ref().map_or(result.revision, |found| found.create_revision);
+        let revision = found.as_ref().map_or(result.revision, |found| found.create_revision());
         let contender = Contender { key, revision, lease, limit, value };
-        if found.as_ref().is_some_and(|found| found.value != contender.value) {
+        if found.as_ref().is_some_and(|found| found.value() != contender.value) {
             self.proclaim_as(&contender.key, contender.revision, contender.value.clone()).await?;
         }
         Ok(Place { api: self, contender, written: found.is_none().then_some(revision) })
@@ -241,9 +241,9 @@ impl Api {
     /// Takes ownership of a key by rewriting it unchanged, and returns the new revision. Returns `None` if another call has
     /// written it since or `before` has left the queue.
     async fn take_over(&self, own: &KeyValue, before: Option<&KeyValue>) -> Result<Option<i64>, Status> {
-        let put = Put { key: own.key.clone(), ignore_value: true, ignore_lease: true, ..Put::default() };
-        let is_there = before.map(|before| is_created_at(&before.key, before.create_revision));
-        let compares = [is_changed_last_at(&own.key, own.mod_revision)].into_iter().chain(is_there).collect();
+        let put = Put { key: own.copy_key(), ignore_value: true, ignore_lease: true, ..Put::default() };
+        let is_there = before.map(|before| is_created_at(&before.copy_key(), before.create_revision()));
+        let compares = [is_changed_last_at(&put.key, own.mod_revision())].into_iter().chain(is_there).collect();
         self.put_if(compares, put).await
     }
 
@@ -253,7 +253,7 @@ impl Api {
         let is_enforced = synchronous::is_enforced(self.current_overview().await?.catalog());
         if is_enforced {
             let found = self.primary_view().await?.get(key);
-            if found.is_some_and(|kv| HolderLimit::stated_by(&kv.key, kv.lease).is_none()) {
+            if found.is_some_and(|kv| HolderLimit::stated_by(kv.key(), kv.lease()).is_none()) {
                 return Ok(self.write(command, None, OwnTerms::default()).await?.answer);
             }
         }
@@ -287,13 +287,13 @@ impl Api {
             if view.leases().get(contender.lease).is_some_and(|lease| view.catalog().is_inherited(lease)) {
                 return Err(status::session_expired());
             }
-            let Some(own) = view.get(&contender.key).filter(|own| own.create_revision == contender.revision) else {
+            let Some(own) = view.get(&contender.key).filter(|own| own.create_revision() == contender.revision) else {
                 let may_enter_again = place.written.is_none() && view.leases().get(contender.lease).is_some();
                 return if may_enter_again { Ok(None) } else { Err(status::session_expired()) };
             };
             let blockers = blockers(&view, name, contender.limit, contender.revision)?;
             if blockers.is_empty() {
-                if place.written == Some(own.mod_revision) {
+                if place.written == Some(own.mod_revision()) {
                     return Ok(Some(view.revision()));
                 }
                 // The lease now holds the lock, so cancelling this call must not delete the key.
@@ -322,7 +322,7 @@ impl Api {
                 return Err(error);
             }
             let watched = match blockers.len() {
-                ..=WATCHED_KEYS_MAX => blockers.iter().chain([&own]).map(|kv| KeyRange::one(kv.key.clone())).collect(),
+                ..=WATCHED_KEYS_MAX => blockers.iter().chain([&own]).map(|kv| KeyRange::one(kv.copy_key())).collect(),
                 _ => vec![line.clone()],
             };
             // Release the view before waiting, which may take days.

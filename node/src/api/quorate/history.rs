@@ -116,5 +116,5 @@ fn wire_event(view: &View, event: &Event, with_values: bool) -> mvccpb::Event {
     } else {
         kv.value = Bytes::new();
     }
-    mvccpb::Event { r#type: kind.into(), kv: Some(kv), prev_kv: previous.as_deref().map(convert::kv) }
+    mvccpb::Event { r#type: kind.into(), kv: Some(kv), prev_kv: previous.as_ref().map(convert::kv) }
 }

@@ -12,7 +12,8 @@ use quorate_state::lease::TTL_MAX;
 use quorate_state::quota::{QUOTA_SETTING, Quota};
 use quorate_state::restore::{SourceLabel, is_portable_setting, is_trust_setting};
 use quorate_state::{
-    Command, Feature, ImageSource, KeyRange, KeyValue, Overview, RestoreCommand, RestoreImage, RestorePlan, View,
+    Command, Feature, ImageSource, KeyRange, KeyValue, KeyValueFields, Overview, RestoreCommand, RestoreImage,
+    RestorePlan, View,
 };
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
@@ -103,17 +104,25 @@ impl Api {
     }
 }
 
-fn key_value(saved: mvccpb::KeyValue) -> Arc<KeyValue> {
+fn key_value(saved: mvccpb::KeyValue) -> KeyValue {
     let mvccpb::KeyValue { key, create_revision, mod_revision, version, value, lease } = saved;
-    Arc::new(KeyValue { key, value, create_revision, mod_revision, sub_revision: 0, version, lease })
+    KeyValue::new(KeyValueFields {
+        key: &key,
+        value: &value,
+        create_revision,
+        mod_revision,
+        sub_revision: 0,
+        version,
+        lease,
+    })
 }
 
-fn key_changes(view: &View, saved: &[Arc<KeyValue>]) -> KeyChanges {
+fn key_changes(view: &View, saved: &[KeyValue]) -> KeyChanges {
     let mut changes = KeyChanges::default();
     for kv in saved {
-        match view.get(&kv.key) {
+        match view.get(kv.key()) {
             None => changes.created += 1,
-            Some(own) => changes.replaced += u64::from(own.value != kv.value || own.lease != kv.lease),
+            Some(own) => changes.replaced += u64::from(own.value() != kv.value() || own.lease() != kv.lease()),
         }
     }
     changes

@@ -1,7 +1,5 @@
 //! Converts between protobuf and store types. Keys and values are shared, not copied.
 
-use std::sync::Arc;
-
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
@@ -136,17 +134,17 @@ fn compare(compare: pb::Compare) -> Result<Compare, Status> {
 
 pub(crate) fn kv(kv: &state::KeyValue) -> mvccpb::KeyValue {
     mvccpb::KeyValue {
-        key: kv.key.clone(),
-        value: kv.value.clone(),
-        create_revision: kv.create_revision,
-        mod_revision: kv.mod_revision,
-        version: kv.version,
-        lease: kv.lease,
+        key: kv.copy_key(),
+        value: kv.shared_value(),
+        create_revision: kv.create_revision(),
+        mod_revision: kv.mod_revision(),
+        version: kv.version(),
+        lease: kv.lease(),
     }
 }
 
-fn kvs(all: &[Arc<state::KeyValue>]) -> Vec<mvccpb::KeyValue> {
-    all.iter().map(|one| kv(one)).collect()
+fn kvs(all: &[state::KeyValue]) -> Vec<mvccpb::KeyValue> {
+    all.iter().map(kv).collect()
 }
 
 pub(crate) fn range_response(header: pb::ResponseHeader, result: &state::RangeResult) -> pb::RangeResponse {
@@ -154,7 +152,7 @@ pub(crate) fn range_response(header: pb::ResponseHeader, result: &state::RangeRe
 }
 
 pub(crate) fn put_response(header: pb::ResponseHeader, result: &state::PutResult) -> pb::PutResponse {
-    pb::PutResponse { header: Some(header), prev_kv: result.prev_kv.as_deref().map(kv) }
+    pb::PutResponse { header: Some(header), prev_kv: result.prev_kv.as_ref().map(kv) }
 }
 
 pub(crate) fn delete_range_response(

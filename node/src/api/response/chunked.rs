@@ -40,12 +40,13 @@ impl ChunkedBody {
         self.rest.push_back((Box::new(writer), Vec::new()));
     }
 
-    /// Writes `bytes` through `encode`, now if they are short and otherwise when the reader reaches them.
-    pub(crate) fn write_shared(&mut self, bytes: &Bytes, encode: fn(&mut Vec<u8>, &[u8])) {
+    /// Writes `bytes` through `encode`, now if they are short and otherwise when the reader reaches them. In the second case,
+    /// `share` is called to obtain the same bytes as an owned buffer.
+    pub(crate) fn write_shared(&mut self, bytes: &[u8], share: &dyn Fn() -> Bytes, encode: fn(&mut Vec<u8>, &[u8])) {
         if bytes.len() <= SLICE_BYTES {
             return encode(self.tail(), bytes);
         }
-        let bytes = bytes.clone();
+        let bytes = share();
         self.defer((0..bytes.len()).step_by(SLICE_BYTES), move |out, start| {
             encode(out.tail(), &bytes[start..bytes.len().min(start + SLICE_BYTES)]);
         });

@@ -2,7 +2,6 @@
 
 use std::fmt::Display;
 use std::io::Write;
-use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
@@ -46,14 +45,15 @@ fn write_operation(out: &mut ChunkedBody, result: Response) {
     write_object(out, |object| write_result(object.field(name), header, result));
 }
 
-fn write_kv(out: &mut ChunkedBody, kv: Arc<KeyValue>) {
+fn write_kv(out: &mut ChunkedBody, kv: KeyValue) {
+    let fields = kv.fields();
     write_object(out, |object| {
-        object.bytes("key", &kv.key);
-        object.integer("create_revision", kv.create_revision);
-        object.integer("mod_revision", kv.mod_revision);
-        object.integer("version", kv.version);
-        object.bytes("value", &kv.value);
-        object.integer("lease", kv.lease);
+        object.bytes("key", fields.key, &|| kv.copy_key());
+        object.integer("create_revision", fields.create_revision);
+        object.integer("mod_revision", fields.mod_revision);
+        object.integer("version", fields.version);
+        object.bytes("value", fields.value, &|| kv.shared_value());
+        object.integer("lease", fields.lease);
     });
 }
 
@@ -88,10 +88,12 @@ impl JsonFields<'_> {
         }
     }
 
-    fn bytes(&mut self, name: &str, value: &Bytes) {
+    fn bytes(&mut self, name: &str, value: &[u8], share: &dyn Fn() -> Bytes) {
         if !value.is_empty() {
             self.field(name).tail().push(b'"');
-            self.out.write_shared(value, |out, slice| out.extend_from_slice(BASE64_STANDARD.encode(slice).as_bytes()));
+            self.out.write_shared(value, share, |out, slice| {
+                out.extend_from_slice(BASE64_STANDARD.encode(slice).as_bytes())
+            });
             self.out.tail().push(b'"');
         }
     }

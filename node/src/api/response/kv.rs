@@ -48,7 +48,7 @@ kv_message!(PutResponse, Put, put_response);
 kv_message!(DeleteRangeResponse, DeleteRange, delete_range_response);
 kv_message!(TxnResponse, Txn, txn_response);
 
-fn versions(result: &StoreResult) -> &[Arc<KeyValue>] {
+fn versions(result: &StoreResult) -> &[KeyValue] {
     match result {
         StoreResult::Range(range) => &range.kvs,
         StoreResult::Put(put) => put.prev_kv.as_slice(),
@@ -80,7 +80,7 @@ fn fit(room: usize, result: &StoreResult) -> Option<usize> {
     match result {
         StoreResult::Txn(txn) => txn.responses.iter().try_fold(room, fit),
         other => {
-            let mut sizes = versions(other).iter().map(|kv| kv.key.len() + kv.value.len() + FRAMING_BYTES);
+            let mut sizes = versions(other).iter().map(|kv| kv.key().len() + kv.value().len() + FRAMING_BYTES);
             sizes.try_fold(room, usize::checked_sub)
         }
     }
@@ -165,7 +165,7 @@ impl KvResponder {
         if is_small {
             return T::of(header, &result).map(Response::new).ok_or_else(mismatch);
         }
-        self.memory.force((version_count(&result) * size_of::<Arc<KeyValue>>()).saturating_sub(self.memory.bytes()));
+        self.memory.force((version_count(&result) * size_of::<KeyValue>()).saturating_sub(self.memory.bytes()));
         let chunks = if self.client.wants_json {
             let mut body = ChunkedBody::default();
             json::write_result(&mut body, header, result);

@@ -1,12 +1,10 @@
 //! Encodes results and events of the store as protobuf. Field numbers follow `kv.proto` and `watch.proto`.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use quorate_proto::etcdserverpb as pb;
-use quorate_state::{Event, EventKind, KeyValue, Response};
+use quorate_state::{Event, EventKind, KeyValue, KeyValueFields, Response};
 
 use super::chunked::{CHUNK_BYTES, ChunkedBody};
 use crate::api::middleware::compression::MessageEncoding;
@@ -88,7 +86,7 @@ impl LazyMessage {
         if let Some(encoding) = encoding {
             let compressed = Bytes::from(encoding.compress(self.body));
             out.tail().extend(prefix(true, compressed.len()));
-            out.write_shared(&compressed, Vec::extend_from_slice);
+            out.write_shared(&compressed, &|| compressed.clone(), Vec::extend_from_slice);
         } else {
             out.tail().extend(prefix(false, self.length));
             out.append(self.body);
@@ -102,7 +100,7 @@ impl LazyMessage {
         fields.encode_raw(self.body.tail());
     }
 
-    fn add_kvs(&mut self, number: u32, kvs: Vec<Arc<KeyValue>>) {
+    fn add_kvs(&mut self, number: u32, kvs: Vec<KeyValue>) {
         self.length += kvs.iter().map(|kv| field_bytes(kv_length(kv))).sum::<usize>();
         self.body.defer(kvs.into_iter(), move |out, kv| write_kv(out, number, &kv));
     }
@@ -138,19 +136,24 @@ fn write_event(out: &mut ChunkedBody, event: &Event) {
 }
 
 fn kv_length(kv: &KeyValue) -> usize {
-    let bytes = |bytes: &Bytes| if bytes.is_empty() { 0 } else { field_bytes(bytes.len()) };
+    fields_length(&kv.fields())
+}
+
+fn fields_length(kv: &KeyValueFields<'_>) -> usize {
+    let bytes = |bytes: &[u8]| if bytes.is_empty() { 0 } else { field_bytes(bytes.len()) };
     let revisions = integer_bytes(kv.create_revision) + integer_bytes(kv.mod_revision);
-    bytes(&kv.key) + revisions + integer_bytes(kv.version) + bytes(&kv.value) + integer_bytes(kv.lease)
+    bytes(kv.key) + revisions + integer_bytes(kv.version) + bytes(kv.value) + integer_bytes(kv.lease)
 }
 
 fn write_kv(out: &mut ChunkedBody, number: u32, kv: &KeyValue) {
-    begin_field(out, number, kv_length(kv));
-    write_bytes(out, 1, &kv.key);
-    write_integer(out, 2, kv.create_revision);
-    write_integer(out, 3, kv.mod_revision);
-    write_integer(out, 4, kv.version);
-    write_bytes(out, 5, &kv.value);
-    write_integer(out, 6, kv.lease);
+    let fields = kv.fields();
+    begin_field(out, number, fields_length(&fields));
+    write_bytes(out, 1, fields.key, &|| kv.copy_key());
+    write_integer(out, 2, fields.create_revision);
+    write_integer(out, 3, fields.mod_revision);
+    write_integer(out, 4, fields.version);
+    write_bytes(out, 5, fields.value, &|| kv.shared_value());
+    write_integer(out, 6, fields.lease);
 }
 
 /// All field numbers here are below 16, so a field key takes one byte.
@@ -174,10 +177,10 @@ fn write_integer(out: &mut ChunkedBody, number: u32, value: i64) {
     }
 }
 
-fn write_bytes(out: &mut ChunkedBody, number: u32, bytes: &Bytes) {
+fn write_bytes(out: &mut ChunkedBody, number: u32, bytes: &[u8], share: &dyn Fn() -> Bytes) {
     if !bytes.is_empty() {
         begin_field(out, number, bytes.len());
-        out.write_shared(bytes, Vec::extend_from_slice);
+        out.write_shared(bytes, share, Vec::extend_from_slice);
     }
 }
 
@@ -196,14 +199,22 @@ mod tests {
         rng.choice([0, 1, 128, -1, i64::MAX]).unwrap()
     }
 
-    fn kv(rng: &mut fastrand::Rng) -> Arc<KeyValue> {
+    fn kv(rng: &mut fastrand::Rng) -> KeyValue {
         let [key, value] = [(); 2].map(|()| {
             let mut bytes = vec![0; rng.choice([0, 1, 128, 3_072, 3_073, 40_000]).unwrap()];
             rng.fill(&mut bytes);
             Bytes::from(bytes)
         });
         let [create_revision, mod_revision, version, lease] = [(); 4].map(|()| number(rng));
-        Arc::new(KeyValue { key, value, create_revision, mod_revision, version, lease, sub_revision: 0 })
+        KeyValue::new(KeyValueFields {
+            key: &key,
+            value: &value,
+            create_revision,
+            mod_revision,
+            version,
+            lease,
+            sub_revision: 0,
+        })
     }
 
     fn txn(rng: &mut fastrand::Rng) -> TxnResult {
@@ -247,7 +258,7 @@ mod tests {
             let (mut expected, mut events) = (head.clone(), Vec::new());
             for (r#type, kind) in [(0, EventKind::Put), (1, EventKind::Delete)] {
                 let event = Event { kind, kv: kv(rng), replaced: rng.bool().then(|| kv(rng)) };
-                let prev_kv = event.replaced.as_deref().map(convert::kv);
+                let prev_kv = event.replaced.as_ref().map(convert::kv);
                 expected.events.push(mvccpb::Event { r#type, kv: Some(convert::kv(&event.kv)), prev_kv });
                 events.push(event);
             }

@@ -9,8 +9,9 @@ const K2: u64 = 0xD6E8_FEB8_6659_FD93;
 const LANES: usize = 4;
 
 pub fn of_version(version: &KeyValue) -> u64 {
-    let mut hash = bytes(K1, &version.key);
-    hash = bytes(hash, &version.value);
+    let version = version.fields();
+    let mut hash = bytes(K1, version.key);
+    hash = bytes(hash, version.value);
     for number in [
         version.create_revision.cast_unsigned(),
         version.mod_revision.cast_unsigned(),
@@ -77,6 +78,7 @@ fn finish(hash: u64) -> u64 {
 
 /// Adds a key version to the running checksum that HashKV compares.
 pub fn crc_of_version(crc: u32, version: &KeyValue) -> u32 {
+    let version = version.fields();
     let mut numbers = [0; 44];
     numbers[0..8].copy_from_slice(&version.mod_revision.to_be_bytes());
     numbers[8..12].copy_from_slice(&version.sub_revision.to_be_bytes());
@@ -85,7 +87,7 @@ pub fn crc_of_version(crc: u32, version: &KeyValue) -> u32 {
     numbers[28..36].copy_from_slice(&version.lease.to_be_bytes());
     numbers[36..44].copy_from_slice(&(version.key.len() as u64).to_be_bytes());
     let crc = crc32c::crc32c_append(crc, &numbers);
-    let crc = crc32c::crc32c_append(crc, &version.key);
+    let crc = crc32c::crc32c_append(crc, version.key);
     let crc = crc32c::crc32c_append(crc, &(version.value.len() as u64).to_be_bytes());
-    crc32c::crc32c_append(crc, &version.value)
+    crc32c::crc32c_append(crc, version.value)
 }

@@ -6,8 +6,6 @@
 //!
 //! Granting a lock and checking a fence both use this rule.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 
 use super::version::KeyValue;
@@ -52,11 +50,11 @@ impl HolderLimit {
 
     /// The limit of any key in a queue. A key that states no limit is exclusive, as it is for etcd's clients.
     pub fn of(kv: &KeyValue) -> HolderLimit {
-        HolderLimit::stated_by(&kv.key, kv.lease).unwrap_or(HolderLimit::EXCLUSIVE)
+        HolderLimit::stated_by(kv.key(), kv.lease()).unwrap_or(HolderLimit::EXCLUSIVE)
     }
 
     /// Whether a key with this limit holds the lock, given all older keys of its queue in any order.
-    pub fn holds_behind<'a>(self, older: impl IntoIterator<Item = &'a Arc<KeyValue>>) -> bool {
+    pub fn holds_behind<'a>(self, older: impl IntoIterator<Item = &'a KeyValue>) -> bool {
         let (mut holders, mut lowest) = (1, self);
         older.into_iter().all(|kv| {
             (holders, lowest) = (holders + 1, lowest.min(HolderLimit::of(kv)));
@@ -68,11 +66,11 @@ impl HolderLimit {
     /// is empty if the key holds the lock already. `older` is sorted from the newest key to the oldest.
     ///
     /// Waiting for only these keys keeps a release from waking every waiter.
-    pub fn blockers(self, older: &[Arc<KeyValue>]) -> Vec<Arc<KeyValue>> {
+    pub fn blockers(self, older: &[KeyValue]) -> Vec<KeyValue> {
         if self.holds_behind(older) {
             return Vec::new();
         }
-        let limits = older.iter().map(|kv| HolderLimit::of(kv)).enumerate();
+        let limits = older.iter().map(HolderLimit::of).enumerate();
         match limits.min_by_key(|(_, limit)| *limit).filter(|(_, limit)| *limit < self) {
             None => older[..self.0].to_vec(),
             Some((at, HolderLimit::EXCLUSIVE)) => vec![older[at].clone()],
@@ -86,17 +84,16 @@ impl HolderLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::version::KeyValueFields;
 
     const LIMITS: [HolderLimit; 4] = [HolderLimit::EXCLUSIVE, HolderLimit(2), HolderLimit(3), HolderLimit::SHARED];
 
     /// The keys of a queue, from the oldest to the newest.
-    fn queue(limits: &[HolderLimit]) -> Vec<Arc<KeyValue>> {
-        let key = |(lease, limit): (i64, &HolderLimit)| KeyValue {
-            key: limit.key(b"l/", lease),
-            lease,
-            ..KeyValue::default()
+    fn queue(limits: &[HolderLimit]) -> Vec<KeyValue> {
+        let key = |(lease, limit): (i64, &HolderLimit)| {
+            KeyValue::new(KeyValueFields { key: &limit.key(b"l/", lease), lease, ..KeyValueFields::default() })
         };
-        (1..).zip(limits).map(key).map(Arc::new).collect()
+        (1..).zip(limits).map(key).collect()
     }
 
     /// Every queue of five keys.

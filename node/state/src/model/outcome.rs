@@ -1,7 +1,5 @@
 //! Encoding of the outcomes that sessions store to answer retries.
 
-use std::sync::Arc;
-
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::cluster_version::{ClusterVersion, Feature};
@@ -11,7 +9,7 @@ use super::codec::{
 };
 use super::error::StateError;
 use super::response::{DeleteRangeResult, PutResult, RangeResult, Response, TxnResult};
-use super::version::KeyValue;
+use super::version::{KeyValue, KeyValueFields};
 
 /// Maximum size of an outcome that is stored in full. It fits typical write responses, but not large values.
 const OUTCOME_BYTES_MAX: usize = 256;
@@ -111,18 +109,18 @@ fn put_response(out: &mut BytesMut, response: &Response) -> Option<()> {
     (out.len() <= OUTCOME_BYTES_MAX).then_some(())
 }
 
-fn put_kvs(out: &mut BytesMut, kvs: &[Arc<KeyValue>]) -> Option<()> {
+fn put_kvs(out: &mut BytesMut, kvs: &[KeyValue]) -> Option<()> {
     put_u64(out, kvs.len() as u64);
     for kv in kvs {
-        let KeyValue { key, value, create_revision, mod_revision, sub_revision, version, lease } = &**kv;
+        let KeyValueFields { key, value, create_revision, mod_revision, sub_revision, version, lease } = kv.fields();
         if out.len() + key.len() + value.len() > OUTCOME_BYTES_MAX {
             return None;
         }
         put_bytes(out, key);
         put_bytes(out, value);
-        put_u64(out, u64::from(*sub_revision));
+        put_u64(out, u64::from(sub_revision));
         for number in [create_revision, mod_revision, version, lease] {
-            put_i64(out, *number);
+            put_i64(out, number);
         }
     }
     Some(())
@@ -158,14 +156,14 @@ fn get_response(input: &mut Bytes, depth_left: usize) -> Result<Response, Decode
     })
 }
 
-fn get_kvs(input: &mut Bytes) -> Result<Vec<Arc<KeyValue>>, DecodeError> {
+fn get_kvs(input: &mut Bytes) -> Result<Vec<KeyValue>, DecodeError> {
     let kv = |input: &mut Bytes| {
         let (key, value) = (get_bytes(input, "key")?, get_bytes(input, "value")?);
         let got = get_u64(input, "sub-revision")?;
         let too_large = DecodeError::TooLarge { field: "sub-revision", got, limit: u32::MAX as usize };
-        Ok(Arc::new(KeyValue {
-            key,
-            value,
+        Ok(KeyValue::new(KeyValueFields {
+            key: &key,
+            value: &value,
             sub_revision: u32::try_from(got).map_err(|_| too_large)?,
             create_revision: get_i64(input, "create revision")?,
             mod_revision: get_i64(input, "mod revision")?,

@@ -1,7 +1,5 @@
 //! Responses and watch events.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 
 use super::error::StateError;
@@ -66,7 +64,7 @@ pub struct DecidedWrite {
 pub struct PutResult {
     pub revision: i64,
     /// The replaced version, if the request asked for it and the key existed.
-    pub prev_kv: Option<Arc<KeyValue>>,
+    pub prev_kv: Option<KeyValue>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -74,14 +72,14 @@ pub struct DeleteRangeResult {
     pub revision: i64,
     pub deleted: i64,
     /// The deleted versions in key order, if the request asked for them.
-    pub prev_kvs: Vec<Arc<KeyValue>>,
+    pub prev_kvs: Vec<KeyValue>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RangeResult {
     /// Store revision for the header, not the revision read.
     pub revision: i64,
-    pub kvs: Vec<Arc<KeyValue>>,
+    pub kvs: Vec<KeyValue>,
     /// Whether keys were omitted because of `limit`.
     pub more: bool,
     /// The number of keys in the range at the revision read, ignoring the limit and filters.
@@ -101,10 +99,10 @@ pub struct TxnResult {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Event {
     pub kind: EventKind,
-    pub kv: Arc<KeyValue>,
+    pub kv: KeyValue,
     /// The key's version before this revision. Set only on events produced by apply; for events read from history, use
     /// [`crate::View::prev_kv`].
-    pub replaced: Option<Arc<KeyValue>>,
+    pub replaced: Option<KeyValue>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -114,17 +112,17 @@ pub enum EventKind {
 }
 
 impl Event {
-    pub(crate) fn of(version: &Arc<KeyValue>) -> Event {
+    pub(crate) fn of(version: &KeyValue) -> Event {
         let kind = if version.is_tombstone() { EventKind::Delete } else { EventKind::Put };
         Event { kind, kv: version.clone(), replaced: None }
     }
 
     /// Whether this put created the key.
     pub fn is_create(&self) -> bool {
-        self.kind == EventKind::Put && self.kv.create_revision == self.kv.mod_revision
+        self.kind == EventKind::Put && self.kv.create_revision() == self.kv.mod_revision()
     }
 
     pub fn revision(&self) -> i64 {
-        self.kv.mod_revision
+        self.kv.mod_revision()
     }
 }

@@ -43,19 +43,19 @@ impl<S: Store> State<S> {
         is_own: impl Fn(TransactionId) -> bool,
     ) -> Result<(), StateError> {
         let line = fence.line().ok_or(StateError::NotALockKey)?;
-        let own = self.living(&fence.lock_key).filter(|kv| kv.create_revision == fence.token);
+        let own = self.living(&fence.lock_key).filter(|kv| kv.create_revision() == fence.token);
         let own = own.filter(|_| !self.catalog.predates_restore(fence.token)).ok_or(StateError::LockLost)?;
         let contenders = || self.store.scan(&line, self.revision);
         if self.require(Feature::SettledFences).is_ok() && self.catalog.locked_by(&line).is_some() {
-            let relevant = contenders().filter(|kv| kv.create_revision < fence.token || kv.key == fence.lock_key);
-            let mut deleters = relevant.filter_map(|kv| self.catalog.prepared_deleter(&kv.key));
+            let relevant = contenders().filter(|kv| kv.create_revision() < fence.token || kv.key() == fence.lock_key);
+            let mut deleters = relevant.filter_map(|kv| self.catalog.prepared_deleter(kv.key()));
             if let Some(deleter) = deleters.find(|id| !is_own(*id)) {
                 return Err(StateError::KeyLocked(deleter));
             }
         }
         // The key's existence is not enough, because a contender that is still waiting for the lock has a key too.
         let limit = self.require(Feature::SharedLocks).map_or(HolderLimit::EXCLUSIVE, |()| HolderLimit::of(own));
-        let older = contenders().filter(|kv| kv.create_revision < fence.token);
+        let older = contenders().filter(|kv| kv.create_revision() < fence.token);
         if limit.holds_behind(older) { Ok(()) } else { Err(StateError::LockNotHeld) }
     }
 

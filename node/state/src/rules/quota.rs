@@ -91,7 +91,7 @@ impl<S: Store> State<S> {
                     growths.len() - 1
                 });
                 let current = self.living(&put.key);
-                growths[at].added += put.growth(&|_| current.map_or(0, |kv| kv.value.len() as u64));
+                growths[at].added += put.growth(&|_| current.map_or(0, |kv| kv.value().len() as u64));
                 if deleted.end_after(&put.key).is_none() {
                     growths[at].freed += current.map_or(0, |kv| kv.size_bytes());
                 }

@@ -1,9 +1,6 @@
 //! Evaluates range requests on a store.
 
 use std::cmp::Ordering;
-use std::sync::Arc;
-
-use bytes::Bytes;
 
 use crate::model::error::StateError;
 use crate::model::kv::{Range, SortOrder, SortTarget};
@@ -69,7 +66,7 @@ pub(crate) fn is_shaped(range: &Range) -> bool {
 }
 
 /// Filters, sorts and limits `all`, the live versions in the range. With a limit, it takes linear time and O(limit) memory.
-fn answer<'a>(range: &Range, current: i64, all: impl Iterator<Item = &'a Arc<KeyValue>>, limit: usize) -> RangeResult {
+fn answer<'a>(range: &Range, current: i64, all: impl Iterator<Item = &'a KeyValue>, limit: usize) -> RangeResult {
     if range.count_only {
         return RangeResult { revision: current, kvs: Vec::new(), more: false, count: as_i64(all.count()) };
     }
@@ -91,12 +88,12 @@ fn answer<'a>(range: &Range, current: i64, all: impl Iterator<Item = &'a Arc<Key
 
 pub(crate) fn passes(range: &Range, kv: &KeyValue) -> bool {
     let within = |value: i64, min: i64, max: i64| (min == 0 || value >= min) && (max == 0 || value <= max);
-    within(kv.mod_revision, range.min_mod_revision, range.max_mod_revision)
-        && within(kv.create_revision, range.min_create_revision, range.max_create_revision)
+    within(kv.mod_revision(), range.min_mod_revision, range.max_mod_revision)
+        && within(kv.create_revision(), range.min_create_revision, range.max_create_revision)
 }
 
 /// A version and its position in key order.
-pub(crate) type SortCandidate<'a> = (usize, &'a Arc<KeyValue>);
+pub(crate) type SortCandidate<'a> = (usize, &'a KeyValue);
 
 /// Candidates collected between two selections when the limit is small.
 const CANDIDATES_MIN: usize = 64;
@@ -105,17 +102,17 @@ const CANDIDATES_MIN: usize = 64;
 fn compare(range: &Range, (a_at, a): &SortCandidate<'_>, (b_at, b): &SortCandidate<'_>) -> Ordering {
     let ordering = match range.sort_target {
         SortTarget::Key => a_at.cmp(b_at),
-        SortTarget::Version => a.version.cmp(&b.version),
-        SortTarget::CreateRevision => a.create_revision.cmp(&b.create_revision),
-        SortTarget::ModRevision => a.mod_revision.cmp(&b.mod_revision),
-        SortTarget::Value => a.value.cmp(&b.value),
+        SortTarget::Version => a.version().cmp(&b.version()),
+        SortTarget::CreateRevision => a.create_revision().cmp(&b.create_revision()),
+        SortTarget::ModRevision => a.mod_revision().cmp(&b.mod_revision()),
+        SortTarget::Value => a.value().cmp(b.value()),
     };
     let ordering = if range.sort_order == SortOrder::Descend { ordering.reverse() } else { ordering };
     ordering.then(a_at.cmp(b_at))
 }
 
-fn project(range: &Range, kv: &Arc<KeyValue>) -> Arc<KeyValue> {
-    if range.keys_only { Arc::new(KeyValue { value: Bytes::new(), ..KeyValue::clone(kv) }) } else { kv.clone() }
+fn project(range: &Range, kv: &KeyValue) -> KeyValue {
+    if range.keys_only { kv.without_value() } else { kv.clone() }
 }
 
 pub(crate) fn as_i64(count: usize) -> i64 {

@@ -5,7 +5,6 @@
 //! cannot fail.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -15,7 +14,7 @@ use crate::model::cluster_version::Feature;
 use crate::model::error::StateError;
 use crate::model::kv::{Compare, CompareResult, CompareTarget, DeleteRange, KeyRange, Put, Txn, TxnOp};
 use crate::model::response::{DeleteRangeResult, Event, PutResult, Response, TxnResult};
-use crate::model::version::KeyValue;
+use crate::model::version::{KeyValue, KeyValueFields};
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
@@ -61,7 +60,7 @@ impl<S: Store> State<S> {
             CompareTarget::Version(_)
             | CompareTarget::CreateRevision(_)
             | CompareTarget::ModRevision(_)
-            | CompareTarget::Lease(_) => holds_for(compare, &KeyValue::default()),
+            | CompareTarget::Lease(_) => holds_for(compare, &KeyValue::new(KeyValueFields::default())),
         }
     }
 
@@ -100,11 +99,11 @@ fn collect_writes<'a>(txn: &'a Txn, branches: &mut std::slice::Iter<'_, bool>, w
 
 fn holds_for(compare: &Compare, kv: &KeyValue) -> bool {
     let ordering = match &compare.target {
-        CompareTarget::Version(given) => kv.version.cmp(given),
-        CompareTarget::CreateRevision(given) => kv.create_revision.cmp(given),
-        CompareTarget::ModRevision(given) => kv.mod_revision.cmp(given),
-        CompareTarget::Value(given) => kv.value.cmp(given),
-        CompareTarget::Lease(given) => kv.lease.cmp(given),
+        CompareTarget::Version(given) => kv.version().cmp(given),
+        CompareTarget::CreateRevision(given) => kv.create_revision().cmp(given),
+        CompareTarget::ModRevision(given) => kv.mod_revision().cmp(given),
+        CompareTarget::Value(given) => kv.value().cmp(given),
+        CompareTarget::Lease(given) => kv.lease().cmp(given),
     };
     match compare.result {
         CompareResult::Equal => ordering.is_eq(),
@@ -194,26 +193,23 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
     }
 
     pub fn put(&mut self, put: &Put) -> PutResult {
-        let newest = self.state.store.latest(&put.key).cloned();
-        // Reuse the stored key if there is one. Otherwise copy it, because a slice would keep the whole log entry in memory.
-        let key = newest.as_ref().map_or_else(|| Bytes::copy_from_slice(&put.key), |newest| newest.key.clone());
-        let prev = newest.filter(|newest| !newest.is_tombstone());
-        let lease_before = prev.as_ref().map_or(0, |prev| prev.lease);
+        let prev = self.state.living(&put.key).cloned();
+        let lease_before = prev.as_ref().map_or(0, |prev| prev.lease());
         let prev = if self.recreated.remove(&put.key) { None } else { prev };
-        let value = match &prev {
-            Some(prev) if put.ignore_value => prev.value.clone(),
-            Some(_) | None => Bytes::copy_from_slice(&put.value),
-        };
-        let version = KeyValue {
-            key,
-            value,
-            create_revision: prev.as_ref().map_or(self.main, |prev| prev.create_revision),
+        let fields = KeyValueFields {
+            key: &put.key,
+            value: &put.value,
+            create_revision: prev.as_ref().map_or(self.main, |prev| prev.create_revision()),
             mod_revision: self.main,
             sub_revision: self.next_sub_revision(),
-            version: prev.as_ref().map_or(0, |prev| prev.version) + 1,
-            lease: prev.as_ref().filter(|_| put.ignore_lease).map_or(put.lease, |prev| prev.lease),
+            version: prev.as_ref().map_or(0, |prev| prev.version()) + 1,
+            lease: prev.as_ref().filter(|_| put.ignore_lease).map_or(put.lease, |prev| prev.lease()),
         };
-        self.state.leases.move_key(&version.key, lease_before, version.lease);
+        self.state.leases.move_key(fields.key, lease_before, fields.lease);
+        let version = match &prev {
+            Some(prev) if put.ignore_value => prev.with_same_value(fields),
+            Some(_) | None => KeyValue::new(fields),
+        };
         self.append(version, prev.clone());
         PutResult { revision: self.main, prev_kv: prev.filter(|_| put.prev_kv) }
     }
@@ -221,7 +217,7 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
     pub fn delete(&mut self, delete: &DeleteRange) -> DeleteRangeResult {
         let doomed: Vec<_> = self.state.store.scan(&delete.range, self.main).cloned().collect();
         for kv in &doomed {
-            if !self.recreated.contains(&kv.key) {
+            if !self.recreated.contains(kv.key()) {
                 self.bury(kv);
             }
         }
@@ -245,25 +241,24 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
     }
 
     /// Appends a tombstone for a live key.
-    fn bury(&mut self, kv: &Arc<KeyValue>) {
-        self.state.leases.move_key(&kv.key, kv.lease, 0);
-        let tombstone = KeyValue {
-            key: kv.key.clone(),
+    fn bury(&mut self, kv: &KeyValue) {
+        self.state.leases.move_key(kv.key(), kv.lease(), 0);
+        let tombstone = KeyValueFields {
+            key: kv.key(),
             mod_revision: self.main,
             sub_revision: self.next_sub_revision(),
-            ..KeyValue::default()
+            ..KeyValueFields::default()
         };
-        self.append(tombstone, Some(kv.clone()));
+        self.append(KeyValue::new(tombstone), Some(kv.clone()));
     }
 
     fn next_sub_revision(&self) -> u32 {
         u32::try_from(self.events.len()).expect("a revision has fewer than 2^32 changes")
     }
 
-    fn append(&mut self, version: KeyValue, replaced: Option<Arc<KeyValue>>) {
-        let version = Arc::new(version);
+    fn append(&mut self, version: KeyValue, replaced: Option<KeyValue>) {
         // A version from the same transaction was never visible, so it is not reported as the previous value.
-        let replaced = replaced.filter(|replaced| replaced.mod_revision < self.main);
+        let replaced = replaced.filter(|replaced| replaced.mod_revision() < self.main);
         self.events.push(Event { replaced, ..Event::of(&version) });
         self.state.append(version);
     }

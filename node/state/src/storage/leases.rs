@@ -77,15 +77,15 @@ impl Leases {
     }
 
     /// Moves a key from lease `before` to lease `after`. 0 means no lease.
-    pub(crate) fn move_key(&mut self, key: &Bytes, before: i64, after: i64) {
+    pub(crate) fn move_key(&mut self, key: &[u8], before: i64, after: i64) {
         if before == after {
             return;
         }
         if before != 0 {
-            self.keys.remove(&(before, key.clone()));
+            self.keys.remove(&(before, Bytes::copy_from_slice(key)));
         }
         if after != 0 {
-            self.keys.insert((after, key.clone()));
+            self.keys.insert((after, Bytes::copy_from_slice(key)));
         }
     }
 }

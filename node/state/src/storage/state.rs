@@ -1,7 +1,6 @@
 //! The replicated state of a member as one value, with its running hash and size.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -72,7 +71,7 @@ impl<S: Store> State<S> {
         }
     }
 
-    pub fn append(&mut self, version: Arc<KeyValue>) {
+    pub fn append(&mut self, version: KeyValue) {
         self.account(&version);
         self.store.append(version);
     }
@@ -125,7 +124,7 @@ impl<S: Store> State<S> {
         }
     }
 
-    pub(crate) fn living(&self, key: &[u8]) -> Option<&Arc<KeyValue>> {
+    pub(crate) fn living(&self, key: &[u8]) -> Option<&KeyValue> {
         self.store.latest(key).filter(|version| !version.is_tombstone())
     }
 }

@@ -5,7 +5,6 @@
 //! satisfy.
 
 use std::ops::Bound;
-use std::sync::Arc;
 
 use imbl::Vector;
 
@@ -19,13 +18,13 @@ pub use crate::model::version::ChangePosition;
 /// A multi-version key store. Cloning takes O(1), and later changes do not affect the clone.
 pub trait Store: Clone + Default + Send + Sync {
     /// The newest version of `key`, a tombstone included.
-    fn latest(&self, key: &[u8]) -> Option<&Arc<KeyValue>>;
+    fn latest(&self, key: &[u8]) -> Option<&KeyValue>;
 
     /// The newest version of `key` made at or before `revision`, a tombstone included.
-    fn at(&self, key: &[u8], revision: i64) -> Option<&Arc<KeyValue>>;
+    fn at(&self, key: &[u8], revision: i64) -> Option<&KeyValue>;
 
     /// The live versions in a range at a revision, in key order.
-    fn scan<'a>(&'a self, range: &KeyRange, revision: i64) -> impl Iterator<Item = &'a Arc<KeyValue>>;
+    fn scan<'a>(&'a self, range: &KeyRange, revision: i64) -> impl Iterator<Item = &'a KeyValue>;
 
     /// The number of versions that [`Store::scan`] returns.
     fn count(&self, range: &KeyRange, revision: i64) -> usize {
@@ -34,18 +33,18 @@ pub trait Store: Clone + Default + Send + Sync {
 
     /// The keys and bytes that `range` holds now. [`TreeStore`] computes them in O(log n).
     fn usage(&self, range: &KeyRange) -> KeyUsage {
-        let usage_of = |version: &Arc<KeyValue>| match self.latest(&version.key) {
+        let usage_of = |version: &KeyValue| match self.latest(version.key()) {
             Some(newest) if newest.at() == version.at() => KeyUsage::of_newest(version),
             _ => KeyUsage::of_history(version.size_bytes()),
         };
-        self.versions(None).filter(|version| range.contains(&version.key)).map(usage_of).sum()
+        self.versions(None).filter(|version| range.contains(version.key())).map(usage_of).sum()
     }
 
     /// Every retained version after `after`, in ascending order of (key, revision).
-    fn versions<'a>(&'a self, after: Option<(&'a [u8], i64)>) -> impl Iterator<Item = &'a Arc<KeyValue>>;
+    fn versions<'a>(&'a self, after: Option<(&'a [u8], i64)>) -> impl Iterator<Item = &'a KeyValue>;
 
     /// The retained changes that were made at or after `from`, in order.
-    fn changes(&self, from: i64) -> impl Iterator<Item = &Arc<KeyValue>>;
+    fn changes(&self, from: i64) -> impl Iterator<Item = &KeyValue>;
 
     /// The position of the oldest retained change.
     fn first_change(&self) -> Option<ChangePosition>;
@@ -57,7 +56,7 @@ pub trait Store: Clone + Default + Send + Sync {
     fn pruned_changes(&self) -> usize;
 
     /// Appends a version that is newer than all others. A tombstone must follow a live version.
-    fn append(&mut self, version: Arc<KeyValue>);
+    fn append(&mut self, version: KeyValue);
 
     /// Performs one step of compaction at `revision`. If the oldest change is older than `revision`, removes it from the change
     /// log together with the version it replaced, and removes its own version if that is a tombstone. A change at exactly
@@ -69,19 +68,18 @@ pub trait Store: Clone + Default + Send + Sync {
     fn can_forget(&self, revision: i64) -> bool;
 
     /// Rebuilds a store from the results of [`Store::versions`], [`Store::first_change`] and [`Store::pruned_changes`].
-    fn load(versions: impl Iterator<Item = Arc<KeyValue>>, first_change: Option<ChangePosition>, pruned: usize)
-    -> Self;
+    fn load(versions: impl Iterator<Item = KeyValue>, first_change: Option<ChangePosition>, pruned: usize) -> Self;
 }
 
 /// The versions removed by one compaction step.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct RemovedVersions {
-    pub replaced: Option<Arc<KeyValue>>,
-    pub tombstone: Option<Arc<KeyValue>>,
+    pub replaced: Option<KeyValue>,
+    pub tombstone: Option<KeyValue>,
 }
 
 impl RemovedVersions {
-    pub fn iter(&self) -> impl Iterator<Item = &Arc<KeyValue>> {
+    pub fn iter(&self) -> impl Iterator<Item = &KeyValue> {
         self.replaced.iter().chain(&self.tombstone)
     }
 }
@@ -96,14 +94,14 @@ impl RemovedVersions {
 #[derive(Clone, Default, Debug)]
 pub struct TreeStore {
     keys: KeyTree,
-    log: Vector<Arc<KeyValue>>,
+    log: Vector<KeyValue>,
     pruned: usize,
 }
 
 impl TreeStore {
     /// Whether `revision` is at or above every change, so that a read at `revision` sees the newest versions.
     fn is_current(&self, revision: i64) -> bool {
-        self.log.back().is_none_or(|newest| newest.mod_revision <= revision)
+        self.log.back().is_none_or(|newest| newest.mod_revision() <= revision)
     }
 
     /// The position in the change log of the first change that was made at or after `from`.
@@ -111,14 +109,14 @@ impl TreeStore {
         let (mut low, mut high) = (0, self.log.len());
         while low < high {
             let middle = usize::midpoint(low, high);
-            if self.log[middle].mod_revision < from { low = middle + 1 } else { high = middle }
+            if self.log[middle].mod_revision() < from { low = middle + 1 } else { high = middle }
         }
         low
     }
 
     /// The newest version of each key in `range`, tombstones included: the entries that a scan visits at any revision.
-    pub(crate) fn newest<'a>(&'a self, range: &KeyRange) -> impl Iterator<Item = &'a Arc<KeyValue>> {
-        self.keys.range(Bound::Included(&range.key), end_of(range)).map(|entry| &entry.newest)
+    pub(crate) fn newest<'a>(&'a self, range: &KeyRange) -> impl Iterator<Item = &'a KeyValue> {
+        self.keys.range(Bound::Included(&range.key), end_of(range)).map(|entry| entry.newest)
     }
 
     pub(crate) fn tree(&self) -> &KeyTree {
@@ -131,35 +129,35 @@ impl TreeStore {
     }
 
     /// Removes the version that `change` replaced, if it is still stored.
-    fn strip(&mut self, change: &KeyValue) -> Option<Arc<KeyValue>> {
-        let entry = self.keys.get(&change.key).expect("a change in the log is a version of its key");
-        let replaced = entry.oldest_replaced().filter(|oldest| oldest.mod_revision < change.mod_revision).cloned();
+    fn strip(&mut self, change: &KeyValue) -> Option<KeyValue> {
+        let entry = self.keys.get(change.key()).expect("a change in the log is a version of its key");
+        let replaced = entry.oldest_replaced().filter(|oldest| oldest.mod_revision() < change.mod_revision()).cloned();
         if replaced.is_some() {
-            self.keys.forget_oldest(&change.key);
+            self.keys.forget_oldest(change.key());
         }
         replaced
     }
 
     fn remove_tombstone(&mut self, tombstone: &KeyValue) {
-        let entry = self.keys.get(&tombstone.key).expect("a change in the log is a version of its key");
-        if entry.newest.mod_revision == tombstone.mod_revision {
-            self.keys.remove(&tombstone.key);
+        let entry = self.keys.get(tombstone.key()).expect("a change in the log is a version of its key");
+        if entry.newest.mod_revision() == tombstone.mod_revision() {
+            self.keys.remove(tombstone.key());
         } else {
-            self.keys.forget_oldest(&tombstone.key);
+            self.keys.forget_oldest(tombstone.key());
         }
     }
 }
 
 impl Store for TreeStore {
-    fn latest(&self, key: &[u8]) -> Option<&Arc<KeyValue>> {
-        self.keys.get(key).map(|entry| &entry.newest)
+    fn latest(&self, key: &[u8]) -> Option<&KeyValue> {
+        self.keys.get(key).map(|entry| entry.newest)
     }
 
-    fn at(&self, key: &[u8], revision: i64) -> Option<&Arc<KeyValue>> {
+    fn at(&self, key: &[u8], revision: i64) -> Option<&KeyValue> {
         self.keys.get(key)?.at(revision)
     }
 
-    fn scan<'a>(&'a self, range: &KeyRange, revision: i64) -> impl Iterator<Item = &'a Arc<KeyValue>> {
+    fn scan<'a>(&'a self, range: &KeyRange, revision: i64) -> impl Iterator<Item = &'a KeyValue> {
         let entries = (!range.is_empty()).then(|| self.keys.range(Bound::Included(&range.key), end_of(range)));
         let versions = entries.into_iter().flatten().filter_map(move |entry| entry.at(revision));
         versions.filter(|version| !version.is_tombstone())
@@ -182,13 +180,13 @@ impl Store for TreeStore {
         self.keys.usage_before(end_of(range)) - self.keys.usage_before(Bound::Excluded(&range.key))
     }
 
-    fn versions<'a>(&'a self, after: Option<(&'a [u8], i64)>) -> impl Iterator<Item = &'a Arc<KeyValue>> {
+    fn versions<'a>(&'a self, after: Option<(&'a [u8], i64)>) -> impl Iterator<Item = &'a KeyValue> {
         let from = after.map_or(Bound::Unbounded, |(key, _)| Bound::Included(key));
         let versions = self.keys.range(from, Bound::Unbounded).flat_map(KeyVersions::versions);
-        versions.skip_while(move |version| after.is_some_and(|after| (&version.key[..], version.mod_revision) <= after))
+        versions.skip_while(move |version| after.is_some_and(|after| (version.key(), version.mod_revision()) <= after))
     }
 
-    fn changes(&self, from: i64) -> impl Iterator<Item = &Arc<KeyValue>> {
+    fn changes(&self, from: i64) -> impl Iterator<Item = &KeyValue> {
         self.log.focus().narrow(self.position(from)..).into_iter()
     }
 
@@ -204,7 +202,7 @@ impl Store for TreeStore {
         self.pruned
     }
 
-    fn append(&mut self, version: Arc<KeyValue>) {
+    fn append(&mut self, version: KeyValue) {
         assert!(self.log.back().is_none_or(|last| last.at() < version.at()), "versions are appended in order");
         self.keys.insert(version.clone());
         self.log.push_back(version);
@@ -222,18 +220,18 @@ impl Store for TreeStore {
             self.remove_tombstone(&change);
             return Some(RemovedVersions { replaced, tombstone: Some(change) });
         }
-        let change = self.log.get(self.pruned).filter(|change| change.mod_revision <= revision)?.clone();
+        let change = self.log.get(self.pruned).filter(|change| change.mod_revision() <= revision)?.clone();
         self.pruned += 1;
         Some(RemovedVersions { replaced: self.strip(&change), tombstone: None })
     }
 
     fn can_forget(&self, revision: i64) -> bool {
         self.log.front().is_some_and(|first| first.mod_revision < revision)
-            || self.log.get(self.pruned).is_some_and(|change| change.mod_revision <= revision)
+            || self.log.get(self.pruned).is_some_and(|change| change.mod_revision() <= revision)
     }
 
     fn load(
-        versions: impl Iterator<Item = Arc<KeyValue>>,
+        versions: impl Iterator<Item = KeyValue>,
         first_change: Option<ChangePosition>,
         pruned: usize,
     ) -> TreeStore {
@@ -248,9 +246,9 @@ impl Store for TreeStore {
 pub(crate) struct Loader {
     first_change: Option<ChangePosition>,
     tree: Builder,
-    changes: Vec<(ChangePosition, Arc<KeyValue>)>,
-    newest: Option<Arc<KeyValue>>,
-    older: Vec<Arc<KeyValue>>,
+    changes: Vec<(ChangePosition, KeyValue)>,
+    newest: Option<KeyValue>,
+    older: Vec<KeyValue>,
 }
 
 impl Loader {
@@ -258,22 +256,22 @@ impl Loader {
         Loader { first_change, tree: Builder::default(), changes: Vec::new(), newest: None, older: Vec::new() }
     }
 
-    pub fn push(&mut self, version: Arc<KeyValue>) {
+    pub fn push(&mut self, version: KeyValue) {
         if self.first_change.is_some_and(|first| first <= version.at()) {
             self.changes.push((version.at(), version.clone()));
         }
         match self.newest.replace(version) {
             None => {}
-            Some(before) if self.newest.as_ref().is_some_and(|newest| newest.key == before.key) => {
+            Some(before) if self.newest.as_ref().is_some_and(|newest| newest.key() == before.key()) => {
                 self.older.push(before);
             }
-            Some(before) => self.tree.push(KeyVersions::of(std::mem::take(&mut self.older), before)),
+            Some(before) => self.tree.push(std::mem::take(&mut self.older), before),
         }
     }
 
     pub fn finish(mut self, pruned: usize) -> TreeStore {
         if let Some(newest) = self.newest {
-            self.tree.push(KeyVersions::of(self.older, newest));
+            self.tree.push(self.older, newest);
         }
         self.changes.sort_unstable_by_key(|(at, _)| *at);
         let log = self.changes.into_iter().map(|(_, version)| version).collect();

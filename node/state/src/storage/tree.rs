@@ -29,6 +29,9 @@ const LEAF_BUILT: usize = 28;
 /// Children per branch in a bulk load.
 const BRANCH_BUILT: usize = 56;
 
+/// The number of items by which the arrays of a node grow. Doubling would leave up to half of the tree's memory unused.
+const GROWTH_STEP: usize = 4;
+
 /// Number of a key's recent replaced versions that are kept in a plain array. At this size, copying the array on write takes less
 /// time and memory than one node of a persistent vector.
 const RECENT_MAX: usize = 16;
@@ -37,10 +40,10 @@ const RECENT_MAX: usize = 16;
 ///
 /// # Invariants
 /// - `older` ascends by revision, below `newest`; it is `None` rather than empty.
-#[derive(Clone, Debug)]
-pub(crate) struct KeyVersions {
-    pub newest: Arc<KeyValue>,
-    older: Option<Arc<OlderVersions>>,
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct KeyVersions<'a> {
+    pub newest: &'a KeyValue,
+    older: Option<&'a OlderVersions>,
 }
 
 /// The replaced versions of a key, oldest first.
@@ -50,13 +53,13 @@ pub(crate) struct KeyVersions {
 /// - `bytes` is the size of all these versions.
 #[derive(Clone, Default, Debug)]
 struct OlderVersions {
-    long_ago: Option<Arc<Vector<Arc<KeyValue>>>>,
-    recent: Vec<Arc<KeyValue>>,
+    long_ago: Option<Arc<Vector<KeyValue>>>,
+    recent: Vec<KeyValue>,
     bytes: u64,
 }
 
 impl OlderVersions {
-    fn of(mut versions: Vec<Arc<KeyValue>>) -> OlderVersions {
+    fn of(mut versions: Vec<KeyValue>) -> OlderVersions {
         let bytes = versions.iter().map(|version| version.size_bytes()).sum();
         let recent = versions.split_off(versions.len().saturating_sub(RECENT_MAX));
         OlderVersions { long_ago: (!versions.is_empty()).then(|| Arc::new(versions.into())), recent, bytes }
@@ -70,18 +73,18 @@ impl OlderVersions {
         self.long_ago_len() + self.recent.len()
     }
 
-    fn get(&self, at: usize) -> Option<&Arc<KeyValue>> {
+    fn get(&self, at: usize) -> Option<&KeyValue> {
         match at.checked_sub(self.long_ago_len()) {
             Some(at) => self.recent.get(at),
             None => self.long_ago.as_ref()?.get(at),
         }
     }
 
-    fn iter(&self) -> impl Iterator<Item = &Arc<KeyValue>> {
+    fn iter(&self) -> impl Iterator<Item = &KeyValue> {
         self.long_ago.iter().flat_map(|versions| versions.iter()).chain(&self.recent)
     }
 
-    fn push(&mut self, version: Arc<KeyValue>) {
+    fn push(&mut self, version: KeyValue) {
         if self.recent.len() == RECENT_MAX {
             Arc::make_mut(self.long_ago.get_or_insert_default()).extend(self.recent.drain(..));
         }
@@ -99,57 +102,34 @@ impl OlderVersions {
     }
 }
 
-impl KeyVersions {
-    /// `older` must be in ascending order of revision, and older than `newest`.
-    pub fn of(older: Vec<Arc<KeyValue>>, newest: Arc<KeyValue>) -> KeyVersions {
-        KeyVersions { newest, older: (!older.is_empty()).then(|| Arc::new(OlderVersions::of(older))) }
-    }
-
-    fn usage(&self) -> KeyUsage {
-        KeyUsage::of_newest(&self.newest) + KeyUsage::of_history(self.older.as_ref().map_or(0, |older| older.bytes))
+impl<'a> KeyVersions<'a> {
+    fn usage(self) -> KeyUsage {
+        KeyUsage::of_newest(self.newest) + KeyUsage::of_history(self.older.map_or(0, |older| older.bytes))
     }
 
     /// The newest version at or before `revision`.
-    pub fn at(&self, revision: i64) -> Option<&Arc<KeyValue>> {
-        if self.newest.mod_revision <= revision {
-            return Some(&self.newest);
+    pub fn at(self, revision: i64) -> Option<&'a KeyValue> {
+        if self.newest.mod_revision() <= revision {
+            return Some(self.newest);
         }
-        let older = self.older.as_ref()?;
+        let older = self.older?;
         let (mut low, mut high) = (0, older.len());
         while low < high {
             let middle = usize::midpoint(low, high);
-            let is_seen = older.get(middle).is_some_and(|version| version.mod_revision <= revision);
+            let is_seen = older.get(middle).is_some_and(|version| version.mod_revision() <= revision);
             if is_seen { low = middle + 1 } else { high = middle }
         }
         older.get(low.checked_sub(1)?)
     }
 
     /// The oldest retained version, or `None` if the key has only one version.
-    pub fn oldest_replaced(&self) -> Option<&Arc<KeyValue>> {
-        self.older.as_ref()?.get(0)
+    pub fn oldest_replaced(self) -> Option<&'a KeyValue> {
+        self.older?.get(0)
     }
 
     /// All retained versions of the key, oldest first.
-    pub fn versions(&self) -> impl Iterator<Item = &Arc<KeyValue>> {
-        self.older.iter().flat_map(|older| older.iter()).chain(std::iter::once(&self.newest))
-    }
-
-    fn push(&mut self, version: Arc<KeyValue>) {
-        let replaced = std::mem::replace(&mut self.newest, version);
-        match &mut self.older {
-            Some(older) => Arc::make_mut(older).push(replaced),
-            None => self.older = Some(Arc::new(OlderVersions::of(vec![replaced]))),
-        }
-    }
-
-    /// Returns the size of the removed version.
-    fn forget_oldest(&mut self) -> u64 {
-        let older = self.older.as_mut().expect("the key has a replaced version");
-        let freed = Arc::make_mut(older).pop_oldest();
-        if older.len() == 0 {
-            self.older = None;
-        }
-        freed
+    pub fn versions(self) -> impl Iterator<Item = &'a KeyValue> {
+        self.older.into_iter().flat_map(OlderVersions::iter).chain(std::iter::once(self.newest))
     }
 }
 
@@ -164,10 +144,15 @@ enum TreeNode {
     Branch(Branch),
 }
 
+/// # Invariants
+/// - `newest` holds the newest version of each key, in key order.
+/// - `older[i]` holds the replaced versions of key `i`. The array ends with the last key that has any, so a leaf without history
+///   does not allocate it.
 #[derive(Clone, Default, Debug)]
 struct Leaf {
     heads: Heads,
-    entries: Vec<KeyVersions>,
+    newest: Vec<KeyValue>,
+    older: Vec<Option<Arc<OlderVersions>>>,
 }
 
 /// # Invariants
@@ -205,6 +190,21 @@ fn head(key: &[u8]) -> u64 {
     let len = key.len().min(8);
     bytes[..len].copy_from_slice(&key[..len]);
     u64::from_be_bytes(bytes)
+}
+
+/// Inserts an item into an array of a node, which grows by [`GROWTH_STEP`] if it is full.
+fn insert_tightly<T>(items: &mut Vec<T>, at: usize, item: T) {
+    if items.len() == items.capacity() {
+        items.reserve_exact(GROWTH_STEP);
+    }
+    items.insert(at, item);
+}
+
+/// Splits an array of a node at `at`, and releases the capacity that the lower part no longer needs.
+fn split_tightly<T>(items: &mut Vec<T>, at: usize) -> Vec<T> {
+    let upper = items.split_off(at.min(items.len()));
+    items.shrink_to_fit();
+    upper
 }
 
 fn shared_len(a: &[u8], b: &[u8]) -> usize {
@@ -261,39 +261,109 @@ impl Heads {
     fn insert(&mut self, at: usize, key: &[u8], other: &[u8]) -> bool {
         let fits = key.len() >= self.shared && key[..self.shared] == other[..self.shared];
         if fits {
-            self.heads.insert(at, head(&key[self.shared..]));
+            insert_tightly(&mut self.heads, at, head(&key[self.shared..]));
         }
         fits
     }
 }
 
 impl Leaf {
-    fn of(entries: Vec<KeyVersions>) -> Leaf {
-        Leaf { heads: Heads::of(entries.len(), |at| &entries[at].newest.key), entries }
+    fn of(newest: Vec<KeyValue>, older: Vec<Option<Arc<OlderVersions>>>) -> Leaf {
+        let mut leaf = Leaf { heads: Heads::default(), newest, older };
+        leaf.rebuild_heads();
+        leaf.trim_older();
+        leaf
+    }
+
+    fn rebuild_heads(&mut self) {
+        self.heads = Heads::of(self.newest.len(), |at| self.newest[at].key());
+    }
+
+    /// Shortens `older` so that it ends with the last key that has replaced versions.
+    fn trim_older(&mut self) {
+        let len = self.older.iter().rposition(Option::is_some).map_or(0, |last| last + 1);
+        self.older.truncate(len);
+        if len == 0 {
+            self.older.shrink_to_fit();
+        }
+    }
+
+    fn entry(&self, at: usize) -> KeyVersions<'_> {
+        KeyVersions { newest: &self.newest[at], older: self.older.get(at).and_then(|older| older.as_deref()) }
+    }
+
+    /// The usage of the first `count` keys.
+    fn usage_of_first(&self, count: usize) -> KeyUsage {
+        (0..count).map(|at| self.entry(at).usage()).sum()
     }
 
     fn search(&self, key: &[u8]) -> Result<usize, usize> {
-        self.heads.search(key, |at| &self.entries[at].newest.key)
+        self.heads.search(key, |at| self.newest[at].key())
     }
 
-    fn insert(&mut self, at: usize, entry: KeyVersions) {
-        let fits = match self.entries.first() {
-            Some(other) => self.heads.insert(at, &entry.newest.key, &other.newest.key),
+    /// Inserts the first version of a key.
+    fn insert(&mut self, at: usize, version: KeyValue) {
+        let fits = match self.newest.first() {
+            Some(other) => self.heads.insert(at, version.key(), other.key()),
             None => false,
         };
-        if self.entries.len() >= LEAF_BUILT {
-            // Doubling the capacity just before a split would leave half of it unused.
-            self.entries.reserve_exact(LEAF_MAX + 1 - self.entries.len());
+        insert_tightly(&mut self.newest, at, version);
+        if at < self.older.len() {
+            insert_tightly(&mut self.older, at, None);
         }
-        self.entries.insert(at, entry);
         if !fits {
-            self.heads = Heads::of(self.entries.len(), |at| &self.entries[at].newest.key);
+            self.rebuild_heads();
         }
     }
 
-    fn remove(&mut self, at: usize) -> KeyVersions {
+    /// Makes `version` the newest version of key `at`.
+    fn replace(&mut self, at: usize, version: KeyValue) {
+        let replaced = std::mem::replace(&mut self.newest[at], version);
+        if self.older.len() <= at {
+            self.older.reserve_exact(self.newest.len() - self.older.len());
+            self.older.resize(at + 1, None);
+        }
+        match &mut self.older[at] {
+            Some(older) => Arc::make_mut(older).push(replaced),
+            None => self.older[at] = Some(Arc::new(OlderVersions::of(vec![replaced]))),
+        }
+    }
+
+    /// Removes the oldest version of key `at` and returns its size.
+    fn forget_oldest(&mut self, at: usize) -> u64 {
+        let older = self.older.get_mut(at).and_then(Option::as_mut).expect("the key has a replaced version");
+        let freed = Arc::make_mut(older).pop_oldest();
+        if older.len() == 0 {
+            self.older[at] = None;
+            self.trim_older();
+        }
+        freed
+    }
+
+    /// Removes key `at` and returns its usage.
+    fn remove(&mut self, at: usize) -> KeyUsage {
+        let usage = self.entry(at).usage();
         self.heads.heads.remove(at);
-        self.entries.remove(at)
+        assert!(self.newest.remove(at).is_tombstone(), "a removed key ends with a tombstone");
+        if at < self.older.len() {
+            self.older.remove(at);
+            self.trim_older();
+        }
+        usage
+    }
+
+    /// Moves the keys from `point` on into a new leaf.
+    fn split(&mut self, point: usize) -> Leaf {
+        let upper = Leaf::of(split_tightly(&mut self.newest, point), split_tightly(&mut self.older, point));
+        self.rebuild_heads();
+        self.trim_older();
+        upper
+    }
+
+    fn merge(left: &Leaf, right: &Leaf) -> Leaf {
+        let mut older = left.older.clone();
+        older.resize(left.newest.len(), None);
+        Leaf::of([&left.newest[..], &right.newest[..]].concat(), [&older[..], &right.older[..]].concat())
     }
 }
 
@@ -342,7 +412,8 @@ impl Branch {
 }
 
 impl Lowest {
-    fn of(keys: Vec<Bytes>) -> Lowest {
+    fn of(mut keys: Vec<Bytes>) -> Lowest {
+        keys.shrink_to_fit();
         Lowest { heads: Heads::of(keys.len(), |at| &keys[at]), keys }
     }
 }
@@ -360,7 +431,7 @@ struct Inserted {
 impl TreeNode {
     fn len(&self) -> usize {
         match self {
-            TreeNode::Leaf(leaf) => leaf.entries.len(),
+            TreeNode::Leaf(leaf) => leaf.newest.len(),
             TreeNode::Branch(branch) => branch.children.len(),
         }
     }
@@ -374,7 +445,7 @@ impl TreeNode {
 
     fn usage(&self) -> KeyUsage {
         match self {
-            TreeNode::Leaf(leaf) => leaf.entries.iter().map(KeyVersions::usage).sum(),
+            TreeNode::Leaf(leaf) => leaf.usage_of_first(leaf.newest.len()),
             TreeNode::Branch(branch) => branch.sums.iter().copied().sum(),
         }
     }
@@ -382,9 +453,7 @@ impl TreeNode {
     /// Merges two adjacent nodes.
     fn merge(left: &TreeNode, right: &TreeNode) -> TreeNode {
         match (left, right) {
-            (TreeNode::Leaf(a), TreeNode::Leaf(b)) => {
-                TreeNode::Leaf(Leaf::of([&a.entries[..], &b.entries[..]].concat()))
-            }
+            (TreeNode::Leaf(a), TreeNode::Leaf(b)) => TreeNode::Leaf(Leaf::merge(a, b)),
             (TreeNode::Branch(a), TreeNode::Branch(b)) => {
                 let keys = [&a.lowest.keys[..], &b.lowest.keys[..]].concat();
                 let children = [&a.children[..], &b.children[..]].concat();
@@ -396,21 +465,21 @@ impl TreeNode {
         }
     }
 
-    fn insert(self: &mut Arc<TreeNode>, version: Arc<KeyValue>) -> Inserted {
+    fn insert(self: &mut Arc<TreeNode>, version: KeyValue) -> Inserted {
         match Arc::make_mut(self) {
             TreeNode::Leaf(leaf) => leaf.insert_version(version),
             TreeNode::Branch(branch) => branch.insert_version(version),
         }
     }
 
-    fn remove(self: &mut Arc<TreeNode>, key: &[u8]) -> Option<KeyVersions> {
+    /// Returns the usage of the removed key.
+    fn remove(self: &mut Arc<TreeNode>, key: &[u8]) -> Option<KeyUsage> {
         match Arc::make_mut(self) {
             TreeNode::Leaf(leaf) => leaf.search(key).ok().map(|at| leaf.remove(at)),
             TreeNode::Branch(branch) => {
                 let at = branch.child_of(key);
                 let removed = branch.children[at].remove(key)?;
-                assert!(removed.newest.is_tombstone(), "a removed key ends with a tombstone");
-                branch.sums[at] -= removed.usage();
+                branch.sums[at] -= removed;
                 if branch.children[at].len() == 0 {
                     branch.drop_child(at);
                 } else {
@@ -426,7 +495,7 @@ impl TreeNode {
         match Arc::make_mut(self) {
             TreeNode::Leaf(leaf) => {
                 let at = leaf.search(key).expect("the key has an entry");
-                leaf.entries[at].forget_oldest()
+                leaf.forget_oldest(at)
             }
             TreeNode::Branch(branch) => {
                 let at = branch.child_of(key);
@@ -439,31 +508,30 @@ impl TreeNode {
 }
 
 impl Leaf {
-    fn insert_version(&mut self, version: Arc<KeyValue>) -> Inserted {
-        let at = match self.search(&version.key) {
+    fn insert_version(&mut self, version: KeyValue) -> Inserted {
+        let at = match self.search(version.key()) {
             Ok(at) => {
-                let before = self.entries[at].usage();
-                self.entries[at].push(version);
-                return Inserted { replaced: true, before, after: self.entries[at].usage(), split: None };
+                let before = self.entry(at).usage();
+                self.replace(at, version);
+                return Inserted { replaced: true, before, after: self.entry(at).usage(), split: None };
             }
             Err(at) => at,
         };
         let after = KeyUsage::of_newest(&version);
-        self.insert(at, KeyVersions { newest: version, older: None });
-        let split = (self.entries.len() > LEAF_MAX).then(|| {
-            let upper = self.entries.split_off(split_point(self.entries.len(), at));
-            self.heads = Heads::of(self.entries.len(), |at| &self.entries[at].newest.key);
-            (upper[0].newest.key.clone(), Arc::new(TreeNode::Leaf(Leaf::of(upper))))
+        self.insert(at, version);
+        let split = (self.newest.len() > LEAF_MAX).then(|| {
+            let upper = self.split(split_point(self.newest.len(), at));
+            (upper.newest[0].copy_key(), Arc::new(TreeNode::Leaf(upper)))
         });
         Inserted { replaced: false, before: KeyUsage::default(), after, split }
     }
 }
 
 impl Branch {
-    fn insert_version(&mut self, version: Arc<KeyValue>) -> Inserted {
-        let at = self.child_of(&version.key);
-        if version.key < self.lowest.keys[at] {
-            let lowest = version.key.clone();
+    fn insert_version(&mut self, version: KeyValue) -> Inserted {
+        let at = self.child_of(version.key());
+        if version.key() < &self.lowest.keys[at][..] {
+            let lowest = version.copy_key();
             self.edit_lowest(|keys| keys[at] = lowest);
         }
         let mut inserted = self.children[at].insert(version);
@@ -471,8 +539,8 @@ impl Branch {
         if let Some((lowest, upper)) = inserted.split.take() {
             let moved = upper.usage();
             self.sums[at] -= moved;
-            self.sums.insert(at + 1, moved);
-            self.children.insert(at + 1, upper);
+            insert_tightly(&mut self.sums, at + 1, moved);
+            insert_tightly(&mut self.children, at + 1, upper);
             self.edit_lowest(|keys| keys.insert(at + 1, lowest));
             inserted.split = (self.children.len() > BRANCH_MAX).then(|| self.split(at + 1));
         }
@@ -481,8 +549,8 @@ impl Branch {
 
     fn split(&mut self, grew_at: usize) -> (Bytes, Arc<TreeNode>) {
         let point = split_point(self.children.len(), grew_at);
-        let upper = self.children.split_off(point);
-        let sums = self.sums.split_off(point);
+        let upper = split_tightly(&mut self.children, point);
+        let sums = split_tightly(&mut self.sums, point);
         let mut upper_keys = Vec::new();
         self.edit_lowest(|keys| upper_keys = keys.split_off(point));
         (upper_keys[0].clone(), Arc::new(TreeNode::Branch(Branch::of(upper_keys, upper, sums))))
@@ -498,7 +566,9 @@ fn split_point(len: usize, grew_at: usize) -> usize {
 /// Bulk-loads a tree from entries in key order, from the leaves up, without searches or splits.
 #[derive(Default, Debug)]
 pub(crate) struct Builder {
-    entries: Vec<KeyVersions>,
+    /// The arrays of the unfinished leaf.
+    newest: Vec<KeyValue>,
+    older: Vec<Option<Arc<OlderVersions>>>,
     leaves: TreeLevel,
 }
 
@@ -506,25 +576,30 @@ pub(crate) struct Builder {
 type TreeLevel = Vec<(Bytes, Arc<TreeNode>, KeyUsage)>;
 
 impl Builder {
-    /// Adds an entry. Its key must be above those of all earlier entries.
-    pub fn push(&mut self, entry: KeyVersions) {
-        if self.entries.capacity() == 0 {
-            self.entries.reserve_exact(LEAF_BUILT);
+    /// Adds a key, which must be above all earlier keys. `older` must be in ascending order of revision, and older than `newest`.
+    pub fn push(&mut self, older: Vec<KeyValue>, newest: KeyValue) {
+        if self.newest.capacity() == 0 {
+            self.newest.reserve_exact(LEAF_BUILT);
         }
-        self.entries.push(entry);
-        if self.entries.len() == LEAF_BUILT {
+        if !older.is_empty() {
+            self.older.reserve_exact(LEAF_BUILT - self.older.len());
+            self.older.resize(self.newest.len(), None);
+            self.older.push(Some(Arc::new(OlderVersions::of(older))));
+        }
+        self.newest.push(newest);
+        if self.newest.len() == LEAF_BUILT {
             self.end_leaf();
         }
     }
 
     fn end_leaf(&mut self) {
-        let entries = std::mem::take(&mut self.entries);
-        let (lowest, usage) = (entries[0].newest.key.clone(), entries.iter().map(KeyVersions::usage).sum());
-        self.leaves.push((lowest, Arc::new(TreeNode::Leaf(Leaf::of(entries))), usage));
+        let leaf = Leaf::of(std::mem::take(&mut self.newest), std::mem::take(&mut self.older));
+        let (lowest, usage) = (leaf.newest[0].copy_key(), leaf.usage_of_first(leaf.newest.len()));
+        self.leaves.push((lowest, Arc::new(TreeNode::Leaf(leaf)), usage));
     }
 
     pub fn finish(mut self) -> KeyTree {
-        if !self.entries.is_empty() {
+        if !self.newest.is_empty() {
             self.end_leaf();
         }
         let mut level = self.leaves;
@@ -556,13 +631,13 @@ impl Default for KeyTree {
 }
 
 impl KeyTree {
-    pub fn get(&self, key: &[u8]) -> Option<&KeyVersions> {
+    pub fn get(&self, key: &[u8]) -> Option<KeyVersions<'_>> {
         let mut node = &self.root;
         loop {
             match &**node {
                 TreeNode::Leaf(leaf) => {
-                    let found = leaf.heads.find(key, |at| &leaf.entries[at].newest.key);
-                    return found.map(|at| &leaf.entries[at]);
+                    let found = leaf.heads.find(key, |at| leaf.newest[at].key());
+                    return found.map(|at| leaf.entry(at));
                 }
                 TreeNode::Branch(branch) => node = &branch.children[branch.child_of(key)],
             }
@@ -570,7 +645,7 @@ impl KeyTree {
     }
 
     /// Adds `version` as the newest version of its key. Returns whether the key already had a version.
-    pub fn insert(&mut self, version: Arc<KeyValue>) -> bool {
+    pub fn insert(&mut self, version: KeyValue) -> bool {
         let inserted = self.root.insert(version);
         if let Some((lowest, upper)) = inserted.split {
             let keys = vec![Bytes::new(), lowest];
@@ -582,7 +657,7 @@ impl KeyTree {
 
     /// Removes a key whose newest version is a tombstone.
     pub fn remove(&mut self, key: &[u8]) {
-        drop(self.root.remove(key));
+        self.root.remove(key);
         while let TreeNode::Branch(branch) = &*self.root {
             match &branch.children[..] {
                 [] => self.root = Arc::new(TreeNode::Leaf(Leaf::default())),
@@ -611,8 +686,8 @@ impl KeyTree {
 
     /// Unlike [`KeyTree::usage_before`], does not load the history of the keys in the leaf.
     fn living_below(&self, key: &[u8]) -> u64 {
-        let (leaves, entries) = self.split_before(key);
-        leaves.keys + entries.iter().filter(|entry| !entry.newest.is_tombstone()).count() as u64
+        let (leaves, leaf, at) = self.split_before(key);
+        leaves.keys + leaf.newest[..at].iter().filter(|newest| !newest.is_tombstone()).count() as u64
     }
 
     /// The usage of all keys up to `end`.
@@ -620,8 +695,8 @@ impl KeyTree {
         match end {
             Bound::Unbounded => self.root.usage(),
             Bound::Excluded(key) => {
-                let (leaves, entries) = self.split_before(key);
-                leaves + entries.iter().map(KeyVersions::usage).sum::<KeyUsage>()
+                let (leaves, leaf, at) = self.split_before(key);
+                leaves + leaf.usage_of_first(at)
             }
             Bound::Included(key) => self.usage_before(Bound::Excluded(key)) + self.usage_of(key),
         }
@@ -632,7 +707,7 @@ impl KeyTree {
     }
 
     /// The first key at which the running sum of `measure` exceeds `offset`. `measure` must be additive.
-    pub fn key_at_offset(&self, measure: fn(KeyUsage) -> u64, mut offset: u64) -> Option<&Bytes> {
+    pub fn key_at_offset(&self, measure: fn(KeyUsage) -> u64, mut offset: u64) -> Option<&[u8]> {
         let mut contains_offset = |usage: KeyUsage| match offset.checked_sub(measure(usage)) {
             Some(rest) => {
                 offset = rest;
@@ -644,8 +719,8 @@ impl KeyTree {
         loop {
             match &**node {
                 TreeNode::Leaf(leaf) => {
-                    let found = leaf.entries.iter().find(|entry| contains_offset(entry.usage()));
-                    return found.map(|entry| &entry.newest.key);
+                    let found = (0..leaf.newest.len()).find(|at| contains_offset(leaf.entry(*at).usage()));
+                    return found.map(|at| leaf.newest[at].key());
                 }
                 TreeNode::Branch(branch) => {
                     node = &branch.children[branch.sums.iter().position(|sum| contains_offset(*sum))?];
@@ -654,14 +729,14 @@ impl KeyTree {
         }
     }
 
-    /// The usage of the leaves before the leaf of `key`, and the entries below `key` in that leaf.
-    fn split_before(&self, key: &[u8]) -> (KeyUsage, &[KeyVersions]) {
+    /// The usage of the leaves before the leaf of `key`, that leaf, and the number of its keys below `key`.
+    fn split_before(&self, key: &[u8]) -> (KeyUsage, &Leaf, usize) {
         let (mut node, mut below) = (&self.root, KeyUsage::default());
         loop {
             match &**node {
                 TreeNode::Leaf(leaf) => {
                     let at = leaf.search(key).unwrap_or_else(|at| at);
-                    return (below, &leaf.entries[..at]);
+                    return (below, leaf, at);
                 }
                 TreeNode::Branch(branch) => {
                     let at = branch.child_of(key);
@@ -674,7 +749,7 @@ impl KeyTree {
 
     /// The entries between two bounds, ascending.
     pub fn range<'a>(&'a self, from: Bound<&[u8]>, end: Bound<&[u8]>) -> Entries<'a> {
-        let mut entries = Entries { branches: Vec::new(), leaf: [].iter(), end: end.map(Bytes::copy_from_slice) };
+        let mut branches = Vec::new();
         let mut node = &self.root;
         loop {
             match &**node {
@@ -684,7 +759,8 @@ impl KeyTree {
                         Bound::Included(key) => leaf.search(key).unwrap_or_else(|at| at),
                         Bound::Excluded(key) => leaf.search(key).map_or_else(|at| at, |at| at + 1),
                     };
-                    entries.enter(&leaf.entries[start..]);
+                    let mut entries = Entries { branches, leaf, positions: 0..0, end: end.map(Bytes::copy_from_slice) };
+                    entries.enter(leaf, start);
                     return entries;
                 }
                 TreeNode::Branch(branch) => {
@@ -692,7 +768,7 @@ impl KeyTree {
                         Bound::Unbounded => 0,
                         Bound::Included(key) | Bound::Excluded(key) => branch.child_of(key),
                     };
-                    entries.branches.push(branch.children[at + 1..].iter());
+                    branches.push(branch.children[at + 1..].iter());
                     node = &branch.children[at];
                 }
             }
@@ -704,33 +780,35 @@ impl KeyTree {
 #[derive(Debug)]
 pub(crate) struct Entries<'a> {
     branches: Vec<std::slice::Iter<'a, Arc<TreeNode>>>,
-    leaf: std::slice::Iter<'a, KeyVersions>,
+    leaf: &'a Leaf,
+    positions: std::ops::Range<usize>,
     end: Bound<Bytes>,
 }
 
 impl<'a> Entries<'a> {
     /// Checks the upper bound once per leaf, because each key comparison is a cache miss.
-    fn enter(&mut self, mut entries: &'a [KeyVersions]) {
-        let is_inside = |entry: &KeyVersions| match &self.end {
+    fn enter(&mut self, leaf: &'a Leaf, start: usize) {
+        let is_inside = |newest: &KeyValue| match &self.end {
             Bound::Unbounded => true,
-            Bound::Included(end) => entry.newest.key <= *end,
-            Bound::Excluded(end) => entry.newest.key < *end,
+            Bound::Included(end) => newest.key() <= &end[..],
+            Bound::Excluded(end) => newest.key() < &end[..],
         };
-        if !entries.last().is_none_or(is_inside) {
-            entries = &entries[..entries.partition_point(is_inside)];
+        let (rest, mut end) = (&leaf.newest[start..], leaf.newest.len());
+        if !rest.last().is_none_or(is_inside) {
+            end = start + rest.partition_point(is_inside);
             self.branches.clear();
         }
-        self.leaf = entries.iter();
+        (self.leaf, self.positions) = (leaf, start..end);
     }
 }
 
 impl<'a> Iterator for Entries<'a> {
-    type Item = &'a KeyVersions;
+    type Item = KeyVersions<'a>;
 
-    fn next(&mut self) -> Option<&'a KeyVersions> {
+    fn next(&mut self) -> Option<KeyVersions<'a>> {
         loop {
-            if let Some(entry) = self.leaf.next() {
-                return Some(entry);
+            if let Some(at) = self.positions.next() {
+                return Some(self.leaf.entry(at));
             }
             let mut node = loop {
                 match self.branches.last_mut()?.next() {
@@ -744,7 +822,7 @@ impl<'a> Iterator for Entries<'a> {
                 self.branches.push(children);
             }
             if let TreeNode::Leaf(leaf) = &**node {
-                self.enter(&leaf.entries);
+                self.enter(leaf, 0);
             }
         }
     }
@@ -753,12 +831,17 @@ impl<'a> Iterator for Entries<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::version::KeyValueFields;
 
     /// Checks the invariants of a subtree and returns its usage.
     fn check(node: &TreeNode, from: &[u8], end: Option<&[u8]>) -> KeyUsage {
         match node {
             TreeNode::Leaf(leaf) => {
-                let keys: Vec<&[u8]> = leaf.entries.iter().map(|entry| &entry.newest.key[..]).collect();
+                let keys: Vec<&[u8]> = leaf.newest.iter().map(KeyValue::key).collect();
+                assert!(leaf.older.len() <= keys.len() && leaf.older.last().is_none_or(Option::is_some));
+                for (older, key) in leaf.older.iter().zip(&keys) {
+                    assert!(older.iter().flat_map(|older| older.iter()).all(|version| version.key() == *key));
+                }
                 assert!(keys.is_sorted() && keys.iter().all(|k| *k >= from && end.is_none_or(|end| *k < end)));
                 assert!(keys.iter().zip(&leaf.heads.heads).all(|(k, h)| head(&k[leaf.heads.shared..]) == *h));
             }
@@ -776,9 +859,61 @@ mod tests {
         node.usage()
     }
 
-    fn version(n: u64, main: i64, version: i64) -> Arc<KeyValue> {
-        let key = Bytes::from(format!("{n:08}"));
-        Arc::new(KeyValue { key, mod_revision: main, version, ..KeyValue::default() })
+    fn version(n: u64, main: i64, version: i64) -> KeyValue {
+        let key = format!("{n:08}");
+        KeyValue::new(KeyValueFields { key: key.as_bytes(), mod_revision: main, version, ..KeyValueFields::default() })
+    }
+
+    /// The bytes that the nodes of a subtree allocate, without the versions.
+    fn node_bytes(node: &TreeNode) -> usize {
+        let own = 2 * size_of::<usize>() + size_of::<TreeNode>();
+        match node {
+            TreeNode::Leaf(leaf) => {
+                own + 8 * (leaf.heads.heads.capacity() + leaf.older.capacity())
+                    + size_of::<KeyValue>() * leaf.newest.capacity()
+            }
+            TreeNode::Branch(branch) => {
+                let Lowest { heads, keys } = &*branch.lowest;
+                let arrays = 8 * (heads.heads.capacity() + branch.children.capacity())
+                    + size_of::<Bytes>() * keys.capacity()
+                    + size_of::<KeyUsage>() * branch.sums.capacity();
+                own + arrays + branch.children.iter().map(|child| node_bytes(child)).sum::<usize>()
+            }
+        }
+    }
+
+    #[test]
+    fn the_tree_takes_at_most_40_bytes_per_key_in_any_insertion_order() {
+        const KEYS: u64 = 10_007;
+        for step in [1, KEYS - 1, 6_180] {
+            let mut tree = KeyTree::default();
+            for n in 0..KEYS {
+                tree.insert(version(n * step % KEYS, 1, 1));
+            }
+            let per_key = node_bytes(&tree.root) as u64 / KEYS;
+            assert!(per_key <= 40, "{per_key} bytes per key when consecutive keys are {step} apart");
+        }
+    }
+
+    #[test]
+    fn replaced_versions_stay_with_their_keys_through_splits_and_merges() {
+        let mut tree = KeyTree::default();
+        let numbers = || (0..2_003_u64).map(|n| n * 1_237 % 2_003);
+        for n in numbers() {
+            tree.insert(version(n, 1, 1));
+            if n.is_multiple_of(35) {
+                tree.insert(version(n, 2, 2));
+            }
+        }
+        check(&tree.root, b"", None);
+        for tombstone in numbers().filter(|n| !n.is_multiple_of(7)).map(|n| version(n, 3, 0)) {
+            tree.insert(tombstone.clone());
+            tree.forget_oldest(tombstone.key());
+            tree.remove(tombstone.key());
+        }
+        check(&tree.root, b"", None);
+        let counts = tree.range(Bound::Unbounded, Bound::Unbounded).map(|entry| entry.versions().count());
+        assert!(counts.eq((0..2_003_u64).step_by(7).map(|n| 1 + usize::from(n.is_multiple_of(35)))));
     }
 
     #[test]
@@ -792,7 +927,7 @@ mod tests {
             let stretch: Vec<u64> = (start..start + len).collect();
             for n in &stretch {
                 for old in std::iter::once(0).chain(1..round) {
-                    let key = version(n * 1_000 + old, 0, 0).key.clone();
+                    let key = version(n * 1_000 + old, 0, 0).copy_key();
                     if tree.get(&key).is_some() {
                         tree.insert(version(n * 1_000 + old, 2, 0));
                         tree.remove(&key);

@@ -1,7 +1,5 @@
 //! Estimates the cost of a read before it runs, so that the caller can choose a thread and reserve memory.
 
-use std::sync::Arc;
-
 use super::View;
 use crate::model::kv::{KeyRange, Range, Txn, TxnOp};
 use crate::model::version::KeyValue;
@@ -11,9 +9,9 @@ use crate::storage::store::Store;
 /// A scan of this many keys takes less time than a switch to another thread.
 const BRIEF_KEYS: usize = 256;
 /// A result shares its versions with the store. The factor covers the spare capacity of the vector.
-const REFERENCE_BYTES: usize = 2 * size_of::<Arc<KeyValue>>();
-/// `keys_only` allocates a version without its value, including reference counts.
-const PROJECTION_BYTES: usize = size_of::<KeyValue>() + 24;
+const REFERENCE_BYTES: usize = 2 * size_of::<KeyValue>();
+/// `keys_only` copies a small version without its value. The estimate covers a key of about 100 bytes.
+const PROJECTION_BYTES: usize = 128;
 
 /// Upper bounds on the resources that evaluating a request uses.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -82,7 +80,7 @@ impl View {
                 let kvs =
                     self.state().store.scan(&range.range, revision).filter(|kv| crate::rules::read::passes(range, kv));
                 kvs.take(limit_of(range))
-                    .map(|kv| kv.key.len() + if range.keys_only { 0 } else { kv.value.len() })
+                    .map(|kv| kv.key().len() + if range.keys_only { 0 } else { kv.value().len() })
                     .sum()
             }
             TxnOp::Txn(nested) => self.txn_range_bytes(nested),

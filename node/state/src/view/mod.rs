@@ -4,8 +4,6 @@ pub(crate) mod cost;
 mod image;
 pub mod usage;
 
-use std::sync::Arc;
-
 use quorate_patterns::coordinator::fate_of;
 use quorate_patterns::{ClusterHistory, Fate, TransactionId};
 
@@ -132,9 +130,9 @@ impl<S: Store> View<S> {
     }
 
     /// Every retained version, including tombstones, in the order in which they were written.
-    pub fn versions(&self) -> Vec<Arc<KeyValue>> {
+    pub fn versions(&self) -> Vec<KeyValue> {
         let mut versions: Vec<_> = self.state.store.versions(None).cloned().collect();
-        versions.sort_unstable_by_key(|version| version.at());
+        versions.sort_by_cached_key(KeyValue::at);
         versions
     }
 
@@ -161,7 +159,7 @@ impl<S: Store> View<S> {
     }
 
     /// The current version of a key, or `None` if the key does not exist.
-    pub fn get(&self, key: &[u8]) -> Option<Arc<KeyValue>> {
+    pub fn get(&self, key: &[u8]) -> Option<KeyValue> {
         self.state.store.latest(key).filter(|version| !version.is_tombstone()).cloned()
     }
 
@@ -169,18 +167,18 @@ impl<S: Store> View<S> {
     ///
     /// # Errors
     /// [`StateError::Compacted`], [`StateError::FutureRevision`].
-    pub fn get_at(&self, key: &[u8], revision: i64) -> Result<Option<Arc<KeyValue>>, StateError> {
+    pub fn get_at(&self, key: &[u8], revision: i64) -> Result<Option<KeyValue>, StateError> {
         self.state.check_revision(revision)?;
         let revision = if revision > 0 { revision } else { self.state.revision };
         Ok(self.state.store.at(key, revision).filter(|version| !version.is_tombstone()).cloned())
     }
 
     /// The version that the event replaced or deleted. `None` if the event created the key, or if that version has been compacted.
-    pub fn prev_kv(&self, event: &Event) -> Option<Arc<KeyValue>> {
-        if event.is_create() || event.kv.mod_revision <= 1 {
+    pub fn prev_kv(&self, event: &Event) -> Option<KeyValue> {
+        if event.is_create() || event.kv.mod_revision() <= 1 {
             return None;
         }
-        self.get_at(&event.kv.key, event.kv.mod_revision - 1).ok().flatten()
+        self.get_at(event.kv.key(), event.kv.mod_revision() - 1).ok().flatten()
     }
 
     /// Evaluates a transaction of ranges only (see [`Txn::is_read_only`]). The caller has validated it.
@@ -207,8 +205,8 @@ impl<S: Store> View<S> {
         let mut previous = from_revision;
         for (examined, change) in self.state.store.changes(from_revision).enumerate() {
             let full = (limit > 0 && events.len() >= limit) || examined >= EVENTS_EXAMINED_MAX;
-            if full && change.mod_revision != previous {
-                return Ok(Events { events, next_revision: change.mod_revision });
+            if full && change.mod_revision() != previous {
+                return Ok(Events { events, next_revision: change.mod_revision() });
             }
             if examined == EVENTS_SAMPLED
                 && events.len() < EVENTS_SAMPLED / 8
@@ -216,8 +214,8 @@ impl<S: Store> View<S> {
             {
                 return Ok(events);
             }
-            previous = change.mod_revision;
-            if range.contains(&change.key) {
+            previous = change.mod_revision();
+            if range.contains(change.key()) {
                 events.push(Event::of(change));
             }
         }
@@ -229,7 +227,7 @@ impl<S: Store> View<S> {
         let revisions = usize::try_from(self.state.revision.saturating_sub(from_revision)).ok()?;
         let first = self.state.store.first_change()?.max((from_revision, 0));
         let versions = self.state.store.versions(Some((&range.key, i64::MIN)));
-        let mut versions = versions.take_while(|version| range.contains(&version.key));
+        let mut versions = versions.take_while(|version| range.contains(version.key()));
         let examined = versions.by_ref().take(revisions.clamp(EVENTS_SAMPLED, EVENTS_EXAMINED_MAX / 4));
         let mut changes: Vec<_> = examined.collect();
         if versions.next().is_some() {
@@ -238,8 +236,8 @@ impl<S: Store> View<S> {
         changes.retain(|change| change.at() >= first);
         changes.sort_unstable_by_key(|change| change.at());
         let last =
-            limit.checked_sub(1).and_then(|at| changes.get(at)).map_or(self.state.revision, |kv| kv.mod_revision);
-        let events = changes.into_iter().take_while(|change| change.mod_revision <= last).map(Event::of).collect();
+            limit.checked_sub(1).and_then(|at| changes.get(at)).map_or(self.state.revision, |kv| kv.mod_revision());
+        let events = changes.into_iter().take_while(|change| change.mod_revision() <= last).map(Event::of).collect();
         Some(Events { events, next_revision: last + 1 })
     }
 
@@ -252,11 +250,12 @@ impl<S: Store> View<S> {
         let hash_revision = if revision > 0 { revision } else { self.state.revision };
         let compact_revision = self.state.compact_revision;
         let mut hash = 0;
-        let mut versions = self.state.store.versions(None).filter(|v| v.mod_revision <= hash_revision).peekable();
+        let mut versions = self.state.store.versions(None).filter(|v| v.mod_revision() <= hash_revision).peekable();
         while let Some(version) = versions.next() {
-            let replaced_early =
-                versions.peek().is_some_and(|next| next.key == version.key && next.mod_revision <= compact_revision);
-            let buried = version.is_tombstone() && version.mod_revision < compact_revision;
+            let replaced_early = versions
+                .peek()
+                .is_some_and(|next| next.key() == version.key() && next.mod_revision() <= compact_revision);
+            let buried = version.is_tombstone() && version.mod_revision() < compact_revision;
             if !replaced_early && !buried {
                 hash = hash::crc_of_version(hash, version);
             }

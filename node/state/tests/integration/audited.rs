@@ -2,7 +2,6 @@
 //! events must satisfy the watch guarantees. This rules out the state machine as the cause of a violation in a system test.
 
 use crate::common::rng::Rng;
-use bytes::Bytes;
 use quorate_audit::history::{self, Batch, Call, KeyChange, Kv, Line, Target, WatchLog};
 use quorate_audit::{Answer, History, search, strict, watch_rules};
 use quorate_state::{
@@ -10,23 +9,23 @@ use quorate_state::{
     Range, Response, Txn, TxnOp,
 };
 
-fn text(bytes: &Bytes) -> String {
+fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
 fn kv(kv: &KeyValue) -> Kv {
     Kv {
-        key: text(&kv.key),
-        value: text(&kv.value),
-        create_revision: kv.create_revision,
-        mod_revision: kv.mod_revision,
-        version: kv.version,
+        key: text(kv.key()),
+        value: text(kv.value()),
+        create_revision: kv.create_revision(),
+        mod_revision: kv.mod_revision(),
+        version: kv.version(),
     }
 }
 
 fn change(event: &Event) -> KeyChange {
     let made = (!event.kv.is_tombstone()).then(|| kv(&event.kv));
-    KeyChange { revision: event.revision(), key: text(&event.kv.key), kv: made }
+    KeyChange { revision: event.revision(), key: text(event.kv.key()), kv: made }
 }
 
 fn answer(response: &Response) -> Answer {
@@ -35,7 +34,7 @@ fn answer(response: &Response) -> Answer {
         Response::Put(_) => Answer::Put { revision },
         Response::DeleteRange(delete) => Answer::DeleteRange { revision, deleted: delete.deleted },
         Response::Range(range) => {
-            Answer::Range { revision, kvs: range.kvs.iter().map(|v| kv(v)).collect(), count: range.count }
+            Answer::Range { revision, kvs: range.kvs.iter().map(kv).collect(), count: range.count }
         }
         Response::Txn(txn) => {
             Answer::Txn { revision, succeeded: txn.succeeded, responses: txn.responses.iter().map(answer).collect() }

@@ -53,7 +53,7 @@ fn assert_same_history(rng: &mut Rng, view: &View, model: &Model) {
         return;
     }
     let wanted: Vec<_> =
-        model.versions.iter().filter(|v| v.mod_revision >= from && range.contains(&v.key)).cloned().collect();
+        model.versions.iter().filter(|v| v.mod_revision() >= from && range.contains(v.key())).cloned().collect();
     let limit = usize::try_from(rng.below(4)).unwrap();
     let mut got = Vec::new();
     while from <= view.revision() {
@@ -65,9 +65,9 @@ fn assert_same_history(rng: &mut Rng, view: &View, model: &Model) {
     }
     for event in &got {
         let before = event.revision() - 1;
-        let prev = if before < model.compact_revision { None } else { model.get_at(&event.kv.key, before) };
+        let prev = if before < model.compact_revision { None } else { model.get_at(event.kv.key(), before) };
         assert_eq!(view.prev_kv(event), prev);
-        assert_eq!(event.kind == EventKind::Delete, event.kv.version == 0);
+        assert_eq!(event.kind == EventKind::Delete, event.kv.version() == 0);
     }
     assert_eq!(got.into_iter().map(|e| e.kv).collect::<Vec<_>>(), wanted);
 }
@@ -122,7 +122,7 @@ fn decision(rng: &mut Rng, machine: &Machine) -> Command {
 fn pending_growth(command: &Command, view: &View) -> u64 {
     let Command::DecideWrite(decision) = command else { return 0 };
     let pending = view.catalog().pending_writes(decision.index).next().filter(|(index, _)| *index == decision.index);
-    pending.map_or(0, |(_, pending)| pending.write.growth(&|key| view.get(key).map_or(0, |kv| kv.value.len() as u64)))
+    pending.map_or(0, |(_, pending)| pending.write.growth(&|key| view.get(key).map_or(0, |kv| kv.value().len() as u64)))
 }
 
 #[allow(clippy::too_many_lines, reason = "one run from its start to its end")]
@@ -147,7 +147,7 @@ fn run(seed: u64) {
                 && let Some(kv) = machine.view().get(&fence.lock_key)
                 && !rng.one_in(4)
             {
-                fence.token = kv.create_revision;
+                fence.token = kv.create_revision();
             }
             sent.push(command.clone());
         } else if rng.one_in(12) {
@@ -156,7 +156,7 @@ fn run(seed: u64) {
         let hash = machine.state_hash();
         let settled = !machine.view().compaction_pending();
         let before = machine.view();
-        let growth = command.growth(&|key| before.get(key).map_or(0, |kv| kv.value.len() as u64));
+        let growth = command.growth(&|key| before.get(key).map_or(0, |kv| kv.value().len() as u64));
         let applied = machine.apply(index, 1, Some(&command));
         let twin_applied = twin.apply(index, 1, Some(&recode(&command)));
         assert_eq!(applied, twin_applied, "a restored twin answers the same");
@@ -171,10 +171,11 @@ fn run(seed: u64) {
         assert_eq!(applied.events.iter().map(|e| e.kv.clone()).collect::<Vec<_>>(), made);
         assert_eq!(applied.revision, model.revision);
         let mut touched = std::collections::BTreeSet::new();
-        for event in applied.events.iter().filter(|event| touched.insert(event.kv.key.clone())) {
-            assert_eq!(event.replaced, before.get(&event.kv.key), "an event carries the key's previous version");
+        for event in applied.events.iter().filter(|event| touched.insert(event.kv.copy_key())) {
+            assert_eq!(event.replaced, before.get(event.kv.key()), "an event carries the key's previous version");
         }
-        let tombstones = made.iter().filter(|v| v.is_tombstone()).map(|v| v.key.len() as u64 + VERSION_OVERHEAD_BYTES);
+        let tombstones =
+            made.iter().filter(|v| v.is_tombstone()).map(|v| v.key().len() as u64 + VERSION_OVERHEAD_BYTES);
         let growth = growth + pending_growth(&command, &before);
         let bound = before.size_bytes() + growth + tombstones.sum::<u64>();
         // These commands report no growth, so that they remain possible in a full store.

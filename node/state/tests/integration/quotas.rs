@@ -306,7 +306,7 @@ fn deleting_a_user_keeps_its_leased_keys_and_never_repeats_its_requests() {
     }
     let revision = machine.revision();
     manage(&mut machine, AuthCommand::DeleteUser { user: "a".into() });
-    assert_eq!((machine.revision(), machine.view().get(b"a/lock").unwrap().lease), (revision, 1));
+    assert_eq!((machine.revision(), machine.view().get(b"a/lock").unwrap().lease()), (revision, 1));
     assert_eq!(machine.view().leases_of(b"").collect::<Vec<_>>(), [1]);
     add_user(&mut machine, "a", "a");
     assert_eq!(apply(&mut machine, write.clone()), Err(StateError::SessionNotFound));

@@ -95,7 +95,7 @@ impl Participant {
         match read.validation.poll(read.query, &Caller::Anonymous, &state, self.now_ms, &mut read.effects) {
             ReadProgress::Answer(view) => {
                 let kvs = view.range(&a_to_c()).unwrap().kvs;
-                Some(Ok(kvs.iter().map(|kv| String::from_utf8_lossy(&kv.value)).collect::<Vec<_>>().join(" ")))
+                Some(Ok(kvs.iter().map(|kv| String::from_utf8_lossy(kv.value())).collect::<Vec<_>>().join(" ")))
             }
             ReadProgress::Deny(denied) => Some(Err(denied)),
             ReadProgress::Wait { .. } => None,

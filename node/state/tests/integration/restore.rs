@@ -1,11 +1,9 @@
 //! Installing a backup through the log.
 
-use std::sync::Arc;
-
 use quorate_state::restore::{LastRestore, SourceLabel};
 use quorate_state::{
-    AlarmOrigin, ClusterVersion, Command, CorruptAlarm, Fence, Guard, KeyValue, Machine, Put, RequestId,
-    RestoreCommand, RestoreImage, RestorePlan, RestoreRefusal, RestoreStamp, SettingChange, StateError,
+    AlarmOrigin, ClusterVersion, Command, CorruptAlarm, Fence, Guard, KeyValue, KeyValueFields, Machine, Put,
+    RequestId, RestoreCommand, RestoreImage, RestorePlan, RestoreRefusal, RestoreStamp, SettingChange, StateError,
 };
 
 const UPLOAD: i64 = 1_000;
@@ -56,7 +54,7 @@ fn an_install_keeps_revisions_survives_a_checkpoint_and_happens_once() {
     assert_eq!((target.view().get(b"b"), target.revision()), (None, 1));
     apply(&mut target, install.clone()).unwrap();
     let restored = target.view().get(b"b").unwrap();
-    assert_eq!((restored.create_revision, restored.mod_revision, restored.version), (2, 4, 2));
+    assert_eq!((restored.create_revision(), restored.mod_revision(), restored.version()), (2, 4, 2));
     assert_eq!(target.view().catalog().settings("").collect::<Vec<_>>(), [("synchronous", "ALL")]);
 
     let guard = Guard { fence: None, request: Some(RequestId { session: 7, number: 1 }) };
@@ -68,7 +66,7 @@ fn an_install_keeps_revisions_survives_a_checkpoint_and_happens_once() {
         let reloaded = Machine::restore(target.view().snapshot_chunks(b"")).unwrap().machine;
         assert_eq!(reloaded.state_hash(), target.state_hash());
     }
-    assert_eq!((target.view().get(b"a"), target.view().get(b"b").unwrap().version), (None, 3));
+    assert_eq!((target.view().get(b"a"), target.view().get(b"b").unwrap().version()), (None, 3));
 }
 
 #[test]
@@ -96,30 +94,27 @@ fn no_old_fence_passes_after_an_overwrite() {
     let plan = RestorePlan { overwrite: true, ..plan(&source, NOW_US, 0) };
     let install = stage(&mut target, &source.view().image(1), plan);
     apply(&mut target, install).unwrap();
-    assert_eq!(target.view().get(b"own").unwrap().mod_revision, 3);
+    assert_eq!(target.view().get(b"own").unwrap().mod_revision(), 3);
     let outcomes = ["l/9", "l/5"].map(|key| {
-        let fence = Fence { lock_key: key.into(), token: target.view().get(key.as_bytes()).unwrap().create_revision };
+        let fence = Fence { lock_key: key.into(), token: target.view().get(key.as_bytes()).unwrap().create_revision() };
         let guard = Guard { fence: Some(fence), request: None };
         apply(&mut target, Command::Guarded { guard, write: Box::new(put("k", 0)) })
     });
     assert_eq!(outcomes, [Err(StateError::LockLost); 2]);
-    let [saved, own] = [b"l/9", b"l/5"].map(|key| target.view().get(key).unwrap().create_revision);
+    let [saved, own] = [b"l/9", b"l/5"].map(|key| target.view().get(key).unwrap().create_revision());
     assert!(saved < own, "contenders never tie");
 }
 
 #[test]
 fn a_refused_or_abandoned_restore_changes_nothing() {
     let source = cluster(&[("a", 0), ("b", 0)]);
-    let damages: [fn(&mut KeyValue); 5] = [
-        |kv| kv.key = "b".into(),
-        |kv| kv.lease = 3,
-        |kv| kv.mod_revision = 99,
-        |kv| kv.version = 0,
-        |kv| kv.key.clear(),
-    ];
+    let damages: [fn(&mut KeyValueFields<'_>); 5] =
+        [|kv| kv.key = b"b", |kv| kv.lease = 3, |kv| kv.mod_revision = 99, |kv| kv.version = 0, |kv| kv.key = b""];
     let invalid = damages.map(|damage| {
         let mut image = source.view().image(1);
-        damage(Arc::make_mut(&mut image.keys[0]));
+        let mut fields = image.keys[0].fields();
+        damage(&mut fields);
+        image.keys[0] = KeyValue::new(fields);
         (cluster(&[]), image, RestoreRefusal::Invalid)
     });
     let occupied = (cluster(&[("own", 0)]), source.view().image(1), RestoreRefusal::NotEmpty);

@@ -131,7 +131,7 @@ fn step(machine: &mut Machine, lines: &[&str]) -> String {
                     for event in &events.events {
                         let kind = if event.kind == EventKind::Put { "put" } else { "delete" };
                         let prev = view.prev_kv(event).map_or(String::new(), |kv| format!(" was {}", show(&kv)));
-                        writeln!(out, "{kind} {}.{}{prev}", show(&event.kv), event.kv.sub_revision).unwrap();
+                        writeln!(out, "{kind} {}.{}{prev}", show(&event.kv), event.kv.sub_revision()).unwrap();
                     }
                     out + &format!("next {}", events.next_revision)
                 }
@@ -171,11 +171,18 @@ fn a_nested_transaction_shares_its_parents_operation_limit() {
 // ---- output ----
 
 fn show(kv: &KeyValue) -> String {
-    let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     if kv.is_tombstone() {
-        return format!("{} @{}", text(&kv.key), kv.mod_revision);
+        return format!("{} @{}", text(kv.key()), kv.mod_revision());
     }
-    format!("{}={} @{} create {} v{}", text(&kv.key), text(&kv.value), kv.mod_revision, kv.create_revision, kv.version)
+    format!(
+        "{}={} @{} create {} v{}",
+        text(kv.key()),
+        text(kv.value()),
+        kv.mod_revision(),
+        kv.create_revision(),
+        kv.version()
+    )
 }
 
 fn show_range(result: &RangeResult) -> String {
@@ -221,7 +228,7 @@ fn show_answer(answer: &TransactionAnswer) -> String {
         TransactionAnswer::Stepped(state) => state.map_or("no record", |state| state.name()).to_owned(),
         TransactionAnswer::Voted(Err(why)) => format!("no: {why}"),
         TransactionAnswer::Voted(Ok(read)) => {
-            let read: Vec<String> = read.iter().map(|kv| show(kv)).collect();
+            let read: Vec<String> = read.iter().map(show).collect();
             format!("yes [{}]", read.join(", "))
         }
         TransactionAnswer::Ended(Ok(revision)) => format!("done at {revision},"),

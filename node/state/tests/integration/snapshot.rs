@@ -1,7 +1,5 @@
 //! Intact snapshots restore the state exactly, and damaged snapshots are rejected.
 
-use std::sync::Arc;
-
 use crate::common::commands;
 use crate::common::rng::Rng;
 use bytes::Bytes;
@@ -58,7 +56,7 @@ fn a_large_state_round_trips_in_chunks_of_about_a_mebibyte() {
     let restored = Machine::restore(chunks).unwrap().machine;
     assert_eq!(restored.state_hash(), machine.state_hash());
     assert_eq!(restored.view().hash_kv(0), machine.view().hash_kv(0));
-    assert_eq!(restored.view().get(b"huge").unwrap().value.len(), 3 << 20);
+    assert_eq!(restored.view().get(b"huge").unwrap().value().len(), 3 << 20);
     assert_eq!(restored.view().applied_term(), 2);
     assert_eq!(restored.view().get_at(b"big/011", 60).unwrap(), machine.view().get_at(b"big/011", 60).unwrap());
 }
@@ -166,7 +164,7 @@ impl Chain {
         run
     }
 
-    fn extend(&mut self, machine: &Machine, changes: Vec<Arc<KeyValue>>) {
+    fn extend(&mut self, machine: &Machine, changes: Vec<KeyValue>) {
         let chunks = machine.view().change_chunks(changes, self.end, b"changes").of_bytes(200);
         let run = self.run(machine, chunks);
         self.changes.push(run);

@@ -1,12 +1,11 @@
 //! Tests the [`Store`] contract on each implementation and on a simple reference store.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_state::command::KeyRange;
 use quorate_state::store::{ChangePosition, RemovedVersions, Store, TreeStore};
-use quorate_state::version::KeyValue;
+use quorate_state::version::{KeyValue, KeyValueFields};
 use quorate_state::{
     ClusterVersion, Command, DeleteRange, Event, Machine, Put, Range, Response, SortOrder, SortTarget, StateError, Txn,
     TxnOp,
@@ -17,62 +16,62 @@ use crate::common::rng::Rng;
 /// A reference store that keeps every version in a list, in order of creation.
 #[derive(Clone, Default)]
 struct ListStore {
-    versions: Vec<Arc<KeyValue>>,
+    versions: Vec<KeyValue>,
     forgotten_before: usize,
     pruned: usize,
     gone: Vec<bool>,
 }
 
 impl ListStore {
-    fn kept(&self) -> impl Iterator<Item = &Arc<KeyValue>> {
+    fn kept(&self) -> impl Iterator<Item = &KeyValue> {
         self.versions.iter().zip(&self.gone).filter(|(_, gone)| !**gone).map(|(version, _)| version)
     }
 
-    fn strip(&mut self, at: usize) -> Option<Arc<KeyValue>> {
-        let key = &self.versions[at].key;
-        let before = (0..at).rev().find(|i| self.versions[*i].key == key && !self.gone[*i])?;
+    fn strip(&mut self, at: usize) -> Option<KeyValue> {
+        let key = self.versions[at].key();
+        let before = (0..at).rev().find(|i| self.versions[*i].key() == key && !self.gone[*i])?;
         self.gone[before] = true;
         Some(self.versions[before].clone())
     }
 }
 
 impl Store for ListStore {
-    fn latest(&self, key: &[u8]) -> Option<&Arc<KeyValue>> {
+    fn latest(&self, key: &[u8]) -> Option<&KeyValue> {
         self.at(key, i64::MAX)
     }
 
-    fn at(&self, key: &[u8], revision: i64) -> Option<&Arc<KeyValue>> {
-        self.kept().filter(|v| v.key == key && v.mod_revision <= revision).last()
+    fn at(&self, key: &[u8], revision: i64) -> Option<&KeyValue> {
+        self.kept().filter(|v| v.key() == key && v.mod_revision() <= revision).last()
     }
 
-    fn scan<'a>(&'a self, range: &KeyRange, revision: i64) -> impl Iterator<Item = &'a Arc<KeyValue>> {
+    fn scan<'a>(&'a self, range: &KeyRange, revision: i64) -> impl Iterator<Item = &'a KeyValue> {
         let mut newest = BTreeMap::new();
-        for version in self.kept().filter(|v| range.contains(&v.key) && v.mod_revision <= revision) {
-            newest.insert(version.key.clone(), version);
+        for version in self.kept().filter(|v| range.contains(v.key()) && v.mod_revision() <= revision) {
+            newest.insert(version.copy_key(), version);
         }
         newest.into_values().filter(|v| !v.is_tombstone())
     }
 
-    fn versions<'a>(&'a self, after: Option<(&'a [u8], i64)>) -> impl Iterator<Item = &'a Arc<KeyValue>> {
-        let is_after = |v: &Arc<KeyValue>| after.is_none_or(|after| (&v.key[..], v.mod_revision) > after);
+    fn versions<'a>(&'a self, after: Option<(&'a [u8], i64)>) -> impl Iterator<Item = &'a KeyValue> {
+        let is_after = |v: &KeyValue| after.is_none_or(|after| (v.key(), v.mod_revision()) > after);
         let mut all: Vec<_> = self.kept().filter(|v| is_after(v)).collect();
-        all.sort_by_key(|v| (v.key.clone(), v.mod_revision));
+        all.sort_by_key(|v| (v.copy_key(), v.mod_revision()));
         all.into_iter()
     }
 
-    fn changes(&self, from: i64) -> impl Iterator<Item = &Arc<KeyValue>> {
-        self.versions[self.forgotten_before..].iter().filter(move |v| v.mod_revision >= from)
+    fn changes(&self, from: i64) -> impl Iterator<Item = &KeyValue> {
+        self.versions[self.forgotten_before..].iter().filter(move |v| v.mod_revision() >= from)
     }
 
     fn first_change(&self) -> Option<ChangePosition> {
-        self.versions.get(self.forgotten_before).map(|v| (v.mod_revision, v.sub_revision))
+        self.versions.get(self.forgotten_before).map(|v| (v.mod_revision(), v.sub_revision()))
     }
 
     fn change_count(&self) -> usize {
         self.versions.len() - self.forgotten_before
     }
 
-    fn append(&mut self, version: Arc<KeyValue>) {
+    fn append(&mut self, version: KeyValue) {
         self.versions.push(version);
         self.gone.push(false);
     }
@@ -84,7 +83,7 @@ impl Store for ListStore {
     fn forget_change(&mut self, revision: i64) -> Option<RemovedVersions> {
         let at = self.forgotten_before;
         let change = self.versions.get(at)?.clone();
-        if change.mod_revision < revision {
+        if change.mod_revision() < revision {
             self.forgotten_before += 1;
             self.pruned = self.pruned.saturating_sub(1);
             let replaced = self.strip(at);
@@ -92,7 +91,7 @@ impl Store for ListStore {
             return Some(RemovedVersions { replaced, tombstone: change.is_tombstone().then_some(change) });
         }
         let at = at + self.pruned;
-        self.versions.get(at).filter(|v| v.mod_revision == revision)?;
+        self.versions.get(at).filter(|v| v.mod_revision() == revision)?;
         self.pruned += 1;
         Some(RemovedVersions { replaced: self.strip(at), tombstone: None })
     }
@@ -102,13 +101,13 @@ impl Store for ListStore {
     }
 
     fn load(
-        versions: impl Iterator<Item = Arc<KeyValue>>,
+        versions: impl Iterator<Item = KeyValue>,
         first_change: Option<ChangePosition>,
         pruned: usize,
     ) -> ListStore {
         let mut versions: Vec<_> = versions.collect();
-        versions.sort_by_key(|v| (v.mod_revision, v.sub_revision));
-        let before = |v: &Arc<KeyValue>| first_change.is_none_or(|first| (v.mod_revision, v.sub_revision) < first);
+        versions.sort_by_key(|v| (v.mod_revision(), v.sub_revision()));
+        let before = |v: &KeyValue| first_change.is_none_or(|first| (v.mod_revision(), v.sub_revision()) < first);
         let forgotten_before = versions.iter().filter(|v| before(v)).count();
         ListStore { gone: vec![false; versions.len()], forgotten_before, pruned, versions }
     }
@@ -119,22 +118,23 @@ fn key(number: u64) -> Bytes {
     Bytes::from(format!("{number}").repeat(usize::try_from(number % 3).unwrap() + 1))
 }
 
-fn version(store: &impl Store, key: Bytes, main: i64, sub: u32, delete: bool) -> Option<Arc<KeyValue>> {
+fn version(store: &impl Store, key: Bytes, main: i64, sub: u32, delete: bool) -> Option<KeyValue> {
     let before = store.latest(&key).filter(|v| !v.is_tombstone());
-    let tombstone = KeyValue { key: key.clone(), mod_revision: main, sub_revision: sub, ..KeyValue::default() };
+    let tombstone = KeyValueFields { key: &key, mod_revision: main, sub_revision: sub, ..KeyValueFields::default() };
+    let value = format!("{main}.{sub}");
     match (before, delete) {
         (None, true) => None,
-        (Some(_), true) => Some(Arc::new(tombstone)),
-        (before, false) => Some(Arc::new(KeyValue {
-            value: Bytes::from(format!("{main}.{sub}")),
-            create_revision: before.map_or(main, |v| v.create_revision),
-            version: before.map_or(0, |v| v.version) + 1,
+        (Some(_), true) => Some(KeyValue::new(tombstone)),
+        (before, false) => Some(KeyValue::new(KeyValueFields {
+            value: value.as_bytes(),
+            create_revision: before.map_or(main, |v| v.create_revision()),
+            version: before.map_or(0, |v| v.version()) + 1,
             ..tombstone
         })),
     }
 }
 
-fn owned<'a>(versions: impl Iterator<Item = &'a Arc<KeyValue>>) -> Vec<Arc<KeyValue>> {
+fn owned<'a>(versions: impl Iterator<Item = &'a KeyValue>) -> Vec<KeyValue> {
     versions.cloned().collect()
 }
 
@@ -194,7 +194,7 @@ fn contract<S: Store>(seed: u64) {
         }
         for _ in 0..rng.below(12) {
             // Compaction never goes beyond the newest change.
-            let newest = list.versions.last().map_or(0, |newest| newest.mod_revision);
+            let newest = list.versions.last().map_or(0, |newest| newest.mod_revision());
             let revision = newest.min(main - if main % 3 == 0 { 0 } else { 5 });
             assert_eq!(store.forget_change(revision), list.forget_change(revision));
         }
@@ -287,7 +287,7 @@ fn scans_and_counts_are_right_in_deep_trees() {
 fn replacing_key_ranges_with_lower_keys_keeps_the_order() {
     let key = |n: u64| Bytes::from(format!("{n:08}"));
     let (mut store, mut living, mut main) = (TreeStore::default(), BTreeMap::new(), 1);
-    let mut change = |store: &mut TreeStore, living: &mut BTreeMap<Bytes, Arc<KeyValue>>, n: u64, delete: bool| {
+    let mut change = |store: &mut TreeStore, living: &mut BTreeMap<Bytes, KeyValue>, n: u64, delete: bool| {
         main += 1;
         let version = version(store, key(n), main, 0, delete).unwrap();
         store.append(version.clone());
@@ -320,7 +320,7 @@ fn replacing_key_ranges_with_lower_keys_keeps_the_order() {
     }
 }
 
-fn assert_same_range(rng: &mut Rng, store: &TreeStore, living: &BTreeMap<Bytes, Arc<KeyValue>>, main: i64) {
+fn assert_same_range(rng: &mut Rng, store: &TreeStore, living: &BTreeMap<Bytes, KeyValue>, main: i64) {
     let range = match rng.below(3) {
         0 => KeyRange::new(wide_key(rng), wide_key(rng)),
         1 => KeyRange::new(wide_key(rng), "\0"),
@@ -333,7 +333,7 @@ fn assert_same_range(rng: &mut Rng, store: &TreeStore, living: &BTreeMap<Bytes, 
     let key = wide_key(rng);
     assert_eq!(store.at(&key, main).filter(|v| !v.is_tombstone()), living.get(&key));
     let after: Vec<_> = store.versions(Some((&key, i64::MAX))).take(20).collect();
-    assert!(after.iter().all(|v| v.key > key) && after.is_sorted_by_key(|v| (&v.key, v.mod_revision)));
+    assert!(after.iter().all(|v| v.key() > &key[..]) && after.is_sorted_by_key(|v| (v.key(), v.mod_revision())));
 }
 
 /// A machine after 3,000 random transactions on 600 keys, and all of their events.
@@ -387,7 +387,7 @@ fn narrow_and_wide_ranges_replay_the_events_that_were_applied() {
                 read.extend(stretch.events.into_iter().map(|event| event.kv));
             }
             let wanted = events.iter().map(|event| &event.kv);
-            let wanted = wanted.filter(|kv| kv.mod_revision >= from && range.contains(&kv.key));
+            let wanted = wanted.filter(|kv| kv.mod_revision() >= from && range.contains(kv.key()));
             assert_eq!(read, owned(wanted), "{range:?} from {from}, limit {limit}");
         }
     }
@@ -418,7 +418,7 @@ fn puts_after_an_open_ended_delete_recreate_their_keys_from_version_0_2() {
     let applied = apply(replace);
     let Ok(Response::Txn(result)) = &applied.outcome else { panic!("{applied:?}") };
     assert!(matches!(&result.responses[0], Response::DeleteRange(delete) if delete.deleted == 2));
-    let changes: Vec<_> = applied.events.iter().map(|event| (event.kv.key[0], event.kv.version)).collect();
+    let changes: Vec<_> = applied.events.iter().map(|event| (event.kv.key()[0], event.kv.version())).collect();
     assert_eq!(changes, [(b'c', 0), (b'a', 2), (b'b', 1), (b'd', 1)]);
     assert_eq!(apply(Command::LeaseRevoke { id: 7 }).events, []);
     let restored = Machine::restore(machine.view().snapshot_chunks(b"")).unwrap().machine;

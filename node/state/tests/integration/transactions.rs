@@ -78,7 +78,7 @@ impl Clusters {
 
     fn amount(&self, cluster: u64, key: &Bytes) -> i64 {
         let kv = self.machines[usize::try_from(cluster).unwrap()].view().get(key).unwrap();
-        std::str::from_utf8(&kv.value).unwrap().parse().unwrap()
+        std::str::from_utf8(kv.value()).unwrap().parse().unwrap()
     }
 
     fn begin(&mut self, rng: &mut Rng) {
@@ -141,7 +141,7 @@ impl Clusters {
             match answer {
                 TransactionAnswer::Voted(Ok(read)) => {
                     assert_eq!(read.len(), 1, "it reads its account");
-                    attempt.hear_vote(at, Vote::Yes(read[0].value.clone()));
+                    attempt.hear_vote(at, Vote::Yes(read[0].shared_value()));
                 }
                 TransactionAnswer::Voted(Err(why)) => attempt.hear_vote(at, Vote::No(why.into())),
                 TransactionAnswer::Ended(done) => drop(attempt.done.insert(at, done.expect("no cluster was restored"))),

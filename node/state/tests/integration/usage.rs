@@ -33,9 +33,9 @@ fn new_machine() -> Machine {
 fn scan(view: &View) -> BTreeMap<Bytes, KeyUsage> {
     let mut keys = BTreeMap::<Bytes, KeyUsage>::new();
     for version in view.versions() {
-        let bytes = (version.key.len() + version.value.len()) as u64 + VERSION_OVERHEAD_BYTES;
-        let usage = keys.entry(version.key.clone()).or_default();
-        if view.get(&version.key).is_some_and(|current| current.at() == version.at()) {
+        let bytes = (version.key().len() + version.value().len()) as u64 + VERSION_OVERHEAD_BYTES;
+        let usage = keys.entry(version.copy_key()).or_default();
+        if view.get(version.key()).is_some_and(|current| current.at() == version.at()) {
             (usage.keys, usage.live_bytes) = (1, bytes);
         } else {
             usage.history_bytes += bytes;

@@ -163,7 +163,7 @@ impl Bench {
 
     /// The applied value of a key.
     pub fn read(&self, key: &str) -> Option<Bytes> {
-        self.state.reader().view().get(key.as_bytes()).map(|kv| kv.value.clone())
+        self.state.reader().view().get(key.as_bytes()).map(|kv| kv.shared_value())
     }
 
     pub fn write(&mut self, token: Token, key: &str, value_bytes: usize) -> Told {

@@ -1,7 +1,5 @@
 //! The encoding of restore commands in the log and of staged parts in the catalog.
 
-use std::sync::Arc;
-
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{ImageSource, RestoreCommand, RestoreImage, RestorePlan, SourceLabel};
@@ -9,7 +7,7 @@ use crate::model::codec::{
     DecodeError, get_bytes, get_flags, get_i64, get_u8, get_u64, put_bytes, put_flags, put_i64, put_u64,
 };
 use crate::model::history::RestoreStamp;
-use crate::model::version::KeyValue;
+use crate::model::version::{KeyValue, KeyValueFields};
 
 const IDENTIFY: u8 = 1;
 const STAGE: u8 = 2;
@@ -100,9 +98,9 @@ impl RestoreImage {
         let mut out = BytesMut::new();
         put_u64(&mut out, self.keys.len() as u64);
         for kv in &self.keys {
-            put_bytes(&mut out, &kv.key);
-            put_bytes(&mut out, &kv.value);
-            for number in [kv.create_revision, kv.mod_revision, kv.version, kv.lease] {
+            put_bytes(&mut out, kv.key());
+            put_bytes(&mut out, kv.value());
+            for number in [kv.create_revision(), kv.mod_revision(), kv.version(), kv.lease()] {
                 put_i64(&mut out, number);
             }
         }
@@ -128,9 +126,9 @@ impl RestoreImage {
         let copy = |input: &mut Bytes, field| get_bytes(input, field).map(|bytes| Bytes::copy_from_slice(&bytes));
         let (input, mut image) = (&mut part, RestoreImage::default());
         for _ in 0..get_u64(input, "keys")? {
-            image.keys.push(Arc::new(KeyValue {
-                key: copy(input, "key")?,
-                value: copy(input, "value")?,
+            image.keys.push(KeyValue::new(KeyValueFields {
+                key: &get_bytes(input, "key")?,
+                value: &get_bytes(input, "value")?,
                 create_revision: get_i64(input, "create revision")?,
                 mod_revision: get_i64(input, "mod revision")?,
                 sub_revision: 0,

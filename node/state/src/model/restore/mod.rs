@@ -7,7 +7,6 @@
 mod codec;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -83,7 +82,7 @@ pub struct LastRestore {
 /// The contents of a backup without older versions of keys, or one part of them.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct RestoreImage {
-    pub keys: Vec<Arc<KeyValue>>,
+    pub keys: Vec<KeyValue>,
     /// TTLs in seconds, by lease ID.
     pub leases: BTreeMap<i64, i64>,
     pub settings: BTreeMap<Bytes, Bytes>,

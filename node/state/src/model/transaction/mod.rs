@@ -5,8 +5,6 @@
 
 pub(crate) mod codec;
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use quorate_patterns::{
     AcceptorAnswer, Addressed, Ballot, ClusterHistory, CoordinatorStep, Enlisted, NoVote, Protocol, TransactionState,
@@ -102,7 +100,7 @@ pub enum TransactionAnswer {
     /// The record's current state, or `None` if there is no record.
     Stepped(Option<TransactionState>),
     /// This cluster's vote, with the keys it was asked to read.
-    Voted(Result<Vec<Arc<KeyValue>>, NoVote>),
+    Voted(Result<Vec<KeyValue>, NoVote>),
     /// The decision was applied. For a commit, the value is its revision.
     Ended(Result<i64, Unresolvable>),
     /// The takeover's ballot. `None` if there is nothing to take over.

@@ -167,7 +167,7 @@ impl Rights<'_> {
             Response::Txn(txn) => return txn.responses.iter().try_for_each(|nested| self.response(nested)),
             _ => return Ok(()),
         };
-        versions.iter().try_for_each(|version| self.key(KeyAccess::Read, &version.key))
+        versions.iter().try_for_each(|version| self.key(KeyAccess::Read, version.key()))
     }
 
     /// The keys that the caller may read.

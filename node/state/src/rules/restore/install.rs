@@ -1,7 +1,6 @@
 //! Replaces the state with an image. Every check comes before the first change.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -14,7 +13,7 @@ use crate::model::lease::{LEASE_BYTES, LEASES_MAX, Lease, TTL_MAX};
 use crate::model::quota::{QUOTA_SETTING, QUOTAS_MAX};
 use crate::model::restore::{LastRestore, RestoreImage, RestorePlan};
 use crate::model::setting::{SETTING_BYTES_MAX, SETTINGS_MAX};
-use crate::model::version::KeyValue;
+use crate::model::version::{KeyValue, KeyValueFields};
 use crate::storage::catalog::history::{
     DATASET_ID, INCARNATION, RESTORED_INDEX, RESTORED_REVISION, RESTORED_TIME, SOURCE_KEYS, SOURCE_LABEL,
     SOURCE_REVISION,
@@ -49,7 +48,7 @@ impl<S: Store> State<S> {
         if self.catalog.open_transaction_count() + self.catalog.in_doubt_count() > 0 {
             return Err(RestoreRefusal::TransactionsOpen);
         }
-        image.keys.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+        image.keys.sort_unstable_by(|a, b| a.key().cmp(b.key()));
         let incarnation = plan.stamp.above(plan.source.incarnation.max(self.catalog.incarnation()));
         if !image.is_valid(plan.source.revision) || i64::try_from(incarnation).is_err() {
             return Err(RestoreRefusal::Invalid);
@@ -103,17 +102,17 @@ impl<S: Store> State<S> {
     /// Two histories can give the same create revision to two contenders for one lock. This cluster's leased keys
     /// therefore queue behind the backup's, in their previous order.
     fn merge_own_keys(&self, image: &mut RestoreImage, mut used: i64) -> i64 {
-        let is_kept = |kv: &&Arc<KeyValue>| image.keys.binary_search_by(|saved| saved.key.cmp(&kv.key)).is_err();
+        let is_kept = |kv: &&KeyValue| image.keys.binary_search_by(|saved| saved.key().cmp(kv.key())).is_err();
         let mut kept: Vec<_> = self.store.scan(&KeyRange::all(), self.revision).filter(is_kept).cloned().collect();
-        if image.keys.iter().any(|kv| kv.lease != 0) {
-            kept.sort_by_key(|kv| kv.create_revision);
-            for kv in kept.iter_mut().filter(|kv| kv.lease != 0).map(Arc::make_mut) {
+        if image.keys.iter().any(|kv| kv.lease() != 0) {
+            kept.sort_by_key(|kv| kv.create_revision());
+            for kv in kept.iter_mut().filter(|kv| kv.lease() != 0) {
                 used += 1;
-                (kv.create_revision, kv.mod_revision) = (used, used);
+                *kv = kv.with_same_value(KeyValueFields { create_revision: used, mod_revision: used, ..kv.fields() });
             }
         }
         image.keys.append(&mut kept);
-        image.keys.sort_by(|a, b| a.key.cmp(&b.key));
+        image.keys.sort_by(|a, b| a.key().cmp(b.key()));
         for (id, lease) in self.leases.iter() {
             image.leases.entry(id).and_modify(|ttl| *ttl = lease.ttl.max(*ttl)).or_insert(lease.ttl);
         }
@@ -121,7 +120,7 @@ impl<S: Store> State<S> {
     }
 
     /// Rebuilds the store, the leases, the hash and the size. The keys are sorted.
-    fn replace_keys(&mut self, mut keys: Vec<Arc<KeyValue>>, leases: &BTreeMap<i64, i64>) {
+    fn replace_keys(&mut self, mut keys: Vec<KeyValue>, leases: &BTreeMap<i64, i64>) {
         (self.hash, self.size_bytes, self.leases) = (0, 0, Leases::default());
         for (key, value) in self.catalog.entries() {
             self.hash = self.hash.wrapping_add(hash::of_entry(key, value));
@@ -135,9 +134,9 @@ impl<S: Store> State<S> {
         }
         for (position, kv) in (0..).zip(&mut keys) {
             // Backup files need a distinct (revision, sub-revision) for each version.
-            Arc::make_mut(kv).sub_revision = position;
+            *kv = kv.with_same_value(KeyValueFields { sub_revision: position, ..kv.fields() });
             self.account(kv);
-            self.leases.move_key(&kv.key, 0, kv.lease);
+            self.leases.move_key(kv.key(), 0, kv.lease());
         }
         self.store = S::load(keys.into_iter(), None, 0);
     }
@@ -146,19 +145,19 @@ impl<S: Store> State<S> {
 impl RestoreImage {
     /// Whether the image is a state that a cluster could have had at `revision`. The keys must be sorted.
     pub(super) fn is_valid(&self, revision: i64) -> bool {
-        let is_valid_key = |kv: &Arc<KeyValue>| {
-            !kv.key.is_empty()
-                && (1..=kv.mod_revision).contains(&kv.create_revision)
-                && kv.mod_revision <= revision
-                && (1..=BUMPED_REVISION_MAX).contains(&kv.version)
-                && (kv.lease == 0 || self.leases.contains_key(&kv.lease))
+        let is_valid_key = |kv: &KeyValue| {
+            !kv.key().is_empty()
+                && (1..=kv.mod_revision()).contains(&kv.create_revision())
+                && kv.mod_revision() <= revision
+                && (1..=BUMPED_REVISION_MAX).contains(&kv.version())
+                && (kv.lease() == 0 || self.leases.contains_key(&kv.lease()))
         };
         let is_quota = |name: &&Bytes| name.starts_with(QUOTA_SETTING.as_bytes());
         let is_valid_setting =
             |(name, value): (&Bytes, &Bytes)| !name.is_empty() && name.len().max(value.len()) <= SETTING_BYTES_MAX;
         (1..=BUMPED_REVISION_MAX).contains(&revision)
             && self.keys.iter().all(is_valid_key)
-            && self.keys.is_sorted_by(|a, b| a.key < b.key)
+            && self.keys.is_sorted_by(|a, b| a.key() < b.key())
             && self.leases.len() <= LEASES_MAX
             && self.leases.iter().all(|(id, ttl)| *id != 0 && *ttl <= TTL_MAX)
             && self.settings.len() <= SETTINGS_MAX + self.settings.keys().filter(is_quota).take(QUOTAS_MAX).count()

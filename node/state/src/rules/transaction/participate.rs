@@ -1,7 +1,5 @@
 //! Prepares, commits and aborts this cluster's operations (its share) in a cross-cluster transaction.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use quorate_patterns::participant::{WAITING_MAX, WriteIntent};
 use quorate_patterns::{
@@ -46,7 +44,7 @@ impl<S: Store> State<S> {
         message: Addressed,
         intent: WriteIntent<'_>,
         share: &Txn,
-    ) -> Result<Vec<Arc<KeyValue>>, NoVote> {
+    ) -> Result<Vec<KeyValue>, NoVote> {
         let refuse = |kind, message: String| NoVote::Refused(AbortReason::new(kind, message));
         self.require(Feature::Transactions).map_err(|error| refuse(AbortKind::Unavailable, error.to_string()))?;
         let keys = share_keys(share).map_err(|message| refuse(AbortKind::InvalidShare, message))?;
@@ -135,7 +133,7 @@ impl<S: Store> State<S> {
             let why = format!("the compare of key {} does not hold", text(&compare.range.key));
             return Err(AbortReason::new(AbortKind::CompareFailed, why).with_key(&compare.range.key));
         }
-        let leased = keys.iter().find(|key| self.store.latest(key).is_some_and(|version| version.lease != 0));
+        let leased = keys.iter().find(|key| self.store.latest(key).is_some_and(|version| version.lease() != 0));
         if let Some(key) = leased {
             let why = format!("key {} has a lease, so it may end at any time: put it without one first", text(key));
             return Err(AbortReason::new(AbortKind::InvalidShare, why).with_key(key));

@@ -70,13 +70,13 @@ pub(super) struct Children<'a> {
 }
 
 impl Children<'_> {
-    fn child_with(&self, key: &Bytes) -> KeyGroup {
+    fn child_with(&self, key: &[u8]) -> KeyGroup {
         match self.rule.prefix_len(&key[self.parent_len..]) {
             Some(len) => {
-                let name = key.slice(..self.parent_len + len);
+                let name = Bytes::copy_from_slice(&key[..self.parent_len + len]);
                 KeyGroup { span: self.keys.span_of_prefix(&name), name, is_prefix: true }
             }
-            None => KeyGroup { span: self.keys.span_of_key(key), name: key.clone(), is_prefix: false },
+            None => KeyGroup { span: self.keys.span_of_key(key), name: Bytes::copy_from_slice(key), is_prefix: false },
         }
     }
 

@@ -190,7 +190,7 @@ impl<'a> ReportBuilder<'a> {
         }
         let page = children.by_ref().take(query.limit).collect();
         if depth == 1 {
-            self.report.next_start = self.keys.first_key(children.rest).cloned();
+            self.report.next_start = self.keys.first_key(children.rest).map(Bytes::copy_from_slice);
         }
         page
     }

@@ -76,13 +76,13 @@ impl<'a> ReadableKeys<'a> {
     }
 
     /// The first readable key at which the running sum of `measure` exceeds `offset`, which must be below the total.
-    pub fn key_at(&self, measure: Measure, offset: u64) -> &'a Bytes {
+    pub fn key_at(&self, measure: Measure, offset: u64) -> &'a [u8] {
         let interval = &self.intervals[self.intervals.partition_point(|interval| measure(interval.through) <= offset)];
         self.tree.key_at_offset(measure, offset + measure(interval.hidden)).expect("the offset is below the total")
     }
 
     /// The first key of a span, including deleted keys that still have history.
-    pub fn first_key(&self, span: KeySpan) -> Option<&'a Bytes> {
+    pub fn first_key(&self, span: KeySpan) -> Option<&'a [u8]> {
         let start = span.start.total_bytes();
         (start < span.end.total_bytes()).then(|| self.key_at(KeyUsage::total_bytes, start))
     }
@@ -92,6 +92,6 @@ impl<'a> ReadableKeys<'a> {
         let Some(first) = self.first_key(span) else { return (Bytes::new(), false) };
         let last = self.key_at(KeyUsage::total_bytes, span.end.total_bytes() - 1);
         let shared = first.iter().zip(last.iter()).take_while(|(a, b)| a == b).count();
-        (first.slice(..shared), first != last)
+        (Bytes::copy_from_slice(&first[..shared]), first != last)
     }
 }

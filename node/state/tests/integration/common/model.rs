@@ -2,17 +2,16 @@
 //! everything on each read. It shares only types with the real implementation.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_state::command::{Command, Compare, CompareResult, CompareTarget, DeleteRange, Put, Range, Txn, TxnOp};
 use quorate_state::{
-    AuditMark, ClusterVersion, DecidedWrite, DeleteRangeResult, Fence, Guard, KeyRange, KeyValue, Lease,
-    LeaseRemainder, Limits, PendingWrite, PutResult, RangeResult, RequestId, Response, SettingChange, SortOrder,
+    AuditMark, ClusterVersion, DecidedWrite, DeleteRangeResult, Fence, Guard, KeyRange, KeyValue, KeyValueFields,
+    Lease, LeaseRemainder, Limits, PendingWrite, PutResult, RangeResult, RequestId, Response, SettingChange, SortOrder,
     SortTarget, StateError, TxnResult, WriteDecision,
 };
 
-type Answered = (Result<Response, StateError>, Vec<Arc<KeyValue>>);
+type Answered = (Result<Response, StateError>, Vec<KeyValue>);
 
 #[derive(Clone)]
 pub struct Model {
@@ -20,7 +19,7 @@ pub struct Model {
     pub compact_revision: i64,
     /// The target of the last revision bump, or 0.
     pub bumped: i64,
-    pub versions: Vec<Arc<KeyValue>>,
+    pub versions: Vec<KeyValue>,
     pub cluster_version: ClusterVersion,
     pub alarms: Vec<u64>,
     pub leases: BTreeMap<i64, Lease>,
@@ -119,11 +118,11 @@ impl Model {
         let name = |key: &[u8]| key.rsplitn(2, |byte| *byte == b'/').nth(1).map(<[u8]>::to_vec);
         let lock = name(lock_key).ok_or(StateError::NotALockKey)?;
         let living = self.living(i64::MAX);
-        if living.get(lock_key).map(|kv| kv.create_revision) != Some(*token) {
+        if living.get(lock_key).map(|kv| kv.create_revision()) != Some(*token) {
             return Err(StateError::LockLost);
         }
         let is_in_line = |key: &[u8]| key.starts_with(&lock) && key.get(lock.len()) == Some(&b'/');
-        let is_before = |(key, kv): (&Bytes, &Arc<KeyValue>)| is_in_line(key) && kv.create_revision < *token;
+        let is_before = |(key, kv): (&Bytes, &KeyValue)| is_in_line(key) && kv.create_revision() < *token;
         if living.iter().any(is_before) { Err(StateError::LockNotHeld) } else { Ok(()) }
     }
 
@@ -282,7 +281,7 @@ impl Model {
 
     /// The keys that belong to a lease.
     pub fn keys_of(&self, id: i64) -> Vec<Bytes> {
-        self.living(i64::MAX).into_iter().filter(|(_, kv)| kv.lease == id).map(|(key, _)| key).collect()
+        self.living(i64::MAX).into_iter().filter(|(_, kv)| kv.lease() == id).map(|(key, _)| key).collect()
     }
 
     fn end_lease(&mut self, id: i64) -> Result<Response, StateError> {
@@ -290,7 +289,7 @@ impl Model {
         self.requests.retain(|(session, _), _| *session != id);
         self.remainders.0.remove(&id);
         for key in self.keys_of(id) {
-            self.push(KeyValue { key, ..KeyValue::default() });
+            self.push(KeyValueFields { key: &key, ..KeyValueFields::default() });
         }
         Ok(Response::Nothing { revision: self.current() })
     }
@@ -302,16 +301,16 @@ impl Model {
     // ---- reads ----
 
     /// All live versions at a revision.
-    fn living(&self, revision: i64) -> BTreeMap<Bytes, Arc<KeyValue>> {
+    fn living(&self, revision: i64) -> BTreeMap<Bytes, KeyValue> {
         let mut living = BTreeMap::new();
-        for version in self.versions.iter().filter(|v| v.mod_revision <= revision) {
-            living.insert(version.key.clone(), version.clone());
+        for version in self.versions.iter().filter(|v| v.mod_revision() <= revision) {
+            living.insert(version.copy_key(), version.clone());
         }
-        living.retain(|_, v| v.version > 0);
+        living.retain(|_, v| v.version() > 0);
         living
     }
 
-    pub fn get_at(&self, key: &[u8], revision: i64) -> Option<Arc<KeyValue>> {
+    pub fn get_at(&self, key: &[u8], revision: i64) -> Option<KeyValue> {
         self.living(revision).get(key).cloned()
     }
 
@@ -334,33 +333,33 @@ impl Model {
         let mut kvs: Vec<KeyValue> = Vec::new();
         for (key, version) in self.living(revision) {
             if contains(&range.range, &key) {
-                kvs.push((*version).clone());
+                kvs.push(version);
             }
         }
         let count = i64::try_from(kvs.len()).unwrap();
         if range.count_only {
             return RangeResult { revision: current, kvs: Vec::new(), more: false, count };
         }
-        kvs.retain(|kv| range.min_mod_revision == 0 || kv.mod_revision >= range.min_mod_revision);
-        kvs.retain(|kv| range.max_mod_revision == 0 || kv.mod_revision <= range.max_mod_revision);
-        kvs.retain(|kv| range.min_create_revision == 0 || kv.create_revision >= range.min_create_revision);
-        kvs.retain(|kv| range.max_create_revision == 0 || kv.create_revision <= range.max_create_revision);
+        kvs.retain(|kv| range.min_mod_revision == 0 || kv.mod_revision() >= range.min_mod_revision);
+        kvs.retain(|kv| range.max_mod_revision == 0 || kv.mod_revision() <= range.max_mod_revision);
+        kvs.retain(|kv| range.min_create_revision == 0 || kv.create_revision() >= range.min_create_revision);
+        kvs.retain(|kv| range.max_create_revision == 0 || kv.create_revision() <= range.max_create_revision);
         match range.sort_target {
             SortTarget::Key => {}
-            SortTarget::Version => kvs.sort_by_key(|kv| kv.version),
-            SortTarget::CreateRevision => kvs.sort_by_key(|kv| kv.create_revision),
-            SortTarget::ModRevision => kvs.sort_by_key(|kv| kv.mod_revision),
-            SortTarget::Value => kvs.sort_by_key(|kv| kv.value.clone()),
+            SortTarget::Version => kvs.sort_by_key(|kv| kv.version()),
+            SortTarget::CreateRevision => kvs.sort_by_key(|kv| kv.create_revision()),
+            SortTarget::ModRevision => kvs.sort_by_key(|kv| kv.mod_revision()),
+            SortTarget::Value => kvs.sort_by_key(|kv| kv.shared_value()),
         }
         if range.sort_order == SortOrder::Descend {
             // Equal elements stay in key order: reverse, sort stably by the reversed order.
-            kvs.sort_by_key(|kv| kv.key.clone());
+            kvs.sort_by_key(|kv| kv.copy_key());
             match range.sort_target {
                 SortTarget::Key => kvs.reverse(),
-                SortTarget::Version => kvs.sort_by_key(|kv| -kv.version),
-                SortTarget::CreateRevision => kvs.sort_by_key(|kv| -kv.create_revision),
-                SortTarget::ModRevision => kvs.sort_by_key(|kv| -kv.mod_revision),
-                SortTarget::Value => kvs.sort_by_key(|kv| std::cmp::Reverse(kv.value.clone())),
+                SortTarget::Version => kvs.sort_by_key(|kv| -kv.version()),
+                SortTarget::CreateRevision => kvs.sort_by_key(|kv| -kv.create_revision()),
+                SortTarget::ModRevision => kvs.sort_by_key(|kv| -kv.mod_revision()),
+                SortTarget::Value => kvs.sort_by_key(|kv| std::cmp::Reverse(kv.shared_value())),
             }
         }
         let mut more = false;
@@ -369,23 +368,23 @@ impl Model {
             kvs.truncate(usize::try_from(range.limit).unwrap());
         }
         if range.keys_only {
-            kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
+            kvs.iter_mut().for_each(|kv| *kv = KeyValue::new(KeyValueFields { value: &[], ..kv.fields() }));
         }
-        RangeResult { revision: current, kvs: kvs.into_iter().map(Arc::new).collect(), more, count }
+        RangeResult { revision: current, kvs, more, count }
     }
 
     // ---- writes ----
 
     fn current(&self) -> i64 {
-        let wrote = self.versions.last().is_some_and(|v| v.mod_revision > self.revision);
+        let wrote = self.versions.last().is_some_and(|v| v.mod_revision() > self.revision);
         self.revision + i64::from(wrote)
     }
 
-    fn push(&mut self, mut version: KeyValue) {
+    fn push(&mut self, mut version: KeyValueFields<'_>) {
         version.mod_revision = self.revision + 1;
-        let made = self.versions.iter().filter(|v| v.mod_revision == version.mod_revision).count();
+        let made = self.versions.iter().filter(|v| v.mod_revision() == version.mod_revision).count();
         version.sub_revision = u32::try_from(made).unwrap();
-        self.versions.push(Arc::new(version));
+        self.versions.push(KeyValue::new(version));
     }
 
     fn check_put_against(&self, put: &Put) -> Result<(), StateError> {
@@ -399,17 +398,17 @@ impl Model {
     fn put(&mut self, put: &Put) -> PutResult {
         let prev = self.get_at(&put.key, i64::MAX);
         let mut new =
-            KeyValue { key: put.key.clone(), value: put.value.clone(), lease: put.lease, ..KeyValue::default() };
+            KeyValueFields { key: &put.key, value: &put.value, lease: put.lease, ..KeyValueFields::default() };
         new.create_revision = self.revision + 1;
         new.version = 1;
         if let Some(prev) = &prev {
-            new.create_revision = prev.create_revision;
-            new.version = prev.version + 1;
+            new.create_revision = prev.create_revision();
+            new.version = prev.version() + 1;
             if put.ignore_value {
-                new.value = prev.value.clone();
+                new.value = prev.value();
             }
             if put.ignore_lease {
-                new.lease = prev.lease;
+                new.lease = prev.lease();
             }
         }
         self.push(new);
@@ -420,7 +419,7 @@ impl Model {
         let mut prev_kvs = Vec::new();
         for (key, version) in self.living(i64::MAX) {
             if contains(&delete.range, &key) {
-                self.push(KeyValue { key, ..KeyValue::default() });
+                self.push(KeyValueFields { key: &key, ..KeyValueFields::default() });
                 prev_kvs.push(version);
             }
         }
@@ -461,9 +460,10 @@ impl Model {
     fn succeeds(&self, txn: &Txn) -> bool {
         txn.compares.iter().all(|compare| {
             let found: Vec<_> =
-                self.living(i64::MAX).into_values().filter(|kv| contains(&compare.range, &kv.key)).collect();
+                self.living(i64::MAX).into_values().filter(|kv| contains(&compare.range, kv.key())).collect();
             if found.is_empty() {
-                return !matches!(compare.target, CompareTarget::Value(_)) && relates(compare, &KeyValue::default());
+                return !matches!(compare.target, CompareTarget::Value(_))
+                    && relates(compare, &KeyValue::new(KeyValueFields::default()));
             }
             found.iter().all(|kv| relates(compare, kv))
         })
@@ -472,11 +472,11 @@ impl Model {
 
 fn relates(compare: &Compare, kv: &KeyValue) -> bool {
     let (less, equal) = match &compare.target {
-        CompareTarget::Version(n) => (kv.version < *n, kv.version == *n),
-        CompareTarget::CreateRevision(n) => (kv.create_revision < *n, kv.create_revision == *n),
-        CompareTarget::ModRevision(n) => (kv.mod_revision < *n, kv.mod_revision == *n),
-        CompareTarget::Value(v) => (kv.value < *v, kv.value == *v),
-        CompareTarget::Lease(n) => (kv.lease < *n, kv.lease == *n),
+        CompareTarget::Version(n) => (kv.version() < *n, kv.version() == *n),
+        CompareTarget::CreateRevision(n) => (kv.create_revision() < *n, kv.create_revision() == *n),
+        CompareTarget::ModRevision(n) => (kv.mod_revision() < *n, kv.mod_revision() == *n),
+        CompareTarget::Value(v) => (kv.value() < &v[..], kv.value() == &v[..]),
+        CompareTarget::Lease(n) => (kv.lease() < *n, kv.lease() == *n),
     };
     match compare.result {
         CompareResult::Equal => equal,
