@@ -99,7 +99,7 @@ async fn supervise(client: &Client, args: &Args) -> Result<()> {
     await_all(auditors, "an auditor")?;
     let sold = number_at(client, COUNTED).await?;
     println!("{} in stock, {sold} sold", args.stock);
-    ensure!(sold == args.stock, "the stock was not sold once");
+    ensure!(sold == args.stock, "the stock was not sold exactly once");
     Ok(())
 }
 

@@ -57,7 +57,7 @@ async fn frozen_holders_oversell_only_without_the_fence() {
         (status.success(), [stdout, stderr].map(|text| String::from_utf8(text).expect("text")).concat())
     };
     let (is_fine, said) = ended(oversold.wait_with_output());
-    assert!(!is_fine && said.contains("the stock was not sold once"), "without the fence: {said}");
+    assert!(!is_fine && said.contains("the stock was not sold exactly once"), "without the fence: {said}");
     let (is_fine, said) = ended(sold_once.wait_with_output());
     assert!(is_fine, "{said}");
     let refused = said.matches("fence: the lock is lost").count();

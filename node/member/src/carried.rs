@@ -10,10 +10,10 @@ use quorate_state::{Fence, Overview, RequestId};
 /// Characters that are special or invalid in a header. Bytes above 127 are always escaped.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%').add(b',').add(b';');
 
-/// Why a value from a client cannot be used.
+/// An invalid session token, fence or request ID from a client.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CarriedError {
-    #[error("{0}: this is no session token: send back one that an answer carried, as it is")]
+    #[error("{0}: invalid session token: send back the token from a response unchanged")]
     NoSessionToken(Malformed),
     #[error("the token is of cluster {token:x}, and this is cluster {own:x}: send it there, or leave it out")]
     OtherCluster { token: u64, own: u64 },
@@ -24,9 +24,9 @@ pub enum CarriedError {
     BeforeRestore { given: u64, own: u64 },
     #[error("this is of incarnation {given}, and this member knows {own} only: ask another member")]
     NotRestoredYet { given: u64, own: u64 },
-    #[error("{0}: this is no fence: send the one that the lock's answer carried, LOCK-KEY@INCARNATION.TOKEN")]
+    #[error("{0}: invalid fence: send the fence from the lock response, LOCK-KEY@INCARNATION.TOKEN")]
     NoFence(Malformed),
-    #[error("{0}: this is no request id: use the id of a lease in hexadecimal digits, a dot, and a number from 1 on")]
+    #[error("{0}: invalid request ID: use a lease ID in hexadecimal, a dot, and a number of at least 1")]
     NoRequestId(Malformed),
 }
 
@@ -38,8 +38,7 @@ pub struct Malformed {
     column: usize,
 }
 
-/// Parses a value from left to right. An error is a 1-based column, which is a byte offset because header values are
-/// ASCII.
+/// Parses a value from left to right. Errors are 1-based column numbers, which count bytes because header values are ASCII.
 struct CarriedText<'a> {
     text: &'a str,
     at: usize,
@@ -61,7 +60,7 @@ impl<'a> CarriedText<'a> {
     }
 }
 
-/// Accepts no sign, so that each number has one spelling.
+/// Parses a number without a sign, so that each number has only one text form.
 fn number((at, digits): (usize, &str), radix: u32) -> Result<u64, usize> {
     match digits.find(|letter: char| !letter.is_digit(radix)) {
         Some(wrong) => Err(at + wrong + 1),
@@ -117,7 +116,7 @@ impl FromStr for SessionToken {
     }
 }
 
-/// The state that a session token stands for in the cluster that receives it.
+/// The state that a session token refers to, as interpreted by the cluster that receives the token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SeenState {
     /// A member has this state once it has applied this index of its own log.
@@ -130,10 +129,10 @@ impl SessionToken {
     /// Like [`SessionToken::index_in`], but also accepts the tokens of clusters with which this cluster shares its data.
     ///
     /// # Errors
-    /// If the token is from an unrelated cluster or from another incarnation.
+    /// Fails if the token is from an unrelated cluster or from another incarnation.
     pub fn seen_in(&self, cluster_id: u64, incarnation: u64, state: &Overview) -> Result<SeenState, CarriedError> {
         let site = state.catalog().site();
-        // A cluster that is not the primary refuses the linearizable read, and so sends the client to the primary.
+        // A cluster that is not the primary rejects the linearizable read, which redirects the client to the primary.
         let is_related = self.cluster_id == site.peer_cluster_id || !site.is_primary();
         if self.cluster_id == cluster_id || !is_related {
             return self.index_in(cluster_id, incarnation).map(SeenState::Own);
@@ -155,7 +154,7 @@ impl SessionToken {
     /// The token's log index.
     ///
     /// # Errors
-    /// If the token is from another cluster or incarnation.
+    /// Fails if the token is from another cluster or incarnation.
     pub fn index_in(&self, cluster_id: u64, incarnation: u64) -> Result<Index, CarriedError> {
         if self.cluster_id != cluster_id {
             return Err(CarriedError::OtherCluster { token: self.cluster_id, own: cluster_id });
@@ -164,17 +163,17 @@ impl SessionToken {
     }
 }
 
-/// `LOCK-KEY@INCARNATION.TOKEN`, with the bytes of the key escaped as in a URL where a header cannot hold them.
+/// Formats a fence as `LOCK-KEY@INCARNATION.TOKEN`. Key bytes that are not allowed in a header are percent-encoded.
 pub fn fence_text(fence: &Fence, incarnation: u64) -> String {
     let key = percent_encode(&fence.lock_key, ESCAPED);
     format!("{key}@{incarnation}.{}", fence.token)
 }
 
 /// # Errors
-/// If the text is not a valid fence, or the fence belongs to another incarnation.
+/// Fails if the text is not a valid fence, or the fence belongs to another incarnation.
 pub fn parse_fence(text: &str, own_incarnation: u64) -> Result<Fence, CarriedError> {
     let read = || {
-        // The key can contain `@` too.
+        // Search from the end, because the key can also contain `@`.
         let key_end = text.rfind('@').ok_or(text.len() + 1)?;
         let mut parts = CarriedText { text, at: key_end + 1 };
         let lock_key = unescaped((0, &text[..key_end]))?.into();
@@ -189,7 +188,7 @@ pub fn parse_fence(text: &str, own_incarnation: u64) -> Result<Fence, CarriedErr
 /// Parses `SESSION.NUMBER`. The session is a lease ID in hexadecimal, as etcdctl prints it.
 ///
 /// # Errors
-/// If the text is malformed.
+/// Fails if the text is malformed.
 pub fn parse_request_id(text: &str) -> Result<RequestId, CarriedError> {
     let read = || {
         let mut parts = CarriedText { text, at: 0 };
@@ -252,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_id_is_a_lease_and_a_number() {
+    fn a_request_id_is_parsed_as_a_lease_id_and_a_sequence_number() {
         assert_eq!(parse_request_id("1f.3"), Ok(RequestId { session: 0x1f, number: 3 }));
         assert_eq!(parse_request_id("ffffffffffffffff.1"), Ok(RequestId { session: -1, number: 1 }));
         for (text, column) in
@@ -265,6 +264,6 @@ mod tests {
             );
         }
         let refused = parse_request_id("1f.x").unwrap_err().to_string();
-        assert!(refused.starts_with("\"1f.x\", column 4: this is no request id"), "{refused}");
+        assert!(refused.starts_with("\"1f.x\", column 4: invalid request ID"), "{refused}");
     }
 }

@@ -150,7 +150,11 @@ mod tests {
         assert_eq!(level(Consistency::Linearizable, None, true), LATEST);
         assert_eq!(level(Consistency::Lease, None, false), ReadLevel::Latest(ReadMode::Lease));
         for consistency in [Consistency::Sequential, Consistency::Causal] {
-            assert_eq!(level(consistency, None, true), LATEST, "without a token nobody knows what was seen");
+            assert_eq!(
+                level(consistency, None, true),
+                LATEST,
+                "without a token, the client's last seen state is unknown"
+            );
             assert_eq!(level(consistency, Some(7), true), ReadLevel::From { from: 7 });
             assert_eq!(level(consistency, Some(7), false), LATEST);
         }

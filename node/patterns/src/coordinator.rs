@@ -187,7 +187,7 @@ impl TransactionRecord {
             CoordinatorStep::Learn { commits: true } => self.state = PreCommitted,
             CoordinatorStep::Learn { commits: false } => self.abort(AbortReason::new(
                 AbortKind::Unavailable,
-                "the participants aborted the transaction without the coordinator",
+                "the participants have aborted it without the coordinator",
             )),
             CoordinatorStep::Commit => self.state = Committing,
             CoordinatorStep::Finish { revisions } => {

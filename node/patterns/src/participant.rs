@@ -107,7 +107,7 @@ pub enum NoVote {
     /// The participant has not voted yet. A retry gets the lock once the earlier transactions have released it.
     #[error("Cannot acquire lock for key: {}: transaction {} comes first", String::from_utf8_lossy(.key), .holder.id)]
     Waiting { key: Bytes, holder: TransactionAge },
-    #[error("this cluster lives in history {own}, not in {to}: it was restored or recovered since it was asked first")]
+    #[error("this cluster has history {own}, not {to}: it was restored or recovered after the first request")]
     OtherHistory { to: ClusterHistory, own: ClusterHistory },
     #[error("this cluster has already ended the transaction")]
     Ended,
@@ -133,7 +133,7 @@ impl From<NoVote> for AbortReason {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, thiserror::Error)]
 pub enum Unresolvable {
     #[error(
-        "transaction {id} was prepared in history {to} of this cluster, which lives in {own} now: compare the clusters, and put right by hand what is missing"
+        "transaction {id} was prepared in history {to} of this cluster, which now has history {own}: compare the clusters and apply missing writes manually"
     )]
     OtherHistory { id: TransactionId, to: ClusterHistory, own: ClusterHistory },
     #[error("transaction {id} ended so long ago that this cluster no longer has its decision: ask its coordinator")]

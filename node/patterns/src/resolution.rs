@@ -58,11 +58,11 @@ pub enum ResolutionRefused {
     )]
     DecisionRequired,
     #[error(
-        "takes no decision COMMIT: this cluster coordinates it, and commits it by itself once all participants have voted yes"
+        "cannot be committed manually: this cluster coordinates it, and commits it by itself once all participants have voted yes"
     )]
     CommitsByItself,
     #[error(
-        "is {0}: all have voted to commit it, and it goes on by itself; if a participant was destroyed, name it in `gone`"
+        "is {0}: all have voted to commit it, and it will finish automatically; if a participant was destroyed, name it in `gone`"
     )]
     InProgress(&'static str),
     #[error("cannot be committed: participant {0:?} never prepared it: give decision ABORT")]

@@ -131,7 +131,7 @@ impl Durable {
             WriteSeq(0)
         } else {
             let at = self.pending.partition_point(|pending| pending.last < index);
-            self.pending.get(at).expect("every entry not durable yet has a write").seq
+            self.pending.get(at).expect("every non-durable entry has a pending write").seq
         };
         Some(log.max(self.hard)).filter(|seq| *seq > self.written)
     }

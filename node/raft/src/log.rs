@@ -98,7 +98,7 @@ impl Log {
     pub(crate) fn truncate_to(&mut self, index: Index) {
         assert!(index >= self.base.index, "compacted entries cannot be truncated");
         while self.last_index() > index {
-            let entry = self.entries.pop_back().expect("an index above the base belongs to an entry");
+            let entry = self.entries.pop_back().expect("an uncompacted index has an entry");
             self.bytes -= entry.size_bytes();
         }
     }
@@ -107,7 +107,7 @@ impl Log {
     pub(crate) fn cut_to(&mut self, index: Index) {
         assert!(index <= self.last_index(), "compaction cannot go past the end of the log");
         while self.base.index < index {
-            let entry = self.entries.pop_front().expect("an index below the last belongs to an entry");
+            let entry = self.entries.pop_front().expect("an index within the log has an entry");
             self.bytes -= entry.size_bytes();
             self.base = entry.position();
         }
@@ -119,7 +119,7 @@ impl Log {
         let upto = upto.min(self.last_index());
         let mut entries = Vec::new();
         let mut bytes = 0;
-        let start = usize::try_from(from - self.base.index - 1).expect("an index of an entry in memory");
+        let start = usize::try_from(from - self.base.index - 1).expect("an in-memory offset fits in usize");
         let count =
             usize::try_from((upto + 1).saturating_sub(from)).expect("a count of in-memory entries fits in usize");
         for entry in self.entries.iter().skip(start).take(count) {

@@ -217,7 +217,7 @@ async fn errors_have_etcds_codes_and_messages() {
 }
 
 #[tokio::test]
-async fn transactions() {
+async fn transactions_run_in_one_revision_and_can_be_nested() {
     let member = Member::ready();
     let mut kv = KvClient::new(member.channel().await);
     let if_mod = |key: &str, revision| pb::Compare {
@@ -479,11 +479,11 @@ async fn adding_a_learner_is_idempotent_and_checks_the_expected_configuration() 
     let member = Member::ready();
     let mut operator = member.admin().await;
     // Wait until the member has published its name. It does so through a membership change, which blocks other changes.
-    let status = until("it has told its name", || async {
+    let status = until("the member has published its name", || async {
         let status = member.cluster.members[0].status().await?;
         status.members.iter().all(|m| !m.client_urls.is_empty()).then_some(status)
     });
-    let at = status.await.committed_config_at.expect("always told");
+    let at = status.await.committed_config_at.expect("the status has a configuration");
     let request = |expect| admin::AddLearnerRequest {
         expect: Some(expect),
         idempotency_key: "uid-1".into(),

@@ -81,12 +81,9 @@ async fn a_late_joiner_catches_up_by_snapshot_and_can_be_promoted_and_removed() 
     })
     .await;
     assert_eq!(cluster.members[joiner].count_here().await, None, "a removed member serves nothing");
-    until("nobody can connect, so that clients look for others", || async {
-        cluster.members[joiner].refuses_clients().then_some(())
-    })
-    .await;
+    until("the member refuses connections", || async { cluster.members[joiner].refuses_clients().then_some(()) }).await;
     cluster.members[0].put_surely("k201", "by those who stay").await;
-    assert!(cluster.members[joiner].status().await.is_some(), "it waits to be told to end");
+    assert!(cluster.members[joiner].status().await.is_some(), "a removed member keeps running");
     let mut removed = cluster.members.remove(joiner);
     let ended = tokio::task::spawn_blocking(move || removed.terminate());
     assert!(ended.await.expect("it ends"), "it ended well");
@@ -303,14 +300,14 @@ async fn a_member_without_a_quorum_reports_no_leader_and_keeps_its_connections()
     cluster.members[1].kill();
     let mut kv = cluster.members[2].kv();
     let request = pb::RangeRequest { key: "k".into(), ..Default::default() };
-    let refused = until("it knows that nobody leads", || {
+    let refused = until("the member knows there is no leader", || {
         let (mut kv, request) = (kv.clone(), request.clone());
         async move { kv.range(request).await.err().filter(|status| status.message() == "etcdserver: no leader") }
     });
     assert_eq!(refused.await.code(), Code::Unavailable);
     let add = MemberAddRequest { peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()], is_learner: true };
-    let refused = cluster.members[2].cluster().member_add(add).await.expect_err("nobody leads");
+    let refused = cluster.members[2].cluster().member_add(add).await.expect_err("there is no leader");
     assert_eq!(refused.message(), "etcdserver: no leader");
-    let own = kv.range(pb::RangeRequest { serializable: true, ..request }).await.expect("its own state it tells");
+    let own = kv.range(pb::RangeRequest { serializable: true, ..request }).await.expect("local reads succeed");
     assert_eq!(own.into_inner().kvs[0].value, "v");
 }

@@ -82,7 +82,7 @@ async fn irreparable_damage_is_reported_and_left_unchanged() {
     std::fs::write(&path, &damaged).expect("it can be damaged");
     cluster.run(2, "new");
     let asked = || async { cluster.members[2].status().await.filter(|status| !status.fault.is_empty()) };
-    let told = until("it tells why it can not go on", asked).await;
+    let told = until("the member reports why it stopped", asked).await;
     assert!(told.fault.contains("meta") && told.fault.contains("under a new id"), "{}", told.fault);
     assert!(std::fs::read(&path).expect("it is there") == damaged);
     cluster.members[0].put_surely("k2", "the others go on").await;

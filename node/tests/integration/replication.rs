@@ -63,7 +63,7 @@ async fn a_write_reports_acknowledging_and_missing_replicas() {
     let serving = put(&cluster.members[(leader + 1) % 3], "a", &[("quorate-ack", "ANY 2 (m0, m1)")]).await;
     assert!(trailer(&serving.expect("both are there"), "quorate-acked").is_some());
     let mistyped = [("quorate-ack", "ANY 2 (m0, zone-z)"), ("quorate-ack-timeout", "300ms")];
-    let refused = put(&cluster.members[leader], "a", &mistyped).await.expect_err("nobody is there");
+    let refused = put(&cluster.members[leader], "a", &mistyped).await.expect_err("the domain has no member");
     assert!(refused.message().ends_with("; no member is in zone-z: there are m0, m1, m2"), "{refused:?}");
 
     let down = (leader + 2) % 3;

@@ -236,7 +236,7 @@ async fn only_the_leader_reports_the_age_of_a_transaction_in_doubt() {
     tokio::time::sleep(Duration::from_millis(5)).await;
     let leader = cluster.leader().await;
     for (at, member) in cluster.members.iter().enumerate() {
-        let age = value(member, "quorate_transaction_doubt_age_seconds ").expect("it is told");
+        let age = value(member, "quorate_transaction_doubt_age_seconds ").expect("a metric");
         assert_eq!(age > 0.0, at == leader, "{age} at {at}, and {leader} leads");
     }
 }
@@ -269,7 +269,7 @@ async fn a_bad_request_is_refused_with_the_reason_and_locks_nothing() {
     let request = ConfigureRequest { settings: [nowhere].into() };
     member.admin().configure(request).await.expect("it is a URL");
     let shares = vec![share("a", vec![], vec![put("k0", "1")]), share("gone", vec![], vec![put("k0", "1")])];
-    let refused = execute(member, shares).await.expect_err("nobody listens there");
+    let refused = execute(member, shares).await.expect_err("the address is unreachable");
     assert_eq!(refused.code(), Code::Unavailable);
     assert!(refused.message().starts_with("participant \"gone\" did not say who it is"), "{refused:?}");
     let client_id = "00000000-0001-7000-8000-000000000001".to_owned();
@@ -308,14 +308,14 @@ async fn after_a_restore_only_a_safe_manual_decision_is_accepted() {
     assert!(!voted.yes && voted.reason.contains("it was restored or recovered"), "{voted:?}");
     let decide = pb::DecideRequest { id: id(own), to: Some(restored), commit: true };
     let refused = participant.decide(decide).await.expect_err("it never promised that");
-    assert!(refused.message().contains("put right by hand"), "{refused:?}");
+    assert!(refused.message().contains("apply missing writes manually"), "{refused:?}");
     is_untouched(member, &["x"]).await;
 
     // Prepare a transaction whose coordinator has since been restored into another history.
     assert!(participant.prepare(prepare(id(restored), own)).await.expect("it answers").into_inner().yes);
     let resolve =
         |decision: Decision| pb::ResolveRequest { id: id(restored), decision: decision.into(), ..Default::default() };
-    let refused = transactions(member).resolve(resolve(Decision::AsDecided)).await.expect_err("nobody knows");
+    let refused = transactions(member).resolve(resolve(Decision::AsDecided)).await.expect_err("it is in doubt");
     assert!(refused.message().contains("compare the clusters and give decision"), "{refused:?}");
     assert!(is_locked(member, "x").await);
     transactions(member).resolve(resolve(Decision::Abort)).await.expect("a person may");
@@ -359,7 +359,7 @@ async fn watched(member: &Member, id: &str) -> Vec<Transaction> {
     let request = pb::WatchTransactionsRequest { id: id.to_owned() };
     let mut states = transactions(member).watch(request).await.expect("it is known").into_inner();
     let mut told = Vec::new();
-    while let Some(state) = states.message().await.expect("the member goes on") {
+    while let Some(state) = states.message().await.expect("the stream is open") {
         told.push(state);
     }
     told
@@ -378,7 +378,7 @@ async fn a_watch_reports_every_state_until_the_transaction_ends() {
     let done = execute(member, vec![share("a", vec![], vec![put("x", "1")])]).await.expect("committed");
     let mut states = Vec::new();
     while states.last() != Some(&TransactionState::Committed) {
-        let told = all.message().await.expect("the member goes on").expect("it has no end");
+        let told = all.message().await.expect("the stream is open").expect("it has no end");
         assert_eq!(told.id, done.id);
         states.push(told.state());
     }
@@ -624,7 +624,7 @@ async fn deadlocked_transactions_all_finish() {
 async fn clusters_reach_each_other_over_tls() {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("an authority");
+    let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("a CA");
     let key = KeyPair::generate().expect("a key");
     let leaf = CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("a name");
     let cert = leaf.signed_by(&key, &authority).expect("a certificate").pem();
@@ -684,7 +684,7 @@ async fn three_phase_participants_finish_without_the_coordinator() {
     .await;
     introduce(&clusters, &names, "http").await;
     let refused = pb::ExecuteRequest { protocol: pb::Protocol::ThreePhase.into(), ..Default::default() };
-    let refused = transactions(&clusters[3].members[0]).execute(refused).await.expect_err("nobody takes part");
+    let refused = transactions(&clusters[3].members[0]).execute(refused).await.expect_err("the participants vote no");
     assert!(refused.message().contains("needs at least 3 participants"), "{refused:?}");
     // Runs transactions until the coordinator is killed while a participant is in doubt.
     let (channel, committed) = (channel(&clusters[3].members[0]), Arc::new(AtomicU64::new(0)));

@@ -48,7 +48,7 @@ struct Work {
 
 /// Searches scopes until all are done. Each search reserves an equal share of the remaining state budget and returns the unused part.
 fn run(scopes: &[Scope], args: &Args, began: Instant, work: &Mutex<Work>) {
-    let lock = || work.lock().expect("no search panics outside of a member");
+    let lock = || work.lock().expect("no search thread panicked");
     loop {
         let (scope, states, time) = {
             let mut work = lock();
@@ -117,7 +117,7 @@ fn main() -> ExitCode {
             threads.spawn(|| run(&chosen, &args, began, &work));
         }
     });
-    let Work { total, complete, is_broken, .. } = work.into_inner().expect("no search panics outside of a member");
+    let Work { total, complete, is_broken, .. } = work.into_inner().expect("no search thread panicked");
     if is_broken {
         return ExitCode::FAILURE;
     }

@@ -956,7 +956,7 @@ impl Disk {
     fn apply(&mut self, record: Record) {
         match record {
             Record::HardState(hard) => {
-                assert!(hard.term >= self.hard.term, "the term on disk never goes back");
+                assert!(hard.term >= self.hard.term, "the term on disk never decreases");
                 let is_revote = hard.term == self.hard.term && self.hard.vote.is_some() && self.hard.vote != hard.vote;
                 assert!(!is_revote, "a vote on disk is never changed within its term");
                 self.hard = hard;

@@ -42,7 +42,7 @@ impl Disk {
         let disk = &mut self.recovered;
         match record {
             Record::HardState(hard) => {
-                assert!(hard.term >= disk.hard.term, "the term on disk never goes back");
+                assert!(hard.term >= disk.hard.term, "the term on disk never decreases");
                 let is_revote = hard.term == disk.hard.term && disk.hard.vote.is_some() && disk.hard.vote != hard.vote;
                 assert!(!is_revote, "a vote on disk is never changed within its term");
                 disk.hard = hard;

@@ -22,7 +22,7 @@
 //! | `request 1 remove 3` | like `change`, which also replicates the barrier of a change of voters, even across cut links |
 //! | `share 1` | passes the sealed indexes of leader 1 to every member that it can reach |
 //! | `transfer 1 2`, `gone 2 1` | member 1 hands over to 2; member 2 lost its connection to 1 |
-//! | `dropped 1 2` | the transport of member 1 had no room for an append to 2 |
+//! | `dropped 1 2` | the transport of member 1 had no queue space for an append to 2 |
 //! | `crash 1 [n]`, `start 1 [setting=value..]` | the oldest n writes survive the crash |
 //! | `full 3`, `room 3` | member 3 has no space for a snapshot; it has space again |
 //! | `wipe 1` | the disk of a member that is down is emptied |
