@@ -28,9 +28,9 @@ const (
 // AbortCause says why a transaction across clusters was aborted.
 type AbortCause struct {
 	Kind AbortKind
-	// Participant refused or did not vote. It is empty if the cause lies with the coordinator.
+	// Participant names the participant that refused or did not vote. It is empty if the cause lies with the coordinator.
 	Participant string
-	// Retryable reports whether the same shares may commit if they are executed again.
+	// Retryable reports whether the same operations may commit if they are executed again.
 	Retryable bool
 	// Statement is the name of the PostgreSQL statement that failed.
 	Statement string

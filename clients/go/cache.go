@@ -8,7 +8,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// syncInterval is how often Sync repeats its progress request, which a failover can lose.
+// syncInterval is how often Sync repeats its progress request, because a request can be lost in a failover.
 const syncInterval = 100 * time.Millisecond
 
 // Cache is a local copy of the keys under a prefix, which a watch keeps current. It shows only whole transactions, and

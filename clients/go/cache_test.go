@@ -90,7 +90,7 @@ func TestCacheAndScan(t *testing.T) {
 	t.Run("a sync reloads if the cluster is behind the cache", func(t *testing.T) {
 		cache := must(client.Cache(ctx, "scan/"))
 		defer cache.Close()
-		ahead := *cache.Snapshot() // A wipe that the watch has not noticed leaves the cache in this state.
+		ahead := *cache.Snapshot() // The cache is in this state if the cluster lost its data and the watch has not detected that.
 		ahead.revision, ahead.root, ahead.size = ahead.revision+1000, nil, 0
 		cache.publish(&ahead)
 		equal(t, must(cache.Sync(ctx)).Len(), 3)
@@ -105,13 +105,13 @@ func TestCacheAndScan(t *testing.T) {
 	})
 
 	t.Run("a cache reports an outage and reloads from a wiped cluster", func(t *testing.T) {
-		var impatient *Client
+		var timed *Client
 		waitFor(t, func() bool { // A short timeout also limits Connect.
-			impatient, _ = Connect(ctx, Config{Endpoints: []string{m.url}, Timeout: 300 * time.Millisecond})
-			return impatient != nil
+			timed, _ = Connect(ctx, Config{Endpoints: []string{m.url}, Timeout: 300 * time.Millisecond})
+			return timed != nil
 		})
-		defer impatient.Close()
-		reporting, silent := must(impatient.Cache(within(t, time.Minute), "scan/")), must(client.Cache(ctx, "scan/"))
+		defer timed.Close()
+		reporting, silent := must(timed.Cache(within(t, time.Minute), "scan/")), must(client.Cache(ctx, "scan/"))
 		m.kill()
 		waitFor(t, func() bool { return errors.Is(reporting.Err(), ErrUnavailable) })
 		equal(t, reporting.Snapshot().Len(), 3)

@@ -109,14 +109,14 @@ func (c channel) dispatch(ctx context.Context, rpc *call) *Error {
 		// A register cannot check a fence, so members reject the write.
 		rpc.headers = c.fenceHeaders()
 	case *pb.LeaseGrantRequest:
-		if request.ID == 0 { // A surplus lease is empty and expires.
+		if request.ID == 0 { // A retry is safe, because an extra lease has no keys and expires.
 			return c.send(ctx, repeatable, rpc, requireLeader...)
 		}
 	case *pb.LeaseRevokeRequest:
 		if err := c.send(ctx, repeatable, rpc, requireLeader...); err == nil || !err.Is(ErrLeaseNotFound) || err.Outcome != Unknown {
 			return err
 		}
-		return nil // An earlier attempt revoked it.
+		return nil // An earlier attempt revoked the lease.
 	case *quoratepb.ReadRegisterRequest, *quoratepb.GetTransactionRequest,
 		*pb.LeaseTimeToLiveRequest, *pb.LeaseLeasesRequest, *pb.MemberListRequest:
 		return c.send(ctx, readOnly, rpc)
@@ -216,8 +216,8 @@ func (s *reportingStream) RecvMsg(message any) error {
 	return err
 }
 
-// byBranch corrects members before 0.4. They report every executed Txn as applied, even if it wrote nothing, and may
-// omit which branch ran.
+// byBranch corrects the outcome that members before release 0.4 report. They report every executed Txn as applied, even if it
+// wrote nothing, and may omit which branch ran.
 func byBranch(txn *pb.TxnRequest, err *Error) *Error {
 	if err == nil || err.Outcome != Applied {
 		return err

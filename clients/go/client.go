@@ -99,7 +99,7 @@ func (c *Client) Close() error {
 	var revoking sync.WaitGroup
 	c.closing.Store(true)
 	for lease := range c.leases.Range {
-		revoking.Go(func() { _ = c.revoke(ctx, lease.(*keptLease)) }) // Otherwise it expires.
+		revoking.Go(func() { _ = c.revoke(ctx, lease.(*keptLease)) }) // If the revocation fails, the lease expires.
 	}
 	revoking.Wait()
 	c.cancel()

@@ -112,7 +112,7 @@ func (c *Config) load(current *settings) (*settings, error) {
 			return nil, err
 		case current != nil && found == current.secret:
 			return current, nil
-		case found == previous: // Two equal reads cannot mix the files of two versions.
+		case found == previous: // Two identical consecutive reads show that all files are from one version of the Secret.
 			return found.validate(c)
 		}
 		previous = found

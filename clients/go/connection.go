@@ -49,7 +49,7 @@ type route struct {
 	login *login
 }
 
-// repair is one attempt to connect and log in. It is shared, and continues if its callers give up.
+// repair is one attempt to connect and log in. Concurrent callers share it, and it continues if its callers give up.
 type repair struct {
 	done  chan struct{}
 	route route
@@ -118,7 +118,7 @@ func (c *connection) establish() (r route, err *Error) {
 	return r, nil
 }
 
-// adopt starts to monitor a link that has become the current one.
+// adopt starts to monitor a link that has become the current link.
 func (c *connection) adopt(l *link) {
 	c.next.Store(int64(l.index + 1))
 	c.hasConnected.Store(true)
@@ -153,7 +153,7 @@ func (c *connection) reload() {
 	}
 }
 
-// monitor closes a link once it is silent or replaced. That makes its calls and streams move to the next link.
+// monitor closes a link once it is unresponsive or replaced. That makes its calls and streams move to the next link.
 func (c *connection) monitor(l *link) {
 	defer l.Close()
 	for sleep(c.ctx, pingInterval) {
@@ -181,7 +181,7 @@ func (c *connection) logDeparture(l *link, cause string) {
 	}
 }
 
-// report reacts to a failed attempt. It returns whether the next attempt will have different credentials.
+// report handles a failed attempt. It returns whether the next attempt will have different credentials.
 func (c *connection) report(r route, err *Error) bool {
 	if err.needsAnotherMember() {
 		c.leave(r.link, err)

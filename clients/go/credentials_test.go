@@ -32,7 +32,7 @@ func startSecure(t *testing.T) *member {
 
 func TestBadConfigurationsAreNamed(t *testing.T) {
 	m := startSecure(t)
-	issue(t, "stranger", "")
+	issue(t, "untrusted", "")
 	for cause, config := range map[string]Config{
 		"no endpoints":                         {SecretDir: t.TempDir()},
 		"missing: no such file":                {SecretDir: "missing"},
@@ -41,12 +41,12 @@ func TestBadConfigurationsAreNamed(t *testing.T) {
 		`invalid endpoint "127.0.0.1:1/v3"`:    {Endpoints: []string{"127.0.0.1:1/v3"}},
 		"connection refused":                   {Endpoints: []string{freeAddress()}},
 		"use https://":                         {Endpoints: []string{strings.Replace(m.url, "https", "http", 1)}},
-		"no PEM certificate":                   {CAFile: "stranger.key"},
-		"not a usable pair":                    {KeyFile: "stranger.key"},
+		"no PEM certificate":                   {CAFile: "untrusted.key"},
+		"not a usable pair":                    {KeyFile: "untrusted.key"},
 		"both username and password":           {Username: "app"},
-		"unknown authority":                    {CAFile: "stranger.crt"},
+		"unknown authority":                    {CAFile: "untrusted.crt"},
 		"members.test, not other":              {ServerName: "other"},
-		"client certificate":                   {CertFile: "stranger.crt", KeyFile: "stranger.key"},
+		"client certificate":                   {CertFile: "untrusted.crt", KeyFile: "untrusted.key"},
 	} {
 		// Retrying until this timeout would hang the test.
 		config.SecretDir, config.Timeout = cmp.Or(config.SecretDir, "."), time.Hour

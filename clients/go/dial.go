@@ -23,7 +23,7 @@ import (
 
 const (
 	dialTimeout = 5 * time.Second
-	// dialStagger is how long one endpoint or address may be silent before the next is tried as well.
+	// dialStagger is how long to wait for an endpoint or address before the next is tried in parallel.
 	dialStagger = 250 * time.Millisecond
 )
 
@@ -57,7 +57,7 @@ func (l *link) ping(ctx context.Context, timeout time.Duration) error {
 	return err
 }
 
-// dialEndpoint tries every address, because a headless Service resolves to all members, including frozen ones.
+// dialEndpoint tries every address, because a headless Service resolves to all members, including frozen members.
 func dialEndpoint(ctx context.Context, s *settings, index int, passes linkCheck) (*link, error) {
 	host, port, _ := net.SplitHostPort(s.members[index].address) // parseEndpoint has joined them.
 	resolving, cancel := context.WithTimeout(ctx, dialTimeout)
@@ -110,7 +110,7 @@ func dialAddress(ctx context.Context, s *settings, index int, address string) (*
 	return result, nil
 }
 
-// dialAny connects to the first member that responds, beginning with the one at index first.
+// dialAny connects to the first member that responds, beginning with the member at index first.
 func dialAny(ctx context.Context, s *settings, first int, passes linkCheck) (*link, *Error) {
 	result, err := firstToRespond(ctx, len(s.members), first, func(ctx context.Context, index int) (*link, error) {
 		return dialEndpoint(ctx, s, index, passes)
@@ -121,7 +121,7 @@ func dialAny(ctx context.Context, s *settings, first int, passes linkCheck) (*li
 	return result, nil
 }
 
-// firstToRespond starts count attempts in turn. Each starts when the previous one fails or stays silent.
+// firstToRespond starts count attempts in turn. Each starts when the previous attempt fails or does not respond in time.
 func firstToRespond(ctx context.Context, count, first int, dial func(context.Context, int) (*link, error)) (*link, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

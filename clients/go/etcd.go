@@ -15,7 +15,7 @@ import (
 const firstKeepAliveTimeout = 5 * time.Second
 
 // Etcd returns an etcd client that sends its calls through this client, for packages such as etcd's concurrency,
-// naming and mirror. Its writes are retried at most once in effect, and its watches and sessions survive failovers and
+// naming and mirror. Its writes are retried but take effect at most once, and its watches and sessions survive failovers and
 // new logins.
 //
 // Each call returns a new client. Closing it ends its own watches and sessions; closing this client ends them too.

@@ -188,8 +188,8 @@ func TestEtcdWatcher(t *testing.T) {
 	})
 
 	t.Run("fails in an outage only if it requires a leader", func(t *testing.T) {
-		impatient := login("root", 300*time.Millisecond).Etcd()
-		plain, strict := impatient.Watch(t.Context(), "outage"), impatient.Watch(clientv3.WithRequireLeader(ctx), "outage")
+		timed := login("root", 300*time.Millisecond).Etcd()
+		plain, strict := timed.Watch(t.Context(), "outage"), timed.Watch(clientv3.WithRequireLeader(ctx), "outage")
 		m.kill()
 		last := <-strict
 		equal(t, last.Err() != nil, true)

@@ -96,7 +96,7 @@ func (w *etcdWatch) finalResponse(err *Error) clientv3.WatchResponse {
 	response := clientv3.WatchResponse{Header: &pb.ResponseHeader{}, Canceled: true}
 	etcd, isEtcd := err.cause.(rpctypes.EtcdError)
 	switch {
-	case err.Is(ErrCompacted) || err.Is(ErrRestored): // Programs for etcd know only compaction as a cause of lost events.
+	case err.Is(ErrCompacted) || err.Is(ErrRestored): // Programs written for etcd handle lost events only as a compaction error.
 		response.CompactRevision = cmp.Or(err.Revision(), w.request.StartRevision, 1)
 	case err.Is(ErrNoLeader):
 		response.CancelReason = rpctypes.ErrNoLeader.Error()

@@ -36,7 +36,7 @@ func (m *marker) key() string { return m.prefix + m.name }
 // IdempotencyOption changes how an idempotency key is recorded.
 type IdempotencyOption func(*marker)
 
-// Retention sets how long an idempotency key is remembered at least. The default is 24 hours.
+// Retention sets the minimum time for which an idempotency key is remembered. The default is 24 hours.
 func Retention(duration time.Duration) IdempotencyOption {
 	return func(m *marker) { m.retention = duration }
 }
@@ -231,7 +231,7 @@ func (c channel) withMarkerLease(ctx context.Context, write func(lease int64) *E
 	return err
 }
 
-// takeMarkerLease never returns the lease with the ID suspect.
+// takeMarkerLease returns a lease for a marker. It never returns the lease whose ID is passed as suspect.
 func (c *Client) takeMarkerLease(ctx context.Context, retention time.Duration, suspect int64) (int64, *Error) {
 	pool := &c.markerLeases
 	select {

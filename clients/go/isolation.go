@@ -14,16 +14,16 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// A member that is cut off from its peers may not notice: if it only cannot send, it still hears from the leader.
-// The client therefore probes its member while calls are open, and leaves it only for a member that passes the same
-// probe. An election or a cluster-wide overload interrupts no call.
+// A member that is cut off from its peers may not detect that: if only its outgoing traffic is lost, it still receives the
+// leader's messages. The client therefore probes its member while calls are open, and fails over only to a member that passes the
+// same probe. An election or a cluster-wide overload interrupts no call.
 const (
 	probeInterval = 300 * time.Millisecond
 	// probeTimeout is how long a probe may take before other members are tried.
 	probeTimeout = 500 * time.Millisecond
-	// After an election, all members answer at about the same time. The current one gets probeGrace to do so.
+	// After an election, all members answer at about the same time. The current member has probeGrace to answer.
 	probeGrace = 200 * time.Millisecond
-	// searchTimeout limits one search, so that the next one tries members that were down.
+	// searchTimeout limits one search for a reachable member, so that the next search retries members that were down.
 	searchTimeout = 3 * time.Second
 	reprobeDelay  = 50 * time.Millisecond
 )
@@ -73,7 +73,7 @@ func (c *connection) watchQuorum(l *link) {
 	}
 }
 
-// replacement probes l. If it is isolated, the result is a link to a member that is not.
+// replacement probes l. If its member is isolated, it returns a link to a member that reaches a quorum.
 func (c *connection) replacement(l *link) *link {
 	ctx, cancel := context.WithTimeout(c.ctx, searchTimeout)
 	defer cancel()
@@ -88,8 +88,8 @@ func (c *connection) replacement(l *link) *link {
 	if !sleep(ctx, probeTimeout) {
 		return nil
 	}
-	// The probe may be queued behind a large transfer, which a failover would only restart. A later ping cannot
-	// overtake it. Any response will do.
+	// The probe may be queued behind a large transfer, which a failover would only restart. A ping sent now is queued behind
+	// both, so wait for any response to it first.
 	_, _ = grpc_health_v1.NewHealthClient(l).Check(ctx, &grpc_health_v1.HealthCheckRequest{})
 	if ctx.Err() != nil || l.GetState() != connectivity.Ready {
 		return nil

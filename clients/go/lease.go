@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// driftMargin gives up a lease one twentieth of its TTL early, because clocks differ in speed.
+// driftMargin makes the client consider a lease lost one twentieth of its TTL early, because clocks differ in speed.
 const driftMargin = 20
 
 // keptLease is renewed in the background. Its context ends as soon as the lease may have expired.
@@ -68,7 +68,7 @@ func (c *Client) lose(lease *keptLease, cause *Error) {
 	lease.end(cause)
 }
 
-// renew returns when the successful renewal was sent. The lease lasts at least one TTL from then.
+// renew returns the time at which the successful renewal was sent. The lease lasts at least one TTL from then.
 // It retries until expiry unless the lease is gone: even a refused login may succeed once the Secret is updated.
 func (c *Client) renew(lease *keptLease, expiry time.Time) (sent time.Time, failure *Error) {
 	ctx, cancel := context.WithDeadline(lease.ctx, expiry)

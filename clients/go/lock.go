@@ -86,7 +86,7 @@ func (l *Lock) Lost() <-chan struct{} { return l.lease.ctx.Done() }
 // Release gives up the lock. If it fails, the lock expires after its TTL.
 func (l *Lock) Release() error { return l.channel.revoke(context.Background(), l.lease) }
 
-// monitorKey notices a lock that was broken by deleting its key, which leaves the lease alive.
+// monitorKey detects that the lock's key was deleted, which breaks the lock but leaves the lease alive.
 func (l *Lock) monitorKey() {
 	for sleep(l.lease.ctx, l.lease.ttl/3) {
 		if response, err := l.Get(l.lease.ctx, l.key); err == nil && response.Count == 0 {

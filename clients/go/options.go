@@ -34,7 +34,7 @@ func WithConsistency(ctx context.Context, level Consistency) context.Context {
 	return context.WithValue(ctx, consistencyKey{}, level)
 }
 
-// TimeoutAction says what happens to a write that misses its replication policy.
+// TimeoutAction says what happens to a write that does not satisfy its replication policy in time.
 type TimeoutAction string
 
 const (
@@ -44,7 +44,7 @@ const (
 	Rollback TimeoutAction = "rollback"
 )
 
-// Replication overrides the cluster's replication settings. Zero fields keep them.
+// Replication overrides the cluster's replication settings. Fields with a zero value keep the cluster's setting.
 type Replication struct {
 	// Policy is for example "ALL" or "ANY 2 (zone-a, zone-b, zone-c)".
 	Policy    string

@@ -15,7 +15,7 @@ const (
 	window = 32
 )
 
-// writeSession numbers writes under one lease, never so far ahead that an unfinished write's result is evicted.
+// writeSession assigns request numbers under one lease. It issues no number that would evict the result of an unfinished write.
 type writeSession struct {
 	*keptLease
 	last uint64
@@ -45,7 +45,7 @@ func (p *sessionPool) take() (*writeSession, uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
-	// Let the leases that a burst left behind expire, because a cluster has a limited number of sessions.
+	// Let the extra leases from an earlier burst of writes expire, because a cluster has a limited number of sessions.
 	if last := len(p.sessions) - 1; last > 0 && p.sessions[last].isIdle(now) {
 		p.sessions[last].end(nil)
 		p.sessions = p.sessions[:last]
@@ -99,7 +99,7 @@ func (c *Client) writeOnce(ctx context.Context, rpc *call) *Error {
 		case err == nil || err.Outcome != NotApplied:
 			return err
 		case err.Is(ErrNoSpace) || err.Is(ErrTooManySessions):
-			// Request IDs need space, and deletes must work in a full store.
+			// Send the write without a request ID, because storing the ID needs space and deletes must work in a full store.
 			return c.send(ctx, unrepeatable, rpc)
 		case !err.Is(ErrSessionExpired):
 			return err

@@ -14,7 +14,7 @@ const (
 	maxReplicaBackoff = 200 * time.Millisecond
 )
 
-// safety says what may follow an attempt with an unknown outcome.
+// safety says whether a call may be retried after an attempt with an unknown outcome.
 type safety int
 
 const (
@@ -25,7 +25,7 @@ const (
 	readOnly
 )
 
-// overall combines an attempt's outcome with whether any earlier one was unknown.
+// overall combines an attempt's outcome with whether any earlier attempt had an unknown outcome.
 func (s safety) overall(err *Error, inDoubt bool) Outcome {
 	isStored := s == deduplicated && (err.Is(ErrLockLost) || err.Is(ErrLeaseNotFound) || err.Is(ErrResponseLost))
 	switch {

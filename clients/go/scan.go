@@ -79,7 +79,7 @@ func (s *Scanner) page(from []byte) (*clientv3.GetResponse, error) {
 	if s.revision != 0 && served != s.history {
 		return nil, notApplied(ErrRestored, "the cluster was restored or replaced during the scan: scan again")
 	}
-	// The header of a later page has the newest revision, not the one that was read.
+	// The header of a later page has the newest revision, not the revision that was read.
 	s.revision, s.history = cmp.Or(revision, response.Get().Header.Revision), served
 	return response.Get(), nil
 }

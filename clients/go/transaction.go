@@ -227,7 +227,7 @@ func (c *Client) WaitApplied(ctx context.Context, tx *Committed) (*Committed, er
 		if result.Abandoned {
 			return failed(notApplied(ErrOther, "transaction %s is committed, but %s was abandoned", tx.Id, result.Participant))
 		}
-		result.Kvs = tx.Participant(result.Participant).GetKvs() // Get shows the reads only to root.
+		result.Kvs = tx.Participant(result.Participant).GetKvs() // Get returns read results only to root, so keep the earlier results.
 	}
 	return latest, nil
 }

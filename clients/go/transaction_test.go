@@ -23,7 +23,7 @@ func TestWaitApplied(t *testing.T) {
 	}
 	equal(t, must(client.Execute(ctx, write("old"))).AllApplied(), true)
 
-	// a votes, and then gets a policy under which it cannot confirm the commit.
+	// Cluster a votes, and then gets a policy under which it cannot confirm the commit.
 	check(b.Process.Signal(syscall.SIGSTOP))
 	tx := write("new")
 	tx.ClientID = errorOf(client.Execute(within(t, time.Second), tx)).(*Error).Details["client_id"]

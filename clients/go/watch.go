@@ -73,7 +73,8 @@ func (w *watch) connect(opening context.Context) *Error {
 			cancel()
 			return err
 		}
-		// Progress keeps the resume point of a quiet watch ahead of compaction. Members report it unasked only every ten minutes.
+		// Request progress notifications, which keep the resume point of an idle watch ahead of compaction. Without a request,
+		// members send them only every ten minutes.
 		go func() {
 			for sleep(ctx, max(w.conn.config.Timeout/3, 100*time.Millisecond)) {
 				w.requestProgress()
@@ -117,7 +118,7 @@ func (w *watch) create(ctx context.Context) error {
 	return nil
 }
 
-// requestProgress asks for a response without events, whose revision is one up to which all events were delivered.
+// requestProgress asks for a response without events, whose revision shows how far all events have been delivered.
 // The request is lost if the stream has failed.
 func (w *watch) requestProgress() {
 	w.sending.Lock()

@@ -96,7 +96,7 @@ enum CtlCommand {
     /// Run and resolve transactions across clusters
     #[command(subcommand)]
     Tx(tx::TxCommand),
-    /// Limit what users and prefixes may take, and show who holds what
+    /// Set quotas for users and prefixes, and show their usage
     #[command(subcommand)]
     Quota(Box<crate::quota::QuotaCommand>),
     /// Show and change cluster settings

@@ -38,10 +38,10 @@ pub(crate) enum MemberCommand {
     /// Add a member and print the flags to start it with
     Add {
         name: String,
-        /// Its peer URLs, comma-separated
+        /// The member's peer URLs, comma-separated
         #[arg(long, required = true, value_name = "URLS", value_delimiter = ',')]
         peer_urls: Vec<String>,
-        /// Add it without a vote, and promote it later
+        /// Add the member as a non-voting learner, to be promoted later
         #[arg(long)]
         learner: bool,
     },

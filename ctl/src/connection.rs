@@ -12,7 +12,8 @@ use crate::usage::UsageError;
 
 const HEADING: &str = "Connection";
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
-/// Long enough for a switchover, and short enough that a user who addresses a replica cluster by mistake gets a prompt error.
+/// How long a call waits for a primary cluster: long enough for a switchover, and short enough that addressing a replica cluster by
+/// mistake fails quickly.
 const PRIMARY_WAIT: Duration = Duration::from_secs(3);
 
 // Values are strings because an empty environment variable counts as unset.
@@ -56,7 +57,7 @@ pub struct ConnectionArgs {
     /// Time limit for a request and its retries, except for backups, watches and lock waits [default: 30s]
     #[arg(long, global = true, help_heading = HEADING, env = "ETCDCTL_COMMAND_TIMEOUT", value_name = "DURATION")]
     pub command_timeout: Option<String>,
-    /// Ping a member that is silent for this long [default: 2s]
+    /// Ping a member that has sent nothing for this long [default: 2s]
     #[arg(long, global = true, help_heading = HEADING, env = "ETCDCTL_KEEPALIVE_TIME", value_name = "DURATION")]
     pub keepalive_time: Option<String>,
     /// Fail over if a ping takes longer [default: 5s]

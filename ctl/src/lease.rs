@@ -29,7 +29,7 @@ pub(crate) enum LeaseCommand {
     KeepAlive {
         #[arg(value_parser = lease_id)]
         id: i64,
-        /// Renew it once
+        /// Renew the lease once and exit
         #[arg(long)]
         once: bool,
     },
@@ -53,7 +53,7 @@ impl LeaseCommand {
             LeaseCommand::Grant { ttl } => {
                 let request =
                     LeaseGrantRequest { id: 0, ttl: ttl.as_millis().div_ceil(1_000).try_into().unwrap_or(i64::MAX) };
-                // Safe to repeat: a lease whose ID is never printed has no keys.
+                // The grant is safe to retry, because a lease whose ID is never printed has no keys.
                 let lease = client.call_read(|via| async { stub(via).lease_grant(request).await }).await?;
                 invocation.print([hex(lease.id)], json!({"id": hex(lease.id), "ttl": lease.ttl}))
             }

@@ -38,7 +38,7 @@ An unreachable cluster fails with another reason.";
 
 #[derive(Args, Debug)]
 struct HoldArgs {
-    /// How long others wait if this process stops: seconds, or a duration
+    /// How long the lock stays held if this process dies: seconds, or a duration
     #[arg(long, default_value = "10s", value_parser = ttl)]
     ttl: Duration,
     /// Give up after waiting this long [default: no limit]
@@ -62,7 +62,7 @@ pub(crate) struct LockArgs {
     /// Hold the lock together with other shared holders
     #[arg(long, conflicts_with = "permits")]
     shared: bool,
-    /// Take one permit of a semaphore that has this many
+    /// Take one permit of a semaphore with this many permits
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1_000))]
     permits: Option<u32>,
     #[command(flatten)]
@@ -245,7 +245,7 @@ impl ForwardedSignals {
     }
 }
 
-/// `None` if it cannot be determined. The lowest bit of the mask is SIGHUP.
+/// Whether SIGHUP is ignored, or `None` if that cannot be determined. The lowest bit of the signal mask is SIGHUP.
 fn hangup_is_ignored() -> Option<bool> {
     let Ok(status) = std::fs::read_to_string("/proc/self/status") else {
         // macOS has no procfs, so probe with a child process. If SIGHUP is ignored, the child inherits that and survives the signal.

@@ -17,7 +17,8 @@ If a key or value could be mistaken for an operator, pass three arguments: KEY =
 Operations:
   get KEY, put KEY=VALUE, del KEY";
 
-/// Operators of other languages. An argument that contains one is refused instead of being read as an unusual key or value.
+/// Comparison operators from other languages. An argument that contains such an operator is refused instead of being read as an unusual
+/// key or value.
 const OTHER_COMPARISONS: [&str; 6] = ["==", ">=", "<=", " =", " !=", "~="];
 const OTHER_ASSIGNMENTS: [&str; 6] = ["+=", "-=", "*=", ":=", " =", "!="];
 
@@ -37,7 +38,7 @@ fn operands<'a>(verb: &str, words: &mut &'a [String]) -> Result<(&'a str, Operat
     }
     let word = argument(verb, words)?;
     let form = if verb == "unchanged" { "KEY=REVISION" } else { "KEY=VALUE" };
-    // For `unchanged`, split at the last `=`: the key may contain one, but a revision cannot.
+    // For `unchanged`, split at the last `=`, because the key may contain `=` but a revision cannot.
     let position = if verb == "unchanged" { word.rfind('=') } else { word.find('=') };
     let refused = if verb == "put" { OTHER_ASSIGNMENTS } else { OTHER_COMPARISONS };
     let found = match position {
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_may_look_like_keywords() {
+    fn keys_may_have_the_same_names_as_keywords() {
         let expected = Txn::new().if_absent("else").put("a", "b=c").otherwise(Txn::new().get("if"));
         assert_eq!(txn(&words("unless else put a=b=c else get if")).unwrap(), expected);
         let expected = Transaction::new()
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_remedy() {
+    fn parse_errors_suggest_a_correction() {
         for (text, remedy) in [
             ("put a=1", "name a participant first"),
             ("a: put", "is missing"),

@@ -10,14 +10,15 @@ use quorate_client::{Client, Consistency, Keys, OnTimeout, Replication, SessionT
 
 use crate::usage::UsageError;
 
-/// Far above any member's request limit. It stops an endless input from exhausting memory.
+/// The limit for a value read from standard input. It is far above any member's request limit, and stops an endless input from
+/// exhausting memory.
 const STDIN_BYTES_MAX: u64 = 256 << 20;
 
 #[derive(Args, Debug)]
 pub(crate) struct KeyArgs {
     #[arg(value_name = "KEY")]
     start: OsString,
-    /// Select the keys from KEY up to but excluding this one
+    /// Select the keys from KEY up to but excluding this key
     #[arg(conflicts_with_all = ["prefix", "from_key"])]
     range_end: Option<OsString>,
     /// Select all keys that begin with KEY
@@ -87,7 +88,7 @@ pub(crate) struct WriteGuarantees {
     request_id: Option<String>,
 }
 
-// The guarantees that can apply to more than one write.
+// The write options that can be applied to more than one write.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct WritePolicy {
     #[command(flatten)]
@@ -98,7 +99,7 @@ pub(crate) struct WritePolicy {
     /// How long to wait for those replicas
     #[arg(long, value_name = "DURATION", value_parser = quorate_duration::parse)]
     ack_timeout: Option<Duration>,
-    /// Whether a write stays after that time
+    /// Whether a write is kept or rolled back after --ack-timeout
     #[arg(long, value_name = "ACTION", ignore_case = true)]
     on_timeout: Option<TimeoutAction>,
 }
@@ -141,7 +142,7 @@ pub(crate) fn lease_id(text: &str) -> Result<i64> {
     hex_id(text).map(u64::cast_signed)
 }
 
-/// Seconds, as in etcdctl, or a duration.
+/// Parses a TTL, given either in seconds, as in etcdctl, or as a duration.
 pub(crate) fn ttl(text: &str) -> Result<Duration> {
     let ttl = text.parse().map(Duration::from_secs).or_else(|_| quorate_duration::parse(text))?;
     ensure!(ttl >= Duration::from_secs(1), "use at least one second");
@@ -156,7 +157,7 @@ pub(crate) fn value_or_stdin(value: Option<OsString>) -> Result<Vec<u8>> {
     if !stdin.is_terminal() {
         stdin.take(STDIN_BYTES_MAX).read_to_end(&mut value).context("cannot read standard input")?;
     }
-    // An unset shell variable or a failed producer must not erase the value.
+    // Reject an empty input, so that an unset shell variable or a failed pipeline does not erase the stored value.
     ensure!(
         !value.is_empty(),
         UsageError::new("VALUE is missing: pass it as an argument or on standard input, or '' for an empty value")

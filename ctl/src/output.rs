@@ -46,7 +46,8 @@ impl OutputFormat {
     }
 }
 
-/// Parses `--write-out`. Its variable is shared with etcdctl, so there the formats that only etcdctl has mean `simple`.
+/// Parses `--write-out`. Its environment variable is shared with etcdctl, so formats that only etcdctl supports are treated as `simple`
+/// in the variable.
 #[derive(Clone, Debug)]
 pub(crate) struct FormatParser;
 
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn formats_of_etcdctl_are_ignored_only_in_the_environment() {
+    fn etcdctl_only_output_formats_are_ignored_in_the_environment_but_not_in_flags() {
         for value in ["", "table", "fields", "protobuf"] {
             assert_eq!(parse(value, ValueSource::EnvVariable), Some(OutputFormat::Simple), "{value:?}");
             assert_eq!(parse(value, ValueSource::CommandLine), None, "{value:?}");

@@ -1,4 +1,4 @@
-//! The `quota` commands, which limit users and prefixes and show what they hold.
+//! The `quota` commands, which set limits for users and prefixes and show their usage.
 
 use std::ffi::OsString;
 
@@ -46,10 +46,11 @@ pub(crate) enum QuotaCommand {
 pub(crate) struct SetArgs {
     #[arg(value_parser = quota_name)]
     name: String,
-    /// A user that the limits on rates and counts apply to. Repeat it to make users share them. Replaces the quota's users
+    /// A user to whom the rate and count limits apply. Repeat it to make several users share the limits. Replaces the quota's users
     #[arg(long = "for-user", value_name = "USER")]
     users: Vec<String>,
-    /// A prefix that the limits on sizes apply to, and those on rates if there is no user. Repeatable. Replaces the quota's prefixes
+    /// A prefix to which the size limits apply, and also the rate limits if the quota has no user. Repeatable. Replaces the quota's
+    /// prefixes
     #[arg(long = "prefix", value_name = "PREFIX")]
     prefixes: Vec<OsString>,
     /// Size of the current keys and values
@@ -67,10 +68,10 @@ pub(crate) struct SetArgs {
     /// Bytes put per second on each member
     #[arg(long, value_name = "SIZE", value_parser = size)]
     write_bytes_per_second: Option<Limit>,
-    /// Leases
+    /// Number of leases
     #[arg(long, value_name = "N", value_parser = count)]
     leases: Option<Limit>,
-    /// Leases that carry request IDs
+    /// Number of leases that carry request IDs
     #[arg(long, value_name = "N", value_parser = count)]
     sessions: Option<Limit>,
     /// Writes that wait for their replicas under a rollback policy
@@ -85,7 +86,7 @@ pub(crate) struct SetArgs {
     /// Lock and election calls that wait on each member
     #[arg(long, value_name = "N", value_parser = count)]
     lock_waiters: Option<Limit>,
-    /// Count breaches, and refuse or delay nothing
+    /// Only count violations, without refusing or delaying requests
     #[arg(long, conflicts_with = "enforce")]
     report_only: bool,
     /// End the report-only mode

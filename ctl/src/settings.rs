@@ -66,7 +66,7 @@ impl SettingsArgs {
 }
 
 async fn list(client: &Client, invocation: &Invocation) -> Result<()> {
-    // The probe brings the member up to date.
+    // Call Probe first, which brings the member up to date.
     let probe = |via| async { AdminClient::new(via).probe(ProbeRequest {}).await };
     let probed = client.with_timeout(PROBE_TIMEOUT).call_read(probe).await;
     let status = explain(client.call_read(|via| async { AdminClient::new(via).status(StatusRequest {}).await }).await)?;

@@ -13,7 +13,7 @@ use crate::output::kv_json;
 pub(crate) struct WatchArgs {
     #[command(flatten)]
     keys: KeyArgs,
-    /// Start at this revision [default: the next one]
+    /// Start at this revision [default: the next revision]
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(0..))]
     rev: Option<i64>,
     /// Also print the previous key and value

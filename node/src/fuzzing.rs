@@ -19,7 +19,7 @@ pub fn frame(data: &[u8]) {
     let Ok(frame) = Frame::decode(Bytes::copy_from_slice(data)) else { return };
     let encoded = encode(&frame);
     let again = Frame::decode(encoded.slice(transport::frame::FRAME_HEADER_BYTES..));
-    assert_eq!(again.expect("what was encoded can be decoded"), frame);
+    assert_eq!(again.expect("an encoded frame can be decoded"), frame);
 }
 
 /// Reads frames from a byte stream until the first error.

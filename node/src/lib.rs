@@ -3,8 +3,8 @@
 //!
 //! `replica::driver` is the only loop that drives the Raft core. Its module documentation describes the threads.
 //!
-//! A module imports only from those before it in this list, which `e2e/tests/tidy.rs` enforces: `system`, `tls`,
-//! `config`, `auth`, `mailbox`, `transport`, `replica`, `features`, `recovery`, `api`, `startup`, `fuzzing`.
+//! Each module imports only from the modules before it in this list, which `e2e/tests/tidy.rs` enforces: `system`, `tls`, `config`,
+//! `auth`, `mailbox`, `transport`, `replica`, `features`, `recovery`, `api`, `startup`, `fuzzing`.
 
 pub mod api;
 pub mod auth;
@@ -41,8 +41,8 @@ pub(crate) fn run(args: Args, request_logs: api::RequestLogs) -> Result<()> {
     result
 }
 
-/// Uses half of the cores, leaving the rest for the driver, log and apply threads that every write also needs. On two cores, two
-/// service threads used a sixth more CPU time per put than one.
+/// Returns the number of service threads: half of the cores, leaving the rest for the driver, log and apply threads that every write
+/// also needs. On two cores, two service threads used a sixth more CPU time per put than a single thread.
 fn service_threads(cores: usize) -> usize {
     (cores / 2).clamp(1, 8)
 }

@@ -1,4 +1,4 @@
-//! The configuration file.
+//! Parses and validates the adapter's configuration file.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use tokio_postgres::config::SslNegotiation;
 
 use crate::url::{DatabaseUrl, TlsMode};
 
-/// Coordinators wait ten seconds for a vote.
+/// The upper limit for configured timeouts. It is below the ten seconds for which a coordinator waits for a vote.
 const TIMEOUT_MAX: Duration = Duration::from_secs(8);
 /// The value of `sslrootcert` that selects the CAs of the operating system.
 const SYSTEM_ROOTS: &str = "system";
@@ -89,7 +89,7 @@ impl IsolationLevel {
     }
 }
 
-/// A cluster that recovery asks for outcomes.
+/// The connection settings of a cluster that recovery queries for transaction outcomes.
 #[derive(Deserialize, Debug)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ClusterAccess {
@@ -280,7 +280,7 @@ mod tests {
         "listen: 127.0.0.1:1\ndatabase:\n  url: postgres://u:hunter2@h/d\nstatements:\n  a: {sql: SELECT 1}\n";
 
     #[test]
-    fn mistakes_are_named_without_revealing_the_password() {
+    fn configuration_errors_name_the_field_and_omit_the_password() {
         AdapterConfig::parse(VALID).unwrap();
         for (from, to, expected) in [
             ("127.0.0.1", "0.0.0.0", "set tls, a loopback address"),

@@ -52,7 +52,7 @@ impl Drop for ServerConnection {
 
 pub struct Connector {
     config: Arc<AdapterConfig>,
-    /// Tried first, so that an unresponsive host delays only the first connection.
+    /// The address of the last successful connection. It is tried first, so that an unresponsive host delays only the first connection.
     last_used: Mutex<Option<ServerAddress>>,
     generation: AtomicU64,
 }
@@ -116,7 +116,7 @@ async fn within<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Re
     timeout(limit, work).await.ok().with_context(|| format!("no response within {limit:?}"))?
 }
 
-/// The hosts in their configured order. `ip` is set only for those with a `hostaddr`.
+/// Returns the hosts in their configured order. `ip` is set only for hosts with a `hostaddr`.
 fn hosts(parameters: &Config) -> Vec<ServerAddress> {
     let (names, ips, ports) = (parameters.get_hosts(), parameters.get_hostaddrs(), parameters.get_ports());
     let host = |at: usize| {

@@ -22,7 +22,7 @@ const SESSION_SETTINGS: &str = "
 /// Returns to the role that the session started with.
 pub const RESET_ROLE: &str = "RESET SESSION AUTHORIZATION; RESET ROLE";
 
-/// Selects a [`BackendId`] for each backend.
+/// A query that returns the [`BackendId`] of each backend.
 const BACKENDS: &str = "
     SELECT concat_ws('/', pid, extract(epoch FROM backend_start), extract(epoch FROM pg_postmaster_start_time()))
     FROM pg_stat_activity";

@@ -1,4 +1,4 @@
-//! The adapter's errors, and the classification of PostgreSQL's.
+//! The adapter's error type, and the classification of PostgreSQL errors.
 
 use quorate_patterns::{AbortKind, AbortReason};
 use tokio_postgres::error::SqlState;

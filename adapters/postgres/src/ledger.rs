@@ -28,7 +28,8 @@ const DEFAULT_CONNECTIONS: u16 = 16;
 const CONTROL_CONNECTIONS: u16 = 3;
 /// How often an abort checks whether the Prepare that it waits for has ended.
 const ABORT_POLL: Duration = Duration::from_millis(5);
-/// How long an abort lets a Prepare run on. Most end within this time, which is cheaper than replacing their connection.
+/// How long an abort waits for a running Prepare before terminating it. Most Prepares end within this time, and waiting is cheaper than
+/// replacing their connection.
 const ABORT_GRACE: Duration = Duration::from_millis(50);
 /// After this time an abort fails, and the coordinator repeats it.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -63,9 +64,9 @@ pub fn outcome_name(commit: bool) -> &'static str {
 pub struct Ledger {
     config: Arc<AdapterConfig>,
     work: SessionPool,
-    /// Separate, so that statements waiting for a lock cannot starve the decision that releases it.
+    /// A separate pool for commits and aborts, so that statements waiting for a lock cannot starve the decision that releases the lock.
     control: SessionPool,
-    /// For queries that write nothing, and so keep working while all other sessions wait for a synchronous standby.
+    /// A pool for read-only queries, which keep working while all other sessions wait for a synchronous standby.
     reader: Arc<SessionPool>,
     last_abort: Mutex<Option<Instant>>,
 }
@@ -175,7 +176,7 @@ impl Ledger {
             }
             let stored = stored_outcome(session, id).await?;
             if stored == StoredOutcome::None {
-                // Without this row, pruning would eventually make the lost transaction pass for committed.
+                // Record the loss. Without this row, the lost transaction would be treated as committed once old outcomes are pruned.
                 let lost = "INSERT INTO quorate.outcomes VALUES ($1, $2, NULL) ON CONFLICT DO NOTHING";
                 query_by_id(session, lost, id).await?;
             }
@@ -221,7 +222,8 @@ impl Ledger {
 
 /// Commits or rolls back a prepared transaction. Returns false if it is not prepared.
 async fn finish_prepared(session: &DatabaseSession, id: TransactionId, verb: &str) -> SqlResult<bool> {
-    // Only the owner can finish it. That is another role if the adapter's login has changed, or if release 0.3 prepared it.
+    // Only the owning role can finish a prepared transaction. The owner differs from the current role if the adapter's login has
+    // changed, or if release 0.3 prepared the transaction.
     let find = "SELECT CASE WHEN owner <> current_user THEN format('SET ROLE %I', owner) END
         FROM pg_prepared_xacts WHERE gid = $1 AND database = current_database()";
     let (client, gid) = (session.client(), gid(session, id));
@@ -235,7 +237,7 @@ async fn finish_prepared(session: &DatabaseSession, id: TransactionId, verb: &st
         client.batch_execute(RESET_ROLE).await?;
     }
     match finished {
-        // Another adapter finished it first.
+        // Another adapter has already finished the transaction.
         Err(error) if error.code() == Some(&SqlState::UNDEFINED_OBJECT) => Ok(false),
         finished => finished.map(|()| true),
     }
@@ -304,7 +306,8 @@ fn confirm(id: TransactionId, stored: StoredOutcome, commit: bool) -> Result<()>
         StoredOutcome::Decided { commit: applied } if applied == commit => return Ok(()),
         StoredOutcome::Decided { commit: applied } => outcome_name(applied),
         StoredOutcome::None => "not prepared (it was rolled back manually, or lost in a restore or failover)",
-        // A coordinator repeats a commit only to participants that voted yes, and those end only as decided.
+        // The outcome was pruned. A coordinator repeats a commit only to participants that voted yes, and such a participant can only
+        // have applied the coordinator's decision.
         StoredOutcome::Pruned => return Ok(()),
     };
     let why = format!(
@@ -323,12 +326,14 @@ fn check_addressee(session: &DatabaseSession, to: pb::ClusterHistory) -> Result<
     Err(AdapterError::rejected(AbortKind::Unavailable, why))
 }
 
-/// Identifiers are global to a server, so they include the participant. They contain no characters that need quoting.
+/// Returns the identifier for `PREPARE TRANSACTION`. Identifiers are global to a server, so they include the participant ID. They
+/// contain no characters that need quoting.
 fn gid(session: &DatabaseSession, id: impl std::fmt::Display) -> String {
     format!("quorate:{:x}:{id}", session.identity.cluster_id)
 }
 
-/// Bookkeeping fails while another session works on the same transaction, which is not a reason to abort it.
+/// Makes an error retryable. Queries on the adapter's own tables fail while another session works on the same transaction, which is not
+/// a reason to abort the transaction.
 fn retry(error: tokio_postgres::Error) -> AdapterError {
     Unavailable(AdapterError::from(error).to_string())
 }
@@ -354,11 +359,12 @@ async fn stored_outcome(session: &DatabaseSession, id: TransactionId) -> Result<
     })
 }
 
-/// A no vote leaves the transaction prepared: the coordinator may already have counted a yes.
+/// Returns the stored vote of a transaction that is already prepared. Even if this call votes no, the transaction stays prepared,
+/// because the coordinator may already have counted a yes vote.
 async fn stored_vote(session: &DatabaseSession, id: TransactionId) -> Result<pb::Reads> {
     let sql = "SELECT reads FROM quorate.votes WHERE gid = $1";
     let row = session.client().query_typed_opt(sql, &[(&gid(session, id), Type::TEXT)]).await?;
     let reads = row.and_then(|row| pb::Reads::decode(row.get::<_, &[u8]>(0)).ok());
-    let why = "the adapter or database was interrupted while preparing: run it again";
+    let why = "the adapter or database was interrupted while preparing: retry the transaction";
     reads.ok_or_else(|| AdapterError::rejected(AbortKind::Unavailable, why))
 }

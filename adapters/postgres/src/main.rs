@@ -109,7 +109,8 @@ async fn run(cli: Cli) -> Result<()> {
 
 async fn serve(config: Arc<AdapterConfig>, ledger: Arc<Ledger>) -> Result<()> {
     if let Err(error) = ledger.check_statements().await {
-        // A prepared transaction can block the migration that a statement needs, so decisions must still get through.
+        // Start despite invalid statements if transactions are prepared. A prepared transaction can block the schema migration that a
+        // statement needs, so the adapter must still accept commits and aborts.
         if !ledger.prepared().await.is_ok_and(|prepared| !prepared.is_empty()) {
             return Err(error.into());
         }

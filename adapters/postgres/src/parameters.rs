@@ -6,7 +6,7 @@ use bytes::BytesMut;
 use serde_json::value::RawValue;
 use tokio_postgres::types::{Format, IsNull, Kind, ToSql, Type, to_sql_checked};
 
-/// PostgreSQL's own limit.
+/// PostgreSQL's limit on the number of array dimensions.
 const DIMENSIONS_MAX: usize = 6;
 
 /// `None` is NULL.

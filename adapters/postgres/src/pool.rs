@@ -15,7 +15,7 @@ use crate::database::{BackendId, DatabaseSession};
 use crate::error::AdapterError::{self, Unavailable};
 
 const WORK_TIMEOUT: Duration = Duration::from_secs(9);
-/// Bounds of the interval at which an abandoned backend is looked up.
+/// The minimum and maximum interval between checks of whether an abandoned backend has exited.
 const POLL_MIN: Duration = Duration::from_millis(10);
 const POLL_MAX: Duration = Duration::from_millis(500);
 
@@ -24,7 +24,8 @@ pub struct SessionPool {
     permits: Arc<Semaphore>,
     /// Each session with the connector's generation at the time it was opened.
     idle: Mutex<Vec<(DatabaseSession, u64)>>,
-    /// The pool that looks up abandoned backends. A pool that only reads needs none, because reads never wait for a standby.
+    /// The pool that is used to check whether abandoned backends have exited. A read-only pool does not need it, because reads never
+    /// wait for a standby.
     monitor: Option<Arc<SessionPool>>,
 }
 
@@ -97,7 +98,7 @@ impl SessionPool {
         Ok((started.map_err(unavailable)?, current))
     }
 
-    /// Returns once the current primary has no such backend. After a failover, that is at once.
+    /// Waits until `backend` no longer exists on the current primary. After a failover, it returns immediately.
     async fn await_exit(&self, backend: BackendId) {
         let mut interval = POLL_MIN;
         loop {

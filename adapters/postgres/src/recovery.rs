@@ -20,18 +20,19 @@ use crate::ledger::{Ledger, outcome_name};
 
 const INTERVAL: Duration = Duration::from_secs(3);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longer than a coordinator waits for votes.
+/// A transaction that stays prepared for this long causes a warning. The value exceeds the time for which a coordinator waits for
+/// votes.
 const WARN_AFTER: Duration = Duration::from_secs(15);
 
 type ClusterConnection = Result<Connection, quorate_client::Error>;
 
-/// What the configured clusters report about one transaction.
+/// The responses of the configured clusters about the outcome of one transaction.
 #[derive(Default, Debug)]
 struct OutcomeReports {
     decisions: Vec<bool>,
     /// The coordinator's response.
     fate: Option<Fate>,
-    /// A cluster that may be running did not say what it knows.
+    /// The error from a cluster that may be running but did not report the outcome.
     failure: Option<String>,
 }
 
@@ -64,7 +65,7 @@ impl OutcomeReports {
             let asked = match cluster {
                 Ok(connection) => reports.ask(connection, id, identity).await,
                 Err(error) if error.reason() == Reason::Unavailable => continue,
-                // Bad credentials are no evidence that a cluster is gone.
+                // An authentication failure does not show that the cluster no longer exists.
                 Err(error) => Err(anyhow!("{error}")),
             };
             if let Err(error) = asked {
@@ -76,7 +77,7 @@ impl OutcomeReports {
 
     async fn ask(&mut self, cluster: &Connection, id: TransactionId, identity: pb::ClusterHistory) -> Result<()> {
         let mut client = ParticipantClient::new(cluster.clone());
-        // Fate comes first, so that Inspect sees any decision that Fate saw.
+        // Call the Fate RPC before Inspect, so that Inspect sees any decision that Fate saw.
         let request = pb::FateRequest { id: id.to_string(), participant: Some(identity) };
         match timeout(CALL_TIMEOUT, client.fate(request)).await? {
             Ok(response) => self.fate = Some(response.get_ref().fate()),
@@ -105,7 +106,7 @@ pub async fn check_clusters(config: &AdapterConfig) -> Result<()> {
 async fn connect_clusters(config: &AdapterConfig) -> Vec<ClusterConnection> {
     let open = async |cluster: &ClusterAccess| {
         let mut client = cluster.client_config();
-        // A partitioned member must not be the one that every round asks.
+        // Shuffle the endpoints, so that recovery does not query the same partitioned member in every round.
         fastrand::shuffle(&mut client.endpoints);
         let opened = Connection::open(client).await;
         opened.inspect_err(|error| tracing::warn!("cannot ask a cluster for outcomes: {error}"))
@@ -146,7 +147,7 @@ async fn finish_overdue(config: &AdapterConfig, ledger: &Ledger) -> Result<()> {
     Ok(())
 }
 
-/// Applies an administrator's decision, unless a cluster contradicts it or still could.
+/// Applies an administrator's decision, unless a cluster has decided the opposite or may still do so.
 pub async fn resolve(
     config: &AdapterConfig,
     ledger: &Ledger,

@@ -57,7 +57,7 @@ async fn authenticate(config: &AdapterConfig, ledger: Arc<Ledger>, socket: TcpSt
     };
     let stream = timeout(HANDSHAKE_TIMEOUT, tls::acceptor(tls)?.accept(socket)).await??;
     let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).context("no client certificate")?;
-    // Rejecting each call, instead of the connection, tells the caller why.
+    // Reject each call instead of closing the connection, so that the caller receives the reason.
     let access = tls::authorize(tls, leaf).map_err(|error| Status::permission_denied(error.to_string()));
     serve_calls(stream, ledger, access).await;
     Ok(())

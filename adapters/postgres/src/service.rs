@@ -32,7 +32,7 @@ fn transaction_id(text: &str) -> Result<TransactionId, Status> {
 }
 
 fn addressee(to: Option<pb::ClusterHistory>) -> Result<pb::ClusterHistory, Status> {
-    to.ok_or_else(|| Status::invalid_argument("to is required: set it to the response of Identify"))
+    to.ok_or_else(|| Status::invalid_argument("field `to` is required: set it to the response of Identify"))
 }
 
 fn no_vote(why: AbortReason) -> pb::PrepareResponse {
@@ -51,8 +51,9 @@ impl Participant for PostgresParticipant {
     async fn prepare(&self, request: Request<pb::PrepareRequest>) -> Reply<pb::PrepareResponse> {
         let request = request.into_inner();
         let (id, to) = (transaction_id(&request.id)?, addressee(request.to)?);
-        // A transaction that holds rows while it waits for a key can deadlock with the key's holder, and the coordinator cannot
-        // see that cycle. Under contention, most transactions abort in a cluster and need not lock any rows.
+        // Defer the work if the transaction may wait for keys or aborts are likely. Holding row locks while waiting for a key can cause
+        // a deadlock that the coordinator cannot detect. Under contention, most transactions abort in a cluster and need not lock any
+        // rows.
         if request.may_defer && (request.waits || self.0.has_recent_abort()) {
             return Ok(Response::new(pb::PrepareResponse { deferred: true, ..Default::default() }));
         }

@@ -1,4 +1,4 @@
-//! Turns a share into calls of configured statements, and runs them.
+//! Converts this participant's operations in a transaction into calls of configured statements, and runs them.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -18,7 +18,7 @@ use crate::database::DatabaseSession;
 use crate::error::AdapterError;
 use crate::parameters;
 
-/// The coordinator stores the results of all participants in one log entry.
+/// The size limit for statement results. The coordinator stores the results of all participants in one log entry.
 const RESULT_BYTES_MAX: usize = 256 << 10;
 const USAGE: &str = "a PostgreSQL share can only call statements: put the name as key and a JSON array as value";
 
@@ -60,7 +60,7 @@ pub fn calls(
     share.operations.iter().map(call).collect()
 }
 
-/// Parses one query or data change. If it returns rows, the result returns each of them as one JSON text.
+/// Parses one query or data-modifying statement. If it returns rows, the parsed statement returns each row as JSON text.
 pub async fn parse(client: &Client, sql: &str) -> Result<Statement, AdapterError> {
     let sql = sql.trim_end().trim_end_matches(';');
     let plain = client.prepare(sql).await?;

@@ -1,4 +1,4 @@
-//! Reads text files as editors save them.
+//! Reads text files in the encodings and with the line endings that common editors produce.
 
 use std::path::Path;
 

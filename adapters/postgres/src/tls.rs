@@ -52,7 +52,7 @@ pub fn connector(database: &DatabaseConfig) -> Result<MakeRustlsConnect> {
 /// Checks that a verified certificate is a coordinator's. The same CA usually issues application certificates too.
 pub fn authorize(tls: &ListenerTls, certificate: &CertificateDer<'_>) -> Result<()> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate)?;
-    // A common name must not pass for a URI name, because users can choose their common names.
+    // A common name must not be accepted as a URI name, because users can choose their common names.
     let common = parsed.subject().iter_common_name().filter_map(|name| name.as_str().ok());
     let mut names: Vec<&str> = common.filter(|name| !name.contains("://")).collect();
     if let Some(alternatives) = parsed.subject_alternative_name()? {

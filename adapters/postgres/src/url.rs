@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_forms_give_the_same_parameters() {
+    fn url_and_key_value_forms_parse_to_the_same_parameters() {
         for text in [
             "postgres://u:a?%20sslmode=x@h/d?sslmode=verify-ca&connect_timeout=2&sslrootcert=my%20ca.pem",
             r"sslmode = verify-ca user=u password='a? sslmode=x' host=h sslrootcert=my\ ca.pem connect_timeout=2",

@@ -136,7 +136,7 @@ func (m *Member) launch(flags []string) error {
 	started, exited := make(chan error), make(chan struct{})
 	go func() {
 		defer close(exited)
-		// The parent that exitWithParent refers to is this thread, so the thread must live as long as the member.
+		// For exitWithParent, the kernel treats this thread as the parent, so the thread must live as long as the member.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := command.Start()

@@ -72,9 +72,9 @@ def test_the_shop_neither_oversells_nor_hangs(
         leader.wait_ready()
 
     items = {order: future.result(HANG) for order, future in enumerate(orders)}
-    told = {f"orders/{order}".encode(): item for order, item in items.items() if item is not None}
-    assert sorted(told.values()) == list(range(1, STOCK + 1))
-    assert {kv.key: int(kv.value) for kv in store.scan("orders/")} == told
+    reported = {f"orders/{order}".encode(): item for order, item in items.items() if item is not None}
+    assert sorted(reported.values()) == list(range(1, STOCK + 1))
+    assert {kv.key: int(kv.value) for kv in store.scan("orders/")} == reported
     assert (store.get("stock").value, store.get("stock").version) == (b"0", STOCK + 1)
     print("responses by status:", Counter(statuses))
     assert 504 in statuses

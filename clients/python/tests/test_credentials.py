@@ -90,15 +90,15 @@ def test_a_server_name_implies_tls(cluster):
 
 
 def test_bad_certificates_are_named(secure, tmp_path):
-    stranger, stranger_key = issue(tmp_path, "stranger", is_ca=True)
+    untrusted, untrusted_key = issue(tmp_path, "untrusted", is_ca=True)
     for options, reason, cause in [
         ({"secret_dir": tmp_path / "missing"}, Reason.CONFIGURATION, "missing is not a directory"),
-        ({"ca_file": stranger_key}, Reason.CONFIGURATION, "no valid PEM"),
-        ({"key_file": stranger_key}, Reason.CONFIGURATION, "not a usable pair"),
+        ({"ca_file": untrusted_key}, Reason.CONFIGURATION, "no valid PEM"),
+        ({"key_file": untrusted_key}, Reason.CONFIGURATION, "not a usable pair"),
         ({"username": "app"}, Reason.CONFIGURATION, "password"),
-        ({"ca_file": stranger}, Reason.UNAVAILABLE, "CERTIFICATE_VERIFY_FAILED"),
+        ({"ca_file": untrusted}, Reason.UNAVAILABLE, "CERTIFICATE_VERIFY_FAILED"),
         ({"server_name": "other"}, Reason.UNAVAILABLE, "(?i)name"),
-        ({"cert_file": stranger, "key_file": stranger_key}, Reason.UNAVAILABLE, "client certificate"),
+        ({"cert_file": untrusted, "key_file": untrusted_key}, Reason.UNAVAILABLE, "client certificate"),
         ({"endpoints": secure.url.replace("https", "http")}, Reason.UNAVAILABLE, "use https://"),
     ]:
         with fails(reason, match=cause):

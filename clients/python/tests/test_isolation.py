@@ -28,7 +28,7 @@ def relay(listener: socket.socket, target: str, cut: threading.Event) -> None:
 
 
 def start(directory: Path, cleanup: ExitStack, cut: threading.Event) -> list[str]:
-    """After `cut`, the first member hears nothing from its peers. They still execute the writes that it forwards."""
+    """After `cut`, the first member receives nothing from its peers, which still execute its writes."""
     listener, target = cleanup.enter_context(socket.create_server(("127.0.0.1", 0))), free_address()
     threading.Thread(target=relay, args=[listener, target, cut], daemon=True).start()
     addresses = [f"127.0.0.1:{listener.getsockname()[1]}", free_address(), free_address()]
@@ -57,7 +57,7 @@ def test_calls_leave_an_isolated_member(tmp_path: Path, cleanup: ExitStack) -> N
     calls += [
         pool.submit(writer.put, "k", ""),
         pool.submit(reader.get, "k"),
-        pool.submit(run, lease._core._keeper._renew_while_valid()),
+        pool.submit(run, lease._core._renewer._renew_while_valid()),
     ]
     for call in calls:
         call.result(LIMIT)

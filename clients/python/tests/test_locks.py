@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from conftest import fails, wait_for
 from quorate import NotAppliedError, Reason, op
-from quorate._lease import Keeper
+from quorate._lease import Renewer
 
 
 def test_a_lock_is_renewed_scoped_and_fenced(cluster, connect):
@@ -40,7 +40,7 @@ def test_a_holder_notices_a_deleted_key(cluster, connect):
 
 def test_a_lock_outlasts_a_refused_renewal(cluster, connect, monkeypatch):
     lock = connect(*cluster()).lock("held", ttl=6)
-    renew, renewals = Keeper._renew, []
+    renew, renewals = Renewer._renew, []
     refusals = [NotAppliedError(Reason.UNAUTHENTICATED, "authentication failed")]
 
     async def refuse_once(lease, route, deadline):
@@ -49,7 +49,7 @@ def test_a_lock_outlasts_a_refused_renewal(cluster, connect, monkeypatch):
         renewals.append(await renew(lease, route, deadline))
         return renewals[-1]
 
-    monkeypatch.setattr(Keeper, "_renew", refuse_once)
+    monkeypatch.setattr(Renewer, "_renew", refuse_once)
     wait_for(lambda: renewals or lock.lost.is_set())
     assert not lock.lost.is_set()
 

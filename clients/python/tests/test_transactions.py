@@ -30,7 +30,7 @@ def test_wait_applied(cluster: Callable[[], list[Member]], connect: Callable[[Me
             return client.execute(*write("new"), client_id=undecided.value.details["client_id"], timeout=1)
         return None
 
-    # a votes, and then gets a policy under which it cannot confirm the commit.
+    # Cluster a votes, and then gets a policy under which it cannot confirm the commit.
     b.process.send_signal(signal.SIGSTOP)
     with fails(Reason.UNAVAILABLE, UnknownOutcomeError) as undecided:
         client.execute(*write("new"), timeout=1)

@@ -32,9 +32,9 @@ pub struct PrefixCache {
     _task: Arc<AbortOnDrop>,
 }
 
-/// The keys under a prefix at one revision, so it contains either all or none of the changes of each transaction.
+/// The keys under a prefix at one revision. It contains either all or none of the changes of each transaction.
 ///
-/// A snapshot never changes. While one is held, the cache's next update copies the index of its keys.
+/// A snapshot is immutable. If a snapshot is still held at the cache's next update, the cache copies its key index.
 #[derive(Clone, Debug)]
 pub struct CacheSnapshot {
     position: ReadPosition,
@@ -83,7 +83,7 @@ impl PrefixCache {
         self.state.borrow().snapshot.clone()
     }
 
-    /// Why the watch ended or the last reload failed, until a reload succeeds.
+    /// The error that ended the watch or failed the last reload. A successful reload clears it.
     pub fn error(&self) -> Option<Error> {
         self.state.borrow().error.clone()
     }
@@ -128,7 +128,7 @@ impl CacheSnapshot {
         self.position.revision
     }
 
-    /// Looks up a whole key, including the prefix.
+    /// Returns the entry for `key`, which must include the prefix.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<&KeyValue> {
         self.kvs.get(key.as_ref())
     }
@@ -208,7 +208,8 @@ impl CacheSource {
         let mut update = WatchUpdate::Opened;
         loop {
             match update {
-                // A cluster that lost its data can keep its ID and have a lower revision. The watch would then just stay silent.
+                // A cluster that lost its data can keep its ID and have a lower revision. The watch would then deliver no events and no
+                // error.
                 WatchUpdate::Opened => {
                     let cached = publisher.borrow().snapshot.position;
                     self.position().await?.check_includes(cached)?;

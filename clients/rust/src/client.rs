@@ -19,7 +19,7 @@ pub(crate) const SESSION: &str = "quorate-session";
 pub(crate) const FENCE: &str = "quorate-fence";
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
-/// The most seconds that the `grpc-timeout` header can express.
+/// The longest timeout that the `grpc-timeout` header can express in seconds.
 pub(crate) const MAX_TIMEOUT: Duration = Duration::from_secs(99_999_999);
 
 /// A client of one cluster. Clones, including those made by the `with_` methods, share the connection and the session.
@@ -48,7 +48,7 @@ pub struct Replication {
     pub on_timeout: Option<OnTimeout>,
 }
 
-/// What happens to a write that misses its replication policy.
+/// The handling of a write that does not satisfy its replication policy in time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OnTimeout {
     /// The write stays committed, and fails with [`Reason::NotReplicated`].
@@ -172,7 +172,7 @@ impl Client {
         }
     }
 
-    /// Revokes the idle leases behind request IDs. Otherwise they expire a minute after the process exits.
+    /// Revokes the idle leases that the client uses for request IDs. Otherwise they expire a minute after the process exits.
     pub async fn close(self) {
         self.request_ids.close().await;
     }
@@ -233,7 +233,7 @@ impl Client {
         let timeout = || grpc_timeout(deadline.saturating_duration_since(Instant::now()));
         let attempt = || self.connection.unary(&call, Some(timeout()));
         let result = self.connection.retry(kind, deadline, attempt).await;
-        // A failed write may have been applied, so its token counts too.
+        // A failed write may have been applied, so record the session token of an error too.
         self.record_session(result.as_ref().map_or_else(|error| error.status().metadata(), Response::metadata));
         result
     }
@@ -249,7 +249,7 @@ impl Client {
 fn grpc_timeout(left: Duration) -> HeaderValue {
     let millis = left.as_millis() + 1;
     let text = if millis > 20_000 { format!("{}S", millis.div_ceil(1_000)) } else { format!("{millis}m") };
-    text.try_into().expect("digits and a letter are a valid header")
+    text.try_into().expect("digits and a unit letter form a valid header value")
 }
 
 pub(crate) fn headers<const N: usize>(values: [(&'static str, Option<String>); N]) -> Result<MetadataMap> {

@@ -32,7 +32,7 @@ pub struct ClientConfig {
     pub username: Option<String>,
     pub password: Option<String>,
     pub dial_timeout: Duration,
-    /// A member that is silent for this long is pinged.
+    /// The client pings a member from which it has received nothing for this long.
     pub keepalive_time: Duration,
     /// The client fails over if a ping takes longer.
     pub keepalive_timeout: Duration,
@@ -102,8 +102,8 @@ impl ClientConfig {
         ClientConfig { secret_dir, ..ClientConfig::new(variable("QUORATE_ENDPOINTS")) }
     }
 
-    /// Like [`ClientConfig::from_env`], but also reads the variables that `quoratectl lock` gives to its command. Variables that
-    /// were set for etcdctl never redirect a process that has its own endpoints, or its own Secret and no fence.
+    /// Like [`ClientConfig::from_env`], but also reads the variables that `quoratectl lock` sets for its child process. Variables meant
+    /// for etcdctl are ignored if the process has its own endpoints, or has its own Secret and no fence.
     pub(crate) fn inherited(variable: impl Fn(&str) -> Option<String>) -> ClientConfig {
         let own = ClientConfig::from_variables(&variable);
         if !own.endpoints.is_empty() || (own.secret_dir.is_some() && variable("QUORATE_FENCE").is_none()) {
@@ -192,7 +192,7 @@ impl ClientConfig {
             (None, Some(directory)) => {
                 let (path, text) = (directory.join(name), self.secret(name)?);
                 let label = format!("{what} {}", path.display());
-                // Ignoring the file would select plain text or the system's trust store.
+                // Reject an empty `ca.crt`. Ignoring it would silently select plain text or the system's trust store.
                 if name == "ca.crt" && text.as_deref().is_none_or(|text| text.trim().is_empty()) && path.exists() {
                     return Err(Error::configuration(format!("{label} is empty")));
                 }
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_read_as_editors_save_them() {
+    fn secret_files_may_use_common_text_encodings() {
         let dir = tempfile::tempdir().unwrap();
         let utf16: Vec<u8> = "\u{feff}shop\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
         std::fs::write(dir.path().join("username"), utf16).unwrap();

@@ -70,9 +70,9 @@ wire_enum! {
         SessionExpired = "SESSION_EXPIRED",
         LeaseNotFound = "LEASE_NOT_FOUND",
         Compacted = "COMPACTED",
-        /// The write missed its replication policy and was discarded.
+        /// The write did not satisfy its replication policy and was discarded.
         RolledBack = "ROLLED_BACK",
-        /// The write is committed but missed its replication policy.
+        /// The write is committed but did not satisfy its replication policy.
         NotReplicated = "NOT_REPLICATED",
         /// The request was executed but its response is not available.
         ResponseLost = "RESPONSE_LOST",
@@ -245,7 +245,7 @@ impl Error {
         trailer(&self.status, "quorate-succeeded")?.parse().ok()
     }
 
-    /// Whether the cause usually passes by itself. This does not mean that repeating a write is safe.
+    /// Whether the cause is usually temporary. This does not mean that repeating a write is safe.
     pub fn is_transient(&self) -> bool {
         self.needs_failover() || matches!(self.reason, Reason::KeyLocked | Reason::Overloaded)
     }
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn details_override_the_text_and_may_come_from_a_later_release() {
+    fn error_trailers_override_the_message_and_may_have_unknown_values() {
         let mut status = Status::unavailable("etcdserver: no leader");
         status.metadata_mut().insert(REASON, MetadataValue::from_static("NEW"));
         assert_eq!(classify(&status), (Reason::Other, Outcome::Unknown));

@@ -23,11 +23,12 @@ use crate::{Client, Error, KeyValue, Outcome, Reason, Result, Txn, Written, byte
 const DEFAULT_PREFIX: &str = "_idempotency/";
 const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3_600);
 const RETENTION_MIN: Duration = Duration::from_secs(1);
-/// Below the longest TTL that members accept, with the margin that [`Client::marker_lease`] adds.
+/// The longest retention. Even with the margin that [`Client::marker_lease`] adds, it is below the longest TTL that members accept.
 const RETENTION_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
 /// Covers the time between choosing a lease and writing the marker.
 const TTL_MARGIN: Duration = Duration::from_secs(60);
-/// An expiring lease deletes all of its keys in one revision, and the permission check of a put visits all keys of its lease.
+/// The maximum number of markers per lease. It is limited because an expiring lease deletes all of its keys in one revision, and the
+/// permission check of a put visits all keys of its lease.
 const MARKERS_PER_LEASE: u32 = 1_000;
 /// How long a committed transaction may be delayed by attaching the lease to its marker.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -48,7 +49,7 @@ impl IdempotencyKey {
         IdempotencyKey { key: bytes(key), prefix: DEFAULT_PREFIX.into(), retention: DEFAULT_RETENTION }
     }
 
-    /// Sets the least time for which the cluster remembers that the key was used. The default is 24 hours.
+    /// Sets the minimum time for which the cluster remembers that the key was used. The default is 24 hours.
     pub fn retention(self, retention: Duration) -> IdempotencyKey {
         IdempotencyKey { retention, ..self }
     }
@@ -84,7 +85,7 @@ pub(crate) struct MarkerLeases(Mutex<HashMap<Duration, MarkerLease>>);
 #[derive(Debug)]
 struct MarkerLease {
     id: i64,
-    /// A marker that is attached later would expire before its retention has passed.
+    /// The last time at which markers may use this lease. A marker attached later would expire before its retention has passed.
     usable_until: Instant,
     uses: u32,
 }

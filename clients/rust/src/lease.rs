@@ -54,11 +54,11 @@ impl Lease {
         let request = LeaseGrantRequest { id: 0, ttl: ttl.as_millis().div_ceil(1_000).try_into().unwrap_or(i64::MAX) };
         let attempt =
             || async { Ok((Instant::now(), LeaseClient::new(connection.clone()).lease_grant(request).await?)) };
-        // A lease whose response is lost has no keys and expires.
+        // The grant is retried like a read: if its response is lost, the lease has no keys and simply expires.
         let (mut sent, response) = connection.retry(CallKind::Read, deadline, attempt).await?;
         let (id, ttl) = (response.get_ref().id, Duration::from_secs(response.get_ref().ttl.unsigned_abs()));
         if sent.elapsed() > ttl / 2 {
-            // The grant waited for an election, so its send time leaves little of the TTL.
+            // The grant was delayed by an election, so little of the TTL is known to remain. Renew the lease now.
             sent = renew(connection, id, deadline).await?.0;
         }
         let ttl = ttl.mul_f64(1.0 - CLOCK_DRIFT);

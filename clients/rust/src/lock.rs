@@ -19,9 +19,10 @@ use crate::connection::UnaryCall;
 use crate::retry::{RetryDelay, timed_out};
 use crate::{Client, Error, KeyValue, Keys, Lease, LockOptions, Outcome, Reason, Result, bytes};
 
-/// How long after the end of a limited wait the member's answer may arrive.
+/// The extra time allowed for the member's response after the wait limit of a lock has passed.
 const ANSWER_GRACE: Duration = Duration::from_secs(1);
-/// Even a short wait needs time for the lease and the queue key on a slow link.
+/// The minimum time allowed for the member's response. Even with a short wait limit, creating the lease and the queue key takes time on
+/// a slow link.
 const ANSWER_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 
 /// A held lock or semaphore permit. It dereferences to a [`Client`] whose writes are applied only while the lock is held.
@@ -83,7 +84,7 @@ pub struct LeaderObserver {
 impl Client {
     /// Waits for a lock. If this process stops, others can acquire it after `ttl`. Locks are not reentrant.
     ///
-    /// Dropping the future, for example with `tokio::time::timeout`, leaves the queue.
+    /// Dropping the future, for example with `tokio::time::timeout`, removes the caller from the lock's wait queue.
     pub async fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock> {
         self.lock_with(name, LockOptions::new(ttl)).await
     }
@@ -224,7 +225,7 @@ impl Client {
         }
     }
 
-    /// Completes when the client leaves its member. A partitioned member would never see the lock become free.
+    /// Completes when the client fails over to another member. A partitioned member would never see the lock become free.
     async fn member_left(&self) {
         let isolated = async { Some(self.connection.isolation().await.ok()?.detected().await) };
         tokio::select! {

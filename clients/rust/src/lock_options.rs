@@ -18,7 +18,7 @@ const PERMITS_MAX: u32 = 1_000;
 pub struct LockOptions {
     pub(crate) ttl: Duration,
     pub(crate) wait: Option<Duration>,
-    /// The most holders at a time. `None` is unlimited.
+    /// The maximum number of concurrent holders. `None` means unlimited.
     permits: Option<u32>,
 }
 
@@ -60,7 +60,7 @@ impl LockOptions {
         }
     }
 
-    /// The headers of one attempt, which has `wait_left` of the wait limit left.
+    /// Returns the request headers for one attempt. `wait_left` is the remaining part of the wait limit.
     pub(crate) fn headers(self, wait_left: Option<Duration>) -> Result<MetadataMap> {
         let limit = self.permits.map_or_else(|| "shared".to_owned(), |count| count.to_string());
         headers([

@@ -52,7 +52,7 @@ impl IssuedId {
     /// `None` if the server is etcd, which would ignore the header and apply every attempt.
     pub fn header(&self) -> Option<AsciiMetadataValue> {
         let mut value: AsciiMetadataValue = format!("{:x}.{}", self.source.lease.id(), self.number).try_into().ok()?;
-        // Keeps a value that never repeats out of the HPACK table.
+        // Marking the value as sensitive keeps it out of the HPACK table, where a value that never repeats is useless.
         value.set_sensitive(true);
         self.source.lease.is_from_quorate.then_some(value)
     }
@@ -81,7 +81,7 @@ impl RequestIds {
 
     fn try_issue(&self) -> Option<IssuedId> {
         let (now, mut leases) = (Instant::now(), locked(&self.leases));
-        // Return the leases that a burst left behind, because a cluster has a limited number of sessions.
+        // Release the extra leases from an earlier burst of writes, because a cluster has a limited number of sessions.
         if leases.len() > 1 {
             leases.pop_if(|(_, used)| now > *used + TTL);
         }
@@ -113,7 +113,7 @@ impl RequestIds {
         let leases = std::mem::take(&mut *locked(&self.leases));
         let idle = leases.into_iter().filter_map(|(source, _)| Arc::into_inner(source));
         let revocations = futures::future::join_all(idle.map(|source| source.lease.revoke()));
-        // A lease that cannot be revoked expires.
+        // If a revocation fails, the lease expires after its TTL.
         let _ = timeout(CLOSE_TIMEOUT, revocations).await;
     }
 }
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_slow_write_stops_the_window_before_it_is_forgotten() {
+    fn an_unfinished_write_stops_the_window_from_advancing_past_its_number() {
         let mut window = NumberWindow::default();
         assert_eq!(window.issue(), Some(1));
         for number in 2..=32 {

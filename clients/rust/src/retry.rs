@@ -1,4 +1,4 @@
-//! Decides whether to repeat a call, and what its attempts add up to.
+//! Decides whether to retry a call, and combines the outcomes of its attempts.
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use crate::{Connection, Error, Isolation, Outcome, Reason, Result};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum CallKind {
-    /// Has no effect that the caller needs to know about.
+    /// The call has no side effect that matters to the caller, so it can always be retried.
     Read,
     Idempotent,
-    /// Has a request ID, under which the cluster stores its result.
+    /// The call has a request ID, under which the cluster stores its result.
     Deduplicated,
-    /// Must not be repeated if it may have been applied.
+    /// The call must not be retried if it may have been applied.
     Unrepeatable,
 }
 
@@ -77,7 +77,7 @@ impl Connection {
                     }
                 }
             };
-            // An earlier error explains more than the timeout does.
+            // On a timeout, report the error of an earlier attempt if there is one, because it is more informative.
             let error = match timeout_at(deadline, self.isolation()).await {
                 Err(_) => last.unwrap_or_else(|| timed_out("a connection")),
                 Ok(Err(error)) => error,
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_stored_result_settles_an_earlier_attempt() {
+    fn only_a_stored_result_resolves_the_unknown_outcome_of_an_earlier_attempt() {
         for (kind, reason, expected) in [
             (CallKind::Deduplicated, Reason::LockLost, Outcome::NotApplied),
             (CallKind::Deduplicated, Reason::ResponseLost, Outcome::NotApplied),

@@ -10,20 +10,20 @@ use tonic::Response;
 use crate::client::{SESSION, trailer};
 use crate::{Error, Reason, Result};
 
-/// What a read must include. Every level also includes what the client's [`SessionToken`] covers.
+/// The writes that a read must include. Every level also includes the writes that the client's [`SessionToken`] covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Consistency {
-    /// Every write acknowledged before the read began. This is the default.
+    /// The read includes every write acknowledged before it began. This is the default.
     Linearizable,
-    /// The same, if clock drift is bounded.
+    /// Like `Linearizable`, provided that clock drift is bounded.
     Lease,
-    /// Everything that the client has seen. Without a token, the read is linearizable.
+    /// The read includes everything that the client has seen. Without a session token, the read is linearizable.
     Sequential,
     /// The same as `Sequential`, for tokens received from other processes.
     Causal,
-    /// Every write acknowledged this long before the read began.
+    /// The read includes every write acknowledged at least this long before it began.
     Bounded(Duration),
-    /// Whatever the member has applied.
+    /// The read returns the member's current state, which may be stale.
     Eventual,
 }
 

@@ -25,7 +25,7 @@ use crate::{Client, ClientConfig};
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
-/// Another process can take a free port before the member listens on it.
+/// Starting is retried because another process can take a free port before the member listens on it.
 const START_ATTEMPTS: usize = 3;
 const LOG_LINES: usize = 20;
 

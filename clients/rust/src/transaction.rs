@@ -61,7 +61,7 @@ pub fn transaction_outcome(transaction: &pb::Transaction) -> Outcome {
     use pb::TransactionState as State;
     match transaction.state() {
         State::PreCommitted | State::Committing | State::Committed => Outcome::Applied,
-        // This state is the decision of two-phase commit, but not of three-phase commit.
+        // With two-phase commit, `Prepared` can mean that the commit is decided. With three-phase commit, it does not.
         State::Prepared if transaction.commit_decided || transaction.message == DECIDED_BEFORE_0_4 => Outcome::Applied,
         State::Aborting | State::Aborted => Outcome::NotApplied,
         State::Unknown | State::Initiated | State::Preparing | State::Prepared | State::PreCommitting => {
@@ -149,7 +149,7 @@ impl Client {
             let message = format!("transaction {} is committed, but {} was abandoned", latest.id, one.participant);
             return Err(Error::new(Reason::Other, message).with_outcome(outcome));
         }
-        // `Get` shows the reads only to root.
+        // `Get` returns read results only to root, so keep the results from the earlier response.
         for (now, before) in latest.participants.iter_mut().zip(&transaction.participants) {
             if now.kvs.is_empty() {
                 now.kvs.clone_from(&before.kvs);

@@ -42,14 +42,14 @@ struct Attempt {
 
 #[derive(Clone, Copy, Debug)]
 enum Scope {
-    /// `revision` is that of the first read, or 0 before it.
+    /// An update within one cluster. `revision` is the revision of the first read, or 0 before that read.
     OneCluster {
         revision: i64,
     },
     AcrossClusters,
 }
 
-/// What an attempt has read and written in one participant.
+/// The keys that an attempt has read and written in one participant.
 #[derive(Debug, Default)]
 struct Footprint {
     reads: BTreeMap<Bytes, Option<KeyValue>>,
@@ -95,8 +95,8 @@ impl Client {
 
     /// Like [`Client::update`], for keys in the participants of this cluster, which coordinates the transaction.
     ///
-    /// Each read is a transaction of its own, so `work` can see values that never existed together. Its result or error is
-    /// returned only if they did. An abort that another attempt cannot cure is returned as [`Reason::Aborted`].
+    /// Each read is a separate transaction, so `work` can see an inconsistent combination of values. The result or error of `work` is
+    /// returned only if the values were consistent. An abort that a retry cannot fix is returned as [`Reason::Aborted`].
     pub async fn update_across<T, E: From<Error>>(
         &self,
         work: impl AsyncFnOnce(&mut UpdateAcross) -> Result<T, E> + Clone,
@@ -150,7 +150,7 @@ impl UpdateAcross {
 }
 
 impl Footprint {
-    /// Requires that every key is as it was read.
+    /// Builds the conditions that no key has changed since it was read.
     fn conditions(&self) -> Txn {
         self.reads.iter().fold(Txn::new(), |txn, (key, read)| {
             let revision = read.as_ref().map_or(0, |kv| kv.mod_revision);
@@ -175,7 +175,8 @@ impl Attempt {
         Ok(attempt)
     }
 
-    /// The function must not judge data that its own earlier run has changed, and report that a sold item is out of stock.
+    /// Fails if the idempotency key was already used. Otherwise the update function would see the effects of its own earlier run, and
+    /// could for example report that the item it sold is out of stock.
     async fn check_idempotency_key(&self) -> Result<()> {
         match &self.client.idempotency_key {
             Some(key) => self.client.check_unused(key).await,
@@ -249,7 +250,7 @@ impl Attempt {
         }
     }
 
-    /// Confirms that an attempt without a commit saw values that existed together. A single read needs no confirmation.
+    /// Confirms that the reads of an attempt that commits nothing were mutually consistent. A single read needs no confirmation.
     async fn validate(&self) -> Result<()> {
         if self.read_count > 1 {
             self.send(&self.client.plain(), Footprint::conditions).await.map_err(|error| self.read_failure(error))?;
@@ -267,7 +268,7 @@ impl Attempt {
         let txn = shares.pop().map(|(_, txn)| txn).unwrap_or_default();
         let succeeded = match client.txn(txn).await {
             Ok(response) => response.succeeded,
-            // The caller needs nothing from a lost response.
+            // The commit succeeded, and the caller does not need the contents of the lost response.
             Err(error) if error.reason() == Reason::ResponseLost && error.succeeded() == Some(true) => true,
             Err(error) if error.succeeded() == Some(false) => false,
             Err(error) => return Err(error),
@@ -340,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_abort_that_another_attempt_may_cure_is_retried_and_only_contention_times_out_as_a_conflict() {
+    fn only_retryable_aborts_are_retried_and_only_contention_is_reported_as_a_conflict() {
         for (cause, at_timeout) in [
             (Some((Kind::Conflict, true)), Some(Reason::Conflict)),
             (Some((Kind::CompareFailed, false)), Some(Reason::Conflict)),

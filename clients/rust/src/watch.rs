@@ -22,7 +22,8 @@ pub struct Watcher {
     client: Client,
     /// `start_revision` is the first revision that has not been received.
     request: WatchCreateRequest,
-    /// The origin of the first stream. A stream with another origin does not continue it.
+    /// The origin cluster ID of the first stream. A stream with a different origin belongs to another history and cannot resume this
+    /// watch.
     origin: u64,
     progress_requests: ProgressRequests,
     stream: Option<EventStream>,
@@ -33,7 +34,7 @@ pub struct Watcher {
 /// If set, each value that is sent to the channel requests a progress notification from the member.
 type ProgressRequests = Option<watch::Receiver<()>>;
 
-/// What one step of a watch has done.
+/// The result of one step of a watch.
 #[derive(Debug)]
 pub(crate) enum WatchUpdate {
     /// A new stream was opened, possibly on another member.
@@ -119,7 +120,7 @@ impl Client {
     ) -> Result<(EventStream, WatchResponse)> {
         let (open, closed) = oneshot::channel();
         let mut request = Request::new(request_stream(request, progress).take_until(closed));
-        // A partitioned member then ends the stream instead of staying silent.
+        // With this header, a partitioned member ends the stream instead of leaving it open without events.
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         let mut stub = WatchClient::new(self.connection()).max_decoding_message_size(usize::MAX);
         let isolation = self.connection.isolation().await?;
@@ -132,7 +133,7 @@ impl Client {
     }
 }
 
-/// The requests of one watch stream. It never ends by itself.
+/// Returns the request stream of one watch. The stream stays open until it is dropped.
 fn request_stream(create: WatchCreateRequest, progress: ProgressRequests) -> impl Stream<Item = WatchRequest> + Send {
     let progress = stream::unfold(progress, |progress| async move {
         let mut progress = progress?;

@@ -33,7 +33,7 @@ pub struct BaseLoader {
 
 impl BaseLoader {
     /// # Errors
-    /// The chunk is damaged, out of order or in another format.
+    /// Fails if the chunk is damaged, out of order or in another format.
     pub fn push(&mut self, chunk: &[u8]) -> Result<(), ArchiveError> {
         if let Some(format) = snapshot::other_format(chunk) {
             return Err(ArchiveError::Newer(format!("checkpoint format {format}")));
@@ -44,7 +44,7 @@ impl BaseLoader {
     }
 
     /// # Errors
-    /// Chunks are missing, or the state is not the one that `mark` describes.
+    /// Fails if chunks are missing, or if the state does not match `mark`.
     pub fn finish(self, mark: &LogMark) -> Result<Machine, ArchiveError> {
         let machine = self.restorer.finish().map_err(damaged)?.machine;
         check_version(&machine)?;

@@ -1,11 +1,11 @@
 //! One consistent state of several clusters that share transactions, computed without pausing any of them.
 //!
-//! The caller works in three rounds, each finished on all clusters before the next begins: it takes a snapshot, reads the
-//! log up to a *floor*, and reads the log again. The instant between the last two rounds is a consistent cut, so one
-//! exists between the floors and the ends of the logs. Whatever a snapshot depends on lies below the other floors.
+//! The caller works in three rounds, each finished on all clusters before the next begins: it takes a snapshot, reads the log up to an
+//! index called the *floor*, and reads the log again. The instant between the last two rounds is a consistent cut, so a cut exists
+//! between the floors and the ends of the logs. Every entry that a snapshot depends on lies below the floors of the other clusters.
 //!
-//! Starting at the floors, the cut advances until it includes the causes of every step in it. Transactions that are
-//! still open there are then finished in the copies.
+//! Starting at the floors, the cut advances until it includes every entry that an included entry causally depends on. Transactions that
+//! are still open at the cut are then finished in the copied states.
 
 mod settle;
 
@@ -54,7 +54,7 @@ struct PhaseEntry {
 /// The states of `sources`, in order, in which each transaction among them is applied everywhere or nowhere.
 ///
 /// # Errors
-/// A log does not replay, or the outcome of a transaction is contradictory or forgotten.
+/// Fails if a log cannot be replayed, or if the outcome of a transaction is contradictory or no longer recorded.
 pub fn consistent_cut(mut sources: Vec<CutSource>) -> Result<Vec<SettledCluster>, ArchiveError> {
     let mut transactions = BTreeMap::<TransactionId, Vec<PhaseEntry>>::new();
     for (position, source) in sources.iter().enumerate() {

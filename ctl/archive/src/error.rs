@@ -1,4 +1,4 @@
-//! Why an archive cannot produce a state.
+//! Errors that prevent restoring a state from an archive.
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ArchiveError {

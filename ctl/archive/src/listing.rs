@@ -22,7 +22,8 @@ pub struct ReplayPlan {
     pub base: ArchiveName,
     /// The segments in replay order. The replay may reach its target before the last segment.
     pub segments: Vec<ArchiveName>,
-    /// The end of the window. Idle stamps are not read, because the archiver keeps replacing them.
+    /// The last object of the restore window. Segments that only record idle time are not read, because the archiver keeps replacing
+    /// them.
     pub end: ArchiveName,
 }
 
@@ -114,7 +115,7 @@ impl ArchiveListing {
         self.names.iter().any(|name| is_failure(name) && name.time_us >= time_us)
     }
 
-    /// Oldest first. Concurrent archivers can write separate timelines, so the one that ends last is the newest.
+    /// Returns the chains, oldest first. Concurrent archivers can write separate timelines, so the chain that ends last is the newest.
     fn chains(&self) -> Vec<LogChain> {
         let links =
             self.names.iter().filter_map(|name| Some((name.timeline, first_index(name)?, !is_base(name), *name)));
@@ -139,16 +140,16 @@ impl ArchiveListing {
         chains
     }
 
-    /// Oldest first.
+    /// Returns the restore windows, oldest first.
     pub fn windows(&self) -> Vec<ArchiveWindow> {
         self.chains().iter().map(LogChain::window).collect()
     }
 
-    /// The replay plans that reach `target`, beginning with the plan from the nearest base. The others are fallbacks if that base is
-    /// damaged.
+    /// The replay plans that reach `target`, beginning with the plan from the nearest base. The other plans are fallbacks in case that
+    /// base is damaged.
     ///
     /// # Errors
-    /// No window contains the target. [`RestoreTarget::Latest`] is refused if there are entries beyond a gap.
+    /// Fails if no window contains the target. [`RestoreTarget::Latest`] also fails if there are entries beyond a gap.
     pub fn plans(&self, target: RestoreTarget) -> Result<impl Iterator<Item = ReplayPlan> + use<>, ArchiveError> {
         let Some(chain) = self.chains().into_iter().rfind(|chain| chain.window().contains(target)) else {
             return Err(self.why_outside(target));
@@ -211,7 +212,7 @@ impl ArchiveListing {
         let chains = self.chains();
         let Some(now_us) = chains.last().map(|chain| chain.end.time_us) else { return Vec::new() };
         let horizon_us = now_us.saturating_sub(keep_us);
-        // A base that may be damaged does not replace the one before it.
+        // A base that may be damaged must not cause the preceding base to expire.
         let intact = self.intact();
         let can_start =
             |name: &&ArchiveName| is_base(name) && name.time_us <= horizon_us && intact.names.contains(*name);

@@ -1,6 +1,6 @@
 //! Applies archived entries to a base and compares the result with the hashes that the cluster recorded.
 //!
-//! The state machine has no clock and no quota, so a replay expires no lease and refuses no write by itself.
+//! The state machine has no clock and no quota, so a replay never expires a lease or rejects a write on its own.
 
 use std::collections::VecDeque;
 
@@ -14,9 +14,9 @@ use crate::name::ArchiveName;
 use crate::segment::LogSegment;
 use crate::target::{RestoreTarget, timestamp};
 
-/// If the next write may precede the target time by more than this, the restore warns.
+/// The restore warns if the first excluded write may have been committed more than this long before the target time.
 const UNCERTAINTY_WARNING_US: u64 = 2_000_000;
-/// If the next write may precede the target time by more than this, the restore fails.
+/// The restore fails if the first excluded write may have been committed more than this long before the target time.
 const UNCERTAINTY_MAX_US: u64 = 10_000_000;
 
 pub(crate) fn check_version(machine: &Machine) -> Result<(), ArchiveError> {
@@ -105,7 +105,7 @@ impl LogReplay {
     /// Applies a checked segment. Segments must be ordered by their first index.
     ///
     /// # Errors
-    /// The segment leaves a gap, contradicts an earlier segment, or does not produce the recorded state.
+    /// Fails if the segment leaves a gap, contradicts an earlier segment, or does not produce the recorded state.
     pub fn push(&mut self, segment: &LogSegment) -> Result<(), ArchiveError> {
         let applied = self.machine.applied_index();
         let (overlap, mut entries) = segment.entries.split_at(segment.entries.partition_point(|e| e.index <= applied));
@@ -155,7 +155,7 @@ impl LogReplay {
         Ok(())
     }
 
-    /// Whether a verified state already meets the target, so that the next segment is dispensable.
+    /// Whether a verified state already meets the target, so that the next segment is not required.
     pub fn has_reached_target(&self) -> bool {
         match self.target {
             _ if self.is_done() => true,
@@ -168,7 +168,7 @@ impl LogReplay {
     /// Finishes the replay. `end` is the `end` field of the [`crate::ReplayPlan`].
     ///
     /// # Errors
-    /// The target revision never existed, or the archive cannot tell which writes precede the target time.
+    /// Fails if the target revision never existed, or if the archive cannot determine which writes precede the target time.
     pub fn finish(self, end: &ArchiveName) -> Result<ReplayedState, ArchiveError> {
         let (view, target) = (self.chosen.unwrap_or_else(|| self.machine.view()), self.target);
         let complete_us = self.mark.complete_us.max(if self.mark.index == end.index { end.time_us } else { 0 });

@@ -9,7 +9,7 @@ use quorate_state::replica::ReplicaCommand;
 use crate::error::{ArchiveError, damaged};
 use crate::name::{ArchiveName, ArchiveObjectKind};
 
-/// A stored segment ends with a mark. One that is still being received may have entries after its last mark.
+/// A stored segment ends with a mark. A segment that is still being received may have entries after its last mark.
 #[derive(Clone, PartialEq, Message)]
 pub struct LogSegment {
     /// The state before the first entry.
@@ -37,7 +37,7 @@ impl LogSegment {
     }
 
     /// Whether any entry may change restorable data. The auditor's probe writes, a follower's reports and entries without a command do
-    /// not.
+    /// not count.
     pub fn has_writes(&self) -> bool {
         let is_probe = |entry: &CommittedEntry| {
             decode_proposal(entry.proposal.clone()).is_some_and(|found| match found.command.as_on_primary() {
@@ -50,10 +50,10 @@ impl LogSegment {
         self.entries.iter().any(|entry| !entry.proposal.is_empty() && !is_probe(entry))
     }
 
-    /// Appends entries and marks. Those already present are accepted if they agree.
+    /// Appends entries and marks. Duplicates of existing entries and marks are accepted if they are identical.
     ///
     /// # Errors
-    /// The entries or marks leave a gap or contradict the segment.
+    /// Fails if the entries or marks leave a gap or contradict the segment.
     pub fn extend(&mut self, entries: Vec<CommittedEntry>, marks: &[LogMark]) -> Result<(), ArchiveError> {
         let differs = |index| damaged(format!("two copies of log entry {index} differ"));
         for entry in entries.into_iter().filter(|entry| entry.index > self.start.index) {
@@ -93,7 +93,7 @@ impl LogSegment {
     /// Checks a segment that was stored under `name`.
     ///
     /// # Errors
-    /// The segment does not match its name, or its contents are out of order.
+    /// Fails if the segment does not match its name, or if its contents are out of order.
     pub fn check(&self, name: &ArchiveName) -> Result<(), ArchiveError> {
         let indexes = (self.start.index..self.end().index).map(|index| index + 1);
         let is_valid = self.name(name.timeline) == *name

@@ -1,4 +1,4 @@
-//! Which objects retention removes from a log archive.
+//! Tests which objects retention removes from a log archive.
 //!
 //! These tests are a program of their own, because mutation testing builds and runs them for every mutant.
 
@@ -44,7 +44,7 @@ fn assert_retention(hours: u64, kept: &[ArchiveName], removed: &[ArchiveName]) {
 }
 
 #[test]
-fn the_last_base_before_the_period_stays_with_all_that_follows_it() {
+fn the_last_base_before_the_retention_period_is_kept_with_all_later_objects() {
     let old = [base(2), base(2).part(0), segment(2, 4)];
     let new = [base(5), base(5).part(0), segment(4, 7), segment(7, 10)];
     assert_retention(100, &[&old[..], &new].concat(), &[]);
@@ -60,13 +60,13 @@ fn bases_are_removed_first_so_that_an_interruption_leaves_no_broken_window() {
 }
 
 #[test]
-fn idle_time_ages_the_archive() {
+fn idle_time_counts_toward_the_retention_period() {
     let kept = [base(5), segment(5, 6), at(20 * HOUR, segment(6, 6))];
     assert_retention(15, &kept, &[base(2), segment(2, 4)]);
 }
 
 #[test]
-fn a_window_stays_until_its_end_leaves_the_period() {
+fn a_window_is_kept_until_its_end_is_older_than_the_retention_period() {
     let old = [base(1), segment(1, 4)];
     for timeline in [0, 1, 2] {
         let new = [base(8), segment(8, 10)].map(|name| on(timeline, name));
@@ -91,7 +91,7 @@ fn a_segment_that_spans_the_first_base_extends_its_window() {
 }
 
 #[test]
-fn segments_beyond_a_gap_stay_for_the_next_base() {
+fn segments_after_a_gap_are_kept_for_the_next_base() {
     let names = [base(1), segment(1, 2), segment(5, 30)];
     assert_retention(0, &names, &[]);
     for target in [RestoreTarget::Revision(30), RestoreTarget::Time(30 * HOUR)] {
@@ -116,12 +116,12 @@ fn an_upload_without_a_base_stays_for_six_hours() {
 }
 
 #[test]
-fn a_failure_expires_with_the_objects_that_it_describes() {
+fn a_failure_record_expires_with_the_objects_that_it_describes() {
     assert_retention(0, &[base(5), segment(5, 7), failure(5, 7)], &[base(1), segment(1, 4), failure(1, 4)]);
 }
 
 #[test]
-fn a_base_that_a_failed_replay_has_read_does_not_replace_an_older_one() {
+fn a_base_from_a_failed_replay_does_not_expire_an_older_base() {
     let whole = [base(1), segment(1, 3), base(3), segment(3, 5), base(5), base(5).part(0), segment(5, 9)];
     assert!(!listing(&whole).has_failed_since(0));
     for (failure, suspects, removed) in [

@@ -49,7 +49,7 @@ impl Ack {
 /// Parses a writer's file.
 ///
 /// # Errors
-/// [`AckProblem::Malformed`] for any invalid line except a torn last one.
+/// Returns [`AckProblem::Malformed`] for any invalid line, except for a torn last line.
 pub fn parse(text: &str) -> Result<Vec<Ack>, AckProblem> {
     let whole = text.rfind('\n').map_or("", |end| &text[..end]);
     let malformed = |at: usize, e: &serde_json::Error| AckProblem::Malformed { line: at + 1, problem: e.to_string() };
@@ -61,7 +61,7 @@ pub fn parse(text: &str) -> Result<Vec<Ack>, AckProblem> {
 /// A key may have a higher revision than the last acknowledged one, from a later put whose outcome the writer never learned.
 ///
 /// # Errors
-/// All violations that were found.
+/// Returns all violations that were found.
 pub fn check(acks: &[Ack], stored: &[Kv]) -> Result<usize, Vec<AckProblem>> {
     let stored: BTreeMap<&str, &Kv> = stored.iter().map(|kv| (kv.key.as_str(), kv)).collect();
     let mut problems = Vec::new();
@@ -79,7 +79,7 @@ pub fn check(acks: &[Ack], stored: &[Kv]) -> Result<usize, Vec<AckProblem>> {
 /// also detects a write that was executed twice.
 ///
 /// # Errors
-/// All violations that were found.
+/// Returns all violations that were found.
 pub fn check_written_once(acks: &[Ack], stored: &[Kv]) -> Result<usize, Vec<AckProblem>> {
     let mut problems = check(acks, stored).err().unwrap_or_default();
     let stored: BTreeMap<&str, &Kv> = stored.iter().map(|kv| (kv.key.as_str(), kv)).collect();

@@ -1,7 +1,7 @@
 //! Checks fencing tokens: once a new lock holder has written, no earlier holder may write.
 //!
-//! Holders of a shared lock or a semaphore may overlap. An older holder that writes after a newer holder's first write held the lock
-//! together with the newer holder, so the number of such holders must respect the limit of each of them.
+//! Holders of a shared lock or a semaphore may overlap. If an older holder writes after a newer holder's first write, both held the
+//! lock at the same time. The number of such concurrent holders must not exceed the limit of any of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ pub struct LateHolder {
 struct Overlap {
     /// The tokens of the older holders that still held the lock.
     older: BTreeSet<i64>,
-    /// The lowest limit of the holder and those older holders.
+    /// The lowest limit on concurrent holders among this holder and the holders in `older`.
     limit: usize,
 }
 
@@ -29,7 +29,7 @@ struct Overlap {
 /// are skipped. Returns the number of writes checked.
 ///
 /// # Errors
-/// The first write with a stale token.
+/// Returns the first write with a stale token.
 pub fn check(changes: &[KeyChange], key: &str) -> Result<usize, LateHolder> {
     let (mut holders, mut judged) = (BTreeMap::<i64, Overlap>::new(), 0);
     for change in changes.iter().filter(|change| change.key == key) {
@@ -50,7 +50,7 @@ pub fn check(changes: &[KeyChange], key: &str) -> Result<usize, LateHolder> {
 /// Verifies that `key` has fencing tokens for [`check`] to examine, so that a misspelled key does not pass as valid.
 ///
 /// # Errors
-/// The history has no write to `key`, or none with a token.
+/// Fails if the history has no write to `key`, or no write with a token.
 pub fn require_tokens(changes: &[KeyChange], key: &str) -> Result<(), String> {
     let mut values =
         changes.iter().filter(|change| change.key == key).filter_map(|change| Some(&change.kv.as_ref()?.value));
@@ -66,7 +66,7 @@ pub fn require_tokens(changes: &[KeyChange], key: &str) -> Result<(), String> {
     ))
 }
 
-/// Parses `TOKEN`, `TOKEN.shared` or `TOKEN.maxN` into the token and the most holders that its lock admits.
+/// Parses `TOKEN`, `TOKEN.shared` or `TOKEN.maxN` into the token and the maximum number of concurrent holders.
 fn token(value: &str) -> Option<(i64, usize)> {
     let word = value.split(' ').next()?;
     let (token, limit) = match word.split_once('.') {

@@ -30,7 +30,7 @@ pub enum Call {
         /// 0 reads the current revision.
         #[serde(default)]
         revision: i64,
-        /// 0 is no limit.
+        /// The maximum number of keys to return. 0 means no limit.
         #[serde(default)]
         limit: usize,
         /// Served from one member's local state: correct for its revision, but possibly stale.
@@ -118,7 +118,7 @@ impl Answer {
 pub struct KeyChange {
     pub revision: i64,
     pub key: String,
-    /// `None` is a delete.
+    /// The key after the change, or `None` for a delete.
     #[serde(default)]
     pub kv: Option<Kv>,
 }
@@ -139,9 +139,9 @@ pub enum Outcome {
         returned: u64,
         answer: Answer,
     },
-    /// Definitely not executed.
+    /// The call was definitely not executed.
     Refused,
-    /// May have been executed or may still be. Also used for a call without a recorded result.
+    /// The call may have been executed, or may still be executed. Also used for a call without a recorded result.
     Unknown,
 }
 
@@ -237,7 +237,7 @@ pub enum Line {
 impl Line {
     /// The line for a file, with its line break.
     pub fn to_json(&self) -> String {
-        let mut json = serde_json::to_string(self).expect("a line has no map with other keys than strings");
+        let mut json = serde_json::to_string(self).expect("all map keys in a history line are strings");
         json.push('\n');
         json
     }
@@ -268,7 +268,7 @@ impl History {
     /// Parses a recording. Empty lines are skipped.
     ///
     /// # Errors
-    /// The first line that is malformed or refers to a call or watch that has not started.
+    /// Reports the first line that is malformed or refers to a call or watch that has not started.
     pub fn parse(text: &str) -> Result<History, HistoryError> {
         let mut history = History::default();
         let mut calls = BTreeMap::new();
@@ -281,7 +281,7 @@ impl History {
         Ok(history)
     }
 
-    /// Gathers recorded lines. See [`History::parse`].
+    /// Builds a history from recorded lines. See [`History::parse`].
     pub fn gather(lines: impl IntoIterator<Item = Line>) -> Result<History, HistoryError> {
         let mut history = History::default();
         let mut calls = BTreeMap::new();

@@ -42,7 +42,7 @@ pub struct Misordered {
 }
 
 /// # Errors
-/// The first register whose history is not linearizable.
+/// Returns the first register whose history is not linearizable.
 pub fn check(calls: &[RegisterCall]) -> Result<Covered, Misordered> {
     let keys: BTreeSet<&String> = calls.iter().map(|call| &call.key).collect();
     let mut all = Covered::default();
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_write_may_take_effect_but_reads_may_not_go_back() {
+    fn an_unknown_write_may_take_effect_but_reads_must_be_monotonic() {
         let (first, second) = ((1, 7), (2, 3));
         let mut calls = vec![
             call(1, Some("a"), (1, 2), RegisterEnd::Wrote(first)),

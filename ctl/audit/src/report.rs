@@ -5,7 +5,7 @@ use crate::search::{self, Verdict};
 use crate::strict::{self, Violation};
 use crate::{History, acks, fences, watch_rules};
 
-/// Returns the text at a path. The program supplies it, because this crate does no I/O.
+/// Reads the text of a file. The calling program supplies this function, because this crate does no I/O.
 pub type FileReader = fn(&str) -> std::io::Result<String>;
 
 #[derive(Debug)]
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_field_at_any_depth_gets_no_verdict() {
+    fn an_unknown_field_at_any_depth_makes_the_history_uncheckable() {
         assert_eq!(refusal(HISTORY, None), None);
         for field in [r#""client""#, r#""value""#, r#""revision""#, r#""kv""#, r#""version""#] {
             let reason = refusal(&HISTORY.replacen(field, &format!(r#""typo":1,{field}"#), 1), None);
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fenced_key_without_tokens_gets_no_verdict() {
+    fn a_fenced_key_without_tokens_makes_the_history_uncheckable() {
         assert_eq!(refusal(HISTORY, Some("stock")), None);
         assert!(refusal(HISTORY, Some("Stock")).is_some_and(|reason| reason.contains("never writes")));
         assert!(

@@ -81,7 +81,7 @@ impl Search<'_> {
         }
         let is_left = |at: usize| left & 1 << at != 0;
         let ends = self.calls.iter().enumerate().filter(|(at, _)| is_left(*at)).filter_map(|(_, o)| o.returned());
-        let earliest_end = ends.min().expect("a call that returned is left");
+        let earliest_end = ends.min().expect("at least one completed call remains");
         for at in 0..self.calls.len() {
             let operation = self.calls[at];
             // A call cannot come next if a remaining call returned before it was invoked.

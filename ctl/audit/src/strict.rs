@@ -8,7 +8,7 @@
 //! 2. Each read, and each transaction without changes, returned what the model holds at its revision.
 //! 3. The order respects real time: no call precedes one that returned before it was invoked.
 //!
-//! Serializable reads must satisfy 2 but not 3. Sources: etcd's robustness tests, for ordering by revision; Herlihy and
+//! Serializable reads must satisfy rule 2 above but not rule 3. Sources: etcd's robustness tests, for ordering by revision; Herlihy and
 //! Wing, "Linearizability", TOPLAS 1990.
 
 use std::collections::BTreeMap;
@@ -64,7 +64,7 @@ pub struct Covered {
 }
 
 /// # Errors
-/// The first violation found.
+/// Returns the first violation found.
 pub fn check(history: &History) -> Result<Covered, Violation> {
     let final_revision = history.final_revision.ok_or(Violation::NoFinal)?;
     if let Some(id) = history.operations.iter().find(|o| reads_past_in_txn(&o.call)).map(|o| o.id) {

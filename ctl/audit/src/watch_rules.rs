@@ -49,7 +49,7 @@ impl std::fmt::Display for Promise {
 /// Checks every watch of a history, and returns the total number of events received.
 ///
 /// # Errors
-/// The first violated guarantee.
+/// Returns the first violated guarantee.
 pub fn check(history: &History) -> Result<usize, Broken> {
     let mut seen = 0;
     for watch in &history.watches {

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 /// The host names under which a browser may reach the console. Any other name could belong to a site that uses DNS rebinding.
 const HOSTS: [&str; 3] = ["127.0.0.1", "localhost", "[::1]"];
-/// Admitting more browsers ends the oldest session.
+/// The maximum number of browser sessions. A further login ends the oldest session.
 pub(crate) const SESSIONS_MAX: usize = 32;
 
 pub(crate) struct BrowserAccess {

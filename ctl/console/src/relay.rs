@@ -33,7 +33,7 @@ const RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// A gRPC message is preceded by a compression flag and its length.
 const PREFIX_BYTES: usize = 5;
 
-/// One member of a source.
+/// Relays requests to one member of a [`ConsoleSource`].
 pub(crate) struct MemberRelay<'a> {
     pub source: &'a dyn ConsoleSource,
     pub cluster: &'a str,

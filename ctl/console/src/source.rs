@@ -1,4 +1,4 @@
-//! The interface through which a program gives the console its clusters.
+//! The interface through which a program supplies its clusters to the console.
 
 use axum::http::{Request, Response};
 use futures::future::BoxFuture;

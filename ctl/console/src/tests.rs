@@ -139,7 +139,7 @@ async fn only_listed_methods_reach_a_member_and_without_the_browsers_headers() {
 }
 
 #[test]
-fn the_page_calls_every_listed_method() {
+fn the_web_page_uses_every_allowed_rpc_method() {
     let (_, messages) = assets::find("/data/messages.js").unwrap();
     for method in READ_ONLY_METHODS {
         assert!(messages.contains(&format!("\"{method}\"")), "remove {method}, which the page does not call");

@@ -195,7 +195,7 @@ fn azure(options: &RepositoryOptions, container: &str, retry: RetryConfig) -> Re
     Ok((Arc::new(store), extras(&connector, &format!("{host}/{container}"), signer, &unusual_modes)?))
 }
 
-/// The provider's environment variables, trimmed. Empty ones count as unset.
+/// Returns the provider's environment variables with trimmed values. Empty values count as unset.
 fn variables<K: FromStr>(prefix: &str) -> impl Iterator<Item = (K, String)> {
     std::env::vars_os().filter_map(move |(name, value)| {
         let key = name.to_str().filter(|name| name.starts_with(prefix))?.to_ascii_lowercase().parse().ok()?;

@@ -55,7 +55,7 @@ impl Repository {
         }
         .await;
         if uploaded.as_ref().is_err_and(|error| error.reason != StorageUnreachable) {
-            // The parts would keep a full bucket full. If this fails too, pruning removes them.
+            // Remove the uploaded parts, which would otherwise keep a full bucket full. If this fails too, pruning removes them.
             let _ = self.remove_upload(&folder).await;
         }
         uploaded

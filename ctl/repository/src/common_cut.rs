@@ -8,7 +8,7 @@ use crate::inventory::{BackupHealth, Inventory, StoredBackup};
 use crate::manifest::HistoryId;
 use crate::store::Repository;
 
-/// The folder that names the clusters of a first cut.
+/// The folder that lists the partner clusters, written before a cluster's first cut is uploaded.
 const PARTNERS: &str = "partners";
 const PARTNER_SUFFIX: &str = ".partner";
 
@@ -60,7 +60,8 @@ impl Repository {
         Ok(members)
     }
 
-    /// Only the user can choose between whole transactions and the writes that were archived after a cut.
+    /// Fails if the log archive continues after the cut. The user must then choose between keeping transactions atomic and keeping the
+    /// later writes.
     pub(crate) async fn ensure_cut_is_latest(&self, cut: &StoredBackup, members: &[(&str, Inventory)]) -> Result<()> {
         for (cluster, theirs) in members {
             let Some(StoredBackup { manifest, .. }) = counterpart(theirs, cut) else { continue };
@@ -76,8 +77,8 @@ impl Repository {
     }
 }
 
-/// The newest cut that each of its clusters has with an accepted status.
-/// A process that was killed between two uploads leaves a cut that only some of its clusters have.
+/// Returns the newest cut for which every cluster has a backup with an accepted status. A process that is killed between two uploads
+/// leaves a cut that exists for only some of its clusters.
 pub(crate) fn complete_cut<'a>(
     own: &'a Inventory,
     history: HistoryId,
@@ -108,7 +109,7 @@ pub(crate) fn common_cut<'a>(
         return if is_separate { Ok(None) } else { Err(BackupNotFound.error(why)) };
     };
     for (cluster, theirs) in members {
-        // If a later cut is only unreadable from here, the partner might choose it.
+        // A later cut that this cluster cannot read may be readable by the partner, which would then choose it.
         let is_later_cut = |name: &str| {
             own.of_history(history).any(|backup| {
                 let StoredBackup { manifest, .. } = backup;
@@ -141,7 +142,7 @@ mod tests {
     use super::*;
     use crate::BackupManifest;
 
-    /// Digits are cuts, and letters are separate backups.
+    /// Builds an inventory with one backup per character: a digit names a cut, and a letter names an independent backup.
     fn inventory(names: &str) -> Inventory {
         let backup = |name: char| {
             let cut = if name.is_ascii_digit() { vec!["a".to_owned(), "b".to_owned()] } else { Vec::new() };
@@ -152,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn all_clusters_make_the_same_choice() {
+    fn all_clusters_choose_the_same_cut() {
         for (a, b, expected) in [
             ("12", "12", Ok(Some("2"))),
             ("12", "1", Ok(Some("1"))),

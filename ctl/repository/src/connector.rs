@@ -47,7 +47,8 @@ impl StorageConnector {
 }
 
 impl HttpConnector for StorageConnector {
-    /// `object_store` adjusts two options for metadata services. The repository limits the duration of each request itself.
+    /// `object_store` adjusts two client options for cloud metadata services. Request timeouts are enforced by the repository, not by
+    /// this client.
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let value = |key| options.get_config_value(&key).unwrap_or_default();
         let connect_timeout = quorate_duration::parse(&value(ClientConfigKey::ConnectTimeout));

@@ -16,9 +16,9 @@ const PLAIN: &[u8; 4] = b"QRP1";
 const ENCRYPTED: &[u8; 4] = b"QRE1";
 const SALT_BYTES: usize = 32;
 const KEY_CHARS_MIN: usize = 32;
-/// A line of the key file that admits objects from before encryption was enabled.
+/// A line in the key file that allows reading objects written before encryption was enabled.
 const ALLOW_PLAIN: &str = "unencrypted";
-/// A line of the key file that permits new objects although no key can read the newest existing ones.
+/// A line in the key file that allows writing new objects although no key can decrypt the newest existing objects.
 pub(crate) const ALLOW_LOST_KEYS: &str = "lost-keys";
 
 /// The size of an object minus that of its payload.
@@ -27,7 +27,7 @@ pub(crate) fn overhead(is_encrypted: bool) -> u64 {
     (PLAIN.len() + encryption + size_of::<u32>()) as u64
 }
 
-/// The first key encrypts, and all decrypt. Without keys, objects are not encrypted.
+/// The encryption keys. The first key encrypts, and every key can decrypt. Without keys, objects are not encrypted.
 #[derive(Default)]
 pub(crate) struct Keyring {
     keys: Vec<String>,
@@ -65,7 +65,8 @@ impl Keyring {
         Ok(Keyring { keys, used, refuses_plain: !has(ALLOW_PLAIN), allows_lost_keys: has(ALLOW_LOST_KEYS) })
     }
 
-    /// A keyring that reads only objects that are encrypted as this keyring would encrypt them now.
+    /// Returns a keyring that can read only objects written with the current encryption key, or only unencrypted objects if there is no
+    /// key.
     pub(crate) fn current_key_only(&self) -> Keyring {
         let keys = self.keys.iter().take(1).cloned().collect();
         Keyring { keys, used: vec![AtomicBool::new(false)], refuses_plain: self.encrypts(), allows_lost_keys: false }
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flip_and_truncation_is_corruption() {
+    fn every_bit_flip_and_truncation_is_reported_as_corruption() {
         for keys in [Keyring::default(), keys(OLD)] {
             let object = keys.seal("a", b"payload");
             assert_eq!(open(&keys, "a", &object).unwrap(), "payload");

@@ -13,7 +13,8 @@ pub type Result<T, E = RepositoryError> = std::result::Result<T, E>;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub enum FailureReason {
     InvalidConfiguration,
-    /// The storage answered and holds neither backups nor archived log. Only this permits starting empty.
+    /// The storage responded and holds neither backups nor an archived log. This is the only reason that allows a cluster to start
+    /// empty.
     NoBackup,
     BackupNotFound,
     AmbiguousHistory,
@@ -66,7 +67,7 @@ impl RepositoryError {
         matches!(self.reason, Corrupt | WrongKey | ColdStorage | AccessDenied)
     }
 
-    /// Classifies an error of the storage, as opposed to one of a local scratch file.
+    /// Classifies an error from the storage service. Do not use it for errors from local scratch files.
     pub(crate) fn of_storage(error: &(dyn Error + 'static)) -> RepositoryError {
         let text = describe(error);
         let local = causes(error).find_map(|cause| reason_of_io(cause.downcast_ref::<io::Error>()?.kind()));

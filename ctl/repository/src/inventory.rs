@@ -21,7 +21,7 @@ pub struct Inventory {
     pub(crate) unreadable: Vec<(BackupFolder, RepositoryError)>,
     /// Folders without a manifest: uploads and deletions that are running or were killed.
     pub(crate) unfinished: Vec<BackupFolder>,
-    /// The folders of the backups that lack a part, or have one of the wrong size.
+    /// The folders of the backups that lack a part or have a part of the wrong size.
     pub(crate) incomplete: BTreeSet<String>,
     /// The newest modification time, which is a lower bound for the clock of the storage.
     pub(crate) modified: Timestamp,
@@ -122,7 +122,7 @@ impl Inventory {
         self.unreadable.iter().map(warning).collect()
     }
 
-    /// If backups exist but the key file or the credentials give access to none of them, the reason for that.
+    /// Returns the error if backups exist but none of them can be read with this key file and these credentials.
     pub fn access_failure(&self) -> Option<RepositoryError> {
         let mut errors = self.unreadable.iter().map(|(_, error)| error).filter(|_| self.backups.is_empty());
         errors.find(|error| matches!(error.reason, AccessDenied | WrongKey)).cloned()
@@ -187,7 +187,8 @@ impl Repository {
         Ok(inventory)
     }
 
-    /// A listed manifest that cannot be found is unreadable. As an unfinished upload, the backup would be removed.
+    /// Reads the manifest of a backup. A manifest that is listed but not found is reported as unreadable, because treating it as an
+    /// unfinished upload would let pruning remove the backup.
     pub(crate) async fn manifest(&self, folder: &BackupFolder) -> Result<BackupManifest> {
         let bytes = self.get(&format!("{}/{MANIFEST}", folder.path)).await?;
         let manifest = BackupManifest::decode(&bytes)?;
@@ -212,7 +213,8 @@ impl Repository {
         if let Err(error) = self.ensure_no_hidden_backup().await.and(self.ensure_no_partner_has_cut().await) {
             return error;
         }
-        // Any web page parses as an empty listing. S3 denies this read if listing is allowed only below a prefix.
+        // Read a nonexistent object to confirm that the endpoint is object storage, because any web page parses as an empty listing. S3
+        // denies this read if listing is allowed only below a prefix.
         match self.find("absent").await {
             Err(error) if error.reason == StorageUnreachable => error,
             Ok(None) | Err(RepositoryError { reason: AccessDenied, .. }) => {
@@ -243,7 +245,7 @@ fn is_trace_of_backup(path: &str) -> bool {
     file == MANIFEST || file.ends_with(".db") || (is_in_history && !is_unfinished)
 }
 
-/// Groups the objects of backups by upload, and ignores all others.
+/// Groups backup objects by upload, and ignores all other objects.
 pub(crate) fn folders(history: HistoryId, objects: &[StoredObject]) -> Vec<BackupFolder> {
     let mut folders = BTreeMap::new();
     for object in objects {
@@ -273,7 +275,7 @@ mod tests {
     use crate::envelope::Keyring;
 
     #[tokio::test]
-    async fn a_listed_manifest_that_is_not_found_is_neither_abandoned_nor_passed_over() {
+    async fn a_listed_manifest_that_is_not_found_counts_as_unreadable() {
         let dir = tempfile::tempdir().unwrap();
         let folder = dir.path().join(HistoryId::default().backups_prefix()).join("nightly/1");
         std::fs::create_dir_all(&folder).unwrap();

@@ -1,4 +1,4 @@
-//! Decides whether a key file may add to a repository.
+//! Decides whether new objects may be written to a repository with a given key file.
 //!
 //! A key file that cannot read the newest data is probably wrong or outdated, and would add objects that the right key
 //! file cannot read. Older data may have a key that was lost, which must not prevent new backups.

@@ -14,11 +14,11 @@ use crate::parts::StoredParts;
 pub(crate) const MANIFEST: &str = "manifest";
 pub(crate) const FORMAT: u64 = 1;
 
-/// The life of a cluster between two restores. Revisions are comparable only within one history.
+/// Identifies a history, which is the lifetime of a cluster between two restores. Revisions are comparable only within one history.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct HistoryId {
-    /// Survives restores. 0 below cluster version 0.2.
+    /// The dataset ID, which a restore preserves. It is 0 below cluster version 0.2.
     pub dataset_id: u64,
     pub incarnation: u64,
     pub cluster_id: u64,
@@ -100,7 +100,7 @@ impl FromStr for BackupName {
     }
 }
 
-/// Written after the data. A backup exists exactly if its manifest does.
+/// Describes a backup. It is written after the data, so a backup exists if and only if its manifest exists.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupManifest {

@@ -1,6 +1,6 @@
 //! Streams of any length, stored as numbered objects in one folder.
 //!
-//! Multipart uploads are not used: those of a killed process take space but appear in no listing.
+//! Multipart uploads are not used, because the unfinished uploads of a killed process take space but appear in no listing.
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};

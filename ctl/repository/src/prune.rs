@@ -33,8 +33,8 @@ pub struct PruneOutcome {
 }
 
 impl Repository {
-    /// Applies the policy to one history and its predecessors, and removes abandoned uploads. A locked backup does not stop
-    /// the others. Unreadable backups stay, because it is unknown whether other backups replace them.
+    /// Applies the policy to one history and its predecessors, and removes abandoned uploads. A locked backup does not prevent the
+    /// removal of other backups. Unreadable backups are kept, because it is unknown whether other backups replace them.
     pub async fn prune(
         &self,
         inventory: &Inventory,
@@ -96,7 +96,8 @@ impl Repository {
     ) -> Vec<&'a StoredBackup> {
         let (now, cautious) = (Timestamp::now(), inventory.with_incomplete_failed());
         let mut expired = policy.expired(inventory, history, now);
-        // An incomplete backup displaces no other. It does not expire sooner either, in case the listing is wrong.
+        // An incomplete backup must not cause another backup to expire. It must not expire early itself either, in case the listing is
+        // wrong.
         let dispensable = policy.expired(&cautious, history, now);
         expired.retain(|backup| dispensable.iter().any(|other| other.manifest == backup.manifest));
         if expired.iter().all(|backup| backup.manifest.cut.is_empty()) {
@@ -146,7 +147,7 @@ impl Repository {
             return Err(full);
         }
         let removed = self.prune(&inventory, manifest.history, policy, false).await.backups.len();
-        let notice = format!("removed {removed} expired backups to make room in the full storage");
+        let notice = format!("removed {removed} expired backups to free space in the full storage");
         warnings.push(notice.clone());
         self.upload(file, manifest, progress).await.map_err(|error| error.about(notice))
     }
@@ -191,7 +192,7 @@ impl Repository {
         Ok(folders)
     }
 
-    /// The manifest goes first, so that an interruption never leaves a listed backup without its data.
+    /// Removes one upload. The manifest is deleted first, so that an interruption never leaves a listed backup without its data.
     pub(crate) async fn remove_upload(&self, folder: &str) -> Result<()> {
         self.delete(&format!("{folder}/{MANIFEST}")).await?;
         self.delete_folder(folder).await

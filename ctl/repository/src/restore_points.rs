@@ -1,4 +1,4 @@
-//! Everything that can be restored, from backups or the log archive, and the choice among it.
+//! Lists the restore points in backups and in the log archive, and selects one.
 
 use std::collections::BTreeMap;
 
@@ -108,13 +108,13 @@ impl RestorePoints {
         self.listings.iter().flat_map(|(history, listing)| windows_of(*history, &listing.intact())).collect()
     }
 
-    /// The newest intact range of the log archive. Without one, it is the single point of the newest backup.
+    /// The newest intact range of the log archive. If there is no such range, the window is the single point of the newest backup.
     pub fn window(&self, history: HistoryId) -> Option<HistoryWindow> {
         let intact = self.intact_windows().into_iter().rfind(|window| window.history == history);
         intact.or_else(|| self.inventory.newest(history).ok().map(HistoryWindow::of_backup))
     }
 
-    /// Warnings for a restore of `backup`: it is not verified, or newer data was passed over.
+    /// Returns warnings for a restore of `backup`: that it is not verified, or that newer data was skipped.
     pub fn cautions(
         &self,
         StoredBackup { manifest, health }: &StoredBackup,
@@ -151,13 +151,13 @@ impl RestorePoints {
         ))
     }
 
-    /// A backup after a gap must not hide that the archive has lost later writes.
+    /// Fails if the archive has writes after this backup that a gap makes unrestorable, so that they are not lost silently.
     fn ensure_no_gap_hides_writes(&self, manifest: &BackupManifest) -> Result<()> {
         let has_gap =
             |listing: &ArchiveListing| matches!(listing.plans(RestoreTarget::Latest), Err(ArchiveError::Gap { .. }));
         match self.stranded_writes(manifest.history, manifest.revision) {
             Some(why) if self.listings.get(&manifest.history).is_some_and(has_gap) => {
-                Err(LogGap.error(format!("{why}: use --backup latest to do without them")))
+                Err(LogGap.error(format!("{why}: use --backup latest to restore without those writes")))
             }
             _ => Ok(()),
         }
@@ -195,7 +195,7 @@ impl RestorePoints {
     }
 
     fn at(&self, selector: &RestoreSelector, target: RestoreTarget) -> Result<RestorePoint<'_>> {
-        // This fails if the repository has unrelated clusters. Which of them covers the target does not show which one is meant.
+        // This fails if the repository has unrelated clusters. A cluster is not chosen just because its history covers the target.
         let newest = self.history(selector.history)?;
         let backups = self.inventory.backups.iter().filter(|backup| !backup.health.is_failed());
         let backups = backups.map(|backup| (HistoryWindow::of_backup(backup), RestorePoint::Backup(backup)));
@@ -231,7 +231,7 @@ impl Repository {
         Ok(points)
     }
 
-    /// Oldest first.
+    /// Returns the restore windows of a history's log archive, oldest first.
     pub(crate) async fn archive_windows(&self, history: HistoryId) -> Result<Vec<HistoryWindow>> {
         Ok(windows_of(history, &self.archive_listing(history).await?))
     }

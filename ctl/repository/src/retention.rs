@@ -10,10 +10,11 @@ use crate::manifest::HistoryId;
 
 /// An upload that has added no part for this long is abandoned. A running upload adds parts far more often.
 const ABANDONED_AFTER: SignedDuration = SignedDuration::from_hours(1);
-/// A full bucket gets no new objects that would show its time, so the local clock must decide eventually.
+/// The largest assumed error of the local clock. A full bucket gets no new objects that would show the storage's current time, so the
+/// local clock must eventually decide that an upload is abandoned.
 const CLOCK_ERROR_MAX: SignedDuration = SignedDuration::from_hours(23);
 
-// A backup stays if either flag keeps it. Without flags, all stay.
+// A backup is kept if either flag keeps it. Without flags, all backups are kept.
 #[derive(clap::Args, Clone, Copy, Default, Debug)]
 pub struct RetentionPolicy {
     /// Keep this many of the newest backups of the history
@@ -22,8 +23,8 @@ pub struct RetentionPolicy {
     /// Keep the backups of this period, such as 30d. The last verified backup is always kept
     #[arg(long, value_name = "DURATION", value_parser = quorate_duration::parse)]
     pub keep_for: Option<Duration>,
-    /// Remove each history from before a restore, with its log archive, this long after a command with this flag first found
-    /// it replaced by a verified backup [default: keep all histories]
+    /// Remove the backups and log archive of a history from before a restore this long after pruning with this flag first found it
+    /// superseded by a verified backup [default: keep all histories]
     #[arg(long, value_name = "DURATION", value_parser = quorate_duration::parse)]
     pub keep_histories_for: Option<Duration>,
 }
@@ -46,7 +47,7 @@ impl RetentionPolicy {
             (0..backups.len()).filter(|index| matches(backups[*index]) && time(index) <= now).max_by_key(time)
         };
         let count = self.keep.map_or(1, NonZeroUsize::get);
-        // A worse backup never displaces a better one.
+        // A backup never causes a backup with a better verification result to expire.
         let kept: Vec<_> = newest(count, |backup| backup.health.is_verified())
             .chain(newest(count, |backup| !backup.health.is_failed()))
             .chain(newest(1, |backup| backup.health.is_verified() && backup.manifest.keys > 0))
@@ -66,7 +67,7 @@ impl RetentionPolicy {
     }
 }
 
-/// Unfinished uploads that are old by both the local clock and that of the storage.
+/// Returns the unfinished uploads that count as abandoned by both the local clock and the storage service's clock.
 pub(crate) fn abandoned(inventory: &Inventory, now: Timestamp) -> Vec<&BackupFolder> {
     let now = inventory.modified.clamp(now - CLOCK_ERROR_MAX, now);
     inventory.unfinished.iter().filter(|folder| now.duration_since(folder.modified) > ABANDONED_AFTER).collect()
@@ -83,8 +84,8 @@ mod tests {
         Timestamp::from_second(number * 3_600).unwrap()
     }
 
-    /// One backup per hour: verified, unverified, failed, empty, with registers only, of a cut, or of another history.
-    /// A capital letter is an unverified backup of that kind.
+    /// Builds one backup per hour. Each character selects its kind: verified, unverified, failed, empty, registers only, part of a cut,
+    /// or from another history. A capital letter is an unverified backup of that kind.
     fn hourly(kinds: &str) -> Inventory {
         let backup = |(revision, kind): (i64, char)| StoredBackup {
             manifest: BackupManifest {
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn retention_removes_only_what_better_backups_replace() {
+    fn retention_removes_a_backup_only_if_an_equally_good_backup_replaces_it() {
         for (kinds, keep, hours, removed) in [
             ("vvvv", 0, None, &[][..]),
             ("vvvv", 2, None, &[0, 1]),
@@ -142,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_dated_in_the_future_does_not_displace_later_ones() {
+    fn a_backup_dated_in_the_future_does_not_expire_backups_taken_after_it() {
         let mut inventory = hourly("vv");
         inventory.backups[0].manifest.created_at = hour(1_000);
         assert_eq!(expired(inventory, HISTORY, 1, None), [0]);
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recreated_unidentified_cluster_keeps_the_backups_of_its_predecessor() {
+    fn a_recreated_cluster_without_a_dataset_id_keeps_the_backups_of_its_predecessor() {
         let mut inventory = hourly("vvvv");
         for (backup, revision) in inventory.backups.iter_mut().zip([50, 60, 2, 70]) {
             (backup.manifest.history, backup.manifest.revision) = (HistoryId::default(), revision);
@@ -169,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upload_is_abandoned_after_an_hour_by_both_clocks() {
+    fn an_upload_is_abandoned_after_an_hour_on_the_local_and_storage_clocks() {
         // The upload last changed in hour 0.
         for (storage, local, is_abandoned) in [
             (2, 2, true),

@@ -1,8 +1,8 @@
 //! Finds missing and damaged backups from a listing, without downloading them.
 //!
-//! A manifest gives the number and the total size of its parts. The parts are written first and never change, so one
-//! that is newer than the manifest has been overwritten or copied, and is read. Only verification finds damage that
-//! changes neither a size nor a time.
+//! A manifest gives the number and the total size of its parts. The parts are written first and never change, so a part that is newer
+//! than the manifest was overwritten or copied, and the scan reads it. Only verification finds damage that changes neither a size nor a
+//! time.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use crate::inventory::{BackupFolder, folders};
 use crate::manifest::HistoryId;
 use crate::store::{CONCURRENCY, Repository, StoredObject};
 
-/// In a repository that was copied, any part can be newer than its manifest.
+/// The maximum number of parts newer than their manifest that a scan reads. In a copied repository, every part can be newer.
 const REWRITTEN_PARTS_READ_MAX: usize = 2;
 /// An unreadable backup can become readable without a change in the listing, so it is read again after this time.
 const UNREADABLE_RETRY: Duration = Duration::from_hours(1);
@@ -31,7 +31,7 @@ pub enum BackupState {
     Unreadable,
 }
 
-/// Remembers its results, so that it sends no request about an upload whose objects have not changed.
+/// Scans backups and caches the results, so that it sends no request for an upload whose objects have not changed.
 #[derive(Debug, Default)]
 pub(crate) struct BackupScanner {
     known: BTreeMap<String, (Vec<StoredObject>, Result<BackupState>, Instant)>,
@@ -46,7 +46,7 @@ impl BackupScanner {
         objects: &[StoredObject],
     ) -> Result<BTreeMap<String, BackupState>> {
         let mut uploads: Vec<_> = folders(history, objects).into_iter().filter(|f| f.manifest().is_some()).collect();
-        // Of several uploads with one name, the last one counts. It is the one that a restore selects.
+        // If several uploads have the same name, the upload that sorts last is reported, because a restore would select it.
         uploads.sort_by_key(|upload| (upload.health.is_verified(), !upload.health.is_failed()));
         let known = &self.known;
         let examined = stream::iter(uploads).map(|upload| async move {

@@ -1,4 +1,4 @@
-//! Private temporary directories. They hold unencrypted data, so each run removes those of killed runs.
+//! Private temporary directories. They hold unencrypted data, so each run removes the directories that killed runs left behind.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -27,7 +27,7 @@ impl Scratch {
             if entry.file_name().to_string_lossy().starts_with(PREFIX)
                 && lock().is_ok_and(|file| file.try_lock().is_ok())
             {
-                // Another run may be removing it too.
+                // Another process may be removing the same directory, so ignore errors.
                 let _ = fs::remove_dir_all(entry.path());
             }
         }
@@ -42,7 +42,7 @@ impl Scratch {
             tempfile::Builder::new().prefix(PREFIX).permissions(Permissions::from_mode(0o700)).tempdir_in(parent)?;
         let unlocked = dir.path().join("lock.new");
         let lock = File::create(&unlocked)?;
-        // Other runs see the file only once it is locked. On a file system without locks, they never do.
+        // Other processes see the lock file only after it is locked. On a file system without locks, they never see it.
         if lock.try_lock().is_ok() {
             fs::rename(unlocked, dir.path().join(LOCK))?;
         }

@@ -57,7 +57,8 @@ pub(crate) fn newest_history(ends: &[HistoryEnd]) -> Result<Option<HistoryId>> {
     }
 }
 
-/// After volumes are rolled back, the state with the highest revision lacks the latest writes.
+/// Fails if the cluster's volumes appear to have been rolled back, because the state with the highest revision then lacks the latest
+/// writes.
 pub(crate) fn ensure_not_rolled_back(source: &str, chosen: HistoryWindow, ends: &[HistoryEnd]) -> Result<()> {
     let later = ends.iter().rfind(|end| {
         end.history == chosen.history
@@ -128,7 +129,7 @@ impl Inventory {
         })
     }
 
-    /// A retried upload can leave several backups with one name. This prefers a verified one.
+    /// Finds a backup by name. A retried upload can leave several backups with one name, and a verified backup is then preferred.
     pub fn named(&self, name: &str, history: Option<HistoryId>) -> Result<&StoredBackup> {
         let matches = |other: &str, id| other == name && history.is_none_or(|history| history == id);
         let found = self.backups.iter().filter(|backup| matches(&backup.manifest.name, backup.manifest.history));
@@ -158,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lower_revision_at_a_later_time_needs_a_choice() {
+    fn a_lower_revision_at_a_later_time_requires_an_explicit_choice() {
         let manifest = crate::BackupManifest { revision: 50, ..Default::default() };
         let backup = StoredBackup { manifest, health: crate::BackupHealth::Unverified };
         for (revision, second, is_certain) in [(40, 3_600, false), (40, 5, true), (50, 3_600, true), (1, 3_600, true)] {
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_from_before_the_first_write_never_stands_in_for_one_with_data() {
+    fn an_empty_backup_is_never_selected_instead_of_a_backup_with_data() {
         let backup = |revision| StoredBackup {
             manifest: crate::BackupManifest { revision, ..Default::default() },
             health: crate::BackupHealth::Unverified,

@@ -28,7 +28,7 @@ pub(crate) use pages::LISTING_PAGE;
 
 /// Concurrent requests for small objects.
 pub(crate) const CONCURRENCY: usize = 8;
-/// Bounds the memory that a foreign object can take. Larger data is stored in [parts](crate::PartWriter).
+/// Bounds the memory used for reading an unexpectedly large object. Larger data is stored in [parts](crate::PartWriter).
 const OBJECT_BYTES_MAX: u64 = 256 << 20;
 
 /// The backups and the archived log of one cluster. All paths are relative to its prefix.
@@ -77,13 +77,13 @@ impl Repository {
         Repository { extras: Arc::new(extras), ..self }
     }
 
-    /// The repository in a folder of this one.
+    /// Returns the repository in the subfolder `name`.
     #[must_use]
     pub fn child(&self, name: &str) -> Repository {
         Repository { prefix: format!("{}{name}/", self.prefix), ..self.clone() }
     }
 
-    /// The repository in a folder next to this one.
+    /// Returns the repository in the sibling folder `name`.
     pub(crate) fn sibling(&self, name: &str) -> Repository {
         let end = self.prefix.trim_end_matches('/').rfind('/').map_or(0, |slash| slash + 1);
         Repository { prefix: format!("{}{name}/", &self.prefix[..end]), ..self.clone() }

@@ -25,7 +25,7 @@ use crate::restore_points::RestorePoints;
 use crate::scratch::Scratch;
 use crate::store::Repository;
 
-/// A step hangs if it takes longer than this plus a second per MiB.
+/// A step is considered hung if it takes longer than this plus one second per MiB.
 const STEP_TIMEOUT: Duration = Duration::from_mins(10);
 const REQUIREMENTS: &str = "verification needs the memory of a member and disk space for two copies of the data";
 
@@ -60,7 +60,7 @@ impl Verifier {
     ) -> Result<()> {
         let checked = self.check(repository, &backup.manifest, progress).await;
         let checked = checked.map_err(|error| error.about(format!("cannot verify backup {}", backup.manifest.name)));
-        // The latest result must sort last even if an earlier one came from a faster clock.
+        // The new result must sort last, even if an earlier result was written by a machine whose clock was ahead.
         let previous = backup.health.checked_at().unwrap_or_default().as_millisecond();
         let now =
             Timestamp::from_millisecond(Timestamp::now().as_millisecond().max(previous + 1)).unwrap_or(Timestamp::MAX);
@@ -101,7 +101,7 @@ impl Verifier {
         let expected =
             RestoredState::of(&repository.download(manifest, &file, progress).await?, manifest.key_hash.clone());
         if manifest.empty {
-            // A member refuses to restore nothing.
+            // Skip the restore of an empty backup, because a member refuses to restore it.
             return Ok(());
         }
         let limit = STEP_TIMEOUT + Duration::from_secs(manifest.data.bytes >> 20);

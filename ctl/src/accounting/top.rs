@@ -22,7 +22,7 @@ pub struct TopArgs {
     /// Rank by this column
     #[arg(long, value_name = "COLUMN", default_value = "requests")]
     sort: TopColumn,
-    /// Count the requests of this much time, at most 5m
+    /// Count the requests in this recent period, at most 5m
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = window_seconds)]
     window: u32,
     /// Show this many rows in each ranking
@@ -120,7 +120,8 @@ impl TopArgs {
         };
         let (load, total) = (load.unwrap_or_default(), response.total.unwrap_or_default());
         let rate = load.requests as f64 * 1_000.0 / response.window_ms.max(1) as f64;
-        // A user's total lacks the requests of others, which the rows for keys include.
+        // For a restricted user, the total excludes other users' requests but the key rows include them, so a percentage would be
+        // wrong.
         let share = if response.is_restricted { "-".to_owned() } else { share(measure(load), measure(total)) };
         vec![
             load.requests.to_string(),

@@ -41,13 +41,13 @@ impl CreateBackupArgs {
         let verifier = (!self.no_verify).then(|| Verifier::new(self.job.scratch_dir())).transpose()?;
         let inventory = repository.inventory_for_upload().await?;
 
-        // The snapshot goes to disk first, so that slow storage cannot make the member hold on to old state.
+        // Write the snapshot to a local file first, so that slow object storage cannot make the member retain old state.
         let scratch = Scratch::create(&self.job.scratch_dir())?;
         let (file, started) = (scratch.join("backup.db"), Timestamp::now());
         let name = self.name.clone().unwrap_or_else(|| BackupName::generate(started));
         let manifest = BackupManifest::new(&name, &snapshot(connect(connection).await?, &file).await?, started);
         let history = manifest.history;
-        // Abandoned uploads may occupy the space that this one needs.
+        // Remove abandoned uploads first, because they may occupy the space that this backup needs.
         let cleaned = repository.prune(&inventory, history, RetentionPolicy::default(), false).await;
         let existing = inventory.named(name.as_str(), Some(history)).ok().filter(|backup| !backup.health.is_failed());
         let mut warnings = Vec::new();
@@ -85,7 +85,9 @@ impl CreateBackupArgs {
                     report.warnings.insert(0, error.message);
                 }
                 let refusal = repository.select(&points, &RestoreSelector::default()).await.err();
-                report.warnings.extend(refusal.map(|error| format!("a restore cannot choose by itself: {error}")));
+                report
+                    .warnings
+                    .extend(refusal.map(|error| format!("a restore cannot select a backup automatically: {error}")));
             }
             Err(error) => report.warnings.push(format!("retention was not applied: {error}")),
         }

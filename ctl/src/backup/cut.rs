@@ -127,7 +127,7 @@ impl CutBackupArgs {
                 verified.map_err(|error| error.about(format_args!("cluster {name}")))?;
             }
         }
-        // Older cuts are removed only now that this one is complete.
+        // Remove older cuts only after the new cut is complete.
         for (CutCluster { name, .. }, backup) in clusters.into_iter().zip(&backups) {
             let (repository, mut own) = (root.child(&name), CommandReport::of_backup(backup));
             match repository.inventory().await {
@@ -192,7 +192,7 @@ impl CutBackupArgs {
             warnings.push(format!("no new cut was stored, because this name exists since {time:.0}"));
             return Ok(existing.into_iter().flatten().cloned().collect());
         }
-        // The remains of an interrupted attempt must not be restored together with this one.
+        // Backups left by an interrupted attempt must not be restored together with backups from this attempt.
         if existing.iter().flatten().any(|old| old.health.is_verified()) {
             let message =
                 format!("--name {} belongs to a cut that is only partly usable: choose another name", name.as_str());

@@ -94,7 +94,8 @@ impl RestoreBackupArgs {
         Ok(CommandReport { text, keys: Some(restored.keys), revision, changes: restored.changes, ..report })
     }
 
-    /// A backup or the end of the archive can have a prepared transaction, which the target would complete after the restore.
+    /// Fails if the file has a prepared transaction that would change keys after the requested revision. Such a transaction can be in a
+    /// backup or at the end of the archive, and the target would complete it after the restore.
     fn ensure_ends_at_revision(&self, backup: &BackupFile) -> Result<()> {
         let prepared = prepared_transactions(&backup.extension().transactions);
         if let Some((revision, id)) = self.selector.to_revision.zip(prepared.first()).filter(|_| self.options.overwrite)

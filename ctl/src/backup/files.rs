@@ -74,7 +74,9 @@ impl SaveArgs {
         let contents = super::save(connection, &path, consistency).await?;
         report(&path, &contents, format)?;
         match keep {
-            Some(_) if contents.keys == 0 => remark("nothing is removed, as there is no key in it", format),
+            Some(_) if contents.keys == 0 => {
+                remark("no old backups are removed, because the new backup has no keys", format)
+            }
             Some(keep) => directory::prune(to, &path, *keep as usize, |line| remark(&line, format))?,
             None => {}
         }
@@ -128,7 +130,7 @@ fn shortened(mut summary: Value, format: OutputFormat) -> String {
     render(&summary, format)
 }
 
-/// Opens a file, or the newest one in a directory.
+/// Opens a backup file, or the newest backup file in a directory.
 pub fn open(path: &Path, skip_hash_check: bool) -> Result<(PathBuf, BackupFile)> {
     let path = directory::resolve(path)?;
     let file = BackupFile::open(&path, skip_hash_check).with_context(|| path.display().to_string())?;

@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 
 /// The kubelet divides 12 KiB among the termination messages of a pod's containers. This size fits with up to six containers.
 const COMPACT_BYTES: usize = 2_000;
-/// The kubelet never keeps more than 4,096 bytes. The result of a cut needs all its backups, so they may use that much.
+/// The size limit for the list of backups in a result. The result of a cut must list all its backups, so it may use almost all of the
+/// kubelet's limit of 4,096 bytes.
 const BACKUPS_BYTES: usize = 4_000;
 
 #[derive(Default, Debug, Serialize)]
@@ -125,7 +126,7 @@ impl CommandReport {
     pub fn json(&self) -> Value {
         let mut json = json!(self);
         json["ok"] = self.failure.is_none().into();
-        json.as_object_mut().expect("a struct is an object").retain(|_, value| !value.is_null());
+        json.as_object_mut().expect("a struct serializes to a JSON object").retain(|_, value| !value.is_null());
         json
     }
 

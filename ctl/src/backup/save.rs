@@ -12,12 +12,12 @@ use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
-/// Saves all keys to a temporary file, verifies it, and renames it to `path`. An existing file is replaced only then.
+/// Saves all keys to a temporary file, verifies it, and renames it to `path`. An existing file is replaced only after verification.
 ///
 /// `consistency` is a read level: `linearizable`, or `eventual` for the member's local state.
 ///
 /// # Errors
-/// The member rejects or aborts the request, or the file cannot be written.
+/// Fails if the member rejects or aborts the request, or if the file cannot be written.
 pub async fn save(channel: impl Into<Connection>, path: &Path, consistency: &str) -> Result<Contents> {
     save_with_progress(channel.into(), path, consistency, |_, _| {}).await
 }

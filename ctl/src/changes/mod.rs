@@ -24,7 +24,8 @@ use crate::usage::UsageError;
 pub(crate) const FIRST_CHANGE: i64 = 2;
 /// If the bounds on a time are further apart than this, the time counts as unknown. A restore to a time has the same limit.
 pub(crate) const UNCERTAINTY_MAX_US: u64 = 10_000_000;
-/// During an upgrade, this many members are asked before the History service counts as unsupported.
+/// The number of members to try before concluding that the History service is unsupported. During an upgrade, only some members have
+/// it.
 const MEMBERS_TRIED_MAX: usize = 7;
 
 #[derive(Args, Clone, Debug)]
@@ -57,7 +58,7 @@ pub(crate) struct Scan<F> {
     /// The first revision that has been neither delivered nor recorded as missing.
     next: i64,
     with_values: bool,
-    /// Receives each revision once and completely, in ascending order.
+    /// A callback that receives each complete revision exactly once, in ascending order.
     deliver: F,
     /// The revisions that no source has, in ascending order.
     pub gaps: Vec<RangeInclusive<i64>>,
@@ -77,7 +78,7 @@ impl<F: FnMut(RevisionChanges)> Scan<F> {
     }
 }
 
-/// The changes that the cluster itself still has.
+/// Reads the changes that the cluster has not yet compacted.
 pub(crate) struct LiveChanges {
     pub client: Client,
     pub keys: Keys,
@@ -298,7 +299,7 @@ impl<'a> ChangeReader<'a> {
     }
 }
 
-/// Continues `scan` up to `last` without the archive. The cluster has nothing of an earlier history.
+/// Continues `scan` up to `last` without the archive. The cluster has no changes from a history before a restore.
 async fn fill(
     live: &mut LiveChanges,
     is_earlier_history: bool,

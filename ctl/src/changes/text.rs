@@ -79,7 +79,7 @@ pub(crate) fn printable(bytes: &[u8]) -> String {
     text
 }
 
-/// A quoted value. A long one is shortened and followed by its size.
+/// Quotes a value for display. A long value is shortened and followed by its size.
 pub(crate) fn value(bytes: &[u8]) -> String {
     // No character has more than four bytes, so a longer value always exceeds the limit.
     let text = printable(&bytes[..bytes.len().min(4 * (VALUE_CHARS_MAX + 1))]);

@@ -22,7 +22,7 @@ use crate::backup::list_repository;
 const CLUSTER_ID: &str = "cluster";
 /// If listing the members takes longer, the page gets the previous list.
 const LIST_TIME_LIMIT: Duration = Duration::from_secs(1);
-/// The interval between member lists. It is long because a member writes each refused call to its audit log.
+/// The interval between requests for the member list. It is long because a member writes each refused call to its audit log.
 const LIST_INTERVAL: Duration = Duration::from_secs(15);
 
 pub(super) struct EndpointSource {
@@ -116,7 +116,8 @@ impl ConsoleSource for EndpointSource {
     }
 }
 
-/// One advertised URL of each member that has none among the `given` URLs. If a given URL uses TLS, so must the advertised URL.
+/// Returns one advertised URL for each member that is not among the `given` URLs. If a given URL uses TLS, the advertised URL must use
+/// TLS too.
 fn advertised_endpoints(members: &[Member], given: &[String]) -> Vec<ConsoleEndpoint> {
     let scheme = if given.iter().any(|url| url.starts_with("https://")) { "https://" } else { "http://" };
     let others = members.iter().filter(|member| !member.client_ur_ls.iter().any(|url| given.contains(url)));

@@ -17,7 +17,7 @@ use crate::changes::UNCERTAINTY_MAX_US;
 const PAUSE_MAX_US: u64 = 2_000_000;
 /// A write of at least this many keys never shares a row with smaller writes.
 pub(super) const BULK_KEYS: usize = 10;
-/// A write can join only one of this many most recent rows.
+/// A new write can be merged into a row only if the row is among this many most recent rows.
 const OPEN_ROWS: usize = 256;
 
 #[derive(Clone, PartialEq, Debug)]
@@ -100,7 +100,7 @@ pub(super) struct HistoryRows {
     /// The most recent groups in the order of their last revision, and the number of all groups.
     groups: VecDeque<HistoryRow>,
     group_count: usize,
-    /// The group that deleted the most keys, not counting expired leases. Of equal groups, it is the latest.
+    /// The group that deleted the most keys, not counting expired leases. On a tie, it is the latest group.
     pub largest_deletion: Option<HistoryRow>,
 }
 
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_that_fit_the_limit_are_not_grouped_and_an_imprecise_time_is_unknown() {
+    fn writes_within_the_limit_are_not_grouped_and_imprecise_times_are_shown_as_unknown() {
         let mut rows = HistoryRows::new(2, false);
         rows.add(&write(2, "app", 1, ["k".to_owned()]));
         rows.add(&RevisionChanges { earliest_us: 0, ..write(300, "app", 2, ["k".to_owned()]) });

@@ -96,7 +96,7 @@ impl KeyHistoryArgs {
     /// The first and the last revision to read. If the revision at a time is unknown, the span is not narrowed.
     async fn span(&self, reader: &ChangeReader<'_>) -> Result<(i64, i64)> {
         let mut bounds = [FIRST_CHANGE, reader.last_revision];
-        // The first change after a time has the revision after the one that was current then.
+        // The first change after a given time is one revision above the revision that was current at that time.
         for (bound, (point, offset)) in bounds.iter_mut().zip([(self.since, 1), (self.until, 0)]) {
             match point {
                 Some(Point::Revision(revision)) => *bound = revision,

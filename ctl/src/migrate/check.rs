@@ -1,4 +1,4 @@
-//! The checks before a copy. They change nothing.
+//! Read-only checks that run before etcd's data is copied.
 
 use quorate_client::Reason;
 use quorate_proto::etcdserverpb::AuthRoleListRequest;
@@ -43,7 +43,8 @@ pub(super) fn relation(status: &ReplicaStatus, etcd_id: u64) -> Relation {
     }
 }
 
-/// The replica would refuse these copies too, but only after it has stopped accepting writes.
+/// Fails if a copy of etcd must not replace this cluster's data. The cluster would also refuse such a copy itself, but only after it
+/// has stopped accepting writes.
 pub(super) async fn ensure_can_replace(clusters: &Clusters, empty: &ReplicaStatus) -> Result<()> {
     let Clusters { etcd, quorate } = clusters;
     let revision = etcd.revision().await?;
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn the_relation_depends_on_the_role_and_on_which_etcd_is_asked_about() {
+    fn the_relation_depends_on_the_cluster_role_and_the_etcd_cluster_id() {
         let with_role = |role: Role| ReplicaStatus { role: role.into(), ..ReplicaStatus::default() };
         let following = |kind: replica_source::Kind, cluster_id| ReplicaStatus {
             source: Some(ReplicaSource { kind: kind.into(), cluster_id, ..ReplicaSource::default() }),

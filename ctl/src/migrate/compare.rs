@@ -43,7 +43,7 @@ impl Comparison {
     }
 }
 
-/// Compares the given keys, and the number of all keys. The number covers deletions.
+/// Compares the given keys and the total key count. The count detects differences in deleted keys.
 pub(super) async fn compare_keys(clusters: &Clusters, revision: i64, keys: Vec<Bytes>) -> Result<()> {
     let count = RangeRequest { key: ZERO, range_end: ZERO, count_only: true, ..RangeRequest::default() };
     let requests = keys.into_iter().map(|key| RangeRequest { key, ..RangeRequest::default() });
@@ -92,7 +92,7 @@ pub(super) fn difference(etcd: &[KeyValue], quorate: &[KeyValue]) -> Option<Stri
     })
 }
 
-/// Aims at [`PAGE_BYTES`], and grows gradually because later values may be larger.
+/// Returns the key limit for the next page. It targets [`PAGE_BYTES`], and grows gradually because later values may be larger.
 fn next_page_keys(keys: i64, bytes: usize) -> i64 {
     let fitting = keys * PAGE_BYTES / i64::try_from(bytes).unwrap_or(i64::MAX).max(1);
     fitting.clamp(1, (keys * 4).min(PAGE_KEYS_MAX))
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_size_follows_the_size_of_the_values() {
+    fn the_page_size_adapts_to_the_size_of_the_values() {
         assert_eq!(next_page_keys(100, 10_000), 400);
         assert_eq!(next_page_keys(100, 100 << 20), 4);
         assert_eq!(next_page_keys(1, 100 << 20), 1);

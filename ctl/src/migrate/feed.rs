@@ -40,8 +40,8 @@ impl Revision {
     }
 }
 
-/// Groups the events of a watch response by revision. Every revision changes a key, so the numbers must count up from `first`.
-/// Otherwise the result is the expected number and the number that arrived.
+/// Groups the events of a watch response by revision. Every revision changes a key, so revisions must be consecutive from `first`.
+/// Otherwise the error contains the expected revision and the received revision.
 fn split(first: i64, events: Vec<Event>) -> Result<Vec<Revision>, (i64, i64)> {
     let mut revisions: Vec<Revision> = Vec::new();
     for event in events {
@@ -128,7 +128,7 @@ impl FeedReader {
     async fn run(mut self) {
         loop {
             let Err(error) = self.watch().await;
-            // The consumer's own calls report an unreachable cluster or refused credentials.
+            // Forward only these errors. An unreachable cluster or rejected credentials are reported by the consumer's own calls.
             if matches!(error.reason, FollowReason::LogGap | FollowReason::SourceChanged) {
                 let _ = self.sender.send(Err(error));
                 return;
@@ -142,7 +142,8 @@ impl FeedReader {
         let create = WatchCreateRequest { key: ZERO, range_end: ZERO, start_revision: self.next, ..Default::default() };
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let mut request = Request::new(stream::iter([create]).chain(stream::pending()));
-        // A fenced Quorate cluster would end a watch with this header before the last revisions have been read.
+        // Send this header only to etcd. With it, a fenced Quorate cluster would end the watch before the last revisions have been
+        // read.
         if side == ClusterKind::Etcd {
             request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         }
@@ -162,7 +163,8 @@ impl FeedReader {
                 )));
             }
             if response.canceled {
-                // An expired token is reported in the response, where the connection does not see it.
+                // An expired token is reported inside the watch response, which the connection does not inspect, so request a new
+                // login.
                 connection.reauthenticate();
                 return Err(side.unavailable(response.cancel_reason));
             }

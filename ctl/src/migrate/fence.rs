@@ -85,7 +85,7 @@ impl CorruptAlarms {
     }
 }
 
-/// The fences that are up for this Quorate cluster.
+/// Returns the active write fences on etcd that belong to this Quorate cluster.
 pub(super) async fn fences(clusters: &Clusters) -> Result<Vec<EtcdFence>> {
     Ok(CorruptAlarms::read(&clusters.etcd).await?.fences_for(clusters.quorate.cluster_id))
 }
@@ -97,15 +97,15 @@ pub(super) async fn lift_all(etcd: &ClusterConnection, fences: &[EtcdFence]) -> 
     Ok(())
 }
 
-/// Returns the number that the next promotion must present. No earlier attempt can promote the replica afterwards, even if its
-/// request is still in flight. Fails if the replica has been promoted.
+/// Starts a new cutover attempt, and returns the number that its promotion must present. No earlier attempt can promote the replica
+/// afterwards, even if its request is still in flight. Fails if the replica has been promoted.
 pub(super) async fn new_cutover(quorate: &ClusterConnection) -> Result<u64> {
     Ok(quorate.send(ReplicaCall::Decline(ReplicaDeclineRequest::default())).await?.cutover)
 }
 
 /// Lifts the fences of unfinished attempts, and returns whether there were any. Fails if the replica has been promoted.
 pub(super) async fn cancel_cutovers(clusters: &Clusters) -> Result<bool> {
-    // The list comes first, so that it cannot contain the fence of an attempt that starts after the cancellation.
+    // List the fences before cancelling, so that the list cannot contain the fence of an attempt that starts after the cancellation.
     let fences = fences(clusters).await?;
     if !fences.is_empty() {
         new_cutover(&clusters.quorate).await?;

@@ -13,7 +13,8 @@ use super::store::{ClusterConnection, Clusters, Result};
 use crate::replica::{FollowReason, FollowerProgress};
 
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(3_600);
-/// A fence that is up for this long while the cluster is still a replica belongs to a migration whose machine has failed.
+/// If etcd stays fenced for this long while the cluster is still a replica, the machine that ran the migration is assumed to have
+/// failed.
 const FENCE_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// Follows etcd until an error occurs. Returns at once if the cluster has taken over from this etcd.
@@ -39,7 +40,7 @@ pub(crate) async fn follow_etcd(
         Relation::Following | Relation::Occupied => {}
     }
     let result = Box::pin(follow(&clusters, reseed, progress)).await;
-    // A promotion ends the follower's work, whatever error it caused.
+    // If the cluster was promoted, the follower has finished successfully, even if the promotion caused an error.
     match clusters.quorate.status().await {
         Ok(status) if status.role() != Role::Replica && !status.is_empty => Ok(()),
         _ => result,

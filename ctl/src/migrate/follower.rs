@@ -1,4 +1,4 @@
-//! Keeps a replica in step with etcd.
+//! Keeps a replica cluster in sync with etcd.
 //!
 //! A watch conveys only keys. Leases, users and compactions are polled. The replica holds all state, so a follower can stop at any
 //! moment, and several can run at once.
@@ -24,7 +24,7 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 const STEP_INTERVAL: Duration = Duration::from_millis(10);
 /// A revision must fit into one log entry of the replica.
 const REVISION_BYTES_MAX: usize = 14 << 20;
-/// The TTL for a lease that a key names, but that has already ended. The deletion of the key follows in the watch.
+/// The TTL given to a lease that a key refers to but that has already ended in etcd. The watch later delivers the deletion of the key.
 pub(super) const ENDED_LEASE_TTL: i64 = 60;
 
 #[derive(Debug)]
@@ -112,7 +112,7 @@ impl<'a> EtcdFollower<'a> {
 
     pub async fn compare_page(&mut self, comparison: &mut Comparison) -> Result<()> {
         match comparison.next_page(self.clusters, self.revision()).await {
-            // A compaction has passed the revision. The next call reads the same page at a later one.
+            // The revision was compacted. The next call reads the same page at a later revision.
             Err(error) if error.reason == FollowReason::LogGap => Ok(()),
             result => self.record_halt(result).await,
         }
@@ -144,7 +144,7 @@ impl<'a> EtcdFollower<'a> {
         (self.status, self.leases) = quorate.status_with_leases().await?;
         self.poll(false).await?;
         self.compare_written().await?;
-        // A lease that still has keys is kept, so the replica's own list is the proof.
+        // The replica keeps a lease that still has keys, so compare with the replica's own list of leases.
         let (etcd_leases, (_, leases)) = tokio::try_join!(etcd.lease_ids(), quorate.status_with_leases())?;
         match etcd_leases.iter().find(|id| !leases.contains_key(id)) {
             Some(id) => Err(ClusterKind::Quorate.unavailable(format_args!("lease {id:x} has not been copied"))),
@@ -212,14 +212,15 @@ impl<'a> EtcdFollower<'a> {
         }
     }
 
-    /// Catches up, then copies what the watch does not convey.
+    /// Applies pending changes, and then copies the leases, users and compactions, which a watch does not deliver.
     async fn poll(&mut self, rereads_ttls: bool) -> Result<()> {
         let etcd = &self.clusters.etcd;
-        // etcd lists leases locally. This call passes through its log, and so brings the member up to date first.
+        // etcd lists leases from a member's local state. This call goes through etcd's Raft log, which brings the member up to date
+        // first.
         let auth_revision = etcd.auth_version().await?;
         let listed = etcd.lease_ids().await?;
         let ended_leases: Vec<i64> = self.leases.keys().filter(|id| !listed.contains(id)).copied().collect();
-        // The deletions of the ended leases' keys precede the revision that is read here.
+        // Catch up again, so that the keys of the ended leases are deleted. Those deletions precede the revision that this call reads.
         self.catch_up().await?;
         let unread = listed.into_iter().filter(|id| rereads_ttls || !self.leases.contains_key(id));
         let ttls = etcd.leases(unread.collect()).await?.into_iter().map(|(id, lease)| (id, lease.granted_ttl));
@@ -272,7 +273,7 @@ impl<'a> EtcdFollower<'a> {
             _ => return Err(error),
         };
         let request = ReplicaApplyRequest { halt: halt.into(), problem: error.message.clone(), ..self.request() };
-        // The cause matters more to the caller than a failure to record it.
+        // Ignore a failure to record the error, because the caller needs the original error.
         let _ = self.clusters.quorate.send(ReplicaCall::Apply(request)).await;
         Err(error)
     }

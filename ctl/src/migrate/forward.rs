@@ -25,7 +25,7 @@ use super::{Migration, MigrationResult, ProgressNotes, store};
 use crate::replica::{FollowReason, FollowerProgress, ReplicaCall};
 
 const COPY_ATTEMPTS: usize = 5;
-/// etcd is fenced once a round of comparison has at most this many keys, or after [`ROUNDS_MAX`] rounds.
+/// etcd is fenced once a comparison round covers at most this many keys, or after [`ROUNDS_MAX`] rounds.
 const ROUND_KEYS_MAX: usize = 100;
 const ROUNDS_MAX: usize = 10;
 
@@ -83,7 +83,8 @@ impl Migration {
         }
         let quota = quorate.member_status().await?.db_size_quota;
         if quota > 0 && *etcd_bytes > quota {
-            // The two sizes count different overheads, so the installation of the copy has the last word.
+            // This is only a warning, because the two sizes include different overheads. The quota is enforced when the copy is
+            // installed.
             note(&format!("warning: etcd has {etcd_bytes} bytes of data, and Quorate's quota is only {quota} bytes"));
         }
         Ok(())
@@ -115,7 +116,8 @@ impl Migration {
             let Promotion { revision, paused_at, auth_version } = Box::pin(self.copy_and_promote(guard)).await?;
             monitor = RenewalMonitor::start(clusters, self.sync);
             report = self.complete(guard, ClusterKind::Quorate, revision, paused_at).await?;
-            // The fence does not stop changes of users. The switch command may have stopped etcd.
+            // Check whether users changed during the move, because the fence does not prevent that. Ignore errors, because the switch
+            // command may have stopped etcd.
             if clusters
                 .etcd
                 .with_timeout(Duration::from_secs(1))
@@ -157,7 +159,7 @@ impl Migration {
             attempt += 1;
             sleep(Duration::from_secs(1)).await;
         };
-        // The guard logs in with the users that the copy has brought.
+        // Start the guard process after the copy, because it logs in with the users that were copied from etcd.
         guard.start().await?;
         follower.refresh().await?;
         for _ in 0..ROUNDS_MAX {
@@ -172,7 +174,7 @@ impl Migration {
         let (own, paused_at) = (EtcdFence::new(clusters.quorate.cluster_id, cutover), Instant::now());
         let drain = async {
             own.raise(&clusters.etcd).await?;
-            // Of two migrations to different clusters, at least one sees the other's fence here.
+            // If two migrations to different clusters run concurrently, at least one of them sees the other's fence here.
             CorruptAlarms::read(&clusters.etcd).await?.ensure_only_fences_for(clusters.quorate.cluster_id)?;
             follower.finish().await
         };

@@ -20,7 +20,7 @@ use super::switch::{GUARD_VARIABLE, SwitchFailed};
 
 const READY: &str = "ready";
 const START_LIMIT: Duration = Duration::from_secs(60);
-/// How long a paused migration may overrun `--max-pause` before the guard takes it for frozen.
+/// How long a migration may exceed `--max-pause` before the guard process considers it frozen.
 const OVERRUN: Duration = Duration::from_secs(5);
 const ATTEMPTS: usize = 20;
 
@@ -28,7 +28,7 @@ pub(super) fn is_guard() -> bool {
     std::env::var_os(GUARD_VARIABLE).is_some()
 }
 
-/// The migration's end of the guard. Dropping it while a step is unfinished makes the guard recover.
+/// The migration's handle to the guard process. Dropping it while a step is unfinished makes the guard run recovery.
 #[derive(Default, Debug)]
 pub(super) struct Guard {
     process: Option<(Child, ChildStdin)>,
@@ -67,9 +67,9 @@ impl Guard {
         self.send(Unfinished { is_replaying: true, ..self.unfinished }).await
     }
 
-    /// Tells the guard that less is left to recover.
+    /// Notifies the guard process that fewer steps now need recovery.
     pub async fn reduce_to(&mut self, unfinished: Unfinished) {
-        // A guard that has died cannot repeat a recovery, so it need not be told.
+        // Ignore errors: a guard process that has exited cannot repeat a recovery, so it does not need the update.
         let _ = self.send(unfinished).await;
         self.unfinished = unfinished;
     }
@@ -84,9 +84,9 @@ impl Guard {
     }
 }
 
-/// The guard process.
+/// The main function of the guard process.
 pub(super) async fn serve(clusters: &Clusters, switch_command: Option<&str>, max_pause: Duration) -> Result<()> {
-    // A service manager signals both processes at once. The guard ends only with its input.
+    // Ignore signals, because a service manager signals both processes at once. The guard exits only when its standard input closes.
     let _ignored = [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?, signal(SignalKind::hangup())?];
     crate::OutputFormat::Simple.print(READY, &serde_json::Value::Null)?;
     let (mut lines, mut unfinished) = (BufReader::new(tokio::io::stdin()).lines(), Unfinished::default());
@@ -94,7 +94,8 @@ pub(super) async fn serve(clusters: &Clusters, switch_command: Option<&str>, max
         match timeout(max_pause + OVERRUN, lines.next_line()).await {
             Ok(Ok(Some(line))) => unfinished = serde_json::from_str(&line)?,
             Ok(_) => break,
-            // The migration may wake up, so only actions that Quorate's log orders against its commit are safe.
+            // The frozen migration may resume, so the only safe actions are those that Quorate's log orders relative to the migration's
+            // commit.
             Err(_) => match unfinished.step {
                 MigrationStep::Idle => {}
                 MigrationStep::Fencing(cutover) | MigrationStep::Promoting(cutover) => {

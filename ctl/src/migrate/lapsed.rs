@@ -1,4 +1,4 @@
-//! Revives leases that ran out while etcd was fenced.
+//! Resets the TTLs of leases that expired while etcd was fenced.
 //!
 //! etcd cannot renew such a lease, and would revoke it as soon as the fence is lifted. The deletion of its keys would use up a revision
 //! that belongs to Quorate's history. Only a change of leader gives every lease its full TTL again.
@@ -13,7 +13,7 @@ use quorate_proto::etcdserverpb::{MemberListRequest, MoveLeaderRequest};
 
 use super::store::{ClusterConnection, call};
 
-/// A renewal of an expired lease never returns.
+/// The timeout for a renewal. On a fenced etcd, the renewal of an expired lease never returns.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn revive_leases(etcd: &ClusterConnection, config: &ClientConfig) -> Result<()> {
@@ -21,7 +21,7 @@ pub(super) async fn revive_leases(etcd: &ClusterConnection, config: &ClientConfi
         return Ok(());
     }
     for url in config.urls()? {
-        // A member that is down is not the leader.
+        // Skip unreachable members, because an unreachable member is not the leader.
         if let Ok(member) = ClusterConnection::etcd(&ClientConfig { endpoints: vec![url], ..config.clone() }).await
             && member.cluster_id == etcd.cluster_id
             && resign(&member).await?

@@ -64,7 +64,7 @@ Exit status:
 enum MigrateAction {
     /// Check the versions, the credentials and the target, and change nothing
     Check,
-    /// Keep the old etcd in step with Quorate until interrupted
+    /// Keep the old etcd in sync with Quorate until interrupted
     Sync,
     /// Move back to etcd
     Back,
@@ -86,7 +86,7 @@ pub struct MigrateArgs {
     /// Cancel the move if writes have been paused for this long
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = quorate_duration::parse)]
     max_pause: Duration,
-    /// How long to look for clients that still renew a lease on etcd. The wait continues while there is such a client
+    /// How long to check for clients that still renew a lease on etcd. The wait continues while there is such a client
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = quorate_duration::parse)]
     drain_timeout: Duration,
     /// Replace the data of a replica that cannot continue from its earlier copy
@@ -334,7 +334,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_exit_status_tells_which_cluster_accepts_writes() {
+    fn the_exit_status_shows_which_cluster_accepts_writes() {
         let status =
             |step, recovered, has_moved| ending(Unfinished { step, is_replaying: false }, recovered, has_moved).0;
         assert_eq!(status(MigrationStep::Idle, Ok(Recovered::Undone), false), 1);

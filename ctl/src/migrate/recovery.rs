@@ -1,7 +1,7 @@
-//! What must happen if a migration stops in the middle of a step.
+//! Recovers from a migration that stopped in the middle of a step.
 //!
 //! Each direction has one commit point in Quorate's log: the promotion, or the attachment to etcd. Recovery undoes a move that has not
-//! reached it, and completes a move that has. Every action is safe to repeat, also beside a process that is still running.
+//! reached that point, and completes a move that has. Every action is idempotent, even while the migration process is still running.
 
 use std::time::Duration;
 
@@ -38,14 +38,14 @@ pub(super) enum MigrationStep {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub(super) struct Unfinished {
     pub step: MigrationStep,
-    /// The process keeps etcd in step, so etcd is not fenced.
+    /// The process is replaying Quorate's writes to etcd, so etcd is not fenced.
     pub is_replaying: bool,
 }
 
 /// The cluster that accepts writes after a recovery.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Recovered {
-    /// The clients' cluster serves as before.
+    /// The move was undone, and the cluster that the clients were using serves as before.
     Undone,
     /// The move had been committed, and the clients have been switched to this side.
     Completed(ClusterKind),
@@ -57,7 +57,7 @@ impl Unfinished {
         let Clusters { etcd, quorate } = clusters;
         let primary = match self.step {
             MigrationStep::Idle => None,
-            // Quorate is not needed here, so its failure cannot keep etcd fenced.
+            // This step does not contact Quorate, so an outage of Quorate cannot keep etcd fenced.
             MigrationStep::Fencing(cutover) => {
                 EtcdFence::new(quorate.cluster_id, cutover).lift(etcd).await.map(|()| None)?
             }
@@ -108,7 +108,7 @@ pub(super) async fn settle_promotion(clusters: &Clusters, cutover: u64) -> Resul
     let Clusters { etcd, quorate } = clusters;
     let mut status = quorate.status().await?;
     if relation(&status, etcd.cluster_id) == Relation::Following && status.cutover == cutover {
-        // This call fails if the promotion comes first. The status tells which of the two took effect.
+        // This call fails if the promotion was committed first. The status then shows which of the two took effect.
         let cancelled = fence::new_cutover(quorate).await;
         status = quorate.status().await?;
         if relation(&status, etcd.cluster_id) == Relation::Following {
@@ -163,7 +163,7 @@ async fn stop_replaying(clusters: &Clusters) -> Result<()> {
     let etcd = &clusters.etcd;
     let fence = EtcdFence::new(clusters.quorate.cluster_id, 0);
     let fenced = async {
-        // Without the lease, a move back may have given etcd to the clients.
+        // Fence etcd only if the replay lease exists. Without the lease, a move back may already have made etcd the primary.
         if etcd.lease(REPLAY_LEASE, false).await?.is_some() {
             fence.raise(etcd).await?;
             if etcd.lease(REPLAY_LEASE, false).await?.is_none() {
@@ -175,7 +175,7 @@ async fn stop_replaying(clusters: &Clusters) -> Result<()> {
     fenced.await.context("cannot fence etcd again")
 }
 
-/// `migrate abort`. Returns what it did.
+/// Implements `migrate abort`, and returns a description of the result.
 pub(super) async fn abort(clusters: &Clusters) -> Result<&'static str> {
     let status = clusters.quorate.status().await?;
     match relation(&status, clusters.etcd.cluster_id) {

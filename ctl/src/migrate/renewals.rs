@@ -1,4 +1,4 @@
-//! Watches the leases of an etcd that clients should have left.
+//! Monitors etcd's leases for renewals by clients that should have moved to Quorate.
 //!
 //! A fenced etcd still renews leases. A client that stays there would believe that it holds its lock, while the lease expires in
 //! Quorate and another client takes the lock. The monitor detects such a renewal by the rising TTL, repeats it in Quorate, and warns.
@@ -82,7 +82,8 @@ impl Observed {
         self.leases.iter().filter(|(id, _)| **id != REPLAY_LEASE).map(|(_, lease)| lease)
     }
 
-    /// Whether etcd has been watched for long enough since `start`. `limit` caps the time for leases that no client has renewed.
+    /// Whether etcd has been monitored since `start` for long enough to conclude that no client renews a lease. `limit` caps the time
+    /// for leases that no client has renewed.
     fn is_quiet(&self, start: Instant, limit: Duration) -> bool {
         let Some(as_of) = self.as_of.filter(|as_of| *as_of >= start) else { return false };
         self.of_clients().all(|lease| {
@@ -102,7 +103,7 @@ pub(super) struct RenewalMonitor {
 }
 
 impl RenewalMonitor {
-    /// With `keeps_alive`, the monitor also renews every lease on etcd, where an expiry would use up a revision.
+    /// With `keeps_alive`, the monitor also renews every lease on etcd, because an expiry there would consume a revision number.
     pub fn start(clusters: &Clusters, keeps_alive: bool) -> RenewalMonitor {
         let (etcd, quorate) = (clusters.etcd.with_timeout(CALL_TIMEOUT), clusters.quorate.with_timeout(CALL_TIMEOUT));
         let (sender, observed) = watch::channel(Observed::default());
@@ -170,7 +171,8 @@ async fn poll(clusters: &Clusters, keeps_alive: bool, id: i64, mut lease: Watche
         relay(clusters, id, &mut lease).await;
     }
     if keeps_alive && (0..=lease.ttl / 2).contains(&response.ttl) {
-        // A lease that has just expired on a fenced etcd does not answer. A renewal that failed may still have taken effect.
+        // Use a short timeout, because a fenced etcd never answers the renewal of an expired lease. A renewal that failed may still
+        // have taken effect.
         let _ = clusters.etcd.with_timeout(Duration::from_secs(1)).renew(&[id]).await;
         bound.latest = Instant::now() + seconds(lease.ttl);
     }
@@ -217,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_runs_out_is_not_taken_for_renewed() {
+    fn a_decreasing_ttl_is_not_reported_as_a_renewal() {
         assert_eq!(
             renewals(&[(0, 4, 1), (900, 4, 1), (1_900, 3, 1), (4_950, 0, 1), (5_900, 0, 1), (9_000, -4, 1)]),
             [0; 0]
@@ -231,12 +233,12 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_is_not_taken_for_a_client() {
+    fn a_ttl_reset_by_a_new_leader_is_not_reported_as_a_renewal() {
         assert_eq!(renewals(&[(0, 10, 1), (5_000, 60, 2), (10_000, 55, 2)]), [0; 0]);
     }
 
     #[test]
-    fn the_wait_covers_short_leases_and_outlasts_the_limit_while_a_client_renews() {
+    fn the_drain_wait_covers_short_leases_and_is_extended_while_a_client_renews() {
         let start = Instant::now();
         let is_quiet = |now, ttl, renewed: Option<i64>| {
             let lease =

@@ -8,7 +8,8 @@ use quorate_proto::mvccpb::event::EventType;
 
 use super::feed::Revision;
 
-/// etcd's default for `--max-txn-ops`. A nested transaction gets what the levels above it have left, so four levels of this width fit.
+/// etcd's default for `--max-txn-ops`. A nested transaction may use only the part of the limit that the enclosing levels leave, so four
+/// levels of this width fit.
 const OPERATIONS_MAX: usize = 128;
 const NESTED_WIDTH: usize = 32;
 
@@ -120,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_large_revision_of_deletions_has_a_span() {
+    fn only_a_revision_with_many_deletions_and_no_puts_becomes_a_range_delete() {
         let span = deleted_span(&revision(200, 0)).unwrap();
         assert_eq!((&span.key[..], &span.range_end[..]), (&b"k000000"[..], &b"k000199\0"[..]));
         assert_eq!(transaction(&revision(200, 0), Some(span)).success.len(), 1);

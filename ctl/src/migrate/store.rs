@@ -21,7 +21,7 @@ use crate::replica::{FollowError, FollowReason, ReplicaCall};
 
 pub(super) type Result<T, E = FollowError> = std::result::Result<T, E>;
 
-/// As a key, the lowest one. As a range end, no upper bound.
+/// As a key, this is the lowest possible key. As a range end, it means no upper bound.
 pub(super) const ZERO: Bytes = Bytes::from_static(b"\0");
 /// The number of small calls in flight at once.
 pub(super) const CONCURRENT_CALLS: usize = 32;
@@ -71,7 +71,7 @@ impl ClusterKind {
         reason.error(format!("{self}: {error}{remedy}"))
     }
 
-    /// An error that a later attempt may not meet.
+    /// Creates a transient error, after which the call may be retried.
     pub fn unavailable(self, message: impl fmt::Display) -> FollowError {
         let reason =
             if self == ClusterKind::Etcd { FollowReason::SourceUnavailable } else { FollowReason::ReplicaUnavailable };

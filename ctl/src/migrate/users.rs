@@ -1,4 +1,4 @@
-//! Gives etcd the users, roles and passwords that Quorate has.
+//! Copies Quorate's users, roles and passwords to etcd.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -20,7 +20,7 @@ pub(super) fn changes(from: &AuthImage, to: &AuthImage) -> Vec<AuthCommand> {
     for (role, wanted) in &to.roles {
         let present = from.roles.get(role).map_or(&[][..], Vec::as_slice);
         commands.extend((!from.roles.contains_key(role)).then(|| AuthCommand::AddRole { role: role.clone() }));
-        // A revocation removes every permission for its range, and a grant does not always replace an older one.
+        // A revocation removes every permission for its range, and a grant does not always replace an older permission.
         let mut revoked: Vec<_> =
             present.iter().filter(|old| !wanted.contains(old)).map(|old| old.range.clone()).collect();
         revoked.sort_by_key(|range| (range.key.clone(), range.range_end.clone()));
@@ -33,7 +33,7 @@ pub(super) fn changes(from: &AuthImage, to: &AuthImage) -> Vec<AuthCommand> {
     }
     for (user, wanted) in &to.users {
         let mut present = from.users.get(user);
-        // etcd cannot add a password to a user who has none, or remove one.
+        // etcd cannot switch a user between having a password and having none, so the user is recreated.
         if present.take_if(|present| present.password.is_some() != wanted.password.is_some()).is_some() {
             commands.push(AuthCommand::DeleteUser { user: user.clone() });
         }
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_ordered_so_that_each_one_is_valid() {
+    fn auth_changes_are_ordered_so_that_each_command_is_valid() {
         let from = AuthImage {
             is_enabled: false,
             users: [

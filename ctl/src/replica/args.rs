@@ -1,4 +1,4 @@
-//! The flags that name the other cluster. The ordinary connection flags name the cluster that follows it.
+//! The flags that identify the source cluster. The ordinary connection flags identify the replica cluster.
 
 use anyhow::Result;
 use clap::Args;
@@ -35,7 +35,7 @@ pub struct ReplicaSourceArgs {
     /// Password of --source-user
     #[arg(long, help_heading = HEADING, env = "QUORATE_SOURCE_PASSWORD", hide_env_values = true, value_name = "PASSWORD")]
     source_password: Option<String>,
-    /// Takes the place of the flags. The kubectl plugin builds it from a Secret.
+    /// Connection settings that replace the flags. The kubectl plugin builds them from a Secret.
     #[arg(skip)]
     prepared: Option<Box<ConnectionArgs>>,
 }

@@ -1,6 +1,7 @@
 //! Chooses the next step of a follower and of a switchover from the statuses of the two clusters.
 //!
-//! Neither keeps any state, so both continue after an interruption at any point. The members check every step again.
+//! Followers and switchovers are stateless, so both can resume after an interruption at any point. The members validate every step
+//! again.
 
 use quorate_proto::quorate::v1::replica_status::{Halt, Role};
 use quorate_proto::quorate::v1::{ReplicaPosition, ReplicaSource, ReplicaStatus};
@@ -11,7 +12,7 @@ use super::service::identity;
 #[derive(Clone, Debug)]
 pub(super) struct SourceState {
     pub id: ReplicaSource,
-    /// `None` for a log archive.
+    /// The status of the source cluster, or `None` if the source is a log archive.
     pub status: Option<ReplicaStatus>,
 }
 
@@ -50,7 +51,7 @@ impl FollowPolicy {
         self.discard_revision == Some(cluster.revision)
     }
 
-    /// Whether the follower must leave the cluster alone, whatever the state of the source is.
+    /// Whether the follower must not change the cluster, regardless of the state of the source.
     pub fn stands_by(&self, cluster: &ReplicaStatus) -> bool {
         self.standby && cluster.role() == Role::Primary
     }
@@ -140,7 +141,7 @@ pub(super) fn follow_step(
     }
 }
 
-/// The error explains why the clusters are not a pair that can switch over.
+/// Chooses the next step of a switchover. An error explains why these two clusters cannot switch over.
 pub(super) fn switchover_step(source: &ReplicaStatus, successor: &ReplicaStatus) -> Result<SwitchoverStep, String> {
     let (old, new) = (source.cluster_id, successor.cluster_id);
     match (source.role(), successor.role()) {
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn data_is_replaced_only_with_the_matching_consent() {
+    fn replacing_existing_data_requires_the_matching_flag() {
         let (none, seed) = (FollowPolicy::default(), Ok(FollowStep::Seed { reseed: true }));
         let (reseed, standby) = (FollowPolicy { reseed: true, ..none }, FollowPolicy { standby: true, ..none });
         let discard = |revision| FollowPolicy { discard_revision: Some(revision), ..none };
@@ -246,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_is_followed_only_up_to_its_own_demotion() {
+    fn a_replica_is_accepted_as_a_source_only_up_to_its_own_demotion() {
         let (policy, refused) = (FollowPolicy::default(), Err(FollowReason::InvalidConfiguration));
         assert_eq!(step(&replica(3, 1), replica(1, 2), policy), Ok(FollowStep::Stream(POSITION)));
         assert_eq!(step(&ReplicaStatus { token: "t".into(), ..replica(3, 1) }, replica(1, 2), policy), refused);
@@ -256,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_switchover_continues_from_every_step_and_demotes_no_unrelated_cluster() {
+    fn a_switchover_resumes_at_every_step_and_never_demotes_an_unrelated_cluster() {
         for (source, successor, expected) in [
             (primary(1), replica(2, 1), Some(SwitchoverStep::HandOver(POSITION))),
             (fenced(1, 2), replica(2, 1), Some(SwitchoverStep::HandOver(POSITION))),

@@ -36,7 +36,7 @@ impl FollowReason {
         FollowError { reason: self, message: message.into() }
     }
 
-    /// The halt that the replica records for this reason.
+    /// The halt state that the replica records for this reason.
     pub(super) fn halt(self) -> Halt {
         match self {
             FollowReason::LogGap => Halt::Gap,
@@ -83,7 +83,7 @@ impl FollowError {
         }
     }
 
-    /// Whether the cause usually passes without an administrator's action.
+    /// Whether the cause usually resolves without an administrator's action.
     pub fn is_transient(&self) -> bool {
         matches!(self.reason, FollowReason::SourceUnavailable | FollowReason::ReplicaUnavailable)
     }

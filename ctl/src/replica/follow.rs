@@ -166,7 +166,7 @@ async fn record_problem(client: &Client, replica: &ReplicaStatus, problem: &str,
         problem: problem.to_owned(),
         ..ReplicaApplyRequest::default()
     };
-    // The follower's own status and log have the error even if this call fails.
+    // Ignore a failure of this call, because the follower's own status and log also report the error.
     let _ = ReplicaCall::Apply(request).send(client).await;
 }
 
@@ -302,7 +302,7 @@ impl Follower {
         reseed: bool,
     ) -> Result<(), FollowError> {
         self.progress.seeding();
-        // A new upload discards the others, so two followers would keep interrupting each other.
+        // A new upload discards any upload in progress, so two followers would keep interrupting each other.
         if replica.staged_bytes > 0 {
             sleep(UPLOAD_OBSERVATION).await;
             let later = replica_status(client).await.map_err(|error| FollowError::of_replica(&error))?;

@@ -1,7 +1,7 @@
 //! `quoratectl replica`: keeps a read-only copy of a cluster, and moves the primary role between clusters.
 //!
-//! A member links no client, so a follower process reads the source and calls the replica's `Replica` service. The replica stores all
-//! state and checks every step. A follower or a command can therefore be killed, repeated or run twice at once.
+//! Members contain no client code, so a separate follower process reads the source and calls the replica's `Replica` service. The
+//! replica stores all state and checks every step. A follower or a command can therefore be killed, repeated or run twice at once.
 
 mod args;
 mod decide;

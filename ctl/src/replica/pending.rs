@@ -6,7 +6,7 @@ use quorate_proto::quorate::v1::{CommittedEntry, LogMark, ReplicaPosition};
 
 use super::failure::{FollowError, FollowReason};
 
-/// The follower stops reading when it holds this much.
+/// The follower stops reading when its buffer holds this many bytes.
 const BUFFER_BYTES: usize = 128 << 20;
 /// A batch ends with the entry that brings it to this size.
 const BATCH_BYTES: usize = 1 << 20;
@@ -16,7 +16,7 @@ pub(super) struct PendingLog {
     /// The position of the replica. The entries follow it without a gap.
     position: ReplicaPosition,
     entries: VecDeque<CommittedEntry>,
-    /// Ascending, from `position` to the last entry.
+    /// The log marks in ascending order, from `position` to the last entry.
     marks: VecDeque<LogMark>,
     bytes: usize,
     /// The last index whose data hash is known, and that hash.
@@ -36,7 +36,7 @@ fn memory_of(entry: &CommittedEntry) -> usize {
 }
 
 impl PendingLog {
-    /// `data_hash` is that of the replica at `position`.
+    /// Creates an empty buffer. `data_hash` is the replica's data hash at `position`.
     pub fn after(position: ReplicaPosition, data_hash: u64) -> PendingLog {
         PendingLog {
             position,
@@ -56,7 +56,7 @@ impl PendingLog {
         self.entries.is_empty()
     }
 
-    /// A delayed follower can release entries only up to a mark, so the buffer is not full before it has one.
+    /// A delayed follower can release entries only up to a mark, so the buffer does not count as full until it contains a mark.
     pub fn is_full(&self) -> bool {
         self.bytes >= BUFFER_BYTES && self.marks.back().is_some_and(|mark| mark.index > self.position.index)
     }

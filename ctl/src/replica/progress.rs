@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::failure::FollowError;
 use super::locked;
 
-/// The operator decides a demotion from the source's status, so an older reading is not reported.
+/// A source status older than this is not reported, because the operator uses that status to decide on a demotion.
 const SOURCE_AGE_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize)]
@@ -30,7 +30,7 @@ pub struct FollowerStatus {
     pub phase: FollowerPhase,
     pub revision: i64,
     pub source_revision: i64,
-    /// The replica has every write that is older than this. It includes the delay.
+    /// An upper bound on the age of the writes that the replica lacks. It includes the configured delay.
     pub lag_seconds: Option<f64>,
     pub delay_seconds: f64,
     /// `None` unless the source is a Quorate cluster that responds.
@@ -88,7 +88,7 @@ impl FollowerProgress {
         FollowerProgress::logging(delay, |_| ())
     }
 
-    /// Also passes each change of the phase or of the error's reason to `log`.
+    /// Creates a tracker that also passes each change of the phase or of the error's reason to `log`.
     pub(super) fn logging(delay: Duration, log: fn(&str)) -> FollowerProgress {
         let status = FollowerStatus { delay_seconds: delay.as_secs_f64(), ..FollowerStatus::default() };
         FollowerProgress { state: Mutex::new((status, None)), log }

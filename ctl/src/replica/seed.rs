@@ -13,7 +13,7 @@ use super::failure::FollowError;
 use super::service::ReplicaCall;
 
 const PART_BYTES: usize = 1 << 20;
-/// The installation builds the whole state in one step.
+/// The timeout for installing the copy. It is long because the installation builds the whole state in one step.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Uploads the chunks of a checkpoint and installs them. If the upload fails, the replica keeps its earlier data.

@@ -30,7 +30,7 @@ pub(crate) enum ReplicaCall {
 /// A refusal that only the `Replica` service returns. The call has changed nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Refusal {
-    /// The cluster has yet to learn of the other cluster's demotion or promotion.
+    /// The cluster has not yet learned of the other cluster's demotion or promotion.
     Behind,
     TransactionsOpen,
     /// The cluster's role or data does not permit the call.
@@ -56,7 +56,7 @@ impl ReplicaCall {
             return Box::pin(client.call_read(attempt)).await;
         }
         match Box::pin(client.call_write(attempt)).await {
-            // Every call is idempotent, so the member's answer to a repetition settles the outcome.
+            // Every call is idempotent, so the response to a retry determines the outcome.
             Err(first) if first.outcome() == Outcome::Unknown => {
                 let repeated = Box::pin(client.call_read(attempt)).await;
                 repeated.map_err(|second| if Refusal::of(&second).is_some() { second } else { first })

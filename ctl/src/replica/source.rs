@@ -19,7 +19,7 @@ use super::service::{connect, identity, replica_status};
 pub(super) enum LogSource {
     /// The repository, if there is one, supplies the entries that the cluster no longer has.
     Cluster(Box<SourceCluster>, Option<Repository>),
-    /// The history is that of `--history`.
+    /// A log archive as the only source, with the history that `--history` selects.
     Archive(Repository, Option<HistoryId>),
 }
 
@@ -72,7 +72,8 @@ pub(super) fn display_name(config: &ClientConfig) -> String {
 }
 
 impl LogSource {
-    /// Reads the source's identity and role, and changes nothing. A seed from the archive would be no later than `seed_before_us`.
+    /// Reads the source's identity and role without changing anything. An initial copy from the archive would be no later than
+    /// `seed_before_us`.
     pub async fn inspect(&self, replica: &ReplicaStatus, seed_before_us: u64) -> Result<SourceState, FollowError> {
         match self {
             LogSource::Cluster(cluster, _) => {

@@ -28,11 +28,12 @@ use super::{locked, unix_us};
 const HEARTBEAT: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
-/// A survey finds the leader, and makes every member retain its recent entries.
+/// The interval at which all members of the source are polled. The poll finds the leader, and makes every member retain its recent
+/// entries.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
 /// The limit for each message of the log. Pings detect a dead member sooner.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Object stores charge for each listing.
+/// The interval between listings of the archive. Object stores charge for each listing.
 const ARCHIVE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RESTORE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -61,7 +62,7 @@ struct StreamState {
     has_contact: bool,
     /// The reader's current failure.
     problem: Option<FollowError>,
-    /// Set once the reader has given up. The replica records the halt after the buffer is applied.
+    /// Set once the reader has failed permanently. The replica records this halt state after the buffer is applied.
     ending: Option<Halt>,
 }
 
@@ -148,7 +149,7 @@ impl<'a> LogStream<'a> {
             let started = Instant::now();
             let mut result = Ok(());
             if previous.is_some() || surveyed.is_none_or(|at| at.elapsed() >= SURVEY_INTERVAL) {
-                // A gap is final only after a full survey, because a slow member may have the entries.
+                // Treat a gap as final only after all members have been queried, because a slow member may have the entries.
                 match self.survey(cluster, previous == Some(FollowReason::LogGap)).await {
                     Ok(found) if found != followed => return changed(followed, found),
                     found => result = found.map(drop),
@@ -186,7 +187,8 @@ impl<'a> LogStream<'a> {
         let asked_us = unix_us();
         let (history, mark) = if is_full { cluster.log.full_survey().await } else { cluster.log.survey().await }?;
         let mut state = locked(&self.state);
-        // A survey includes logins and the wait for slow members, so it only stands in until a read has compared the clocks.
+        // This estimate is imprecise because the poll includes logins and the wait for slow members. Use it only until a log read has
+        // compared the clocks.
         if state.clock_offset_us == (0, 0) {
             state.compare_clocks(asked_us, mark.complete_us, unix_us());
         }
@@ -263,7 +265,7 @@ impl<'a> LogStream<'a> {
     /// Returns the next request, and the reader's failure that it reports.
     fn next_request(&self) -> (ReplicaApplyRequest, Option<FollowError>) {
         let state = locked(&self.state);
-        // Each bound errs on the safe side: the lag is never understated, and no entry is released early.
+        // Use the conservative bound in each case, so that the lag is never understated and no entry is released early.
         let (offset_min_us, offset_max_us) = state.clock_offset_us;
         let delay_us = u64::try_from(self.timing.delay.as_micros()).unwrap_or(u64::MAX);
         let due_us = unix_us().saturating_add_signed(-offset_max_us).saturating_sub(delay_us);
@@ -319,7 +321,7 @@ impl<'a> LogStream<'a> {
             }
             if !response.accepted {
                 match FollowReason::of_halt(status.halt()) {
-                    // Entries that have yet to arrive may end the halt.
+                    // Keep running, because entries that have not arrived yet may clear the halt.
                     Some(reason) if count == 0 && reason != FollowReason::Diverged => continue,
                     Some(reason) => return Err(halt_error(reason, &status.problem, status.revision)),
                     None => return Ok(()),

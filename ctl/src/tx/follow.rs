@@ -53,7 +53,8 @@ fn is_interruption(status: &Status) -> bool {
     match status.code() {
         // tonic reports a stream that ends inside a message as an internal error.
         Code::Internal => true,
-        // The member installed a snapshot, or this reader fell behind. After a restore, IDs name other transactions.
+        // The member installed a snapshot, or this reader fell behind. Do not resume after a restore, because transaction IDs then
+        // refer to other transactions.
         Code::Aborted => Error::from(status.clone()).reason() != Reason::Restored,
         _ => Error::from(status.clone()).is_transient(),
     }

@@ -52,7 +52,7 @@ pub(crate) enum TxCommand {
         /// Include recently finished transactions
         #[arg(long)]
         all: bool,
-        /// List at most this many
+        /// List at most this many transactions
         #[arg(long, default_value_t = 100)]
         limit: u32,
     },
@@ -63,7 +63,7 @@ pub(crate) enum TxCommand {
     Wait { id: String },
     /// Follow the state of one transaction, or of all
     Watch { id: Option<String> },
-    /// Abort an undecided transaction, or apply the coordinator's decision to one in doubt
+    /// Abort an undecided transaction, or apply the coordinator's decision to an in-doubt transaction
     Resolve {
         id: String,
         /// Force an outcome that the coordinator cannot know. Compare the clusters' data first

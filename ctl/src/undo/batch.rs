@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::{PutRequest, TxnRequest};
 
 use super::ledger::{Decision, PlannedKey};
 
-/// Below the default of the members' `--max-request-bytes`.
+/// The size limit of a batch. It is below the default of the members' `--max-request-bytes`.
 const BATCH_BYTES: usize = 5 << 18;
 /// An upper bound on the encoding of one guarded write without its key and value.
 const WRITE_OVERHEAD_BYTES: usize = 48;
@@ -53,7 +53,7 @@ pub(super) fn write_queue(plan: &[PlannedKey]) -> VecDeque<PlannedKey> {
     writes.into()
 }
 
-/// One transaction that makes each write only if its key is still as planned.
+/// Builds one transaction that applies each write only if its key is unchanged since the undo was planned.
 ///
 /// Each key has its own nested transaction, so a concurrent write makes the undo skip only that key and never forces a retry. The
 /// members' limit on operations applies to the sum of the list lengths along a path, so three levels of nesting fit thousands of keys.

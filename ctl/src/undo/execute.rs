@@ -1,4 +1,4 @@
-//! Writes the planned keys back, and keeps the ledger up to date with the cluster.
+//! Executes the writes of an undo, and keeps the record of key states (the ledger) in sync with the cluster.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -76,7 +76,7 @@ impl UndoRun {
         Ok(())
     }
 
-    /// Finds out which leases of the keys have ended. Returns whether it found any that were not known to have ended.
+    /// Checks which of the keys' leases have ended. Returns whether it found any newly ended lease.
     pub async fn check_leases(&mut self) -> Result<bool> {
         let client = &self.live.client;
         let check = |id| async move {
@@ -93,8 +93,8 @@ impl UndoRun {
         Ok(self.choices.ended_leases.len() > known)
     }
 
-    /// Makes the planned writes through `writer`. Keys that the cluster refuses individually do not stop the others, and their error
-    /// is returned at the end.
+    /// Executes the planned writes through `writer`. If the cluster refuses individual keys, the other keys are still written, and the
+    /// error is returned at the end.
     pub async fn execute(&mut self, writer: &Client) -> Result<()> {
         // A comparison cannot detect that a missing key was created and deleted again, so read the latest history before every batch.
         self.catch_up().await?;
@@ -133,7 +133,7 @@ impl UndoRun {
                 }
                 Ok(())
             }
-            // The transaction was executed, whatever the error's outcome says about its nested writes.
+            // The transaction was executed, even if the error's outcome does not report its nested writes as applied.
             Err(error) if error.reason() == Reason::ResponseLost => Ok(()),
             Err(error) => Err(error),
         };

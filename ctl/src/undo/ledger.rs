@@ -1,7 +1,7 @@
 //! Decides what an undo does with each key. This module does no I/O.
 //!
-//! The ledger follows the changes from the mistaken write up to the present. It is derived only from the history, so a repeated command
-//! reaches the same decisions, except that it finds its own earlier writes and skips those keys.
+//! The ledger tracks each key's changes from the mistaken write up to the present. It is derived only from the history, so a repeated
+//! command reaches the same decisions, except that it recognizes its own earlier writes and skips those keys.
 
 #[cfg(test)]
 mod tests;
@@ -22,9 +22,9 @@ pub(super) enum Mistake {
     Revisions { revisions: RangeInclusive<i64>, only_deletions: bool },
     /// The first write after this revision. The keys that only later writes changed are conflicts.
     NextWrite { after: i64 },
-    /// The deletions of every write that deleted a key that existed without a lease at revision `after`. They end at the first write
-    /// that restores a deleted key, because an undo begins that way. With `keeps_newer_values`, a key gets the value that was deleted
-    /// instead of its value at `after`.
+    /// The deletions in each write that deleted a key which existed without a lease at revision `after`. Collection stops at the first
+    /// write that restores a deleted key, because that write may be the start of an undo. With `keeps_newer_values`, a key is restored
+    /// to the value that was deleted instead of its value at `after`.
     Deletions { after: i64, keeps_newer_values: bool },
 }
 
@@ -61,9 +61,9 @@ struct KeyRecord {
     current: Option<Contents>,
     /// The revision of the last change. For an existing key, it is the key's `mod_revision`.
     changed_at: i64,
-    /// Whether the mistake changed this key.
+    /// Whether the write that is being undone changed this key.
     is_mistaken: bool,
-    /// Whether the last change is not part of the mistake.
+    /// Whether the key's last change came from a write other than the write that is being undone.
     changed_later: bool,
     /// The write that this command has sent, until the next change of the key shows whether it took effect.
     sent: Option<Option<Contents>>,
@@ -127,7 +127,7 @@ impl KeyRecord {
     }
 }
 
-/// The options and facts that decisions need in addition to the history.
+/// The options and lease states that, together with the history, determine the action for each key.
 #[derive(Clone, Default, Debug)]
 pub(super) struct UndoChoices {
     /// Later changes up to this revision are overwritten. 0 keeps all of them.
@@ -144,11 +144,11 @@ pub(super) enum Decision {
     Written,
     /// A later write, such as an interrupted undo, has already put the key back.
     AlreadyUndone,
-    /// The changes since the mistake cancel out.
+    /// The key already equals its earlier state, because the changes since the mistaken write cancel out.
     Unchanged,
     /// The key was changed by a write that is not part of the mistake.
     Conflict,
-    /// The key is a contender for a lock or an election. Writing it would take the lock from its holder or block the next one.
+    /// The key is a contender for a lock or an election. Writing it would take the lock from its holder or block the next holder.
     Lock,
     /// The key now belongs to another lease.
     Leased,
@@ -218,7 +218,7 @@ impl UndoLedger {
         }
     }
 
-    /// Whether changes of this write can belong to the mistake.
+    /// Whether this write may be one of the writes to undo.
     fn is_suspect(&self, changes: &RevisionChanges) -> bool {
         let deletes_original_key = |event: &Event| {
             let Some((kv, previous)) = event.kv.as_ref().zip(event.prev_kv.as_ref()) else { return false };
@@ -236,7 +236,7 @@ impl UndoLedger {
         }
     }
 
-    /// Returns whether the change belongs to the mistake.
+    /// Records one change of a key, and returns whether it is one of the changes to undo.
     fn apply_change(&mut self, revision: i64, is_suspect: bool, kv: &KeyValue, previous: Option<Contents>) -> bool {
         let (contents, known) = (Contents::of(kv), self.keys.get(&kv.key));
         // After `observe`, the ledger can be ahead of the history.
@@ -258,7 +258,7 @@ impl UndoLedger {
         let new_record = || KeyRecord { before: previous.clone(), ..KeyRecord::default() };
         let record = self.keys.entry(kv.key.clone()).or_insert_with(new_record);
         if is_mistake && record.changed_later && keeps_newer_value {
-            // A valid write preceded this mistaken deletion, so its value is the one to bring back.
+            // A valid write preceded this mistaken deletion, so restore the value of that write.
             self.newer_values += usize::from(is_open_ended && record.before != previous);
             record.before = previous;
         }
@@ -282,7 +282,7 @@ impl UndoLedger {
         self.keys.contains_key(key)
     }
 
-    /// Catches up across a gap in the history. `existing` has the ledger's keys that existed at `revision` or later.
+    /// Updates the ledger across a gap in the history. `existing` has the ledger's keys that existed at `revision` or later.
     pub fn observe(&mut self, existing: &BTreeMap<Bytes, KeyValue>, revision: i64) {
         for (key, record) in &mut self.keys {
             let found = existing.get(key);

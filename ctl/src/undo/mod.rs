@@ -34,7 +34,7 @@ use crate::invocation::Invocation;
 use crate::options::WritePolicy;
 use crate::usage::UsageError;
 
-/// A time that is less certain than this gets a warning, as in a restore.
+/// A target time whose uncertainty exceeds this causes a warning, as in a restore.
 const UNCERTAINTY_WARNING_US: u64 = 2_000_000;
 
 #[derive(Args, Clone, Debug)]
@@ -45,7 +45,7 @@ pub struct UndoArgs {
     /// Undo the changes of this revision or range of revisions, as `history` lists them
     #[arg(long, value_name = "FIRST[-LAST]", value_parser = text::parse_revisions)]
     revision: Option<RangeInclusive<i64>>,
-    /// Undo what followed this last good revision: all changes up to --until, or else the next write or the later deletions
+    /// Undo the changes after this last good revision: all changes up to --until, or else either the next write or the later deletions
     #[arg(long, value_name = "REVISION", value_parser = text::parse_revision)]
     to_revision: Option<i64>,
     /// Like --to-revision, for a time such as 2027-01-31T12:00:00Z
@@ -157,7 +157,7 @@ impl UndoArgs {
         }
     }
 
-    /// Reads the mistake and everything after it.
+    /// Reads the mistaken writes and all later changes, and plans the undo.
     async fn prepare(&self, mut reader: ChangeReader<'_>, mistake: &Mistake) -> Result<UndoRun> {
         let mut search = MistakeSearch::new(mistake, self.overwrite.is_some());
         let gaps = self.read_changes(&mut reader, mistake, &mut search).await?;
@@ -192,7 +192,7 @@ impl UndoArgs {
         };
         if !is_continuous {
             note(
-                "warning: some later changes are unknown, so a key that was created and deleted again since is not a conflict",
+                "warning: some later changes are unknown, so a key that was later created and deleted again is not detected as a conflict",
             );
             run.read_keys().await?;
         }
@@ -259,7 +259,7 @@ impl UndoArgs {
         Ok(())
     }
 
-    /// Names the flags that select the same keys again without depending on a time or on the revision that is current then.
+    /// Returns the flags that select the same keys in a repeated command, independently of times and of the current revision.
     fn resume_hint(&self, run: &UndoRun) -> String {
         let mut flags = match &run.ledger.mistake {
             Mistake::Revisions { revisions, .. } => format!("--revision {}", text::revisions(revisions)),
@@ -277,7 +277,7 @@ impl UndoArgs {
         format!("writing; if this is interrupted, resume by running the command with {flags}")
     }
 
-    /// Prints what was written, and gives an error the context that determines the exit status.
+    /// Prints what was written, and adds the context that determines the exit status to any error.
     fn report(&self, format: OutputFormat, run: &UndoRun, previewed: &[PlannedKey], result: Result<()>) -> Result<()> {
         let plan = run.plan();
         let failed_call = result.as_ref().err().and_then(|error| error.downcast_ref::<quorate_client::Error>());

@@ -1,7 +1,8 @@
 //! Chooses the changes to undo if the user knows only the last good revision or time. This module does no I/O.
 //!
-//! The next write after that point may be the mistake, or ordinary traffic that preceded a deletion. A ledger follows each of the two
-//! possibilities, and the one that explains more keys is chosen. A tie goes to the deletions, whose undo replaces no existing value.
+//! The next write after that point may be the mistake, or ordinary traffic that preceded a mistaken deletion. One ledger tracks each
+//! possibility, and the ledger that covers more keys is chosen. On a tie the deletions are chosen, because undoing them replaces no
+//! existing value.
 
 use quorate_proto::quorate::v1::RevisionChanges;
 
@@ -34,11 +35,11 @@ impl MistakeSearch {
         self.ledger.mistaken_writes > 0
     }
 
-    /// Returns the sealed ledger of the chosen mistake.
+    /// Returns the final ledger for the changes that were chosen to be undone.
     pub fn finish(self) -> UndoLedger {
         let next_write = &self.ledger;
-        // A repeated command must not turn to deletions that were made after its first attempt. A single key that returns to its
-        // earlier value is not evidence of an attempt, because ordinary traffic does that too.
+        // A repeated command must not select deletions that were made after its first attempt. A single key that returns to its earlier
+        // value is not evidence of an attempt, because ordinary traffic does that too.
         let attempted_at = next_write.undo_began_at.filter(|_| next_write.mistaken_keys() > 1);
         let deletions = self.deletions.filter(|deletions| {
             let first = deletions.mistaken_revisions.as_ref().map(|revisions| *revisions.start());

@@ -1,4 +1,4 @@
-//! The command-line programs against member processes.
+//! Tests the command-line programs against real member processes.
 
 mod archive;
 mod backup;

@@ -30,7 +30,7 @@ const WRITES: u64 = 50;
 const READ_LIMIT: Duration = Duration::from_secs(10);
 
 /// The log message of a member whose log write is waiting for disk space.
-const WAITS: &str = "a write waits for room";
+const WAITS: &str = "a write is waiting for disk space";
 
 /// The observed effect of a full disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

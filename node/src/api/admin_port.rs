@@ -25,7 +25,7 @@ fn is_exposed(plane: &ListenerGroup, sockets: &[(Listener, Mode)]) -> io::Result
     Ok(false)
 }
 
-/// How the admin port serves keys, users and backups.
+/// The access that the admin port grants to keys, users and backups.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum DataAccess {
     AsRoot,

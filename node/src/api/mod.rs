@@ -78,7 +78,7 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 const REQUEST_OVERHEAD_BYTES: usize = 512 << 10;
 /// The buffers and protocol state of an idle client connection.
 const CONNECTION_BYTES: usize = 40 << 10;
-/// A client that vanishes keeps its watchers for at most this interval plus the keepalive timeout.
+/// The keepalive interval. The watchers of a client that disappears remain for at most this interval plus the keepalive timeout.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(60);
 
 /// The longest time for which a member that cannot serve delays client connections.
@@ -114,7 +114,7 @@ pub struct Options {
     /// The limit on learners added through the etcd API. It does not apply to the operator.
     pub learners_max: usize,
     pub authenticator: Arc<Authenticator>,
-    /// Whether the member was started as the operator starts it: in a pod, and awaiting activation or with URLs to join.
+    /// Whether the operator appears to have started this member: it runs in a pod, and awaits activation or has URLs to join.
     pub has_operator: bool,
     pub(crate) request_logs: RequestLogs,
 }
@@ -138,7 +138,7 @@ impl Options {
     }
 }
 
-/// The features that startup creates, because they exchange messages with peers.
+/// The services that exchange messages with peers, which are therefore created during startup.
 #[derive(Debug)]
 pub struct Services {
     pub leases: LeaseService,
@@ -281,7 +281,7 @@ impl Api {
         self.handle().current_overview().await.map_err(status::of_call)
     }
 
-    /// The latest state, which may still lack the feature after a short wait.
+    /// Waits briefly for the cluster version to enable `feature`, and returns the latest state, which may still lack the feature.
     async fn await_feature(&self, feature: Feature) -> Result<Arc<Overview>, Status> {
         let deadline = tokio::time::Instant::now() + VERSION_WAIT;
         loop {
@@ -370,8 +370,8 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
     }
 }
 
-/// Accepts client connections once this member can serve them. Until then, clients that know other members use those instead of
-/// waiting here. After [`OPENS_WITHIN`] connections are accepted anyway, so that clients get an error.
+/// Starts accepting client connections once this member can serve them. Until then, clients with several endpoints use other members
+/// instead of waiting here. After [`OPENS_WITHIN`], connections are accepted anyway, so that clients get an error.
 async fn open(api: Api, accept_gate: tokio::sync::watch::Sender<bool>) {
     let serves = async {
         loop {

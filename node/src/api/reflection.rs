@@ -15,7 +15,7 @@ use super::middleware::schema::TYPES;
 /// The size limit of a reflection request, which names only one file or symbol.
 const REQUEST_BYTES_MAX: usize = 4 << 10;
 
-/// Adds both versions of the protocol. Their indexes are built on the first call, which most members never get.
+/// Adds both versions of the reflection protocol. Their indexes are built on the first call, which most members never receive.
 pub(super) fn add_to(routes: Routes, api: &Api) -> Routes {
     let (api, built) = (api.clone(), Arc::new(OnceLock::new()));
     let service = tower::service_fn(move |request: axum::extract::Request| {

@@ -1,4 +1,4 @@
-//! Verified tokens, so that a signature is checked once and not with every request.
+//! A cache of verified tokens, so that a signature is checked once and not with every request.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

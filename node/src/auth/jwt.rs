@@ -38,7 +38,7 @@ fn whole(number: f64) -> u64 {
 
 pub(super) struct JwtKeys {
     header: Header,
-    /// `None` if tokens are issued elsewhere.
+    /// The signing key, or `None` if this member only verifies tokens that are issued elsewhere.
     private: Option<EncodingKey>,
     public: DecodingKey,
     validation: Validation,
@@ -99,7 +99,7 @@ fn private_key(path: &Path, algorithm: Algorithm) -> Result<EncodingKey> {
     let bytes = std::fs::read(path)?;
     ensure!(!bytes.trim_ascii().is_empty(), "the file is empty: write the key into it");
     let key = match algorithm.family() {
-        // Every byte counts, as in etcd, so that external issuers agree on the secret.
+        // Use the file unchanged, including whitespace, as etcd does, so that external issuers have the same secret.
         AlgorithmFamily::Hmac => return Ok(EncodingKey::from_secret(&bytes)?),
         AlgorithmFamily::Rsa => EncodingKey::from_rsa_pem,
         AlgorithmFamily::Ec => match sec1_as_pkcs8(&normalize_pem(&bytes), algorithm) {
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_may_have_fractions_and_nbf_has_no_leeway() {
+    fn jwt_numbers_may_have_fractions_and_nbf_has_no_leeway() {
         let keys = load(Algorithm::HS256, Some("secret"), None).unwrap();
         let claims = serde_json::json!({"username": "a", "revision": 7.0, "exp": 200.5, "nbf": 100.25});
         let token = jsonwebtoken::encode(&keys.header, &claims, keys.private.as_ref().unwrap()).unwrap();
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_configured_key_and_algorithm_verify() {
+    fn tokens_verify_only_with_the_configured_key_and_algorithm() {
         let claims = TokenClaims { user: "a".into(), revision: 7, expires_ms: 5_000 };
         for (algorithm, kind) in
             [(Algorithm::ES256, &rcgen::PKCS_ECDSA_P256_SHA256), (Algorithm::ES384, &rcgen::PKCS_ECDSA_P384_SHA384)]

@@ -27,7 +27,7 @@ use jwt::JwtKeys;
 pub(crate) use passwords::{PasswordPool, significant_part};
 use simple::SimpleSigner;
 
-/// Longer tokens are refused unread. This bounds the cache.
+/// Longer tokens are rejected without being parsed. This bounds the size of the token cache.
 const TOKEN_BYTES_MAX: usize = 8 << 10;
 
 /// The contents of a token whose signature is valid.
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_flags_stop_a_member_with_logged_users_but_not_one_with_a_logged_restore() {
+    fn invalid_auth_flags_stop_startup_if_the_log_has_users_but_not_if_it_has_a_restore() {
         let store = AuthStore::default();
         assert!(restarted(&[install()], 0).check_flags(&store).is_ok());
         assert!(restarted(&[Command::Auth(AuthCommand::Enable), install()], 0).check_flags(&store).is_err());

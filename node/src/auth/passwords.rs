@@ -27,7 +27,8 @@ const PASSWORD_BYTES_MAX: usize = 72;
 /// A check at this bcrypt cost takes about a second. A login with a costlier imported hash would block the pool.
 const IMPORTED_COST_MAX: u32 = 14;
 const REMEMBERED_MAX: usize = 4_096;
-/// Limits the rate of logins that skip bcrypt, because each also costs the service threads a linearizable read.
+/// The pause that limits the rate of logins with a cached password. They skip bcrypt, but each still costs the service threads a
+/// linearizable read.
 const REMEMBERED_PAUSE: Duration = Duration::from_millis(5);
 
 type PasswordJob = Box<dyn FnOnce(&mut PasswordChecker) + Send>;
@@ -40,7 +41,7 @@ pub(crate) struct PasswordPool {
     cost: u32,
 }
 
-/// The state of one thread.
+/// The state of one password-checking thread.
 pub(crate) struct PasswordChecker {
     cost: u32,
     key: hmac::Key,
@@ -140,7 +141,7 @@ impl PasswordChecker {
         }
     }
 
-    /// `hash` is `None` for an unknown user, whose login takes as long as one with a wrong password.
+    /// `hash` is `None` for an unknown user, whose login must take as long as a login with a wrong password.
     pub(crate) fn matches(&mut self, password: &[u8], hash: Option<&PasswordHash>) -> bool {
         let Some(PasswordHash(hash)) = hash else {
             std::hint::black_box(bcrypt::hash(password, self.cost).ok());
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn imported_hashes_are_validated_and_match_one_password() {
+    async fn imported_password_hashes_are_validated_and_match_only_their_password() {
         let (pool, text) = (PasswordPool::start(4).unwrap(), bcrypt::hash("right", 4).unwrap());
         for invalid in [text.clone(), STANDARD.encode("right"), STANDARD.encode(text.replace("$04$", "$31$"))] {
             assert!(pool.hash(String::new(), &invalid).await.is_err());

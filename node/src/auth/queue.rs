@@ -23,7 +23,7 @@ pub(super) enum JobLane {
 
 pub(super) struct PasswordQueue<T> {
     new_passwords: VecDeque<T>,
-    /// The lanes of waiting logins. No lane is empty, and the first lane is served next.
+    /// The queues of waiting logins, one per user name. No queue is empty, and the first queue is served next.
     logins: VecDeque<(u64, VecDeque<T>)>,
     login_count: usize,
     turn_ends: Option<Instant>,

@@ -26,7 +26,7 @@ const RULES: &[(&str, AccessRule, &[&str])] = &[
     ("quorate.v1.Register", User, &["Read", "Write"]),
     ("quorate.v1.Transactions", User, &["Execute", "Get", "Watch"]),
     ("quorate.v1.Transactions", Root, &["List", "Resolve"]),
-    // A participant in doubt must always be able to learn the outcome. These reveal no keys or values.
+    // A participant in doubt must always be able to learn the outcome. These methods reveal no keys or values.
     ("quorate.v1.Participant", Open, &["Identify", "Fate", "Inspect"]),
     ("quorate.v1.Participant", Participant, &["Prepare", "Agree", "GiveWay"]),
     // Any caller may repeat a decision that is already applied.

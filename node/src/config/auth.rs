@@ -1,4 +1,4 @@
-//! The flags of authentication. Names and syntax are etcd's.
+//! The authentication flags, with etcd's names and syntax.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -42,7 +42,7 @@ impl Default for AuthSettings {
 }
 
 impl AuthArgs {
-    /// The error names the flag, its value and the remedy.
+    /// Parses and validates the flags. An error names the flag, its value and the remedy.
     pub fn settings(&self) -> Result<AuthSettings, String> {
         fn parse<T>(flag: &str, text: &str, parser: fn(&str) -> Result<T, String>) -> Result<T, String> {
             parser(text).map_err(|why| format!("--{flag} {text:?}: {why}"))
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn invalid_token_options_are_named() {
+    fn errors_name_the_invalid_token_option() {
         for (text, expected) in [
             ("oauth", "use simple, or jwt"),
             ("jwt,pub-key=a", "sign-method: \"\" is not supported"),

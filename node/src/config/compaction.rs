@@ -37,7 +37,7 @@ impl CompactionArgs {
     /// Returns the retention, or `None` if automatic compaction is disabled.
     ///
     /// # Errors
-    /// The value is invalid for the mode.
+    /// Fails if the value is invalid for the mode.
     pub fn retention(&self) -> Result<Option<Retention>> {
         let text = self.auto_compaction_retention.trim();
         let number = text.parse::<u32>().ok();

@@ -22,7 +22,7 @@ const LEVELS: [(&str, Consistency); 5] = [
 /// Parses a level name or `bounded=<duration>`.
 ///
 /// # Errors
-/// The level is unknown or the duration is invalid.
+/// Fails if the level is unknown or the duration is invalid.
 pub(crate) fn parse(text: &str) -> Result<Consistency, String> {
     if let Some(age) = text.strip_prefix(BOUNDED) {
         let age_us = u64::try_from(duration(age)?.as_micros()).unwrap_or(u64::MAX);
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_level_has_a_name() {
+    fn every_consistency_level_has_a_name() {
         for (name, level) in LEVELS {
             assert_eq!(parse(name), Ok(level));
         }

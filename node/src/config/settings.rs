@@ -59,7 +59,7 @@ fn unset_or<T>(value: &str, read: fn(&str) -> Result<T, String>) -> Result<(), S
 /// Validates one setting.
 ///
 /// # Errors
-/// The name is unknown or the value is invalid.
+/// Fails if the name is unknown or the value is invalid.
 pub(crate) fn check(name: &str, value: &str) -> Result<(), String> {
     let of = |known: &'static Known| Some((known, name.strip_prefix(known.name)?));
     let found = KNOWN.iter().filter_map(of).find(|(known, rest)| known.name.ends_with('/') || rest.is_empty());
@@ -85,7 +85,7 @@ fn check_participant_secret(name: &str, value: &str) -> Result<(), String> {
     }
 }
 
-/// A secret identifies its cluster, so no two participants may share one. `set` has the current secrets.
+/// Rejects a secret that another participant already uses, because a secret identifies its cluster. `set` has the current secrets.
 pub(crate) fn check_distinct_secrets<'a>(
     set: impl Iterator<Item = (&'a str, &'a str)>,
     changes: &'a HashMap<String, String>,

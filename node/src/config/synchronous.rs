@@ -48,13 +48,13 @@ pub(crate) struct WriteTerms {
 }
 
 /// # Errors
-/// The policy has a syntax error. The message gives the column and the remedy.
+/// Fails if the policy has a syntax error. The message gives the column and the remedy.
 pub(crate) fn policy(text: &str) -> Result<ReplicationPolicy, String> {
     text.parse().map_err(|wrong: quorate_member::replication::PolicyError| wrong.to_string())
 }
 
 /// # Errors
-/// The text is not a duration or is out of range.
+/// Fails if the text is not a duration or is out of range.
 pub(crate) fn timeout(text: &str) -> Result<Duration, String> {
     let (least, most) = TIMEOUTS;
     let timeout = duration(text)?;
@@ -62,7 +62,7 @@ pub(crate) fn timeout(text: &str) -> Result<Duration, String> {
 }
 
 /// # Errors
-/// The text is neither `report` nor `rollback`.
+/// Fails if the text is neither `report` nor `rollback`.
 pub(crate) fn on_timeout(text: &str) -> Result<UnmetPolicy, String> {
     match text.to_ascii_lowercase().as_str() {
         "report" => Ok(UnmetPolicy::Report),
@@ -74,7 +74,7 @@ pub(crate) fn on_timeout(text: &str) -> Result<UnmetPolicy, String> {
 /// Parses `synchronous-commit`. Returns true if a replica counts only after it has applied the write.
 ///
 /// # Errors
-/// The text is neither `on` nor `remote_apply`.
+/// Fails if the text is neither `on` nor `remote_apply`.
 pub(crate) fn needs_applied(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "on" => Ok(false),
@@ -86,7 +86,7 @@ pub(crate) fn needs_applied(text: &str) -> Result<bool, String> {
 /// Parses `on-unavailable`. Returns true if writes do not wait for unavailable replicas.
 ///
 /// # Errors
-/// The text is neither `block` nor `degrade`.
+/// Fails if the text is neither `block` nor `degrade`.
 pub(crate) fn may_degrade(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "block" => Ok(false),
@@ -170,7 +170,7 @@ impl WriteTerms {
     /// Combines the settings with a request's overrides. Returns `None` if the write only needs to commit.
     ///
     /// # Errors
-    /// The request has an option that would have no effect.
+    /// Fails if the request has an option that would have no effect.
     pub(crate) fn of(catalog: &Catalog, own: OwnTerms) -> Result<Option<WriteTerms>, MeaninglessTerm> {
         let mut demand = demand(catalog);
         demand.policy = own.policy.clone().unwrap_or(demand.policy);
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn options_without_effect_under_a_majority_are_rejected() {
+    fn options_that_have_no_effect_under_a_majority_policy_are_rejected() {
         let with = |timeout, on_timeout| OwnTerms { timeout, on_timeout, ..OwnTerms::default() };
         let (second, rollback) = (Some(Duration::from_secs(1)), Some(UnmetPolicy::Rollback));
         let (plain, all) = (catalog(&[]), catalog(&[(POLICY, "ALL")]));

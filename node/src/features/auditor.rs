@@ -43,7 +43,7 @@ pub(crate) fn judge(mark: AuditMark, readings: &[RoundAnswer]) -> Vec<AuditViola
             AuditQuestion::ReadAfter { .. } => ViolationKind::ReadYourWrites,
             AuditQuestion::Write { .. } => continue,
         };
-        // A later mark is valid: another leader's auditor wrote it.
+        // A later probe write is valid, because another leader's auditor may have written it.
         if seen.is_none_or(|seen| seen.index < mark.index || (seen.index == mark.index && seen.round != mark.round)) {
             let seen = seen
                 .map_or_else(|| "no probe write".to_owned(), |seen| format!("the probe write at index {}", seen.index));
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn current_marks_later_marks_and_unavailable_members_are_not_violations() {
+    fn current_or_later_probe_writes_and_unavailable_members_are_not_violations() {
         let later = AuditMark { index: 60, round: 1 };
         let silent = (MemberId(3), AuditQuestion::Read { index: 50 }, AuditAnswer::Unavailable);
         assert!(kinds(&[seen(1, Some(MARK), Some(9)), seen(2, Some(later), None), silent]).is_empty());

@@ -18,7 +18,8 @@ use crate::replica::handle::Handle;
 
 /// The number of compaction steps proposed together. They discard a few thousand changes in a few milliseconds.
 const STEPS_AT_ONCE: usize = 16;
-/// The number of steps while clients are writing. With more, the leader would delay a single client write to fill a batch.
+/// The number of compaction steps proposed together while clients are writing. With more steps, the leader would delay a single client
+/// write to fill a batch.
 const STEPS_WHILE_BUSY: usize = 2;
 const PAUSE_WHILE_BUSY: Duration = Duration::from_millis(3);
 const BUSY_AFTER_WRITE: Duration = Duration::from_millis(100);
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn compaction_pauses_only_shortly_after_a_client_write() {
+    fn compaction_is_throttled_only_shortly_after_a_client_write() {
         let (paced, unpaced) = ((STEPS_WHILE_BUSY, Some(PAUSE_WHILE_BUSY)), (STEPS_AT_ONCE, None));
         let begin = Instant::now();
         let after = |halves: u32| begin + BUSY_AFTER_WRITE / 2 * halves;

@@ -1,7 +1,7 @@
 //! Lease renewals and expiry. Any member accepts a request and forwards it to the leader.
 //!
 //! The leader holds the countdowns ([`quorate_member::Lessor`]) and proposes expiries through the log. It responds only after a
-//! majority has confirmed its leadership since the request arrived. Any later leader therefore starts its countdowns after that.
+//! majority has confirmed its leadership since the request arrived. Any later leader therefore starts its countdowns after the request.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::transport::frame::LeaseAnswer;
 pub(crate) use crate::transport::frame::LeaseQuestion;
 use crate::transport::{LeaderLink, Local};
 
-/// The most leases that expire per check, so that a mass expiry does not hold up other requests.
+/// The maximum number of leases that expire per check, so that a mass expiry does not delay other requests.
 const EXPIRIES_PER_CHECK: usize = 500;
 /// The maximum number of commands per check that record the remaining TTLs of leases.
 const REMAINDER_COMMANDS_PER_CHECK: usize = 4;
@@ -41,7 +41,8 @@ impl LeaseManager {
         self.lessor.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs `act` on the countdowns if a majority confirms, after this call began, that this member is the leader of a primary.
+    /// Runs `act` on the lease countdowns if a majority confirms, after this call began, that this member is the leader of a primary
+    /// cluster.
     async fn as_leader<T>(&self, act: impl FnOnce(&mut Lessor) -> T) -> Option<T> {
         let term = self.handle.term_led()?;
         // If this member was deposed meanwhile, the new leader may have confirmed the read, so the term is checked again.
@@ -119,7 +120,7 @@ impl LeaseManager {
         let Some(commands) = self.as_leader(decide).await else { return };
         for result in join_all(commands.iter().map(|command| self.handle.propose(command))).await {
             if let Err(error) = result {
-                tracing::debug!("cannot commit a lease expiry or remainder: {error}");
+                tracing::debug!("cannot commit a lease expiry or remaining TTL: {error}");
             }
         }
     }

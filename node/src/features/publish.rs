@@ -35,7 +35,7 @@ pub(crate) async fn publish(handle: Handle, name: String, client_urls: Vec<Strin
         if *info == wanted || status.raft.leader.is_none() {
             continue;
         }
-        // Members that start together race on the compare-and-set. Those that lose retry in the next iteration.
+        // Members that start together race on the compare-and-set. A member that loses retries in the next iteration.
         if let Err(error) = handle.change_now(Some(at), Change::UpdateInfo { id: own, info: wanted }).await {
             tracing::debug!("cannot publish this member's name and client URLs yet: {error}");
         }

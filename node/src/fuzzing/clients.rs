@@ -63,8 +63,8 @@ pub fn json_gateway_seeds() -> Vec<Vec<u8>> {
     seeds.map(|(path, body)| [&[route(path)], body.as_bytes()].concat()).into()
 }
 
-/// HTTP/2 frames after the preface. Rewriting must not depend on fragmentation, must leave other input alone, and must leave
-/// nothing to rewrite.
+/// Fuzzes the rewriter with the HTTP/2 frames that follow the preface. The output must not depend on fragmentation, other input must be
+/// unchanged, and a second pass must change nothing.
 pub fn hpack_rewriter(data: &[u8]) {
     let input = [PREFACE, data].concat();
     let (output, is_rewritten) = rewrite(&input, usize::MAX);
@@ -77,7 +77,7 @@ pub fn hpack_rewriter_seeds() -> Vec<Vec<u8>> {
     let length = |bytes: &[u8]| u8::try_from(bytes.len()).expect("seeds are short");
     let frame = |kind, flags, payload: &[u8]| [&[0, 0, length(payload), kind, flags, 0, 0, 0, 1], payload].concat();
     let (plain, mut coded) = (&b"#initially=[http://a:1]"[..], Vec::new());
-    httlib_huffman::encode(&plain.repeat(6), &mut coded).expect("every byte has a code");
+    httlib_huffman::encode(&plain.repeat(6), &mut coded).expect("every byte has a Huffman code");
     let blocks = [
         [&[0x83, 0x3f, 0xe1, 0x1f, 0x41, length(plain)], plain].concat(),
         [b"\0\x0a:authority", &[0x80 | length(&coded)][..], &coded].concat(),

@@ -88,7 +88,7 @@ pub(crate) fn channel() -> (Inbox, Inputs) {
 
 impl Inbox {
     /// # Errors
-    /// `Stopped` when the driver has ended.
+    /// Queues an input. Fails with `Stopped` if the driver has exited.
     pub(crate) fn send(&self, input: impl Into<DriverInput>) -> Result<(), CallError> {
         let input = input.into();
         let arrived = Arrived::of(&input);
@@ -131,7 +131,7 @@ impl Drop for Inputs {
 }
 
 impl Inputs {
-    /// Waits until the queued inputs satisfy `look`, or until `limit` has passed.
+    /// Waits until the queued inputs satisfy the wakeup condition, or until `limit` has passed.
     pub(crate) fn wait(&self, limit: Duration, look: WakeCondition) {
         let mut queues = self.0.lock();
         if queues.is_worth(look) {
@@ -209,7 +209,7 @@ mod tests {
                 matches!(inputs.request(), Some(DriverInput::Member(MemberInput::GiveUp { token })) if token.0 == wanted)
             );
         }
-        // `request` skips urgent inputs, and they must still end the next wait, whatever its condition.
+        // `request` does not return urgent inputs, and they must still end the next wait, regardless of its condition.
         inbox.tell(MemberInput::DiskStalled);
         assert!(inputs.request().is_none());
         inbox.tell(MemberInput::DiskStalled);

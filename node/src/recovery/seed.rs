@@ -40,7 +40,7 @@ pub(crate) struct SeedState {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SeedOptions {
-    /// The state has this cluster version, or a higher one if the source requires it.
+    /// The cluster version of the restored state, unless the source requires a higher version.
     pub version_max: ClusterVersion,
     /// Whether the new cluster may write to the transaction participants of its source.
     pub confirms_participants: bool,
@@ -108,7 +108,7 @@ impl SeedState {
         let overview = self.machine.overview();
         let (term, incarnation) = (overview.applied_term(), overview.catalog().incarnation());
 
-        // The first epoch names this member alone, so the registers are handed over when others join.
+        // The first register epoch contains only this member, so the registers are handed over when other members join.
         let mut epoch = BytesMut::new();
         Epoch { old: [id].into(), new: [id].into(), ..Epoch::default() }.encode(&mut epoch);
         let (index, begin) =
@@ -129,7 +129,7 @@ impl SeedState {
         Snapshots::open(dir.join(CHECKPOINTS))?.snapshots.write(checkpoint)?;
         let owner = DirectoryOwner { cluster_id, member_id: id.0, incarnation };
         let mut log = Log::create(RealDisk::open_dir(&dir.join(LOG))?, options, owner, first)?;
-        // With this mark, a member whose checkpoint is lost stops instead of starting empty.
+        // Record the checkpoint in the log, so that a member whose checkpoint is lost stops instead of starting empty.
         log.adopt_checkpoint(&mut Recovered::default(), &meta)?;
         Ok(versions::keep(dir, self.machine.cluster_version())?)
     }

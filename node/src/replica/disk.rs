@@ -15,7 +15,7 @@ pub struct DiskHealth {
     /// Number of completed scrub passes over the finished segments.
     pub scrub_passes: AtomicU64,
     pub scrub_bytes: AtomicU64,
-    /// Number of damaged segments found. `rot_mended` counts those that were repaired.
+    /// Number of damaged segments found. `rot_mended` counts the segments that were repaired.
     pub rot_found: AtomicU64,
     pub rot_mended: AtomicU64,
 }
@@ -64,7 +64,7 @@ impl DiskHealth {
 /// Whether the cluster is out of space, for alarms and metrics.
 #[derive(Debug, Default)]
 pub struct Fullness {
-    /// This member's quota or memory is exhausted or, if it is the leader, another member's.
+    /// Whether this member's quota or memory is exhausted. On the leader, it also covers the other members.
     here: AtomicBool,
     /// The leader reports that it is out of space.
     at_leader: AtomicBool,
@@ -84,7 +84,7 @@ impl Fullness {
                 "out of space: puts are refused until keys are deleted and compacted, or the quota is raised"
             );
         } else if was && !here && !at_leader {
-            tracing::info!("there is space again: puts are taken");
+            tracing::info!("space is available again: puts are accepted");
         }
     }
 }

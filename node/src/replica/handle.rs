@@ -34,9 +34,9 @@ pub(crate) use super::transaction_notices::TransactionNotice;
 pub use crate::mailbox::channels::EventBatch;
 pub use quorate_member::CallError;
 
-/// Batches of watch events that a slow subscriber may lag behind before it must read history from a view.
+/// The number of watch event batches that a slow subscriber may lag behind before it must read history from a view.
 pub const EVENT_BATCHES_BUFFERED: usize = 4096;
-/// The driver enforces request timeouts. If it has not responded this long after one, the caller stops waiting.
+/// The driver enforces request timeouts. If it has not responded this long after a timeout, the caller stops waiting.
 const DRIVER_LATE: Duration = Duration::from_secs(1);
 
 pub(crate) const INITIALIZATION_POLL: Duration = Duration::from_millis(20);
@@ -72,7 +72,7 @@ impl Handle {
         self.status().raft.leader.is_none()
     }
 
-    /// Whether there is no leader, and a call that started at `began` has waited long enough for one.
+    /// Whether there is no leader, and a call that started at `began` has waited long enough for a leader.
     pub fn has_waited_too_long(&self, began: tokio::time::Instant) -> bool {
         self.is_leaderless() && began.elapsed() >= self.leaderless_timeout()
     }
@@ -258,7 +258,7 @@ impl Handle {
 
     /// Waits, for a bounded time, until a new cluster has its version, its client URLs and its first register epoch.
     ///
-    /// The first linearizable read after startup also performs this wait, as does [`Handle::current_overview`].
+    /// The first linearizable read after startup also waits for this initialization, as does [`Handle::current_overview`].
     pub(crate) async fn initialized(&self) {
         let mut initialized = self.shared.initialized.subscribe();
         let waited = tokio::time::timeout(self.leaderless_timeout(), initialized.wait_for(|done| *done));

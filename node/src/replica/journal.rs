@@ -23,7 +23,7 @@ pub(crate) fn unix_us() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX))
 }
 
-/// The wall-clock time of a reading of the driver's clock, rounded down. 0 stays 0.
+/// Converts a reading of the driver's clock to wall-clock time, rounded down. 0 is returned unchanged.
 pub(super) fn unix_us_at(time: Time) -> u64 {
     if time.0 == 0 { 0 } else { unix_us().saturating_sub(clock::now().since(time)) }
 }

@@ -121,7 +121,7 @@ impl<D: Disk> LogThread<'_, D> {
                 Ok(()) => break,
                 Err(error) if error.verdict() == ErrorVerdict::Retry => {
                     if !is_told {
-                        tracing::error!("a write waits for room: {error}");
+                        tracing::error!("a write is waiting for disk space: {error}");
                         is_told = true;
                     }
                     self.measure()?;
@@ -144,8 +144,8 @@ impl<D: Disk> LogThread<'_, D> {
     }
 }
 
-/// Notifies the driver while a disk operation takes longer than `stall_us`. The notification repeats, because the driver acts
-/// only if a write is waiting, and one may arrive later. The warning is logged once per stall.
+/// Notifies the driver while a disk operation takes longer than `stall_us`. The notification repeats, because the driver acts only if a
+/// write is waiting, and a write may arrive later. The warning is logged once per stall.
 pub(crate) fn watch(began: &FlushBegan, stall_us: u64, inbox: &Inbox) {
     let mut told = 0;
     loop {

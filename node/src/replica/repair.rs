@@ -33,7 +33,7 @@ const SCRUB_NAP: Duration = Duration::from_millis(200);
 /// Damage that neither a restart nor another member can repair. It is reported, so that the operator can replace the
 /// member without waiting for a timeout.
 #[derive(Debug, thiserror::Error)]
-#[error("what this member needs is lost for good")]
+#[error("data that this member needs is permanently lost")]
 pub(crate) struct LostForGood;
 
 /// Marks an error as permanent if a retry cannot fix it.
@@ -86,7 +86,7 @@ pub(crate) async fn at_start(
             }
         }
     }
-    Err(found).context("no other member could give the entries that are damaged here; if this is the only copy, see docs/operate/salvage.md")
+    Err(found).context("no other member could give this member a copy of its damaged entries; if this is the only copy, see docs/operate/salvage.md")
 }
 
 fn hello(identity: DirectoryOwner, token_hash: u64) -> Hello {
@@ -190,7 +190,7 @@ impl Scrubber {
         }
     }
 
-    /// Repairs from entries in the memory of this member or another.
+    /// Repairs damaged segments with entries that this member or another member still has in memory.
     fn mend(&self, disk: &mut RealDisk) -> Result<()> {
         let hints = vec![];
         let mut repair = Repair::of_finished_segments(self.options, hints);
@@ -211,7 +211,7 @@ impl Scrubber {
                 }
             }
         }
-        bail!("no member has the entries any more: replace this member under a new id before it restarts");
+        bail!("no member still has the entries: replace this member under a new id before it restarts");
     }
 
     fn urls(&self) -> Vec<String> {

@@ -78,7 +78,7 @@ impl Drop for Reading<'_> {
 
 impl Shared {
     pub fn incarnation_of(&self, state: &quorate_state::Overview) -> u64 {
-        // A replica takes the incarnation of its source, which may be below the one in which its own log began.
+        // A replica cluster adopts the incarnation of its source, which may be lower than the incarnation in which its own log began.
         if state.catalog().site().replica_id != 0 {
             return state.catalog().incarnation();
         }

@@ -41,7 +41,7 @@ impl NodeStatus {
         }
     }
 
-    /// False if the member is not activated or was removed. It then refuses clients for that reason, not because a leader is missing.
+    /// False if the member is not activated or was removed. Clients are then refused for that reason, and not with a "no leader" error.
     pub(crate) fn can_have_leader(&self) -> bool {
         self.is_activated && !self.raft.is_removed
     }

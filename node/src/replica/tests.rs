@@ -39,7 +39,7 @@ fn applier_and_burst(dir: &Path) -> (Applier, Vec<Entry>, Receiver<Checkpoint>) 
 }
 
 #[test]
-fn a_burst_alone_causes_no_checkpoint() {
+fn a_burst_of_writes_causes_no_checkpoint_while_the_member_is_busy() {
     let dir = tempfile::tempdir().unwrap();
     let (applier, burst, checkpoints) = applier_and_burst(dir.path());
     let (sender, inputs) = mpsc::channel();
@@ -50,7 +50,7 @@ fn a_burst_alone_causes_no_checkpoint() {
 }
 
 #[test]
-fn a_burst_is_checkpointed_once_the_member_is_idle() {
+fn a_burst_of_writes_is_checkpointed_once_the_member_is_idle() {
     let dir = tempfile::tempdir().unwrap();
     let (applier, burst, checkpoints) = applier_and_burst(dir.path());
     let count = burst.len();

@@ -73,7 +73,7 @@ impl RevisionTimeline {
         (run.first_revision <= revision).then_some(&run.author)
     }
 
-    /// The marks from the last one for which `is_before` holds, or all marks if it holds for none.
+    /// Returns the marks starting at the last mark for which `is_before` holds, or all marks if it holds for none.
     fn marks_from(&self, is_before: impl Fn(&TimeMark) -> bool) -> impl Iterator<Item = TimeMark> {
         let (older, recent) = match self.recent.partition_point(&is_before) {
             0 => (self.older.partition_point(&is_before).saturating_sub(1), 0),
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_times_are_kept_to_the_second() {
+    fn older_revision_times_are_kept_with_one_second_precision() {
         let mut timeline = RevisionTimeline::default();
         for revision in 1..=70_000_i64 {
             let applied_us = revision.cast_unsigned() * 1_000;

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use crate::mailbox::inbox::Inbox;
 
-/// Maximum number of waiting requests. Further ones are rejected immediately.
+/// Maximum number of waiting requests. Further requests are rejected immediately.
 pub(super) const REQUESTS_WAITING_MAX: usize = 100_000;
 
 pub(super) type Answered<T> = oneshot::Receiver<Result<T, CallError>>;

@@ -69,7 +69,7 @@ pub(super) fn founded(args: &Args) -> Result<(MemberId, u64, Membership)> {
     Ok((id(own), hash(&parts), config))
 }
 
-/// The hash of the cluster token, which is compared on joining. The default token matches any, because a running member may have
+/// The hash of the cluster token, which is compared on joining. The default token matches any token, because a running member may have
 /// been restarted without its original flag.
 pub(crate) fn token_hash(args: &Args) -> u64 {
     match args.initial_cluster_token.as_str() {
@@ -99,9 +99,9 @@ async fn are_one_place(some: &[String], others: &[String]) -> bool {
     are_among(&some, &others) && are_among(&others, &some)
 }
 
-/// The peer URLs under which the cluster may know this member: the advertised ones, plus its entry in `--initial-cluster` if that
-/// resolves to the same addresses. The URLs of existing members are not resolved, because another member's name may still point
-/// to an address that this member has just been given.
+/// The peer URLs under which the cluster may know this member: the advertised URLs, plus its entry in `--initial-cluster` if that
+/// resolves to the same addresses. The URLs of existing members are not resolved, because another member's name may still point to an
+/// address that this member has just been given.
 async fn own_urls(args: &Args, members: &BTreeMap<String, Vec<String>>) -> Vec<String> {
     let announced = &args.initial_advertise_peer_urls;
     match members.get(&args.name).filter(|named| *named != announced) {
@@ -184,7 +184,7 @@ fn lock(dir: &Path) -> Result<RealDisk> {
     RealDisk::open_dir(dir).with_context(|| {
         format!(
             "cannot use {}: another process may hold it, its permissions may be wrong, or its file system may have no locks, as \
-             some NFS: use a local one",
+             on some NFS servers: use a local file system",
             dir.display()
         )
     })
@@ -255,7 +255,7 @@ async fn join(
     let others: Vec<String> = named.chain(args.join_urls.iter().cloned()).collect();
     if others.is_empty() {
         bail!(
-            "--initial-cluster-state existing, but --initial-cluster {:?} names nobody else to ask: add one, or give --join-urls",
+            "--initial-cluster-state existing, but --initial-cluster {:?} names no other member: add one, or set --join-urls",
             args.initial_cluster
         );
     }
@@ -274,7 +274,7 @@ async fn join(
                     {
                         why = format!(
                             "member {member} with a peer URL of {urls:?} has run before, and its data directory is not \
-                             here: what it promised is lost; remove it and add it again under a new id"
+                             here: its votes and acknowledgements are lost; remove it and add it again under a new id"
                         );
                         lost.send_replace(why.clone());
                         break;
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_found_by_its_address_whatever_the_scheme() {
+    fn a_member_is_matched_by_its_address_regardless_of_the_url_scheme() {
         let urls = |url: &str| vec![url.to_owned()];
         assert!(are_of_one(&urls("http://h:1"), &urls("https://h:1/")));
         assert!(!are_of_one(&urls("http://h:1"), &urls("http://h:2")));

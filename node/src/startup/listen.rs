@@ -61,7 +61,7 @@ async fn bind_unix(path: &str) -> Result<(UnixListener, SocketFile)> {
         );
         ensure!(
             UnixStream::connect(path).await.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused),
-            "another process, or another URL of this one, listens there: stop it, or choose another path"
+            "another process, or another URL of this member, listens there: stop it, or choose another path"
         );
         std::fs::remove_file(path).context("cannot remove the old socket file")?;
     }
@@ -126,7 +126,7 @@ impl RefusedUrl {
         };
         let remedy = match error.kind() {
             ErrorKind::AddrInUse => {
-                "another process, or another URL of this one, listens there: stop it, or choose another port"
+                "another process, or another URL of this member, listens there: stop it, or choose another port"
             }
             ErrorKind::PermissionDenied => "choose a port above 1023, or allow this process to bind privileged ports",
             _ if is_absent(error) => {

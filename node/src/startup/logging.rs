@@ -76,7 +76,8 @@ impl MemberLogs {
         })
     }
 
-    /// Logs why the member exits. The reason always reaches standard error, where the person who started the member looks for it.
+    /// Logs why the member exits. The reason is always written to standard error as well, where the user who started the member expects
+    /// it.
     pub(super) fn report_failure(&self, why: &str) {
         self.messages.last_word("quorate-node", why);
         if !self.has_stderr {

@@ -25,7 +25,7 @@ use crate::transport::{self, ConnectionPurpose, Frame, Hello};
 /// How long the other members have to show that they still form a quorum.
 const QUORUM_PROBE: Duration = Duration::from_secs(3);
 
-/// Completes an interrupted recovery, and excludes other members from the directory until the result is dropped.
+/// Completes an interrupted recovery, and locks the data directory against other members until the result is dropped.
 pub(super) fn lock_and_resume(args: &Args) -> Result<File> {
     let lock = File::open(&args.data_dir)?;
     // On a file system that cannot lock a directory, the log's own lock still excludes a second member.
@@ -58,12 +58,13 @@ fn restore_from(args: &Args, source: &Path) -> Result<()> {
     );
     let options = SeedOptions { version_max: args.version_max(), confirms_participants: args.confirm_participants };
     let state = SeedState::read(source, DataLoss::from_flag(args.accept_data_loss), options)?;
-    // Use a random cluster ID. With one derived from the flags, a leftover flag and a replaced disk would supersede the live
-    // cluster.
+    // Use a random cluster ID. With an ID derived from the flags, a member with a leftover flag and a replaced disk would supersede the
+    // live cluster.
     install(args, state, crate::random()?.max(1), id)
 }
 
-/// Carries out `--force-new-cluster`. The flag acts once: left in a unit file, it must not split the cluster later.
+/// Executes `--force-new-cluster`. The flag takes effect only once, so that it cannot split the cluster later if it is left in a unit
+/// file.
 pub(super) async fn force_new_cluster(args: &Args, plane: &ListenerGroup) -> Result<()> {
     let marker = args.data_dir.join(FORCED);
     if !args.force_new_cluster {
@@ -83,7 +84,7 @@ pub(super) async fn force_new_cluster(args: &Args, plane: &ListenerGroup) -> Res
     let survivor = block_in_place(|| Survivor::read_with(&args.data_dir, loss)).context("--force-new-cluster")?;
     refuse_live_quorum(args, plane, &survivor).await?;
     let (cluster_id, id) = (survivor.owner.cluster_id, MemberId(survivor.owner.member_id));
-    // At another address, this may be a copy of the data directory of a member that is still running.
+    // If the member's address has changed, this directory may be a copy from a member that is still running.
     let old_urls = survivor.config.members.get(&id).map_or(&[][..], |info| &info.client_urls);
     let has_moved = !old_urls.is_empty() && !old_urls.iter().any(|url| args.advertise_client_urls.contains(url));
     let confirms_participants = args.confirm_participants || !has_moved;

@@ -28,7 +28,7 @@ pub(crate) struct Threads<'a> {
 }
 
 impl Threads<'_> {
-    #[allow(clippy::too_many_arguments, reason = "each part is handed over once, at start")]
+    #[allow(clippy::too_many_arguments, reason = "each component is passed once, at startup")]
     pub fn start(
         self,
         member: Member,

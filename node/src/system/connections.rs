@@ -10,7 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The lowest descriptor limit that is enough for a member and a few clients.
 const OPEN_FILES_MIN: usize = 96;
-/// The descriptor limit that is assumed if the real one is unlimited or higher.
+/// The descriptor limit that is assumed if the actual limit is unlimited or higher.
 const OPEN_FILES_MAX: usize = 1 << 20;
 /// The minimum interval between warnings about refused connections.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -81,14 +81,14 @@ impl ConnectionSlots {
     pub(crate) fn refuse(&self, whose: &str) {
         let refused = self.refused.fetch_add(1, Ordering::Relaxed) + 1;
         let most = self.most;
-        self.tell(&format!(
+        self.warn(&format!(
             "connections of {whose} are refused ({refused} so far): {most} are open, and more would leave no file \
              descriptors for the log; find the clients that hold them, or raise the limit (ulimit -n, LimitNOFILE=)"
         ));
     }
 
     /// Logs a warning, at most once per `WARNING_INTERVAL`.
-    pub(crate) fn tell(&self, what: &str) {
+    pub(crate) fn warn(&self, what: &str) {
         let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
         if told.is_none_or(|told| told.elapsed() >= WARNING_INTERVAL) {
             *told = Some(Instant::now());
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_limit_reserves_descriptors_for_peers_and_files() {
+    fn descriptors_are_reserved_for_peers_and_files_at_every_open_file_limit() {
         for most in [96, 128, 1024, 4096, 524_288, u64::MAX] {
             let all = Connections::within(Some(most)).expect("enough");
             let slots = [&all.clients, &all.others, &all.peers].map(|slots| slots.most);

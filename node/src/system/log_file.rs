@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn rotation_keeps_the_newest_files_compressed_and_leaves_other_files_alone() {
+    fn rotation_keeps_and_compresses_the_newest_files_and_ignores_unrelated_files() {
         let dir = tempfile::tempdir().unwrap();
         for name in ["member-2001-01-01T00-00-00.000.log", "member-audit.log"] {
             fs::write(dir.path().join(name), "other\n").unwrap();

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 
-/// Spawns a named thread. A panic in it aborts the process, because a partly working member is worse than a stopped one.
+/// Spawns a named thread. A panic in it aborts the process, because a partly working member is worse than a stopped member.
 pub(crate) fn spawn<T: Send + 'static>(
     name: &str,
     body: impl FnOnce() -> T + Send + 'static,

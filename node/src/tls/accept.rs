@@ -169,8 +169,8 @@ impl AcceptGate {
 /// Connections ready to be served.
 pub(crate) type AcceptedConnections = ReceiverStream<io::Result<Served>>;
 
-/// Accepts connections until the returned stream is dropped. Connections over the limit are closed, except health
-/// probes, so that an overloaded member is not mistaken for a dead one.
+/// Accepts connections until the returned stream is dropped. Connections over the limit are closed, except health probes, so that an
+/// overloaded member is not reported as dead.
 pub(crate) fn incoming(
     socket: Listener,
     (plane, mode): (Arc<ListenerGroup>, Mode),
@@ -191,7 +191,7 @@ pub(crate) fn incoming(
             let (stream, address) = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    slots.tell(&format!("cannot accept a connection: {error}"));
+                    slots.warn(&format!("cannot accept a connection: {error}"));
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;
                 }

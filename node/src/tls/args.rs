@@ -34,7 +34,7 @@ pub struct TlsArgs {
     /// Without --peer-cert-file, encrypt connections between members with self-signed certificates. Members are not authenticated
     #[arg(long)]
     pub peer_auto_tls: bool,
-    /// Lifetime of self-signed certificates. One that expires within 30 days is replaced at startup
+    /// Lifetime of self-signed certificates. A certificate that expires within 30 days is replaced at startup
     #[arg(long, value_name = "YEARS", default_value_t = 1)]
     pub self_signed_cert_validity: u16,
     /// Oldest TLS version for clients. Members and the operator always use TLS 1.3 [default: TLS1.2]

@@ -258,12 +258,12 @@ impl ListenerGroup {
     pub(crate) fn complain(&self, address: impl fmt::Display, why: &str) {
         self.refused.fetch_add(1, Ordering::Relaxed);
         let mut complaints = self.complaints.lock().unwrap_or_else(PoisonError::into_inner);
-        let (since, told) = &mut *complaints;
+        let (since, warnings) = &mut *complaints;
         if since.is_none_or(|since| since.elapsed() >= COMPLAINTS_EVERY) {
-            (*since, *told) = (Some(Instant::now()), 0);
+            (*since, *warnings) = (Some(Instant::now()), 0);
         }
-        *told = told.saturating_add(1);
-        if *told <= COMPLAINTS_MAX {
+        *warnings = warnings.saturating_add(1);
+        if *warnings <= COMPLAINTS_MAX {
             tracing::warn!(plane = self.role.name(), %address, "refused a connection: {why}");
         } else {
             tracing::debug!(plane = self.role.name(), %address, "refused a connection: {why}");

@@ -1,7 +1,7 @@
 //! CAs and permissions of transaction participants in other clusters.
 //!
-//! A participant's CAs authenticate only members of that cluster, and those may call only the `Participant` service.
-//! These CAs must never be consulted on the peer or admin port.
+//! A participant's CAs authenticate only members of that cluster, and such members may call only the `Participant` service. These CAs
+//! must never be consulted on the peer or admin port.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -94,7 +94,7 @@ impl Participant {
 /// Validates the value of a `participant-tls/NAME` setting.
 ///
 /// # Errors
-/// The cluster name or the CA certificates are invalid.
+/// Fails if the cluster name or the CA certificates are invalid.
 pub(crate) fn check_participant(text: &str) -> Result<(), String> {
     Participant::parse("", text).map(drop).map_err(|error| format!("{error:#}"))
 }

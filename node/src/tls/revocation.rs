@@ -25,7 +25,7 @@ pub(super) struct RevocationList {
     source: String,
     path: PathBuf,
     revoked: ArcSwap<BTreeSet<CertificateId>>,
-    /// Rises after each change of `revoked`.
+    /// A counter that is incremented after each change of `revoked`.
     generation: AtomicU64,
     /// The content at the last poll, or `None` if the file was unreadable. Each change is reported once.
     last_content: Mutex<Option<Vec<u8>>>,

@@ -40,7 +40,7 @@ impl Role {
     }
 }
 
-/// Only URIs with this scheme name roles. Others are ignored.
+/// Only URIs with this scheme name roles. Other URIs are ignored.
 const SCHEME: &str = "quorate://";
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -1,4 +1,5 @@
-//! Carries vote holds to the other members. Members before cluster version 0.4 do not know this kind of connection.
+//! Sends vote holds, with which reads delay transaction votes, to the other members. Members before cluster version 0.4 do not support
+//! this kind of connection.
 
 use std::sync::Arc;
 use std::time::Duration;

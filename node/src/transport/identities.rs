@@ -1,7 +1,8 @@
 //! This member's durable record of the other members' data directories.
 //!
-//! [`quorate_member::check_identity`] has the rule. An old copy is refused. If a member has two directories, both are told to halt
-//! permanently, because it is unknown which of them has the member's votes and acknowledgements.
+//! [`quorate_member::check_identity`] implements the rule. An outdated copy of a data directory is refused. If a member has two
+//! directories, both processes must halt permanently, because it is unknown which directory has the member's votes and
+//! acknowledgements.
 //!
 //! A member passes its record to each peer that connects to it. A new member therefore knows about earlier starts before it
 //! answers its first heartbeat, and so before it can be promoted.
@@ -35,7 +36,7 @@ impl From<String> for Refused {
     }
 }
 
-/// The newest start of a member that a peer knows of.
+/// The most recent process start of a member, as recorded by a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KnownStart {
     pub member: MemberId,
@@ -64,8 +65,8 @@ struct PeersSeen {
     halted: BTreeSet<MemberId>,
     /// The lineage that each member presented with its entry in `boots`.
     lineages: BTreeMap<MemberId, Arc<Lineage>>,
-    /// Starts that peers reported and the member's next hello must account for. They do not replace its entry in `boots`, because
-    /// the reporting peer may have admitted a copy.
+    /// Process starts that peers reported, and that the member's next hello must account for. They do not replace the member's entry in
+    /// `boots`, because the reporting peer may have admitted a copy of its data directory.
     reported: BTreeSet<(MemberId, Boot)>,
 }
 
@@ -91,7 +92,7 @@ impl Identities {
         let seen = match std::fs::read_to_string(&file) {
             Ok(text) => parse(&text).with_context(|| {
                 format!(
-                    "{} is damaged: replace this member under a new id, its peers' identities are lost",
+                    "{} is damaged, so the identities of the peers are lost: replace this member under a new id",
                     file.display()
                 )
             })?,
@@ -135,7 +136,8 @@ impl Identities {
         seen.halted.contains(&member) || seen.starts_of(member).any(|boot| boot.generation > generation)
     }
 
-    /// The recorded start of this peer, if the hello's lineage is too short to cover it and the peer can be asked about it.
+    /// Returns the recorded process start of this peer, if the start history in its hello is too short to include it and the peer
+    /// supports being asked about it.
     pub(crate) fn start_to_verify(&self, hello: &Hello) -> Option<Boot> {
         let known = self.seen.load().boots.get(&hello.member).copied();
         known.filter(|known| hello.version >= ClusterVersion::V0_4 && is_beyond_lineage(*known, &hello.before))
@@ -174,7 +176,7 @@ impl Identities {
         checked
     }
 
-    /// Adds a peer's record to this one. May block on the disk, but only if there is something new.
+    /// Merges a peer's record into this member's record. May block on the disk, but only if the record changes.
     pub(crate) fn merge(&self, starts: &[KnownStart]) -> Result<(), String> {
         let merged = |seen: &PeersSeen| {
             let mut next = seen.clone();
@@ -271,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_copy_is_refused_after_a_restart() {
+    fn an_outdated_data_directory_copy_is_refused_after_a_restart() {
         let dir = std::env::temp_dir().join(format!("quorate-identities-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("a temporary directory");
         let file = dir.join("peers");
@@ -306,7 +308,7 @@ mod tests {
         assert!(!identities.is_revoked(MemberId(9), 1) && identities.started().is_empty());
         assert!(is_done.try_recv().is_err(), "the peer must not be admitted before its start is recorded");
         // A pipe cannot be flushed, so the write fails.
-        drop(std::fs::File::open(&pipe).expect("somebody writes"));
+        drop(std::fs::File::open(&pipe).expect("the pipe has a writer"));
         is_done.recv().expect("it ends").expect_err("nothing was noted");
         std::fs::remove_file(&pipe).expect("removable");
         identities.admit(&hello(1, 50)).expect("a retry after a failed write succeeds");
@@ -317,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_member_refuses_an_old_copy_that_only_its_peers_can_recognize() {
+    fn a_new_member_refuses_an_outdated_directory_copy_that_its_peers_reported() {
         let dir = tempfile::tempdir().unwrap();
         let open = |name: &str| Identities::open(dir.path().join(name)).unwrap();
         open("informed").merge(&report(3, 51)).unwrap();
@@ -336,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_reported_by_a_peer_does_not_admit_a_copied_directory() {
+    fn a_process_start_reported_by_a_peer_does_not_admit_a_copied_data_directory() {
         let dir = tempfile::tempdir().unwrap();
         let identities = Identities::open(dir.path().join("peers")).unwrap();
         identities.admit(&hello(3, 51)).unwrap();
@@ -346,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn both_directories_of_one_member_are_halted_permanently() {
+    fn both_data_directories_of_a_duplicated_member_are_halted_permanently() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("peers");
         let first = Identities::open(file.clone()).expect("nothing there yet");

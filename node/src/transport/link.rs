@@ -25,7 +25,7 @@ use crate::tls::{ListenerGroup, Mode, Stream};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection is closed if sent data stays unacknowledged for this long.
 const VANISHED: Duration = Duration::from_secs(4);
-/// The first and the longest pause between connection attempts. The pause doubles after each.
+/// The first and the longest pause between connection attempts. The pause doubles after each attempt.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 /// The pause after a peer refuses the connection. A refusal usually persists, and frequent retries would fill both members' logs.
 const REFUSED_PAUSE: Duration = Duration::from_secs(3);
@@ -126,8 +126,8 @@ async fn dial(url: &str, address: SocketAddr, plane: &ListenerGroup, caller: Dia
     }
 }
 
-/// Whether the peer does not support TLS. An invalid certificate is different, and never causes a fallback to plain
-/// text.
+/// Whether the error means that the peer does not support TLS. An invalid certificate does not count, and never causes a fallback to
+/// plain text.
 fn is_no_tls(error: &anyhow::Error) -> bool {
     let Some(error) = error.downcast_ref::<NoTls>() else { return false };
     matches!(error.0.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)
@@ -244,7 +244,7 @@ pub(super) async fn keep(
     }
 }
 
-/// Drops what was queued for a closed connection. It is stale, and may start in the middle of a frame.
+/// Drops the data that was queued for a closed connection. It is stale, and may start in the middle of a frame.
 fn discard(line: &ConnectionLine, queued: &mut mpsc::UnboundedReceiver<Queued>) {
     while let Ok(stale) = queued.try_recv() {
         line.queued_bytes.fetch_sub(stale.size_bytes(), Ordering::Release);
@@ -323,13 +323,13 @@ mod tests {
             write_frame(&mut stream, &Frame::Welcome { refusal: None }).await.expect("it listens");
         });
         let hello = Hello::of_nobody(ConnectionPurpose::Members, 0);
-        let told = connect_any(
+        let connected = connect_any(
             "http://members:2380",
             addresses,
             &ListenerGroup::plain(Role::Peer),
             Dialer { hello: &hello, local: None },
         )
         .await;
-        assert!(told.is_ok(), "{:?}", told.err());
+        assert!(connected.is_ok(), "{:?}", connected.err());
     }
 }

@@ -47,7 +47,7 @@ pub(crate) async fn serve(listener: TcpListener, local: Arc<Local>, slots: Arc<C
                 });
             }
             Err(error) => {
-                slots.tell(&format!("cannot accept a peer connection: {error}"));
+                slots.warn(&format!("cannot accept a peer connection: {error}"));
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -69,7 +69,7 @@ async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>) 
     let Frame::Hello(mut hello) = first else { bail!("the first frame is not a hello") };
     let is_link = matches!(hello.purpose, ConnectionPurpose::Control | ConnectionPurpose::Bulk);
     if let Some(recorded) = local.identities.start_to_verify(&hello).filter(|_| is_link) {
-        // The reported start takes the place of the oldest one, so that the recent starts are still checked.
+        // The reported start replaces the oldest start in the list, so that the recent starts are still checked.
         let reported = ask_for_start(&mut stream, recorded).await?;
         hello.before = Lineage::of(hello.before.boots().take(LINEAGE_MAX - 1).chain([reported]));
     }
@@ -116,8 +116,8 @@ async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>) 
     }
 }
 
-/// Asks the caller for the nonce of its start at the recorded generation. A caller that has no record of that start is not refused for
-/// it.
+/// Asks the caller for the nonce of its process start at the recorded generation. A missing record of that start is not a reason to
+/// refuse the caller.
 async fn ask_for_start(stream: &mut Stream, recorded: Boot) -> Result<Boot> {
     write_frame(stream, &Frame::Identity(IdentityMessage::NonceRequest { generation: recorded.generation })).await?;
     let response = tokio::time::timeout(HELLO_TIMEOUT, read_frame(stream)).await.context("no nonce in time")??;
@@ -149,7 +149,8 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
         return Err(format!("cluster {:x} is not {:x}", hello.cluster_id, own.cluster_id).into());
     }
     if hello.incarnation < own.incarnation {
-        // Old members that return together could otherwise elect a leader and continue the abandoned history.
+        // Halt the member. Otherwise members of the old incarnation that return together could elect a leader and continue the
+        // abandoned history.
         let why = format!(
             "the cluster was recovered without this member (incarnation {} replaced {}): add it again with an empty data directory",
             own.incarnation, hello.incarnation
@@ -164,7 +165,7 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
         return Ok(());
     }
     if hello.member == own.member {
-        let why = format!("member id {} is this member's own: two processes run with one identity", hello.member);
+        let why = format!("member id {} is this member's own: two processes run with the same identity", hello.member);
         // This member may have dialed itself through another member's outdated address.
         let halts = hello.boot_nonce != own.boot_nonce;
         if halts {

@@ -1,4 +1,4 @@
-//! Asks other members for their load summaries. Members before release 0.4 do not know this kind of connection.
+//! Asks other members for their load summaries. Members before release 0.4 do not support this kind of connection.
 
 use std::sync::Arc;
 use std::time::Duration;

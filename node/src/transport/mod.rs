@@ -1,9 +1,9 @@
 //! Messages between members over TCP, plain or TLS.
 //!
-//! Each member dials every other member twice: a control connection for small messages, so that votes and responses never queue
-//! behind entries, and a bulk connection for appends and forwarded proposals. Snapshots use their own connection. A message
-//! that cannot be sent is dropped. The core is told about a dropped append at once, and again when the bulk connection ends,
-//! which loses the appends in flight. It retries all other messages by itself.
+//! Each member dials every other member twice: a control connection for small messages, so that votes and responses never queue behind
+//! entries, and a bulk connection for appends and forwarded proposals. Snapshots use their own connection. A message that cannot be
+//! sent is dropped. The Raft core is notified immediately of a dropped append, and again when the bulk connection ends, which loses the
+//! appends in flight. The core retries all other messages by itself.
 //!
 //! This module must not make consensus decisions, and must not block the driver.
 
@@ -63,7 +63,7 @@ use crate::transport::versions::ConnectedVersions;
 
 /// The maximum number of bytes queued for one connection. Further messages are dropped, as on a congested network.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
-/// The driver writes frames up to this size itself. The connection's task encodes and copies larger ones.
+/// The driver writes frames up to this size itself. The connection's task encodes and copies larger frames.
 const DIRECT_BYTES_MAX: usize = 16 << 10;
 /// Forwarded client writes are queued in batches of about this size.
 const PORTION_BYTES: usize = 1 << 20;
@@ -126,7 +126,7 @@ impl Queued {
 pub(crate) struct ConnectionLine {
     /// The number of queued bytes. If it is zero, the task is not writing and has nothing to write.
     pub queued_bytes: AtomicUsize,
-    /// None while there is no connection.
+    /// The connection's writer, or `None` while there is no connection.
     pub stream: ArcSwapOption<FrameWriter>,
     pub traffic: Arc<PeerTraffic>,
 }
@@ -313,7 +313,7 @@ impl Peers {
     }
 
     /// Streams the newest checkpoint to a peer in a separate task, and cancels any earlier transfer to it. A receiver accepts the
-    /// newest connection and drops the previous one, so two transfers that keep reconnecting would never finish.
+    /// newest connection and drops the previous connection, so two transfers that keep reconnecting would never finish.
     pub(crate) fn send_snapshot(&mut self, to: MemberId, term: Term) {
         let local = self.local.clone();
         let sending = self.runtime.spawn(async move {
@@ -327,16 +327,16 @@ impl Peers {
         before.iter().for_each(AbortHandle::abort);
     }
 
-    /// Cancels all snapshot transfers. Only the leader sends snapshots, because a former leader's transfers would displace those of its
-    /// successor.
+    /// Cancels all snapshot transfers. Only the leader sends snapshots, because a former leader's transfers would interrupt its
+    /// successor's transfers.
     pub(crate) fn stop_snapshots(&mut self) {
         self.peers.values_mut().filter_map(|peer| peer.snapshot.take()).for_each(|sending| sending.abort());
     }
 }
 
 impl Peer {
-    /// Returns refusals for the writes that do not fit. Writes are queued in portions, because those that waited for a new
-    /// leader may exceed the queue, and the first ones must get through.
+    /// Queues forwarded writes, and returns refusals for the writes that do not fit. Writes are queued in batches, because the backlog
+    /// from an election may exceed the queue, and its first writes must still be sent.
     fn push_forwards(&mut self, to: MemberId) -> Vec<MemberInput> {
         let mut refusals = Vec::new();
         let mut forwards = std::mem::take(&mut self.forwards).into_iter().map(Frame::Peer).peekable();
@@ -370,8 +370,8 @@ fn dial(local: &Arc<Local>, runtime: &tokio::runtime::Handle, to: MemberId, purp
     Queue { sender, line }
 }
 
-/// The token hash of a member that has no cluster token, such as one that joins with the flags from `etcdctl member add`. No token has
-/// this hash.
+/// The token hash of a member that has no cluster token, such as a member that joins with the flags from `etcdctl member add`. No token
+/// has this hash.
 pub(crate) const NO_TOKEN: u64 = 0;
 
 /// The index reported for a snapshot that could not be started.
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_snapshot_transfer_is_cancelled_by_a_newer_one_or_by_losing_leadership() {
+    async fn a_snapshot_transfer_is_cancelled_by_a_newer_transfer_or_by_losing_leadership() {
         let member = small_member(20);
         let (local, mut told) = beside_slow_peer(&member, ConnectionPurpose::Snapshot).await;
         let mut peers = Peers::new(local, tokio::runtime::Handle::current());
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_dropped_appends_are_reported() {
+    async fn only_dropped_append_messages_are_reported_to_raft() {
         let member = small_member(20);
         let (local, mut told) = beside_slow_peer(&member, ConnectionPurpose::Bulk).await;
         let mut peers = Peers::new(local, tokio::runtime::Handle::current());
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_writes_get_through_when_the_queue_overflows() {
+    async fn the_first_forwarded_writes_are_sent_when_the_queue_overflows() {
         let member = small_member(20);
         let (local, mut told) = beside_slow_peer(&member, ConnectionPurpose::Bulk).await;
         let mut peers = Peers::new(local, tokio::runtime::Handle::current());
@@ -499,7 +499,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn dialing_stops_some_time_after_a_member_has_left() {
+    async fn connection_attempts_stop_some_time_after_a_member_is_removed() {
         let member = small_member(20);
         let (local, mut told) = beside_slow_peer(&member, ConnectionPurpose::Control).await;
         let mut peers = Peers::new(local.clone(), tokio::runtime::Handle::current());

@@ -7,7 +7,7 @@ use quorate_raft::types::MemberId;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 
-/// Number of buffered notifications. A dialer that misses some reconnects immediately.
+/// Number of buffered notifications. A dialer that misses notifications reconnects immediately.
 const WAITING_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -24,7 +24,7 @@ impl Default for PeerRestarts {
 }
 
 impl PeerRestarts {
-    /// Records a handshake. Only the first one from each process causes a notification.
+    /// Records a handshake. Only the first handshake from each process causes a notification.
     pub(super) fn note(&self, member: MemberId, boot_nonce: u64) {
         let before = self.boots.lock().unwrap_or_else(PoisonError::into_inner).insert(member, boot_nonce);
         if before != Some(boot_nonce) {
@@ -76,7 +76,7 @@ mod tests {
         assert!(is_told() && !is_told());
         peer_restarts.note(one, 7);
         peer_restarts.note(two, 8);
-        assert!(!is_told(), "the same process, and another member");
+        assert!(!is_told(), "neither the same process nor another member causes a notification");
         peer_restarts.note(one, 9);
         assert!(is_told() && !is_told());
     }

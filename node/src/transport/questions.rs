@@ -23,7 +23,7 @@ pub(crate) trait Inquiry: Send + 'static {
     const PURPOSE: ConnectionPurpose;
     /// Whether a response depends on the member's disk, so that the member must prove the identity of its data directory.
     const NEEDS_IDENTITY: bool;
-    /// The most requests in flight on one connection. Further requests wait in the socket.
+    /// The maximum number of requests in flight on one connection. Further requests wait in the socket.
     const AT_ONCE: usize;
     /// The pause after a failed connection.
     const REDIAL_PAUSE: Duration;

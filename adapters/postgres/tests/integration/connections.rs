@@ -1,4 +1,4 @@
-//! Unresponsive hosts, and the limit on connections.
+//! Tests of unresponsive database hosts and of the connection limit.
 
 use std::net::TcpListener;
 use std::time::Duration;

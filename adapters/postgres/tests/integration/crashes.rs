@@ -6,7 +6,7 @@ use quorate_testbed::{free_port, wait_for};
 use crate::relay::Step::{self, After, Before};
 use crate::shop::{Shop, assert_contains, sale};
 
-/// Each step, and the outcome if it is already decided there.
+/// The protocol steps, each with the transaction's outcome if it is already decided at that step.
 const STEPS: [(Step, Option<bool>); 8] = [
     (Before("BEGIN ISOLATION"), None),
     (Before("PREPARE TRANSACTION"), None),

@@ -1,4 +1,4 @@
-//! The adapter between real members and Debian's PostgreSQL.
+//! Tests the adapter with real members and a real PostgreSQL server.
 #![expect(clippy::unwrap_used, reason = "test support panics on failure")]
 
 mod connections;

@@ -1,4 +1,4 @@
-//! The participant contract, with the test as coordinator.
+//! Tests the participant protocol, with the test acting as the coordinator.
 
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::inspect_response::ShareState;

@@ -16,7 +16,7 @@ pub enum Step {
     After(&'static str),
 }
 
-/// Dropping it lets the paused connection continue.
+/// Dropping this value resumes the paused connection.
 pub type Pause = oneshot::Sender<()>;
 type Breakpoint = Arc<Mutex<Option<(Step, mpsc::Sender<Pause>)>>>;
 

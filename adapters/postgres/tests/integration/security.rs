@@ -41,7 +41,7 @@ fn check_modes(shop: &mut Shop, authority: &TestAuthority, stranger: &TestAuthor
 }
 
 #[test]
-fn both_sides_are_verified() {
+fn client_and_server_certificates_are_verified() {
     let (authority, stranger) = (TestAuthority::generate(), TestAuthority::generate());
     let (own, database) = (authority.issue("adapter"), authority.issue("database"));
     let mut shop = Shop::without_adapter(Testbed::start_tls(1, &authority, &[]));

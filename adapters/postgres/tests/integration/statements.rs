@@ -49,7 +49,7 @@ fn a_failed_statement_aborts_both_sides_and_names_the_cause() {
 }
 
 #[test]
-fn check_names_a_cluster_that_recovery_could_not_ask() {
+fn check_command_reports_a_cluster_that_recovery_cannot_query() {
     let mut shop = Shop::without_adapter(Testbed::start(1, &[]));
     for (cluster, cause) in [
         (json!({"endpoints": ["127.0.0.1:99999"]}), "clusters[0]: endpoint 127.0.0.1:99999: invalid port"),
@@ -126,7 +126,7 @@ fn settings_roles_and_session_locks_do_not_reach_the_next_caller() {
     assert_eq!(shop.settled_sales(), ["apple"]);
     assert_eq!(shop.postgres.sql("SELECT string_agg(author, ' ') FROM notes"), "tenant tenant");
 
-    // Release 0.3 left such a transaction owned by the other role.
+    // Release 0.3 prepared such a transaction with the role that the statement had set as its owner.
     let (id, to) = ("1f.1.1".to_owned(), request(&shop, 1).to);
     let gid = format!("quorate:{:x}:{id}", to.unwrap().cluster_id);
     shop.postgres.sql(&format!("BEGIN; SET LOCAL ROLE tenant; DELETE FROM notes; PREPARE TRANSACTION '{gid}'"));

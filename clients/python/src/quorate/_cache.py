@@ -66,7 +66,7 @@ class _Follower:
             return self._snapshot, self._history, self.updated
 
     async def position(self, deadline: Deadline) -> tuple[History, int]:
-        """Counting the whole prefix waits for committed transactions that this cluster has yet to apply."""
+        """Count the whole prefix, so that the read waits for committed transactions that are not applied yet."""
         request = RangeRequest(key=self._start, range_end=self._end, count_only=True)
         found, history = await self.store.range_with_history(request, deadline)
         return history, found.revision

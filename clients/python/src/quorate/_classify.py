@@ -8,7 +8,7 @@ from grpc import StatusCode as Code
 
 from ._errors import ERROR_CLASSES, Outcome, QuorateError, Reason, RpcFailure, UnknownOutcomeError
 
-# The first match counts.
+# Classifies errors without trailers by their code and text. The first matching row applies.
 _FALLBACKS = [
     # gRPC did not send the call.
     (Code.UNAVAILABLE, "failed to connect to all addresses", Reason.UNAVAILABLE, Outcome.NOT_APPLIED),

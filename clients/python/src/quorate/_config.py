@@ -99,7 +99,7 @@ class Config:
             found = self._read()
             if current is not None and found == current:
                 return current
-            # Two equal reads cannot mix the files of two versions.
+            # Read until two consecutive results are identical, so that all files are from one version of the Secret.
             while (again := self._read()) != found:
                 found = again
             found.validate()

@@ -52,7 +52,7 @@ class Connection:
         self._next = 0
 
     async def pause(self, seconds: float) -> bool:
-        """Sleep. Return true, early, if the connection is closed."""
+        """Sleep. If the connection is closed meanwhile, return True immediately."""
         return await self.runtime.wait(self.closed, seconds)
 
     async def route(self, timeout: float | None) -> Route:
@@ -66,7 +66,7 @@ class Connection:
         return await self._repair.join(self._run_repair, timeout)
 
     def report(self, route: Route, error: QuorateError) -> bool:
-        """React to a failed attempt. Return whether the next attempt will have different credentials."""
+        """Handle a failed attempt. Return whether the next attempt will have different credentials."""
         self._leave_if_needed(route.link, error)
         if error.reason not in (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED):
             return False
@@ -107,7 +107,7 @@ class Connection:
         return Route(link, login)
 
     def _adopt(self, link: Link) -> None:
-        """Start to monitor a link that has become the current one."""
+        """Start to monitor a link that has become the current link."""
         log.info("connected to %s", link.address)
         self._next, self.has_connected = link.index + 1, True
         self.runtime.spawn("quorate-ping", lambda: self._monitor(link))
@@ -128,7 +128,7 @@ class Connection:
         return [("token", AuthenticateResponse.FromString(reply.data).token)]
 
     async def _monitor(self, link: Link) -> None:
-        """Close the link once it is silent or replaced. That makes its calls and streams move to the next link."""
+        """Close the link once it is unresponsive or replaced, which moves its calls and streams to the next link."""
         try:
             while not await self.pause(PING_INTERVAL):
                 self._reload()

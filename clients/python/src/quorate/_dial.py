@@ -15,14 +15,14 @@ from ._link import Link
 from ._runtime import Job, Runtime, Signal
 
 DIAL_TIMEOUT = 5.0
-# How long one endpoint or address may be silent before the next is tried as well.
+# How long to wait for an endpoint or address before the next is tried in parallel.
 DIAL_STAGGER = 0.25
 
 Check = Callable[[Link], Coroutine[Any, Any, str | None]]
 
 
 async def _targets(runtime: Runtime, address: str) -> list[str]:
-    """List every address, because a headless Service resolves to all members, including frozen ones."""
+    """List every address, because a headless Service resolves to all members, including frozen members."""
     host, _, port = address.rpartition(":")
     ips = None
     with suppress(ValueError):

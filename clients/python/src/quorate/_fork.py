@@ -44,7 +44,7 @@ def check(pid: int) -> None:
 
 
 def _has_busy_native_thread() -> bool:
-    """Only Linux can tell. Elsewhere, the fork is delayed by a fixed time."""
+    """Only Linux reports the state of native threads. On other systems, the fork is delayed by a fixed time."""
     python_threads = {str(thread.native_id) for thread in threading.enumerate()}
     for stat in Path("/proc/self/task").glob("*/stat"):
         with suppress(OSError):

@@ -1,8 +1,8 @@
 """Detects a member that answers its clients but cannot reach its peers.
 
-Such a member may not notice: if it only cannot send, it still hears from the leader. The client therefore probes it
-while calls are open, and leaves it only for a member that passes the same probe. An election or a cluster-wide overload
-interrupts no call.
+Such a member may not detect that: if only its outgoing traffic is lost, it still receives the leader's messages. The
+client therefore probes it while calls are open, and fails over only to a member that passes the same probe. An election
+or a cluster-wide overload interrupts no call.
 """
 
 from ._config import Settings
@@ -14,9 +14,9 @@ from ._runtime import Headers, Job, Signal
 PROBE_INTERVAL = 0.3
 # How long a probe may take before other members are tried.
 PROBE_TIMEOUT = 0.5
-# After an election, all members answer at about the same time. The current one gets this long to do so.
+# After an election, all members answer at about the same time. The current member has this long to answer.
 GRACE = 0.2
-# Limits one search, so that the next one tries members that were down.
+# Limits one search for a reachable member, so that the next search retries members that were down.
 SEARCH_TIMEOUT = 3.0
 REPROBE_DELAY = 0.05
 
@@ -34,8 +34,8 @@ async def replacement(link: Link, settings: Settings, headers: Headers, closed: 
     try:
         if await passed.wait(PROBE_TIMEOUT):
             return None
-        # The probe may be queued behind a large transfer, which a failover would only restart. A later ping cannot
-        # overtake it.
+        # The probe may be queued behind a large transfer, which a failover would only restart. A ping sent now is
+        # queued behind both, so wait for its response first.
         if await link.ping(SEARCH_TIMEOUT) or passed.is_done:
             return None
         other = await dial(runtime, settings, link.index + 1, closed, lambda one: one.probe(headers, SEARCH_TIMEOUT))

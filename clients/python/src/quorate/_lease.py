@@ -12,15 +12,15 @@ from ._proto import lease_pb2 as pb
 from ._retry import MAX_BACKOFF, MIN_BACKOFF, REQUIRE_LEADER, Call, Deadline, Safety, retry, send
 from ._runtime import log, on_drop
 
-# A lease is given up slightly early, because clocks differ in speed.
+# The client considers a lease lost slightly before its TTL ends, because clocks differ in speed.
 TRUSTED_FRACTION = 0.95
 CLOSE_TIMEOUT = 2.0
 
 
-class Keeper:
+class Renewer:
     """Grants, renews and revokes one lease. It stays in `registry` until nothing remains to be revoked."""
 
-    def __init__(self, connection: Connection, ttl: float, registry: set["Keeper"]) -> None:
+    def __init__(self, connection: Connection, ttl: float, registry: set["Renewer"]) -> None:
         if not 0 < ttl < math.inf:
             raise ValueError(f"ttl is {ttl}: pass a positive number of seconds")
         self.id, self.ttl = 0, math.ceil(ttl)
@@ -37,7 +37,7 @@ class Keeper:
     async def grant(self, deadline: Deadline) -> None:
         call = Call("/etcdserverpb.Lease/LeaseGrant", pb.LeaseGrantRequest(TTL=self.ttl), deadline)
         try:
-            # A surplus lease from a lost response is empty and expires.
+            # The grant is safe to retry: if a response is lost, the extra lease has no keys and expires.
             reply = await send(self._connection, Safety.READ_ONLY, call, self.lost)
             granted = pb.LeaseGrantResponse.FromString(reply.data)
             self.id, self.ttl = granted.ID, granted.TTL
@@ -127,22 +127,22 @@ class Leases:
     def __init__(self, connection: Connection) -> None:
         self.is_closing = False
         self._connection = connection
-        self._keepers: set[Keeper] = set()
+        self._renewers: set[Renewer] = set()
         self._has_closed = connection.runtime.signal()
 
-    async def grant(self, ttl: float, deadline: Deadline) -> Keeper:
+    async def grant(self, ttl: float, deadline: Deadline) -> Renewer:
         self._connection.runtime.check()
-        keeper = Keeper(self._connection, ttl, self._keepers)
-        self._keepers.add(keeper)
+        renewer = Renewer(self._connection, ttl, self._renewers)
+        self._renewers.add(renewer)
         if self.is_closing:  # Checked after the registration, so that a concurrent close cannot miss the lease.
-            self._keepers.discard(keeper)
+            self._renewers.discard(renewer)
             raise closed_error()
         try:
-            await keeper.runtime.shield(partial(keeper.grant, deadline))
+            await renewer.runtime.shield(partial(renewer.grant, deadline))
         except BaseException:
-            keeper.revoke_soon()
+            renewer.revoke_soon()
             raise
-        return keeper
+        return renewer
 
     async def close(self) -> None:
         runtime = self._connection.runtime
@@ -156,7 +156,7 @@ class Leases:
     async def _close(self) -> None:
         runtime, deadline = self._connection.runtime, Deadline(CLOSE_TIMEOUT)
         try:
-            await runtime.run_all(partial(keeper.send_revocation, deadline) for keeper in self._keepers.copy())
+            await runtime.run_all(partial(renewer.send_revocation, deadline) for renewer in self._renewers.copy())
         finally:
             self._connection.closed.set()
             await runtime.shut_down()
@@ -169,15 +169,15 @@ class Lease:
     The event `lost` is set when the lease was revoked or may have expired.
     """
 
-    def __init__(self, keeper: Keeper, session: object) -> None:
-        self.ttl = keeper.ttl
-        self.lost = cast(asyncio.Event, keeper.lost)
-        self.supports_request_ids = keeper.supports_request_ids
-        self._keeper, self._session = keeper, session
+    def __init__(self, renewer: Renewer, session: object) -> None:
+        self.ttl = renewer.ttl
+        self.lost = cast(asyncio.Event, renewer.lost)
+        self.supports_request_ids = renewer.supports_request_ids
+        self._renewer, self._session = renewer, session
 
         def revoke_if_unused() -> None:
-            if keeper.pinned is None and not keeper.lost.is_set():
-                keeper.runtime.defer("quorate-revoke", keeper.revoke)
+            if renewer.pinned is None and not renewer.lost.is_set():
+                renewer.runtime.defer("quorate-revoke", renewer.revoke)
 
         on_drop(self, revoke_if_unused)
 
@@ -185,12 +185,12 @@ class Lease:
     def id(self) -> int:
         """The lease's ID. Once it has been read or used for a key, the lease outlives this object."""
         if not self.lost.is_set():
-            self._keeper.pinned = self._session
-        return self._keeper.id
+            self._renewer.pinned = self._session
+        return self._renewer.id
 
     async def revoke(self, timeout: float | None = None) -> None:
         """End the lease and delete its keys. If the cluster is unreachable, the lease expires instead."""
-        await self._keeper.revoke(timeout)
+        await self._renewer.revoke(timeout)
 
     async def __aenter__(self) -> "Lease":
         return self

@@ -108,7 +108,7 @@ class Link:
         return Stream(self.runtime, self._channel.stream(method, request, headers, duplex=duplex), self._open_calls)
 
     def needs_probe(self) -> bool:
-        """Whether a call is open, or one has timed out or was cancelled since the last check."""
+        """Whether a call is open, or a call has timed out or was cancelled since the last check."""
         has_given_up, self._has_given_up = self._has_given_up, False
         return has_given_up or bool(self._open_calls)
 

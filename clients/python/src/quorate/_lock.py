@@ -13,7 +13,7 @@ from ._encoding import Data, to_bytes
 from ._errors import TRANSIENT, NotAppliedError, QuorateError, Reason
 from ._idempotency import Marker
 from ._keys import Keys
-from ._lease import Keeper
+from ._lease import Renewer
 from ._proto.election_pb2 import CampaignRequest, CampaignResponse
 from ._proto.kv_pb2 import PutRequest, RangeRequest
 from ._proto.lock_pb2 import LockRequest, LockResponse
@@ -26,7 +26,7 @@ AnyLock = TypeVar("AnyLock", bound="Lock")
 
 # How long a waiter that gives up waits for the revocation of its lease.
 ABANDON_TIMEOUT = 1.0
-# How long after the end of a timed wait the member's LOCK_BUSY may arrive. Silence beyond that is an outage.
+# How long after the end of a timed wait the member's LOCK_BUSY may arrive. A longer delay counts as an outage.
 BUSY_GRACE = 1.0
 MAX_PERMITS = 1000
 
@@ -35,13 +35,13 @@ MAX_PERMITS = 1000
 class Grant:
     """Shared by a lock and its views. The lock is released when the last of them is dropped."""
 
-    lease: Keeper
+    lease: Renewer
     key: bytes
     fence: str
 
 
-async def _monitor_key(store: Store, lease: Keeper, key: bytes) -> None:
-    """Notice a lock that was broken by deleting its key, which leaves the lease alive."""
+async def _monitor_key(store: Store, lease: Renewer, key: bytes) -> None:
+    """Detect that the lock's key was deleted, which breaks the lock but leaves the lease alive."""
     while not await lease.runtime.wait(lease.lost, lease.ttl / 3):
         with suppress(QuorateError):
             found = await store.range(RangeRequest(key=key), Deadline(lease.ttl / 3))
@@ -50,7 +50,7 @@ async def _monitor_key(store: Store, lease: Keeper, key: bytes) -> None:
                 lease.lost.set()
 
 
-def _release_dropped(lease: Keeper, key: bytes) -> None:
+def _release_dropped(lease: Renewer, key: bytes) -> None:
     if lease.lost.is_set() or lease.runtime.pid != os.getpid():
         return
     message = f"the lock {key!r} was dropped without release(), and is being released"
@@ -178,7 +178,7 @@ async def acquire(
             raise
 
 
-def _grant_of(request: LockRequest | CampaignRequest, lease: Keeper, reply: Reply) -> Grant:
+def _grant_of(request: LockRequest | CampaignRequest, lease: Renewer, reply: Reply) -> Grant:
     if "quorate-fence" not in reply.trailers:
         message = "no fencing token: the server is not Quorate, or the name is too long"
         raise NotAppliedError(Reason.UNSUPPORTED, message)

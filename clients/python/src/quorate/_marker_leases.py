@@ -22,7 +22,7 @@ class _SharedLease:
 
 
 class MarkerLeases:
-    """Shares each lease among the markers of a tenth of the retention."""
+    """Attaches all markers that are created within a tenth of the retention period to the same lease."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection

@@ -21,7 +21,7 @@ MAX_REPLICA_BACKOFF = 0.2
 MAX_LOGINS = 2
 # Makes a partitioned member fail a call at once.
 REQUIRE_LEADER = ("hasleader", "true")
-# These results are stored under the request ID, so no other attempt can have a different one.
+# These results are stored under the request ID, so no other attempt can have a different result.
 _STORED = {Reason.LOCK_LOST, Reason.LEASE_NOT_FOUND, Reason.RESPONSE_LOST}
 
 
@@ -45,7 +45,7 @@ def deadline_for(timeout: float | None, default: float) -> Deadline:
 
 
 class Safety(Enum):
-    """What may follow an attempt with an unknown outcome."""
+    """Whether a call may be retried after an attempt with an unknown outcome."""
 
     UNREPEATABLE = auto()
     REPEATABLE = auto()

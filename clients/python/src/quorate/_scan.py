@@ -23,7 +23,7 @@ class Scan(AsyncIterator[KeyValue]):
 
     @property
     def revision(self) -> int:
-        """The revision of the keys, or 0 before the first page. To follow later changes, watch from the next one."""
+        """The revision of the keys, or 0 before the first page. Later changes begin at the next revision."""
         return self._request.revision
 
     async def __anext__(self) -> KeyValue:

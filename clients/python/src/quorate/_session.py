@@ -10,7 +10,7 @@ from functools import partial
 
 from ._connection import Connection
 from ._errors import AppliedError, NotAppliedError, QuorateError, Reason
-from ._lease import Keeper, Leases
+from ._lease import Renewer, Leases
 from ._marker_leases import MarkerLeases
 from ._retry import REQUIRE_LEADER, Call, Deadline, Safety, deadline_for, obtain, send
 from ._runtime import Reply, SingleFlight, on_drop
@@ -22,9 +22,9 @@ WINDOW = 32
 
 @dataclass
 class _Numbering:
-    """Numbers writes under one lease, never so far ahead that an unfinished write's result is evicted."""
+    """Assigns request numbers under one lease, without evicting the stored result of an unfinished write."""
 
-    lease: Keeper
+    lease: Renewer
     last: int = 0
     unfinished: set[int] = field(default_factory=set)
     used: float = field(default_factory=time.monotonic)
@@ -97,7 +97,8 @@ class Session:
                 return await self._send_with_id(call)
             except NotAppliedError as error:
                 if error.reason in (Reason.NO_SPACE, Reason.TOO_MANY_SESSIONS):
-                    # Request IDs need space, and deletes must work in a full store.
+                    # Send without a request ID, because storing the ID needs space and deletes must work in a full
+                    # store.
                     return await self.send(Safety.UNREPEATABLE, call)
                 if error.reason is not Reason.SESSION_EXPIRED:
                     raise
@@ -121,7 +122,8 @@ class Session:
 
     def _take_number(self) -> tuple[_Numbering, int] | None:
         with self._mutex:
-            # Let the leases that a burst left behind expire, because a cluster has a limited number of sessions.
+            # Let the extra leases from an earlier burst of writes expire, because a cluster has a limited number of
+            # sessions.
             for surplus in self._numberings[1:]:
                 if not surplus.unfinished and time.monotonic() - surplus.used >= SESSION_TTL:
                     surplus.lease.lost.set()

@@ -41,7 +41,7 @@ def _failure(error: Any) -> RpcFailure:
 
 
 class _Stream(grpc.UnaryStreamClientInterceptor, grpc.StreamStreamClientInterceptor):
-    """Also acts as the innermost interceptor, because outer ones may wrap the call in a plain generator."""
+    """Also acts as the innermost interceptor, because outer interceptors may wrap the call in a plain generator."""
 
     responses: Iterator[bytes]
 
@@ -172,7 +172,7 @@ class _ThreadSet:
             self._threads.add(thread)
 
     def join(self) -> None:
-        """Wait for all threads except the calling one, including threads that start meanwhile."""
+        """Wait for all threads except the calling thread, including threads that start meanwhile."""
         end = time.monotonic() + JOIN_TIMEOUT
         while (left := end - time.monotonic()) > 0:
             with self._mutex:

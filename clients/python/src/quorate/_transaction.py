@@ -18,7 +18,7 @@ from ._retry import MAX_BACKOFF, MIN_BACKOFF, Call, Deadline, Safety, send
 
 
 class Share:
-    """What one participant does: gets, puts and deletes of single keys, if all compares in `when` hold."""
+    """The operations of one participant: gets, puts and deletes of single keys, if all compares in `when` hold."""
 
     def __init__(self, participant: str, *operations: op.RequestOp, when: Iterable[op.Compare] = ()) -> None:
         self.message = pb.Share(participant=participant, operations=operations, compare=when)
@@ -104,7 +104,7 @@ async def wait_applied(connection: Connection, transaction: Committed, deadline:
         if result.abandoned:
             message = f"transaction {transaction.id} is committed, but {name} was abandoned"
             raise AppliedError(Reason.OTHER, message, details)
-        if not result.kvs:  # Get shows the reads only to root.
+        if not result.kvs:  # Get returns read results only to root.
             result.kvs.extend(transaction.participants[name].kvs)
     return latest
 

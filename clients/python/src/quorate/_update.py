@@ -106,7 +106,7 @@ def _stale_reads() -> QuorateError:
 
 
 class Update(Attempt):
-    """The argument of the function of `update`. Reads see one revision and the update's own writes."""
+    """The argument that `update` passes to its function. Reads see one revision and the update's own writes."""
 
     def __init__(
         self, store: Store, marker: Marker | None, timeout: float | None, replication: Replication | None
@@ -129,7 +129,7 @@ class Update(Attempt):
 
     async def _fetch(self, place: Place) -> KeyValue | None:
         runtime = self._store.session.connection.runtime
-        # Concurrent reads wait until the first one has fixed the revision.
+        # Concurrent reads wait until the first read has fixed the revision.
         while not self._revision and self._first_read and not self._first_read.is_set():
             await runtime.wait(self._first_read, None)
         ended = self._first_read = runtime.signal()
@@ -160,7 +160,7 @@ class Update(Attempt):
 
 
 class UpdateAcross(Attempt):
-    """The argument of the function of `update_across`.
+    """The argument that `update_across` passes to its function.
 
     Two reads can see different points in time. The function then runs again, whatever it returned or raised.
     """
@@ -224,7 +224,7 @@ def _is_worth_rerunning(error: QuorateError) -> bool:
 
 
 def _timed_out(last: QuorateError, attempts: int) -> QuorateError:
-    """An outage, or an abort without a known cause, must not look like contention."""
+    """An outage, or an abort without a known cause, must not be reported as contention."""
     cause = last.abort_cause
     if last.reason is Reason.ABORTED and (
         cause is None or cause.kind in (AbortKind.UNAVAILABLE, AbortKind.UNSPECIFIED)

@@ -25,7 +25,7 @@ class Feed:
         self._connection: Connection = store.session.connection
         self._prefix, self._is_duplex = store.prefix, duplex
         self._request = qualified(store.prefix, request)  # start_revision is where to resume.
-        self._request.progress_notify = True  # Keeps the resume point of a quiet watch ahead of compaction.
+        self._request.progress_notify = True  # Keeps the resume point of an idle watch ahead of compaction.
         self._closed = self._connection.runtime.signal()
         self._open: tuple[Route, Stream] | None = None
         self._origin, self._logins, self._backoff = 0, 0, MIN_BACKOFF

@@ -21,7 +21,7 @@ use super::probe::QuorumProbe;
 use crate::config::{LoadedConfig, socket_path, url};
 use crate::{ClientConfig, Error, Outcome, Reason, Result};
 
-/// How long an endpoint or address may be silent before the next one is tried in parallel.
+/// How long to wait for an endpoint or address to respond before the next is tried in parallel.
 const STAGGER: Duration = Duration::from_millis(250);
 /// Each unread watch occupies up to one stream window. The connection window is large so that other calls proceed.
 const STREAM_WINDOW: u32 = 2 << 20;
@@ -37,7 +37,7 @@ pub(super) struct MemberLink {
     pub config: Arc<LoadedConfig>,
     /// The position of the endpoint in the rotation.
     pub turn: usize,
-    /// Set when the member is left because it cannot reach its peers. Each open call has a receiver.
+    /// Set when the client abandons the member because it cannot reach its peers. Each open call has a receiver.
     pub is_isolated: watch::Sender<bool>,
 }
 
@@ -65,13 +65,14 @@ async fn send(sender: &http2::SendRequest<Body>, endpoint: &Uri, mut request: Re
     }
 }
 
-/// Starts at the endpoint with index `next`, and leaves `next` after the endpoint that responded and passed `probe`.
+/// Connects to the first endpoint that responds and passes `probe`, starting at index `next`. Sets `next` to the index after that
+/// endpoint.
 pub(super) async fn any(options: &ClientConfig, next: &mut usize, probe: Option<&QuorumProbe>) -> Result<MemberLink> {
     let config = Arc::new(options.load()?);
     let uses_tls = config.endpoints.iter().any(is_https);
     let tls = uses_tls.then(|| super::tls::connector(&config, options.insecure_skip_verify)).transpose()?;
     let mut untried = *next..*next + config.endpoints.len();
-    // Advance now, so that a cancelled call does not start at the same silent endpoint again.
+    // Advance now, so that the call after a cancelled call does not start at the same unresponsive endpoint.
     *next += 1;
     let (mut attempts, mut failures) = (FuturesUnordered::new(), Vec::new());
     loop {
@@ -127,7 +128,7 @@ async fn one(
     any_address(options, endpoint, tls, addresses, probe).await
 }
 
-/// A headless Service resolves to all members, including frozen and unreachable ones.
+/// Tries all addresses of an endpoint, because a headless Service resolves to all members, including frozen and unreachable members.
 async fn any_address(
     options: &ClientConfig,
     endpoint: &Uri,
@@ -282,7 +283,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_silent_address_does_not_hide_the_others() {
+    async fn an_unresponsive_address_does_not_block_the_other_addresses() {
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addresses = vec![silent.local_addr().unwrap(), other.local_addr().unwrap()];

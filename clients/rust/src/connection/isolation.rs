@@ -1,7 +1,8 @@
 //! Detects a member that answers its clients but cannot reach its peers.
 //!
-//! Such a member may not notice: if it only cannot send, it still hears from the leader. The client therefore probes it while calls
-//! are open, and leaves it only for a member that passes the same probe. An election or a cluster-wide overload interrupts no call.
+//! Such a member may not detect its own isolation: if only its outgoing traffic is lost, it still receives the leader's messages. The
+//! client therefore probes it while calls are open, and fails over only to a member that passes the same probe. An election or a
+//! cluster-wide overload interrupts no call.
 
 use std::time::Duration;
 
@@ -17,11 +18,11 @@ pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(300);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// After an election, all members answer at about the same time. The current member gets this long to answer.
 const GRACE: Duration = Duration::from_millis(200);
-/// Limits one search, so that the next search tries members that were down.
+/// The time limit for one search for a reachable member, so that the next search retries members that were down.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 const REPROBE_DELAY: Duration = Duration::from_millis(50);
 
-/// Reports that a member was left because it is cut off from its peers. The member is probed while this value exists.
+/// Reports when the client abandons a member that is cut off from its peers. The member is probed while this value exists.
 #[derive(Debug)]
 pub struct Isolation(pub(super) Option<watch::Receiver<bool>>);
 
@@ -48,7 +49,8 @@ pub(super) async fn replacement(config: &ClientConfig, link: &MemberLink, probe:
     };
     let search = async {
         sleep(PROBE_TIMEOUT).await;
-        // The probe may be queued behind a large transfer, which a failover would only restart. A later ping cannot overtake it.
+        // The probe may be queued behind a large transfer, which a failover would only restart. A ping sent now is queued behind both,
+        // so wait for its response first.
         link.send(probe::ping().ok()?).await.ok()?;
         let other = dial::any(config, &mut (link.turn + 1), Some(probe)).await.ok()?;
         sleep(GRACE).await;

@@ -28,9 +28,10 @@ pub(super) struct MemberSelector {
     this: Weak<MemberSelector>,
     config: ClientConfig,
     link: watch::Sender<Option<Arc<MemberLink>>>,
-    /// `None` if a login is due. A token outlives its link, because logging in needs a leader.
+    /// The auth token, or `None` if the client must log in. The token is kept when the connection changes, because logging in needs a
+    /// leader.
     token: Mutex<Option<AuthToken>>,
-    /// The next endpoint to try. Held while connecting or logging in.
+    /// The index of the next endpoint to try. This mutex is held while connecting or logging in.
     next: tokio::sync::Mutex<usize>,
     /// How long a call is retried while only replica clusters answer it.
     pub primary_wait: Mutex<Duration>,
@@ -61,13 +62,14 @@ impl MemberSelector {
     fn adopt(&self, link: MemberLink) -> Arc<MemberLink> {
         tracing::info!(endpoint = url(&link.endpoint), "connected to a member");
         let link = Arc::new(link);
-        // Subscribers are notified only when a link is given up.
+        // Notify subscribers only if an existing link is replaced.
         self.link.send_if_modified(|current| current.replace(link.clone()).is_some());
         tokio::spawn(MemberSelector::watch_quorum(self.this.clone(), Arc::downgrade(&link)));
         link
     }
 
-    /// Probes a link while it has open calls, which can outlast its use for new ones. Boxed because it starts its successor.
+    /// Probes a link for as long as it has open calls, even after new calls use another link. The future is boxed because it starts the
+    /// same task for the replacement link.
     fn watch_quorum(members: Weak<MemberSelector>, link: Weak<MemberLink>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             loop {
@@ -118,7 +120,7 @@ impl MemberSelector {
         self.config.load().is_ok_and(|config| config != *link.config)
     }
 
-    /// Concurrent failures on one link cause a single failover.
+    /// Stops using `link` if it is still the current link, so that concurrent failures on it cause a single failover.
     fn abandon(&self, link: &Arc<MemberLink>) {
         self.link.send_if_modified(|current| current.take_if(|current| Arc::ptr_eq(current, link)).is_some());
     }
@@ -188,7 +190,7 @@ impl MemberSelector {
         }
     }
 
-    /// Serves a generated stub.
+    /// Sends a request from a generated stub.
     pub async fn call(self: Arc<Self>, request: Request<Body>) -> Result<Response<Body>> {
         let (head, body) = request.into_parts();
         let (link, response) = match buffer(body) {
@@ -214,7 +216,7 @@ impl MemberSelector {
         })
     }
 
-    /// Sends the request, and the one from `again` if it was denied and new credentials may help.
+    /// Sends the request. If it is denied and new credentials may help, sends the copy that `again` returns.
     async fn send(
         &self,
         mut request: Request<Body>,
@@ -274,7 +276,7 @@ fn isolation_of(link: &MemberLink) -> Isolation {
     Isolation(Some(link.is_isolated.subscribe()))
 }
 
-/// Returns the contents of a body that is already complete, as that of a unary call is, or else an equivalent body.
+/// Returns the contents of the body if they are all available, as in a unary call. Otherwise returns an equivalent body as the error.
 fn buffer(mut body: Body) -> Result<Bytes, Body> {
     let Some(first) = body.frame().now_or_never() else { return Err(body) };
     let Some(first) = first else { return Ok(Bytes::new()) };

@@ -9,7 +9,8 @@ use crate::{Error, Result};
 
 /// A linearizable read that needs no permission. A member can answer it only after an exchange with a quorum.
 pub(super) struct QuorumProbe {
-    /// Without a token the call is denied, but Quorate confirms a denial with a quorum too.
+    /// The auth token. Without it the probe is denied, which still shows that a quorum is reachable, because Quorate confirms a denial
+    /// with a quorum.
     pub token: Option<HeaderValue>,
 }
 

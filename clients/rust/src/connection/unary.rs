@@ -17,7 +17,7 @@ use crate::{Error, Reason, Result};
 /// A compression flag and the length of the message.
 const PREFIX_BYTES: usize = 5;
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
-/// The content type, `te`, the timeout and the token.
+/// The number of headers added to each request: the content type, `te`, the timeout and the auth token.
 const ADDED_HEADERS: usize = 4;
 
 /// A request that is encoded once and can be sent any number of times.
@@ -65,7 +65,7 @@ impl<'a> UnaryCall<'a> {
 /// The metadata of the response, or of the error, includes both headers and trailers.
 pub(super) async fn read<R: Message + Default>(response: Response<Body>) -> Result<tonic::Response<R>, Status> {
     let (mut head, mut body) = response.into_parts();
-    // A copy, because a slice that the caller keeps would hold the connection's whole read buffer.
+    // Copy the data, because a slice that the caller keeps would retain the connection's whole read buffer.
     let mut received = BytesMut::new();
     while head.status == StatusCode::OK
         && let Some(frame) = body.frame().await
@@ -93,7 +93,8 @@ fn first_message(mut frames: Bytes) -> Result<Bytes, Status> {
     }
 }
 
-/// A proxy answered in the member's place, or cut its response short.
+/// Builds the error for a response without a gRPC status, which means that a proxy answered instead of the member or truncated the
+/// response.
 fn without_status(http: StatusCode) -> Status {
     let code = match http.as_u16() {
         401 => Code::Unauthenticated,
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_message_may_be_split_anywhere() {
+    async fn a_response_is_decoded_however_it_is_split_into_frames() {
         let frame = UnaryCall::new("/a.B/C", &"hello".to_owned()).unwrap().frame;
         for size in 1..=frame.len() {
             let parts: Vec<_> = frame.chunks(size).collect();
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_broken_body_keeps_the_headers() {
+    async fn a_body_error_keeps_the_response_headers() {
         let broken = futures::stream::iter([Err::<Frame<Bytes>, _>(Status::unavailable("reset"))]);
         let response = response(200, &[], &[]).map(|_| Body::new(StreamBody::new(broken)));
         assert!(read::<String>(response).await.unwrap_err().metadata().contains_key("early"));

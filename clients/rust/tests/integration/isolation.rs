@@ -13,7 +13,8 @@ use crate::{connect, until, version};
 /// Shorter than the time that the first member needs to detect its own isolation.
 const LIMIT: Duration = Duration::from_secs(25);
 
-/// After the task is aborted, the first member hears nothing from its peers. They still execute the writes that it forwards.
+/// Starts a cluster with a relay task. After the task is aborted, the first member receives nothing from its peers, but they still
+/// execute the writes that it forwards.
 async fn cluster_with_relay() -> (Testbed, JoinHandle<()>) {
     let mut cluster = Testbed::configure(3, "http", &[]);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -34,7 +35,7 @@ async fn cluster_with_relay() -> (Testbed, JoinHandle<()>) {
 }
 
 #[tokio::test]
-async fn every_kind_of_call_leaves_an_isolated_member_and_a_write_is_applied_once() {
+async fn all_call_types_fail_over_from_an_isolated_member_without_duplicate_writes() {
     let (cluster, relay) = cluster_with_relay().await;
     let healthy = connect(&cluster.endpoints()[1..]).await;
     let client = async || connect(cluster.endpoints()).await.with_timeout(LIMIT);

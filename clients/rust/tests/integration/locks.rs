@@ -9,7 +9,7 @@ use quorate_testbed::Testbed;
 use crate::writes::revoke_all_leases;
 use crate::{LONG, assert_fails, connect, single, soon, until, version};
 
-/// Longer than any wait in these tests, so that expiry cannot stand in for a release.
+/// A TTL longer than any wait in these tests, so that an expiry cannot be mistaken for a release.
 const TTL: Duration = Duration::from_secs(600);
 
 #[tokio::test]
@@ -205,7 +205,7 @@ async fn an_interceptor_can_add_a_fence() {
         request.metadata_mut().insert("quorate-fence", fence.clone());
         Ok(request)
     });
-    // Granting the lease for request IDs would reject a fence, so the first write goes without the interceptor.
+    // The interceptor's fence would make the lease grant for request IDs fail, so send the first write without the interceptor.
     client.put("k", "").await.unwrap();
     intercepted.put("k", "").await.unwrap();
     lock.release().await.unwrap();

@@ -21,7 +21,7 @@ use quorate_client::proto::admin::v1::admin_client::AdminClient;
 use quorate_client::{Client, ClientConfig, Outcome, Reason};
 use quorate_testbed::Testbed;
 
-/// Only a hang reaches this limit.
+/// A timeout that is reached only if a test hangs.
 const LONG: Duration = Duration::from_secs(90);
 
 async fn connect(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Client {

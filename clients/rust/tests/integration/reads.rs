@@ -19,7 +19,7 @@ async fn a_weak_read_waits_for_the_session_token() {
 }
 
 #[tokio::test]
-async fn a_watch_without_events_resumes_where_it_began() {
+async fn a_watch_without_events_resumes_from_its_start_revision() {
     let (cluster, direct) = single().await;
     let (proxy, client) = LossyProxy::start(&cluster).await;
     let mut watcher = client.watch("k").await.unwrap();
@@ -28,7 +28,7 @@ async fn a_watch_without_events_resumes_where_it_began() {
 }
 
 #[tokio::test]
-async fn unread_watches_do_not_block_large_reads_and_dropped_ones_end() {
+async fn unread_watches_do_not_block_large_reads_and_dropped_watches_are_closed() {
     let (cluster, client) = single().await;
     let watchers = futures::future::try_join_all((0..4).map(|_| client.watch(Keys::prefix("")))).await.unwrap();
     for key in 1..=5 {
@@ -41,7 +41,7 @@ async fn unread_watches_do_not_block_large_reads_and_dropped_ones_end() {
 }
 
 #[tokio::test]
-async fn a_restore_ends_tokens_locks_and_watches_but_not_the_client() {
+async fn a_restore_invalidates_tokens_locks_and_watches_but_the_client_keeps_working() {
     let (cluster, client) = single().await;
     let backup = async |args: &[&str]| {
         let mut command = tokio::process::Command::new(program("quorate-backup"));

@@ -203,7 +203,7 @@ impl LockStep {
     }
 }
 
-/// What all workers of an update step share.
+/// The state shared by all workers of an update step.
 struct Workers<A> {
     step: UpdateStep<A>,
     intruder: Client,

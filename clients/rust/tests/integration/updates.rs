@@ -76,7 +76,7 @@ async fn concurrent_calls_with_one_idempotency_key_apply_once_and_leave_an_expir
     let both_write = Txn::new().if_absent("k").put("k", "").otherwise(Txn::new().delete("k"));
     assert_fails(once("txn").txn(both_write).await, Reason::InvalidArgument, Outcome::NotApplied);
 
-    // Revoking the leases forgets the keys, and makes the client replace the lease that it has cached.
+    // Revoking the leases deletes the idempotency markers, and makes the client replace the lease that it has cached.
     revoke_all_leases(&client).await;
     once("put").put("k", "").await.unwrap();
     let transaction = || Transaction::new().on("own", Txn::new().put("k", ""));

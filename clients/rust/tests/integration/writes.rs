@@ -105,7 +105,7 @@ async fn writes_and_watches_survive_a_frozen_and_a_killed_leader() {
 }
 
 #[tokio::test]
-async fn a_missed_policy_says_whether_the_write_stays() {
+async fn a_replication_timeout_reports_whether_the_write_was_kept() {
     let (_cluster, client) = single().await;
     assert!(client.with_replication("ALL").put("all", "").await.unwrap().acked.unwrap().contains("m0"));
     for (action, reason, outcome, writes) in [
@@ -120,7 +120,7 @@ async fn a_missed_policy_says_whether_the_write_stays() {
 }
 
 #[tokio::test]
-async fn a_false_condition_is_never_reported_as_the_write() {
+async fn a_txn_with_a_false_condition_is_never_reported_as_applied() {
     let (cluster, client) = single().await;
     let created = client.put("k", [1; 1000]).await.unwrap().header.unwrap().revision;
     let create_or = |other| Txn::new().if_absent("k").put("k", "mine").otherwise(other);

@@ -24,7 +24,7 @@ pub(super) fn settle_all(mut sources: Vec<CutSource>) -> Result<Vec<SettledClust
     Ok(sources.iter().map(settled).collect())
 }
 
-/// The cluster that has this history or was restored from it.
+/// The index of the cluster that has this history or was restored from it.
 fn position(group: &[TransactionEvidence], history: ClusterHistory) -> Option<usize> {
     let current = group.iter().position(|one| one.history == history);
     current.or_else(|| group.iter().position(|one| one.predecessors.contains(&history)))
@@ -82,7 +82,7 @@ impl OpenAtCut {
             }
         }
         let Some(coordinator) = self.coordinator.filter(|_| self.record.is_some()) else { return Ok(()) };
-        // The record ignores the steps that it has already taken.
+        // The transaction record ignores any of these steps that it has already taken.
         let why = "it was in progress when the clusters were backed up".to_owned();
         let mut steps = vec![CoordinatorStep::Impose { commits, why }, CoordinatorStep::Commit];
         let has_applied = |at: &usize| !commits || self.evidence[*at].share != ShareStatus::Absent;
@@ -114,14 +114,15 @@ impl CutSource {
         outcome.map(drop).map_err(|why| ArchiveError::NoCut(format!("an open transaction cannot be finished: {why}")))
     }
 
-    /// A warning for each recent participant that is not in the cut.
+    /// Returns a warning for each recent transaction participant that is not part of the cut.
     fn outsiders(&self, group: &[TransactionEvidence]) -> Vec<String> {
         let records = [true, false].into_iter().flat_map(|is_over| self.machine.catalog().transactions(is_over, 0));
         let participants = records.flat_map(|(_, record)| record.participants);
         let outside = participants.filter(|one| position(group, one.history).is_none());
         let names: BTreeSet<_> = outside.map(|one| one.name).collect();
-        let warning =
-            |name| format!("participant {name:?} is not in the cut, so transactions with it may be restored in part");
+        let warning = |name| {
+            format!("participant {name:?} is not in the cut, so transactions with it may be only partially restored")
+        };
         names.into_iter().map(warning).collect()
     }
 }

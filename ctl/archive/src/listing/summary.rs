@@ -1,4 +1,4 @@
-//! Keeps the listing of a long archive small, by letting one name stand for a run of older objects.
+//! Keeps the listing of a long archive small, by replacing each run of consecutive older objects with a single name.
 //!
 //! A summarized listing has the same windows as the full listing. Its expired names cover only objects that have expired in
 //! the full listing. It cannot be replayed, because the name of a run of segments is not the name of an object.
@@ -12,7 +12,7 @@ use crate::name::{ArchiveName, ArchiveObjectKind};
 /// Older copies of the registers are thinned out to the last copy in each period of this length.
 const REGISTERS_PERIOD_US: u64 = 6 * 3600 * 1_000_000;
 
-/// The name that stands for `run` and the next name in the listing, if one name can stand for both.
+/// Merges `run` with the next name in the listing, if a single name can represent both.
 fn merge(run: ArchiveName, next: ArchiveName) -> Option<ArchiveName> {
     use ArchiveObjectKind::{Part, Registers, Segment};
     match (run.kind, next.kind) {

@@ -91,7 +91,7 @@ impl CutWorld {
     }
 }
 
-/// A cut of the first `count` clusters, and their states at the floors.
+/// Takes a cut of the first `count` clusters. Also returns the clusters' states at the lowest log indexes that the cut may use.
 fn cut(seed: u64, count: usize) -> (CutWorld, Vec<SettledCluster>, [View; 3]) {
     let (clusters, rng) = ([(); 3].map(|()| LogRecorder::new()), fastrand::Rng::with_seed(seed));
     let mut world = CutWorld { clusters, running: Vec::new(), keys: Vec::new(), rng };
@@ -108,7 +108,7 @@ fn cut(seed: u64, count: usize) -> (CutWorld, Vec<SettledCluster>, [View; 3]) {
 }
 
 #[test]
-fn every_transaction_is_in_all_clusters_or_none_and_none_stays_open() {
+fn a_cut_applies_each_transaction_in_all_clusters_or_in_none() {
     let mut torn_floors = 0;
     for seed in 0..100 {
         let (world, settled, floors) = cut(seed, 3);
@@ -125,7 +125,7 @@ fn every_transaction_is_in_all_clusters_or_none_and_none_stays_open() {
 }
 
 #[test]
-fn nothing_is_decided_for_a_cluster_outside_the_cut() {
+fn a_cut_does_not_decide_transactions_for_a_cluster_outside_it() {
     let (mut undecided, mut warned) = (0, 0);
     for cluster in (0..30).flat_map(|seed| cut(seed, 1).1) {
         let records = [true, false].into_iter().flat_map(|is_over| cluster.view.catalog().transactions(is_over, 0));

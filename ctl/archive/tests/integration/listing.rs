@@ -28,7 +28,7 @@ fn bases(listing: &ArchiveListing, target: RestoreTarget) -> Result<Vec<u64>, Ar
 }
 
 #[test]
-fn a_base_must_precede_the_target_and_idle_time_counts() {
+fn a_restore_needs_an_earlier_base_and_may_target_idle_time() {
     let stamp = ArchiveName { time_us: 20 * HOUR, ..segment(9, 9) };
     let listing = listing(&[base(2), segment(2, 6), segment(4, 9), base(5), stamp]);
     assert_eq!(bases(&listing, Time(5 * HOUR - 1)), Ok(vec![2]));
@@ -120,7 +120,7 @@ fn random_archive(random: &mut fastrand::Rng) -> ArchiveListing {
 }
 
 #[test]
-fn a_summary_has_the_same_windows_and_expires_nothing_that_is_needed() {
+fn a_summarized_listing_has_the_same_windows_and_expires_no_needed_object() {
     for seed in 0..40 {
         let mut random = fastrand::Rng::with_seed(seed);
         let full = random_archive(&mut random);

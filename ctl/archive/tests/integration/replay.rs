@@ -60,7 +60,7 @@ fn gaps_contradictions_and_unknown_entries_are_refused() {
 }
 
 #[test]
-fn a_time_among_writes_of_unknown_age_is_not_guessed() {
+fn a_target_time_is_refused_if_nearby_writes_have_unknown_times() {
     let log = recorded();
     let segments = [log.segment(1, 8), LogSegment { marks: vec![log.mark(30)], ..log.segment(8, 30) }];
     let at =
@@ -112,7 +112,7 @@ fn a_transaction_that_is_applied_after_the_target_is_left_out() {
     let step = |step| Command::Transaction(TransactionCommand::step(1, 2, step));
     let prepare =
         TransactionCommand::Prepare { message, now_ms: 1, began_ms: 1, waits: false, share, acceptors: Vec::new() };
-    // Entries 2 to 8. Another write makes revision 2 while the share is prepared.
+    // Entries 2 to 8. Another write creates revision 2 while the transaction is prepared.
     for command in [
         Command::Transaction(TransactionCommand::Begin(begin)),
         step(CoordinatorStep::Prepare),

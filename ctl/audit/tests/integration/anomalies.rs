@@ -86,7 +86,7 @@ fn both_refuse(history: &History) -> Violation {
 }
 
 #[test]
-fn a_plain_history_passes() {
+fn a_valid_sequential_history_passes() {
     let story =
         Story::default().put(1, (1, 2), ("a", "1"), 2).put(2, (3, 4), ("a", "2"), 3).read(3, (5, 6), 3, vec![a2()]);
     let covered = both_pass(&story.changes(&[a1(), a2()]).end(3));
@@ -102,7 +102,7 @@ fn calls_that_overlap_may_take_either_order() {
 }
 
 #[test]
-fn a_stale_read_is_refused_but_a_serializable_one_passes() {
+fn a_stale_read_is_rejected_unless_it_is_serializable() {
     let writes = || Story::default().put(1, (1, 2), ("a", "1"), 2).put(2, (3, 4), ("a", "2"), 3);
     let stale = writes().read(3, (5, 6), 2, vec![a1()]).changes(&[a1(), a2()]).end(3);
     assert_eq!(both_refuse(&stale), Violation::RealTime { earlier: 2, later: 3 });
@@ -175,7 +175,7 @@ fn an_acknowledged_write_applied_twice_is_refused() {
 }
 
 #[test]
-fn a_refused_write_that_was_executed_is_refused() {
+fn executing_a_write_that_was_reported_as_refused_is_a_violation() {
     let mut story = Story::default().called(1, 1, put(("a", "1")));
     story.0.push(Line::Refused { id: 1 });
     let violation = both_refuse(&story.read(2, (3, 4), 2, vec![a1()]).changes(&[a1()]).end(2));

@@ -62,7 +62,7 @@ fn a_correct_watch_passes_with_any_batching() {
 }
 
 #[test]
-fn revisions_that_go_back_break_order() {
+fn decreasing_revisions_violate_the_ordering_guarantee() {
     let c = changes();
     breaks(&watch(2, vec![events(&c[1..2]), events(&c[..1])]), Promise::Ordered);
 }
@@ -80,13 +80,13 @@ fn a_revision_in_two_responses_breaks_atomicity() {
 }
 
 #[test]
-fn half_a_revision_is_unreliable() {
+fn a_partially_delivered_revision_violates_the_reliability_guarantee() {
     let c = changes();
     breaks(&watch(4, vec![events(&c[2..3])]), Promise::Reliable);
 }
 
 #[test]
-fn invented_or_unrequested_events_break_truthfulness() {
+fn invented_or_unrequested_events_are_detected() {
     let c = changes();
     breaks(&watch(2, vec![events(&c[..1]), events(&[change(3, "c")])]), Promise::Truthful);
     breaks(&watch(2, vec![events(&c[..5])]), Promise::Truthful);
@@ -101,13 +101,13 @@ fn skipped_events_at_the_start_break_resumption() {
 }
 
 #[test]
-fn a_hole_breaks_reliability() {
+fn a_missing_event_violates_the_reliability_guarantee() {
     let c = changes();
     breaks(&watch(2, vec![events(&c[..1]), events(&c[2..4])]), Promise::Reliable);
 }
 
 #[test]
-fn progress_ahead_of_events_breaks_the_bookmark() {
+fn a_progress_notification_ahead_of_its_events_is_detected() {
     let c = changes();
     breaks(&watch(2, vec![events(&c[..1]), progress(4)]), Promise::Bookmarkable);
     breaks(&watch(2, vec![events(&c[..1]), progress(3), events(&c[1..4])]), Promise::Bookmarkable);

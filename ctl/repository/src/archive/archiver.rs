@@ -23,9 +23,9 @@ use crate::store::Repository;
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The time limit for the last read and upload when the archiver stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
-/// The default of `--idle-every` is this multiple of `--max-lag`,
+/// The default of `--idle-every` is this multiple of `--max-lag`.
 const IDLE_LAG_MULTIPLE: u32 = 9;
-/// up to this limit, so that an alert on the end of the window works for idle clusters too.
+/// The upper limit for the default of `--idle-every`, so that an alert on the end of the restore window also works for idle clusters.
 const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(90);
 
 #[derive(clap::Args, Clone, Copy, Debug)]
@@ -52,7 +52,7 @@ pub struct ArchiveOptions {
 
 impl ArchiveOptions {
     pub(super) fn idle_interval(&self) -> Duration {
-        // A base becomes due when the end of the window advances.
+        // The interval must not exceed `base_every`, because a base becomes due only when the end of the window advances.
         self.idle_every.unwrap_or((self.max_lag * IDLE_LAG_MULTIPLE).min(IDLE_INTERVAL_MAX).min(self.base_every))
     }
 }
@@ -73,7 +73,7 @@ pub struct Archiver {
     started: Instant,
 }
 
-/// A position from which the cluster could not continue.
+/// A log position from which the cluster could not supply further entries, which ends the timeline.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct TimelineEnd {
     history: HistoryId,
@@ -91,7 +91,7 @@ impl Archiver {
         self.state().status(self.started.elapsed(), self.options.max_lag)
     }
 
-    /// The backups of the current history at the last scan. `None` before the first.
+    /// The backups of the current history at the last scan. `None` before the first scan.
     pub fn backups(&self) -> Option<BackupScan> {
         let (started, scan) = self.state().backups.clone()?;
         Some(BackupScan { age_seconds: started.elapsed().as_secs_f64(), ..scan })

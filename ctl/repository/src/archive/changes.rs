@@ -86,7 +86,7 @@ impl ArchiveFolder {
         })
     }
 
-    /// Resolves a time from the marks of the segments around it, without a replay.
+    /// Resolves a time to a revision from the marks of the surrounding segments, without a replay.
     async fn revision_at(&self, listing: &ArchiveListing, time_us: u64) -> Result<Option<RevisionAtTime>> {
         let Some(plan) = listing.plans(RestoreTarget::Time(time_us)).ok().and_then(|mut plans| plans.next()) else {
             return Ok(None);

@@ -20,7 +20,7 @@ use crate::scan::{BackupScanner, BackupState};
 use crate::store::{LISTING_PAGE, RefusedDeletions, StoredObject};
 
 const PART_BYTES: usize = 8 << 20;
-/// A large archive is listed completely once in this many scans for each page of its listing.
+/// The number of scans between complete listings of a large archive, per page of its listing.
 const SCANS_PER_PAGE: usize = 4;
 /// Between complete listings, the ends of the window are checked once in this many scans.
 const SCANS_PER_END_CHECK: u32 = 10;
@@ -31,7 +31,7 @@ const READABILITY_INTERVAL_MIN: Duration = Duration::from_secs(60);
 /// The last copy of the registers that was stored.
 type RegisterCopy = Mutex<Option<(ArchiveName, ReadRegistersResponse)>>;
 
-/// What the scans of one timeline remember.
+/// The state that is kept between the scans of one timeline.
 #[derive(Default)]
 struct ScanMemory {
     log: LogScanner,
@@ -44,7 +44,8 @@ fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// The whole log is listed in one of this many scans, so that the rate of requests does not grow with the archive.
+/// Returns the number of scans between complete listings of the log. It grows with the archive, so that the request rate stays
+/// constant.
 fn scans_per_log_listing(objects: usize, interval: Duration, longest: Duration) -> u32 {
     let limit = longest.as_millis() / interval.as_millis().max(1);
     let scans = if objects <= LISTING_PAGE { 1 } else { objects.div_ceil(LISTING_PAGE) * SCANS_PER_PAGE };
@@ -90,7 +91,7 @@ impl TimelineWriter<'_> {
             }
             let ensured = self.ensure_window(&mut memory, copied).await;
             let succeeded = archiver.report(ArchiverActivity::Base, ensured).is_some();
-            // Retention also runs after a failure, which may be for lack of space.
+            // Retention also runs after a failure, because the failure may be caused by a full repository.
             if Instant::now() >= retention_due {
                 let pruned = self.prune().await;
                 if pruned.as_ref().is_err_and(|error| error.reason == DeletionRefused) {
@@ -172,7 +173,7 @@ impl TimelineWriter<'_> {
         true
     }
 
-    /// Publishes the state of the backups. Returns whether one has been lost since the previous scan.
+    /// Publishes the state of the backups. Returns whether a backup has disappeared since the previous scan.
     async fn scan_backups(
         &self,
         scanner: &mut BackupScanner,
@@ -191,7 +192,7 @@ impl TimelineWriter<'_> {
         })
     }
 
-    /// Returns false as soon as the timeline has ended.
+    /// Sleeps for `duration`. Returns false as soon as the timeline has ended.
     async fn pause(&self, duration: Duration) -> bool {
         timeout(duration, self.shipped.subscribe().wait_for(|shipped| shipped.is_final)).await.is_err()
     }
@@ -221,7 +222,7 @@ impl TimelineWriter<'_> {
         state.listing.names.contains(copy) && !state.listing.has_failed_since(copy.time_us)
     }
 
-    /// Lists the backups and the log together, and stores what a restore of the latest state would lack.
+    /// Lists the backups and the log together, and uploads any objects that a restore of the latest state would be missing.
     async fn ensure_window(&self, memory: &mut ScanMemory, copied: &RegisterCopy) -> Result<()> {
         let (started, known) = (Instant::now(), self.archiver.state().listing.names.clone());
         let uploads = std::mem::take(&mut *locked(&self.uploads));
@@ -246,7 +247,8 @@ impl TimelineWriter<'_> {
         recorded
     }
 
-    /// Replaces the listing, of which `known` is the state before the request. Returns whether a base is due.
+    /// Replaces the cached listing with `listing`. `known` is the cached listing from before the request. Returns whether a base is
+    /// due.
     fn adopt_listing(&self, mut listing: ArchiveListing, known: &BTreeSet<ArchiveName>) -> bool {
         let (options, mut state) = (self.archiver.options, self.archiver.state());
         listing.names.extend(state.listing.names.difference(known));
@@ -353,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shorter_window_is_a_loss_unless_retention_explains_it() {
+    fn a_shortened_window_counts_as_data_loss_unless_retention_caused_it() {
         let name = |index, kind| ArchiveName { timeline: 1, index, time_us: index, revision: 1, kind };
         let (base, after) = (ArchiveObjectKind::Base, |after| ArchiveObjectKind::Segment { after });
         let names = [name(10, base), name(50, after(10)), name(50, base), name(90, after(50))];

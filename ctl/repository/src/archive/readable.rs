@@ -13,7 +13,7 @@ use crate::manifest::HistoryId;
 use crate::restore_points::RestorePoints;
 use crate::store::Repository;
 
-/// Concurrent archivers store overlapping segments. Of those that have the same entry, this many are tried.
+/// The maximum number of segments with the same entry that are tried. Concurrent archivers store overlapping segments.
 const OVERLAPPING_SEGMENTS_MAX: usize = 3;
 
 #[derive(Default, Debug)]
@@ -78,7 +78,7 @@ impl ArchiveFolder {
         }
     }
 
-    /// Returns an obstacle only if all of the objects have one.
+    /// Returns the reason why the objects are unreadable, but only if all of them are.
     async fn obstacle_of_all(&self, names: &[ArchiveName]) -> Result<Option<RepositoryError>> {
         let mut obstacle = None;
         for name in names {
@@ -92,8 +92,8 @@ impl ArchiveFolder {
 }
 
 impl Repository {
-    /// Removes what cannot be read from the reported windows of one history, or of all. Returns a warning for each history
-    /// whose window became shorter.
+    /// Removes unreadable ranges from the reported windows of the history `only`, or of all histories. Returns a warning for each
+    /// history whose window became shorter.
     pub async fn exclude_unreadable(&self, points: &mut RestorePoints, only: Option<HistoryId>) -> Result<Vec<String>> {
         let mut warnings = Vec::new();
         for (history, listing) in &mut points.listings {

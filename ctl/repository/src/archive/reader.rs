@@ -14,7 +14,8 @@ use crate::error::Result;
 use crate::manifest::HistoryId;
 use crate::store::Repository;
 
-/// A running archiver writes more often than this, even if the cluster is idle. After a longer silence, the reader lists all timelines.
+/// A running archiver writes more often than this, even if the cluster is idle. If no new object appears for this long, the reader
+/// lists all timelines.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
 
 /// A base whose parts have yet to be downloaded.
@@ -92,7 +93,7 @@ impl ArchiveReader {
                 self.last = Some((name, Instant::now()));
                 Ok(Some(segment))
             }
-            // The archiver deletes an idle stamp when it writes the next stamp.
+            // The archiver deletes each empty segment that only records idle time when it writes the next, so this object may be gone.
             Err(error) if name.is_idle_stamp() && error.is_unreadable_object() => Ok(None),
             Err(error) => {
                 (self.upcoming, self.last) = (VecDeque::new(), None);
@@ -156,7 +157,7 @@ fn continuation(names: &BTreeSet<ArchiveName>, index: u64, confirmed_us: u64) ->
             chosen.push_back(*name);
         }
     }
-    // A base proves no gap, because it can be stored before the segment that leads up to it.
+    // A later base is not evidence of a gap, because a base can be stored before the segment that precedes it.
     match segments.max_by_key(|name| name.time_us) {
         Some(last) if chosen.is_empty() && first_index(last) > Some(index) => {
             Err(LogGap.error(format!("the archive does not have log entry {}", index + 1)))

@@ -16,7 +16,8 @@ use crate::error::Result;
 use crate::manifest::{BackupManifest, HistoryId};
 use crate::store::{CONCURRENCY, Repository};
 
-/// The default of `--registers-every`. Unchanged registers are not stored again, so an old copy is normally this current.
+/// The default of `--registers-every`. Unchanged registers are not stored again, so even an old copy is normally out of date by at most
+/// this much.
 const REGISTER_LAG_US: u64 = 60_000_000;
 
 #[derive(Debug)]
@@ -174,7 +175,7 @@ impl ArchiveFolder {
             }
             listing.names.remove(&name);
         }
-        // The latest state is restored unattended, where a warning would go unread.
+        // Fail instead of warning, because the latest state is restored unattended and a warning would go unread.
         if target == RestoreTarget::Latest {
             return Err(Corrupt.error(
                 "the archive's copy of the registers is missing or damaged: use --backup latest, or --to-revision to do without it",

@@ -7,7 +7,7 @@ use crate::error::{RepositoryError, Result};
 use crate::store::RefusedDeletions;
 
 impl ArchiveFolder {
-    /// Deletes the objects that the `expired` names of a summarized listing cover, and returns those that are locked.
+    /// Deletes the objects that the `expired` names of a summarized listing cover, and returns the objects that are locked.
     pub async fn delete_expired(&self, expired: &ArchiveListing) -> Result<Vec<(ArchiveName, RepositoryError)>> {
         let mut refused = RefusedDeletions::default();
         // Bases are deleted first, so that an interruption leaves no base without its parts or segments.

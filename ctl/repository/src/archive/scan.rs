@@ -1,7 +1,7 @@
 //! Finds damaged objects of the log archive from a listing.
 //!
-//! The names show a missing segment or base. They do not show a missing part of a base, or an object that was truncated
-//! or overwritten. Objects never change, so the scanner reads only those whose size or time suggests that they have.
+//! Object names reveal a missing segment or base, but not a missing part of a base or an object that was truncated or overwritten.
+//! Objects are immutable, so the scanner reads only objects whose size or modification time suggests a change.
 //!
 //! The listing is processed page by page and summarized, so the scanner's memory does not depend on the size of the archive.
 
@@ -21,8 +21,8 @@ use crate::manifest::HistoryId;
 use crate::restore_points::HistoryWindow;
 use crate::store::{Repository, StoredObject};
 
-/// Of the objects whose earlier size a scanner does not know, it reads those that were modified longest after they were due.
-/// The limit matters in a repository that was copied, where all objects are late.
+/// The maximum number of objects of unknown earlier size that one scan reads. The scanner picks the objects that were modified longest
+/// after their expected upload time. The limit matters in a copied repository, where this applies to every object.
 const UNKNOWN_OBJECTS_READ_MAX: usize = 16;
 
 /// The size and the modification time of objects, ordered by the time in their names.
@@ -63,9 +63,9 @@ struct ListingPass {
     listed_parts: BTreeMap<ArchiveName, u64>,
     recorded: BTreeSet<ArchiveName>,
     still_damaged: BTreeSet<ArchiveName>,
-    /// Objects whose size or time differs from what the scanner knew.
+    /// Objects whose size or modification time differs from the value that the scanner recorded earlier.
     changed: Vec<ArchiveName>,
-    /// Unknown objects, by how long after their due time they were modified.
+    /// Objects of unknown earlier size, ordered by how long after their expected upload time they were modified.
     late: BTreeSet<(SignedDuration, ArchiveName)>,
 }
 
@@ -88,7 +88,7 @@ impl LogScanner {
         self.recorded.append(&mut pass.recorded);
         let known_damage = self.damaged.len();
         self.find_damage(folder, &pass).await?;
-        // After a find, the next scan reads more of the late objects.
+        // If this scan found new damage, keep the cutoff, so that the next scan reads more of the objects that were modified late.
         if from.is_none() && self.damaged.len() == known_damage {
             // An object can be modified after the listing has passed it, and modification times are rounded to seconds.
             let margin = started.elapsed() + std::time::Duration::from_secs(1);
@@ -109,7 +109,7 @@ impl LogScanner {
         Ok(scan)
     }
 
-    /// Stores the failure records that the last listing lacked, so that other commands and later archivers know them.
+    /// Stores the failure records that the last listing lacked, so that other commands and later archivers can read them.
     pub async fn record_failures(&self, folder: &ArchiveFolder) -> Result<()> {
         for name in &self.damaged {
             if let Some(failure) = failure_of(*name).filter(|failure| !self.recorded.contains(failure)) {
@@ -174,7 +174,7 @@ impl LogScanner {
             pass.still_damaged.extend((name == name.owner()).then_some(name));
             return;
         }
-        // A restore reads no idle stamp, failure record or part without a base.
+        // Skip the objects that a restore never reads: idle-time segments, failure records and parts without a base.
         let Some(due) = due.filter(|_| !name.is_idle_stamp()) else { return };
         match (self.recent.get(&(name.time_us, name)), uploaded_size) {
             (Some(seen), _) => pass.changed.extend((*seen != (size, modified)).then_some(name)),
@@ -212,7 +212,7 @@ impl LogScanner {
             None => match folder.base(base).await {
                 Ok(manifest) => manifest.parts,
                 Err(error) if error.reason == Corrupt => return Ok(false),
-                // The base is unreadable, which is not damage. Counting no parts avoids a read in every scan.
+                // An unreadable base does not count as damaged. Recording zero parts avoids reading it again in every scan.
                 Err(error) => folder.repository.isolate(error).await.map(|_| 0)?,
             },
         };
@@ -230,7 +230,7 @@ impl LogScanner {
     }
 }
 
-/// The record that takes a damaged base or segment out of the reported windows.
+/// Returns the failure record that excludes a damaged base or segment from the reported windows.
 fn failure_of(name: ArchiveName) -> Option<ArchiveName> {
     match name.kind {
         ArchiveObjectKind::Base => Some(ArchiveName::failure(name.index, name)),

@@ -26,7 +26,7 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
 const FIRST_TIMEOUT: Duration = Duration::from_secs(2);
 /// A segment of this size is uploaded at once.
 const SEGMENT_BYTES: usize = 4 << 20;
-/// Reading pauses while this much waits for the storage.
+/// Reading the log pauses while this many bytes are waiting to be uploaded.
 const BUFFER_BYTES: usize = 32 << 20;
 
 pub(super) struct TimelineWriter<'a> {
@@ -125,7 +125,7 @@ impl TimelineWriter<'_> {
             let is_gap = result.as_ref().is_err_and(|error| error.reason == LogGap);
             let suspected_gap = std::mem::replace(&mut suspects_gap, is_gap);
             match result {
-                // A gap is final only after a full survey, because a slow member may have the entries.
+                // Treat a gap as final only after all members have been queried, because a slow member may have the entries.
                 Err(_) if is_gap && !suspected_gap => {}
                 Err(error) if is_gap => {
                     (self.archiver.log)(&format!("the log cannot be continued: {error}"));
@@ -157,7 +157,7 @@ impl TimelineWriter<'_> {
 
     fn receive(&self, ReadLogResponse { entries, marks, .. }: ReadLogResponse) -> Result<ControlFlow<()>> {
         let mut buffer = locked(&self.buffer);
-        // A slice would keep the whole receive buffer of its call.
+        // Copy each proposal, because a slice would retain the whole receive buffer of its call.
         let copy = |entry: CommittedEntry| CommittedEntry { proposal: entry.proposal.to_vec().into(), ..entry };
         buffer.bytes +=
             entries.iter().map(|entry| entry.proposal.len() + size_of::<(CommittedEntry, LogMark)>()).sum::<usize>();
@@ -193,7 +193,7 @@ impl TimelineWriter<'_> {
                 if let Some(stamp) = previous.replace(name).filter(ArchiveName::is_idle_stamp) {
                     self.archiver.state().listing.names.remove(&stamp);
                     let folder = self.folder.clone();
-                    // If this fails, retention removes the stamp.
+                    // If this deletion fails, retention removes the old idle-time segment later.
                     tokio::spawn(async move { folder.delete(stamp).await });
                 }
             }

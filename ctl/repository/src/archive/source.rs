@@ -1,7 +1,7 @@
 //! The client of a cluster's `Archive` service.
 //!
-//! It keeps a connection to every member. Each member that it contacts retains recent entries, so another can continue
-//! at once when one fails.
+//! The client keeps a connection to every member. Each member that it contacts retains recent entries, so reading can continue
+//! immediately on another member if one fails.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -30,7 +30,7 @@ use crate::error::{RepositoryError, Result};
 use crate::manifest::HistoryId;
 
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a survey waits for further members once one has answered.
+/// How long a poll of all members waits for further responses after the first response.
 const STRAGGLER_WAIT: Duration = Duration::from_millis(250);
 /// Timeout for each message of a snapshot or register download.
 const BULK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -99,7 +99,7 @@ impl ArchiveSource {
         self.survey_waiting(STRAGGLER_WAIT).await
     }
 
-    /// A survey that waits until every member has answered or failed.
+    /// Like [`ArchiveSource::survey`], but waits until every member has responded or failed.
     pub async fn full_survey(self: &Arc<Self>) -> Result<(HistoryId, LogMark)> {
         self.survey_waiting(Duration::MAX).await
     }
@@ -143,7 +143,7 @@ impl ArchiveSource {
         Ok((history, ClockGuard::limit_mark(mark)))
     }
 
-    /// The history, the current mark, and whether the member leads.
+    /// Returns the member's history ID, its current log mark, and whether it is the leader.
     async fn position(&self, url: &str) -> Result<(HistoryId, LogMark, bool)> {
         let mut client = self.client(url).await?;
         let call = async {
@@ -172,7 +172,7 @@ impl ArchiveSource {
         Ok(ArchiveClient::new(connection).max_decoding_message_size(2 * snapshot::CHUNK_BYTES_MAX))
     }
 
-    /// A follower, if there is one, to keep large reads off the leader.
+    /// Returns a client for a follower if possible, to keep large reads off the leader.
     async fn bulk_client(&self) -> Result<ArchiveClient<Connection>> {
         let url = locked(&self.responsive).last().cloned().ok_or_else(incomplete)?;
         self.client(&url).await
@@ -248,7 +248,7 @@ impl ArchiveSource {
 }
 
 impl BaseDownload {
-    /// The next chunk, with its checksum and position checked. `None` only after the last.
+    /// Returns the next chunk after verifying its checksum and position, or `None` after the last chunk.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>> {
         let Some(message) = within(BULK_TIMEOUT, self.messages.message()).await? else {
             return if self.position.is_over { Ok(None) } else { Err(incomplete()) };

@@ -1,4 +1,4 @@
-//! What the archiver reports about itself.
+//! The status and metrics of the archiver.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use crate::manifest::HistoryId;
 use crate::restore_points::HistoryWindow;
 use crate::scan::BackupState;
 
-/// The status shows the failure of the first activity that has one.
+/// The archiver's activities in order of priority. The status shows the error of the first activity that is failing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum ArchiverActivity {
     Starting,
@@ -37,7 +37,7 @@ pub(super) struct ArchiverState {
     pub waits_for_cluster: bool,
     /// Whether the current timeline lacks a base, so that its segments cannot be restored yet.
     pub needs_base: bool,
-    /// Whether a base is due early, because the newest base has an older encryption key.
+    /// Whether a new base is needed ahead of schedule, because the newest base is encrypted with an older key.
     pub wants_base: bool,
     pub failures: BTreeMap<ArchiverActivity, RepositoryError>,
     pub gaps: u64,
@@ -52,7 +52,7 @@ pub struct BackupScan {
     pub history: HistoryId,
     /// The time since the scan began. A backup that was stored later may be absent from it.
     pub age_seconds: f64,
-    /// By name. `None` if the scan failed, which says nothing about the backups.
+    /// The state of each backup, by name. `None` if the scan failed, in which case the states are unknown.
     pub backups: Option<BTreeMap<String, BackupState>>,
     pub error: Option<RepositoryError>,
 }
@@ -94,7 +94,7 @@ impl ArchiverState {
 }
 
 impl ArchiverStatus {
-    /// The Prometheus text format.
+    /// Renders the status in the Prometheus text format.
     pub fn metrics(&self) -> String {
         let gauge = |name: &str, help: &str, labels: &str, value: f64| {
             let kind = if name.ends_with("_total") { "counter" } else { "gauge" };

@@ -16,11 +16,11 @@ use object_store::{
 #[derive(Clone, Default, Debug)]
 pub struct BucketFaults {
     pub capacity: Option<u64>,
-    /// Deletions of paths that contain the text fail with the error.
+    /// If set, deleting a path that contains this text fails with this error kind.
     pub delete: Option<(&'static str, ErrorKind)>,
-    /// The same for listings.
+    /// If set, listing a path that contains this text fails with this error kind.
     pub list: Option<(&'static str, ErrorKind)>,
-    /// Reads of paths that contain the first text fail with the second as the response.
+    /// If set, reading a path that contains the first string fails with the second string as the service's response.
     pub get: Option<(&'static str, &'static str)>,
     pub is_write_once: bool,
 }

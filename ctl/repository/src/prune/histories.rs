@@ -12,11 +12,11 @@ use crate::inventory::{Inventory, StoredBackup};
 use crate::manifest::{HistoryId, MANIFEST};
 use crate::store::{RefusedDeletions, Repository, StoredObject};
 
-/// An empty object in an earlier history. Its modification time starts the period for which that history is kept.
+/// The name of an empty marker object in a superseded history. Its modification time starts the retention period of that history.
 const SUPERSEDED: &str = "superseded";
 /// The incarnation of a restored history is the time of its restore, in microseconds since this Unix time, 2026-01-01.
 const INCARNATION_EPOCH_US: u64 = 1_767_225_600_000_000;
-/// The last upload of a replaced history can follow the restore by this much, which includes small clock errors.
+/// The last upload of a replaced history may be this much later than the restore. The value allows for small clock errors.
 const LAST_UPLOAD_GRACE_US: u64 = 300_000_000;
 
 /// The modification times of the objects of a history.
@@ -28,8 +28,9 @@ struct HistoryTimes {
 }
 
 impl HistoryTimes {
-    /// Whether this history stopped changing before the history `later` began. Otherwise `later` may be a restored copy that
-    /// runs next to the original. Retention removes the oldest objects of `later`, so they alone do not show when it began.
+    /// Whether this history stopped changing before the history `later` began. Otherwise `later` may be a restored copy that runs
+    /// alongside the original. The object times of `later` alone do not show when it began, because retention removes its oldest
+    /// objects.
     fn ended_before(&self, later: HistoryId, later_times: &HistoryTimes) -> bool {
         let restored = timestamp(later.incarnation.saturating_add(INCARNATION_EPOCH_US + LAST_UPLOAD_GRACE_US));
         self.newest <= later_times.oldest.min(Some(restored))

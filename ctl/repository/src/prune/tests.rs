@@ -111,7 +111,7 @@ async fn pruning_removes_what_a_dry_run_reports() {
 }
 
 #[tokio::test]
-async fn an_incomplete_backup_displaces_no_other_and_expires_no_sooner() {
+async fn an_incomplete_backup_neither_expires_early_nor_causes_other_backups_to_expire() {
     for (own, stored) in [("av bv ct", "bc"), ("av bt cu", "abc"), ("at bv", "b")] {
         let rig = Rig::new(own, "").await;
         rig.prune().await;
@@ -144,7 +144,7 @@ async fn an_interrupted_removal_leaves_no_listed_backup_without_data() {
 }
 
 #[tokio::test]
-async fn the_backup_that_a_command_reports_is_not_removed_by_it() {
+async fn pruning_after_a_backup_never_removes_that_backup() {
     for (own, reported, stored) in [("av bv cv", 2, "c"), ("av bv cv", 0, "ac"), ("av bv", 0, "ab")] {
         let rig = Rig::new(own, "").await;
         let inventory = rig.own.inventory().await.unwrap();
@@ -176,7 +176,7 @@ async fn the_last_cuts_that_all_their_clusters_can_restore_are_kept() {
 }
 
 #[tokio::test]
-async fn a_partner_has_a_cut_only_if_both_its_name_and_its_time_match() {
+async fn cuts_of_partner_clusters_match_only_if_name_and_time_are_equal() {
     for other in [
         BackupManifest { name: "2".to_owned(), ..manifest('9') },
         BackupManifest { name: "9".to_owned(), ..manifest('2') },
@@ -208,7 +208,7 @@ async fn no_cut_is_removed_while_a_partner_is_unreadable() {
 }
 
 #[tokio::test]
-async fn expired_backups_make_room_only_if_they_are_as_large_as_the_new_one() {
+async fn a_full_bucket_is_pruned_only_if_that_frees_enough_space_for_the_new_backup() {
     for (free, bytes, expected, stored) in [
         (9 * BACKUP_BYTES, BACKUP_BYTES, Ok(0), "abcd"),
         (0, BACKUP_BYTES, Ok(1), "cd"),
@@ -224,7 +224,7 @@ async fn expired_backups_make_room_only_if_they_are_as_large_as_the_new_one() {
 }
 
 #[tokio::test]
-async fn an_upload_that_fails_for_another_reason_removes_nothing() {
+async fn an_upload_failure_other_than_full_storage_removes_no_backups() {
     // A directory has a size and can be opened, but not read.
     let (rig, dir) = (Rig::new("av bv cv", "").await, tempfile::tempdir().unwrap());
     assert!(rig.own.upload_or_prune(dir.path(), manifest('d'), KEEP_ONE, &mut Vec::new(), |_, _| {}).await.is_err());
@@ -248,7 +248,7 @@ async fn deleting_the_last_verified_backup_needs_force() {
 }
 
 #[tokio::test]
-async fn a_deletion_stays_within_its_name_and_history() {
+async fn deletion_affects_only_the_given_name_and_history() {
     for state in ["intact", "damaged", "unfinished"] {
         let rig = Rig::new("", "").await;
         for (name, history) in [('a', HISTORY), ('b', HISTORY), ('a', OTHER_HISTORY)] {

@@ -32,7 +32,7 @@ async fn store_now(repository: &Repository, manifest: BackupManifest) {
 }
 
 #[tokio::test]
-async fn an_unreadable_backup_blocks_no_other() {
+async fn an_unreadable_backup_does_not_block_other_backups() {
     for (response, reason) in
         [(COLD, ColdStorage), ("status code: 403 Forbidden", AccessDenied), ("status code: 500", StorageUnreachable)]
     {
@@ -52,7 +52,7 @@ async fn an_unreadable_backup_blocks_no_other() {
 }
 
 #[tokio::test]
-async fn a_restore_does_not_pass_over_an_unreadable_backup_that_may_have_the_latest_data() {
+async fn a_restore_does_not_skip_an_unreadable_backup_that_may_have_the_latest_data() {
     let replacement = HistoryId { dataset_id: 8, ..HISTORY };
     let empty = BackupManifest { history: replacement, revision: 1, keys: 0, ..manifest('b') };
     for (later, unreadable) in [(manifest('b'), "/backups/b/"), (empty, "/backups/a/")] {
@@ -72,7 +72,7 @@ async fn partners_do_not_choose_different_cuts_if_one_is_unreadable() {
 }
 
 #[tokio::test]
-async fn only_a_key_file_that_reads_the_newest_backup_or_declares_a_loss_may_add_backups() {
+async fn new_backups_need_the_key_of_the_newest_backup_or_the_lost_keys_line() {
     let rig = Rig::new("", "").await;
     let [old, new] = ["old", "new"].map(|name| name.repeat(11));
     let with = |file: &str| {
@@ -126,7 +126,7 @@ async fn an_earlier_history_is_pruned_only_if_a_verified_successor_replaces_it()
 }
 
 #[tokio::test]
-async fn the_period_of_an_earlier_history_begins_when_pruning_first_finds_it_replaced() {
+async fn retention_of_an_old_history_starts_when_pruning_first_finds_it_superseded() {
     let rig = Rig::new("av", "").await;
     let policy = RetentionPolicy { keep_histories_for: Some(Duration::from_millis(1)), ..KEEP_ONE };
     for (name, stored) in [('x', "ax"), ('y', "y")] {
@@ -153,7 +153,7 @@ async fn a_restored_copy_does_not_replace_a_history_that_is_still_written() {
 }
 
 #[tokio::test]
-async fn deleting_a_history_needs_force_and_keeps_a_locked_backup_complete() {
+async fn deleting_a_history_needs_force_and_leaves_locked_backups_intact() {
     let rig = Rig::new("av bv", "").await;
     assert_eq!(rig.own.delete_history(HISTORY, false).await.unwrap_err().reason, LastVerifiedBackup);
     rig.inject(BucketFaults { delete: Some(("/backups/a/", ErrorKind::PermissionDenied)), ..BucketFaults::default() });

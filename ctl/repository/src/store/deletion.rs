@@ -11,7 +11,7 @@ use crate::directory;
 use crate::error::FailureReason::StorageUnreachable;
 use crate::error::{RepositoryError, Result};
 
-/// This many refusals indicate that the whole bucket is locked, so that further requests would only cost money.
+/// Deletion stops after this many refusals, which indicate that the whole bucket is locked. Further requests would only add cost.
 const REFUSALS_MAX: usize = 100;
 
 /// The objects that the storage refused to delete, with the reasons.
@@ -38,7 +38,7 @@ impl Repository {
         self.request(delete).await
     }
 
-    /// Deletes the objects and records those that the storage refuses. Fails after an outage or too many refusals.
+    /// Deletes the objects, and records each deletion that the storage refuses. Fails after an outage or too many refusals.
     pub(crate) async fn delete_each(&self, paths: Vec<String>, refused: &mut RefusedDeletions) -> Result<()> {
         let delete = |path: String| async move { self.delete(&path).await.map_err(|error| (path, error)) };
         let mut results = stream::iter(paths).map(delete).buffered(CONCURRENCY);

@@ -32,7 +32,7 @@ use tonic::{Code, Response};
 use retry::{UNDER_WAY, patiently};
 use review::{RestoreCase, RestoreReview};
 
-/// Well below the default request limit. A larger key and value is sent alone.
+/// The size of one uploaded part, well below the default request limit. A larger key-value pair is sent in its own part.
 const PART_BYTES: usize = 256 << 10;
 const LEASES_PER_PART: usize = 10_000;
 const SETTINGS_PER_PART: usize = 32;
@@ -102,7 +102,8 @@ fn parse_cluster_id(text: &str) -> Result<u64, String> {
 /// The cluster's status shows `label` as the source. `progress` periodically receives the number of keys sent and the total.
 ///
 /// # Errors
-/// `options` do not permit the restore into this cluster, the file is damaged, or the cluster refuses or fails for a minute.
+/// Fails if `options` do not permit the restore into this cluster, if the file is damaged, or if the cluster refuses the restore or is
+/// unavailable for a minute.
 pub async fn restore(
     channel: impl Into<Connection>,
     file: &BackupFile,
@@ -168,7 +169,7 @@ async fn grant_upload(channel: &Connection) -> Result<i64> {
 /// Returns the warning for a target that cannot restore the users of a backup.
 ///
 /// # Errors
-/// The backup has authentication enabled, so its keys would lose their protection.
+/// Fails if the backup has authentication enabled, because its keys would lose their protection.
 fn leave_users_behind(image: &AuthImage) -> Result<Option<String>> {
     ensure!(
         !image.is_enabled,

@@ -42,7 +42,7 @@ fn listing(label: &str, names: impl Iterator<Item = impl ToString>) -> Option<St
 
 impl RestoreCase<'_> {
     /// # Errors
-    /// The backup is of another cluster than the target's or the one that `--from-cluster` names.
+    /// Fails if the backup is from a cluster other than the target or the cluster that `--from-cluster` names.
     pub fn review(&self) -> Result<RestoreReview> {
         let mut review = RestoreReview::default();
         self.review_origin(&mut review)?;
@@ -88,7 +88,7 @@ impl RestoreCase<'_> {
             return Ok(());
         }
         if self.is_own(origin) {
-            // The backup does not show whether it is of the target's predecessor or of an earlier copy of that predecessor.
+            // The backup does not show whether it is from the target's predecessor or from an earlier copy of that predecessor.
             let relative = format!("the backup is of cluster {id:x}, a predecessor of the target or a copy of one");
             review.warnings.extend((id != self.target.cluster_id && named.is_none()).then_some(relative));
             return Ok(());
@@ -146,7 +146,7 @@ impl RestoreCase<'_> {
             let label = "the cluster keeps its settings; only --add-settings restores these";
             return review.warnings.extend(listing(label, missing));
         }
-        // The member keeps its own values, and warns about those that differ from the backup's.
+        // The member keeps its existing settings, and warns about each setting that differs from the backup.
         let (existing, mut missing): (BTreeMap<_, _>, _) = saved.into_iter().partition(|(name, _)| is_set(&text(name)));
         if !self.options.confirm_participants {
             unconfirm_participants(&mut missing);

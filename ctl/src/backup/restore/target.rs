@@ -19,7 +19,8 @@ pub const FIRST_REVISION: i64 = 1;
 pub async fn describe_older_target(channel: &Connection) -> Result<RestoreTarget> {
     let counted = count_keys(channel).await?;
     let header = counted.header.unwrap_or_default();
-    // Reading the history assigns a dataset ID, which an unwritten cluster should take from the backup instead.
+    // Do not read the history of an empty cluster: reading it assigns a dataset ID, and an empty cluster should adopt the backup's ID
+    // instead.
     let history = if header.revision > FIRST_REVISION { history(channel).await? } else { LogHistory::default() };
     let lease = LeaseClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
     let leases = patiently(async || lease.clone().lease_leases(pb::LeaseLeasesRequest {}).await).await?.leases;

@@ -120,7 +120,7 @@ fn an_open_ended_undo_reverts_deletions_and_keeps_other_writes() {
 }
 
 #[test]
-fn an_open_ended_undo_reverts_the_next_write_if_it_changed_more_keys_than_were_deleted() {
+fn an_open_ended_undo_prefers_the_next_write_if_it_changed_more_keys_than_were_deleted() {
     let script = "a=1 b=1 c=1 d=1; a=x b=x c=x wrong=x; b=2 new=2; -c; -d";
     assert_eq!(undone(script, &AFTER_FIRST_WRITE, false), "a=1 b=2 new=2");
     assert_eq!(undone(script, &AFTER_FIRST_WRITE, true), "a=1 b=1 c=1 d=1");
@@ -194,7 +194,7 @@ fn interruptions(mistakes: &[Mistake]) -> impl Iterator<Item = (&Mistake, bool, 
 }
 
 #[test]
-fn a_repeated_undo_does_not_turn_to_later_deletions() {
+fn a_repeated_undo_does_not_revert_later_deletions() {
     let mut store = Store::of("a=1 b=1 x=1 y=1 z=1; a=2 b=2");
     store.undo(&AFTER_FIRST_WRITE, false, 1);
     store.run("-x -y -z");

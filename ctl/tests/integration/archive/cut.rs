@@ -52,7 +52,7 @@ fn fetched_total(rig: &ArchiveRig, selector: &str) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_cut_preserves_the_total_balance_and_has_no_in_doubt_transactions() {
+async fn a_restored_cut_is_transactionally_consistent() {
     let (clusters, rig) = (NAMES.map(|_| Testbed::start(1, &[])), ArchiveRig::new());
     let (clients, cut) = (introduce(&clusters).await, cut_of(clusters.each_ref()));
     let (transfers, mut workers) = (Arc::new(AtomicUsize::new(0)), tokio::task::JoinSet::new());

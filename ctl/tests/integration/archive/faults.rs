@@ -70,7 +70,7 @@ async fn a_truncated_log_or_a_rolled_back_volume_begins_a_new_window() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_or_missing_segment_is_refused_and_retention_moves_the_window() {
+async fn a_damaged_or_missing_segment_fails_restores_until_a_new_window_replaces_it() {
     let (cluster, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
     let (client, archiver) = (connect(&cluster).await, rig.archive(&cluster.endpoints(), "--max-lag 1s"));
     for key in ["a", "b", "c"] {
@@ -127,7 +127,7 @@ async fn a_deleted_base_is_replaced_and_a_damaged_base_is_skipped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hanging_bucket_or_a_wrong_key_is_reported_and_loses_nothing() {
+async fn a_hung_bucket_or_a_wrong_key_is_reported_and_loses_no_writes() {
     let (cluster, server, mut rig) = (Testbed::start(1, &SHORT_LOG), S3Server::start(), ArchiveRig::new());
     rig.env = [server.env(), vec![("QUORATE_REPOSITORY", server.url("orders"))]].concat();
     for name in ["right", "wrong"] {

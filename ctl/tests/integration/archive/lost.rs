@@ -14,7 +14,7 @@ const FREQUENT: &str = "--max-lag 1s --scan-every 1s --registers-every 1h";
 type Damage = fn(&Path);
 
 fn delete(path: &Path) {
-    // The archiver may have replaced an idle stamp.
+    // The archiver may have replaced an idle-time segment in the meantime.
     assert!(fs::remove_file(path).is_ok() || !path.exists());
 }
 
@@ -48,7 +48,7 @@ async fn check_window_after(pattern: &str, damage: Damage, restarts: bool) {
         put(&client, key).await;
     }
     assert_eq!(archiver.catch_up()["gaps"], 0);
-    // The first segment that ends at a revision has its entry; the later ones are idle stamps.
+    // The first segment that ends at a revision contains that revision's entry. Later segments only record idle time.
     let count = if pattern.contains("after") { 1 } else { usize::MAX };
     let apply = || rig.objects(pattern).iter().take(count).for_each(|path| damage(path));
     if restarts {
@@ -91,7 +91,7 @@ async fn an_archiver_finds_damage_from_before_its_start() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scans_tell_missing_and_damaged_backups_from_unreachable_storage() {
+async fn scans_distinguish_missing_and_damaged_backups_from_unreachable_storage() {
     let (cluster, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
     fs::write(rig.dir.path().join("key"), "secret".repeat(8)).unwrap();
     let flags = "--prefix orders --encryption-key-file key";

@@ -160,7 +160,7 @@ async fn connect(cluster: &Testbed) -> Client {
     Client::connect(ClientConfig::new(cluster.endpoints())).await.unwrap()
 }
 
-/// Returns the revision.
+/// Writes `key` and returns the revision of the write.
 async fn put(client: &Client, key: &str) -> i64 {
     client.put(key, key).await.unwrap().header.unwrap().revision
 }

@@ -1,4 +1,4 @@
-//! What a restore to a revision or a time contains.
+//! Tests the contents of a restore to a revision or a time.
 
 use std::time::Duration;
 
@@ -144,7 +144,7 @@ async fn archiving_starts_once_the_cluster_version_allows_it_and_continues_acros
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_administrators_archive_and_users_are_restored() {
+async fn archiving_requires_the_root_role_and_preserves_users() {
     let (cluster, rig) = (Testbed::start(1, &["--bcrypt-cost=4"]), ArchiveRig::new());
     let login = async |cluster: &Testbed, name: &str| {
         let (username, password) = (Some(name.to_owned()), Some("secret".to_owned()));

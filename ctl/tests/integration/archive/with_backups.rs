@@ -8,7 +8,7 @@ use super::cut::cut_of;
 use super::{ArchiveRig, connect, put};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn partners_agree_after_interrupted_cuts_and_later_archived_writes() {
+async fn partner_clusters_choose_the_same_cut_despite_interrupted_cuts_and_later_writes() {
     let (a, b, rig) = (Testbed::start(1, &[]), Testbed::start(1, &[]), ArchiveRig::new());
     let cut = |name: &str| rig.succeed(&format!("{} --no-verify --name {name}", cut_of([&a, &b])));
     let expect = |flags: &str, field: &str, value: &str| {
@@ -68,7 +68,7 @@ async fn a_backup_supplies_later_registers_and_verifies_the_archive() {
 }
 
 #[test]
-fn the_first_backup_needs_the_key_of_the_archive() {
+fn the_first_backup_must_use_the_encryption_key_of_the_archive() {
     let (cluster, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
     for name in ["right", "wrong"] {
         fs::write(rig.dir.path().join(name), name.repeat(8)).unwrap();
@@ -96,7 +96,7 @@ async fn a_backup_after_a_gap_does_not_hide_later_writes() {
     archiver.terminate();
     rig.objects("-2.after-").iter().for_each(|segment| fs::remove_file(segment).unwrap());
     assert_eq!(rig.run("fetch never.db --if-exists")["reason"], "LogGap");
-    assert!(rig.succeed(&create)["warnings"].to_string().contains("cannot choose by itself"));
+    assert!(rig.succeed(&create)["warnings"].to_string().contains("cannot select a backup automatically"));
 
     let warns = |flags: &str| {
         let report = rig.succeed(&format!("fetch fetched.db {flags}"));

@@ -20,7 +20,7 @@ fn flip(shell: &BackupShell, backup: &str, object: &str) {
 }
 
 #[tokio::test]
-async fn a_backup_that_has_lost_a_part_does_not_displace_a_complete_one() {
+async fn an_incomplete_backup_does_not_cause_a_complete_backup_to_expire() {
     let cluster = Testbed::start(1, &[]);
     let shell = BackupShell::new().cluster(&cluster);
     for name in ["good", "bad"] {
@@ -92,7 +92,7 @@ async fn verification_compares_what_the_scratch_member_restored() {
 }
 
 #[tokio::test]
-async fn histories_share_a_repository_without_displacing_each_other() {
+async fn histories_in_one_repository_do_not_expire_each_others_backups() {
     let (original, unrelated) = (Testbed::start(1, &[]), Testbed::start(1, &[]));
     let shell = BackupShell::new().cluster(&original);
     shell.cluster(&unrelated).ok("create --name empty");
@@ -119,7 +119,7 @@ async fn histories_share_a_repository_without_displacing_each_other() {
 }
 
 #[tokio::test]
-async fn a_cluster_whose_keys_are_all_deleted_continues_its_revisions_and_its_dataset() {
+async fn a_cluster_whose_keys_are_all_deleted_keeps_its_revision_and_dataset_id_when_restored() {
     let original = Testbed::start(1, &[]);
     let shell = BackupShell::new().cluster(&original);
     let revision = put(&original, "lock", "held").await;
@@ -175,7 +175,7 @@ fn only_an_empty_repository_is_reported_as_having_no_backup() {
 }
 
 #[test]
-fn pruning_removes_abandoned_uploads_but_not_running_ones_or_other_files() {
+fn pruning_removes_abandoned_uploads_but_keeps_running_uploads_and_other_files() {
     let shell = BackupShell::new();
     let backups = shell.path("repository/0000000000000007-0000000000000001-1/backups");
     for (file, hours) in [("killed/1/part-000000#1", 2), ("running/2/part-000000", 0), ("notes.txt", 99)] {

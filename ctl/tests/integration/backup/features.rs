@@ -43,7 +43,7 @@ async fn a_cluster_with_users_registers_and_a_prepared_transaction_is_verified_a
     assert_eq!(created["backup"]["status"], "verified");
     assert!(created["warnings"].to_string().contains("1.1.1"), "{created}");
 
-    // The source never held a key, but its register outranks this newer, empty backup.
+    // The source never had a key, but its backup has a register, so that backup is preferred to this newer, empty backup.
     shell.cluster(&target).ok("create");
     shell.cluster(&target).ok("restore");
     shell.cluster(&target).fails("create", "AccessDenied");

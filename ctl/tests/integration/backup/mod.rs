@@ -81,7 +81,7 @@ impl BackupShell {
         self.exits(line, 0)
     }
 
-    /// Returns the message.
+    /// Runs a command that must fail with `reason`, and returns the error message.
     #[track_caller]
     fn fails(&self, line: &str, reason: &str) -> String {
         let result = self.exits(line, if reason == "NoBackup" { 3 } else { 1 });

@@ -37,7 +37,7 @@ fn serve_with(respond: impl Fn(&str) -> (&'static str, &'static str) + Send + 's
 }
 
 #[test]
-fn a_web_page_is_not_an_empty_bucket_and_uploads_have_no_optional_checksums() {
+fn a_web_page_is_not_mistaken_for_an_empty_bucket() {
     let ((url, requests), cluster) = (serve("200 OK", "<html><body>Sign in</body></html>"), Testbed::start(1, &[]));
     let shell = BackupShell::new().with(S3).with([("QUORATE_STORAGE_ENDPOINT", url)]).cluster(&cluster);
     shell.fails("fetch out.db --if-exists", "InvalidConfiguration");

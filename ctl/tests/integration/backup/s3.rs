@@ -1,4 +1,4 @@
-//! A real S3 server, working and failing.
+//! Tests against a real S3 server, in normal operation and with injected failures.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -57,7 +57,7 @@ async fn an_encrypted_backup_is_restored_from_a_bucket_with_a_private_ca() {
 }
 
 #[tokio::test]
-async fn failing_storage_and_killed_commands_lose_no_backup_and_block_no_write() {
+async fn storage_failures_and_killed_commands_neither_lose_backups_nor_block_writes() {
     let (server, cluster) = (S3Server::start(), Testbed::start(1, &[]));
     let shell = BackupShell::new().bucket(&server).cluster(&cluster);
     put(&cluster, "k", "v").await;

@@ -5,7 +5,7 @@ use quorate_testbed::{Testbed, free_port};
 use super::check;
 
 #[test]
-fn keys_are_read_and_written_with_every_guarantee() {
+fn keys_can_be_read_and_written_with_all_consistency_and_replication_options() {
     let steps = [
         ("quoratectl put a/1 -5", 0, "OK\n"),
         (r"printf '\xff\0\n' | quoratectl put a/2 --ack ALL -w json", 0, r#""acked":"m0"#),
@@ -43,7 +43,7 @@ fn keys_are_read_and_written_with_every_guarantee() {
 }
 
 #[test]
-fn invalid_input_is_named_and_changes_nothing() {
+fn invalid_input_is_reported_and_changes_nothing() {
     let steps = [
         ("quoratectl put k", 2, "VALUE is missing"),
         ("quoratectl put k v --fence ''", 2, "--fence"),
@@ -95,7 +95,7 @@ fn settings_transactions_and_members_are_managed() {
 }
 
 #[test]
-fn the_history_in_the_manual_is_checked() {
+fn the_example_history_in_the_manual_passes_the_check() {
     let cluster = Testbed::configure(1, "http", &[]);
     let page = include_str!("../../../../docs/develop/checking-histories.md");
     let history: String = page.lines().filter(|line| line.starts_with('{')).flat_map(|line| [line, "\r\n"]).collect();

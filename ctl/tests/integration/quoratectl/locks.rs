@@ -5,7 +5,7 @@ use quorate_testbed::Testbed;
 use super::check;
 
 #[test]
-fn a_lock_is_released_however_its_command_ends() {
+fn a_lock_is_released_regardless_of_how_its_command_exits() {
     let steps = [
         ("quoratectl lock l --ttl 600 sh -c 'exit 7'", 7, ""),
         ("quoratectl lock l --ttl 600 -- ./absent", 1, "cannot run ./absent"),

@@ -30,7 +30,8 @@ fn shell(cluster: &Testbed, script: &str) -> (i32, String) {
     (output.status.code().expect("an exit status"), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Each step is a script, its status, and its output: all of it if that is empty or ends in a newline, or else a part.
+/// Runs each step: a script, its expected status and its expected output. An expected output that is empty or ends in a newline must
+/// match exactly. Any other must be a substring.
 #[track_caller]
 fn check(cluster: &Testbed, steps: &[(&str, i32, &str)]) {
     for (script, expected_status, expected) in steps {

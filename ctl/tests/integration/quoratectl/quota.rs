@@ -5,7 +5,7 @@ use quorate_testbed::Testbed;
 use super::check;
 
 #[test]
-fn a_quota_is_changed_in_parts_and_its_refusals_are_classified() {
+fn quota_limits_can_be_changed_individually_and_refusals_have_typed_reasons() {
     let steps = [
         ("quoratectl quota set q --bytes 1kB", 2, "give --for-user or --prefix"),
         ("quoratectl quota set q --prefix a/ --leases 1", 1, "leases is 1: it limits users, so name a user"),

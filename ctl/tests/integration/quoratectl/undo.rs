@@ -18,7 +18,7 @@ async fn connect(cluster: &Testbed) -> Client {
 }
 
 #[test]
-fn a_mistake_is_found_previewed_and_undone() {
+fn a_mistaken_write_is_found_previewed_and_undone() {
     let steps = [
         ("quoratectl txn put a/1=1 put a/2=2 put a/3=3 put a/4=4 && date -u +%FT%T.%NZ > time", 0, "SUCCESS\n"),
         ("quoratectl del a/ --prefix && quoratectl put a/2 new && quoratectl put a/3 new", 0, "4\nOK\nOK\n"),
@@ -95,7 +95,7 @@ fn an_undo_obeys_request_limits_replication_policies_and_the_quota() {
 }
 
 #[tokio::test]
-async fn history_names_users_and_both_commands_obey_permissions() {
+async fn history_shows_users_and_both_history_and_undo_enforce_permissions() {
     let cluster = Testbed::start(1, &["--bcrypt-cost=4"]);
     let mut auth = AuthClient::new(connect(&cluster).await.connection());
     for (name, access) in
@@ -162,7 +162,7 @@ async fn an_undo_that_is_killed_repeatedly_completes_and_keeps_later_writes() {
         process.kill().unwrap();
         process.wait().unwrap();
         let Some(key) = key else { break };
-        // One key that the undo has written is deleted, and one that it has probably not reached is written.
+        // Delete one key that the undo has already written, and write one key that it has probably not reached yet.
         client.delete(&key).await.unwrap();
         expected.remove(&key);
         let unreached = format!("a/{}", 219 - round);

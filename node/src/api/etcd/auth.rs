@@ -129,7 +129,7 @@ impl Auth for Api {
     ) -> AuthReply<pb::AuthUserChangePasswordResponse> {
         let pb::AuthUserChangePasswordRequest { name, password, hashed_password } = self.admit_auth(request)?;
         let password = if password.is_empty() && hashed_password.is_empty() {
-            // As in etcd, this blocks logins instead of allowing an empty password.
+            // Store an empty hash. As in etcd, this blocks logins instead of allowing an empty password.
             PasswordHash(Bytes::new())
         } else {
             self.options().authenticator.passwords.hash(password, &hashed_password).await?

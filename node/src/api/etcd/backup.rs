@@ -28,7 +28,7 @@ const PIECES_AHEAD: usize = 16;
 /// A backup pins its state in memory, so the client must read `PACE_BYTES` per second after this initial allowance.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 const PACE_BYTES: u64 = 256 << 10;
-/// A busy member sends one burst per interval, which is at most 64 MiB/s.
+/// While clients are writing, a backup sends one burst of this size per interval, which is at most 64 MiB/s.
 const BURST_BYTES: usize = 64 << 10;
 const BURST_INTERVAL: Duration = Duration::from_millis(1);
 const BUSY_AFTER_WRITE: Duration = Duration::from_millis(100);
@@ -58,7 +58,7 @@ impl Api {
                 (Arc::new(salvaged.view), self.registers().export_local().await, warnings)
             }
         };
-        // The log can be ahead of the state on which the call was admitted.
+        // Authorize again, because the log can be ahead of the state against which the call was first authorized.
         view.rights(self.caller()).and_then(|rights| rights.root()).map_err(status::of_auth)?;
         let registers = registers.inspect_err(|why| warnings.push(format!("registers are not included: {why}")));
         warnings.iter().for_each(|warning| tracing::warn!("backup: {warning}"));
@@ -124,7 +124,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     tokio::task::spawn_blocking(work).await.map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Uses a thread of its own, because a pooled thread could not raise its priority again.
+/// Runs `work` at low priority on a dedicated thread. A pooled thread could not raise its priority again afterwards.
 pub(crate) fn spawn_background(work: impl FnOnce() + Send + 'static) -> Result<(), Status> {
     let spawned = std::thread::Builder::new().name("backup".to_owned()).spawn(|| {
         quorate_process::lower_thread_priority();

@@ -24,8 +24,8 @@ const VOTE_ASKED_EVERY: Duration = Duration::from_millis(200);
 /// The mask for the random half of a member ID.
 const DRAWN: u64 = !0 << 32;
 
-/// The ID for a member that is to be promoted automatically. Its lower half is a hash of the upper half, so every member,
-/// including the new one, can recognize this from the ID alone.
+/// Returns the ID for a member that is to be promoted automatically. The lower half of the ID is a hash of the upper half, so every
+/// member, including the new member, can recognize such an ID.
 fn voting_id(drawn: u64) -> u64 {
     let drawn = drawn & DRAWN;
     drawn | (crate::hash(&[&drawn.to_string(), "votes"]) >> 32)
@@ -107,7 +107,7 @@ impl Api {
     }
 }
 
-/// Lists the members. In a joint configuration this includes both halves.
+/// Lists the members. A joint configuration includes both the old and the new members.
 pub(crate) fn members(config: &Membership) -> Vec<pb::Member> {
     let member = |(id, info): (&MemberId, &MemberInfo)| pb::Member {
         id: id.0,
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_of_members_have_scheme_host_and_port_only() {
+    fn a_member_url_must_have_exactly_a_scheme_a_host_and_a_port() {
         for good in ["http://127.0.0.1:2380", "https://db-0.db.ns.svc:2380", "http://[::1]:2380"] {
             assert!(is_member_url(good), "{good}");
         }
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_urls_of_other_members_are_rejected() {
+    fn a_peer_url_that_another_member_uses_is_rejected() {
         let url = "http://a:1".to_owned();
         let info = MemberInfo { peer_urls: vec![url.clone()], ..Default::default() };
         let mut config = Membership::default();

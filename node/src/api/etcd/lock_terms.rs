@@ -18,7 +18,7 @@ const SHOWN_KEY_BYTES_MAX: usize = 256;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LockTerms {
     pub limit: HolderLimit,
-    /// `None` waits until the call is cancelled.
+    /// The wait limit. With `None`, the call waits until it is cancelled.
     pub wait: Option<Duration>,
 }
 
@@ -38,7 +38,7 @@ impl LockTerms {
     }
 }
 
-/// The error for a contender that has waited as long as it asked to. `oldest` is the first key of the queue.
+/// The error for a contender whose wait limit has passed. `oldest` is the first key of the queue.
 pub(crate) fn busy(oldest: &[u8]) -> Status {
     let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"%,;".contains(&byte);
     let encode = |byte: &u8| if is_plain(*byte) { char::from(*byte).to_string() } else { format!("%{byte:02X}") };
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_terms_are_rejected_by_header_name() {
+    fn invalid_lock_headers_are_rejected_with_the_header_name() {
         assert_eq!(terms(LOCK_LIMIT, "1").unwrap(), LockTerms { limit: HolderLimit::EXCLUSIVE, wait: None });
         assert_eq!(terms(LOCK_WAIT, "0ms").unwrap().wait, Some(Duration::ZERO));
         for (name, value) in

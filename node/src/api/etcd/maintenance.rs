@@ -65,7 +65,7 @@ impl Maintenance for Api {
             db_size: size,
             db_size_in_use: size,
             leader: status.raft.leader.map_or(0, |leader| leader.0),
-            // The state may be newer than the status.
+            // The applied index may have been read later than the commit index, so report the higher value.
             raft_index: status.raft.commit.max(overview.applied_index()),
             raft_term: status.raft.term,
             raft_applied_index: overview.applied_index(),

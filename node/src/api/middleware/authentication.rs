@@ -96,7 +96,7 @@ impl Api {
         }
     }
 
-    /// Attaches the record of an admitted call, and notes the caller in it.
+    /// Attaches the audit record of an admitted call, and stores the caller in the record.
     pub(super) fn with_record_of(self, rule: AccessRule, request: &Parts) -> Api {
         let api = self.recording(request.extensions.get::<ClientContext>().and_then(|client| client.record.clone()));
         api.note(|record| {

@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_authority_is_replaced_by_one_of_the_same_length() {
+    fn an_invalid_authority_header_is_replaced_with_filler_of_the_same_length() {
         let settings = frame(4, 0, &[0; 6]);
         for is_coded in [false, true] {
             for (flags, before, after) in
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn other_input_passes_through_unchanged() {
+    fn input_without_an_invalid_authority_header_is_unchanged() {
         let fine = frame(HEADERS, 4, &request("127.0.0.1:2379", true));
         // After a valid first request, later requests are not inspected.
         let all = [PREFACE, &fine, &frame(HEADERS, 4, &request(ODD, true))].concat();

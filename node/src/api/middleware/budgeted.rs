@@ -55,7 +55,7 @@ impl ClientContext {
     }
 }
 
-/// Makes the access rights of the connection available to the gate layer.
+/// Copies the connection's access rights into the request, where the `gate` layer reads them.
 pub(crate) fn expose_rights(mut request: Request<Body>) -> Request<Body> {
     if let Some(rights) = request.extensions().get::<ClientContext>().map(|client| client.rights.clone()) {
         request.extensions_mut().insert(rights);
@@ -145,7 +145,7 @@ where
             Some(self.api.admit_caller_now(method.rule, &parts)?.with_record_of(method.rule, &parts))
         });
         let (Some(method), Some(client)) = (method, parts.extensions.get_mut::<ClientContext>()) else {
-            // The gate adds the name of the unknown method to the error.
+            // The `gate` layer adds the name of the unknown method to the error.
             return refuse(Status::unimplemented(""));
         };
         if let Some(account) = admitted.as_ref().and_then(|api| api.user_account(&client.account)) {

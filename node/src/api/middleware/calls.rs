@@ -194,7 +194,7 @@ pub(crate) fn code_in(headers: &HeaderMap) -> Option<Code> {
     headers.get(Status::GRPC_STATUS).map(|code| Code::from_bytes(code.as_bytes()))
 }
 
-/// The metrics and the record of a call in progress.
+/// The metrics and the audit record of a call in progress.
 pub(crate) struct ObservedCall {
     pub counted: Option<CountedCall>,
     pub record: Option<RecordGuard>,

@@ -54,7 +54,7 @@ impl MessageEncoding {
             Self::Gzip => Box::new(write::GzEncoder::new(&mut out, Compression::default())),
             Self::Deflate => Box::new(write::ZlibEncoder::new(&mut out, Compression::default())),
         };
-        chunks.for_each(|chunk| encoder.write_all(&chunk).expect("a vector accepts every write"));
+        chunks.for_each(|chunk| encoder.write_all(&chunk).expect("writing to a Vec cannot fail"));
         // Dropping the encoder writes the end of the stream.
         drop(encoder);
         out

@@ -35,7 +35,7 @@ use crate::tls::CallRights;
 /// writes.
 const SEEN: [&str; 5] =
     ["/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/v3lockpb.Lock/", "/v3electionpb.Election/", headers::EXECUTE];
-/// The size limit of a request to the admin service, which is that of its decoder.
+/// The size limit of a request to the admin service, equal to the limit of its decoder.
 const ADMIN_REQUEST_BYTES_MAX: usize = (4 << 20) + PREFIX_BYTES;
 const ENCODING: &str = "grpc-encoding";
 const ENCODINGS_TAKEN: &str = "grpc-accept-encoding";
@@ -92,7 +92,7 @@ pub(crate) struct Gated {
 }
 
 impl Gated {
-    /// Opens the record of a call to `method`, and makes it available to the layers above.
+    /// Opens the audit record of a call to `method`, and makes it available to the layers above.
     fn open_record(&self, method: Option<&'static RecordedMethod>, request: &mut Request<Body>) -> Option<RecordGuard> {
         let (method, extensions) = (method?, request.extensions_mut());
         let protocol = extensions.get::<PlainHttp>().map_or("grpc", |plain| plain.protocol);
@@ -116,7 +116,8 @@ impl Gated {
     }
 }
 
-/// The admin service is exempt from the memory budgets, and so from the layer that records the request of every other service.
+/// Adds an admin request to its audit record. For other services the memory budget layer does this, but the admin service bypasses that
+/// layer.
 fn with_recorded_admin_request(request: Request<Body>, record: &RecordGuard) -> Request<Body> {
     let open = record.open.clone();
     {
@@ -138,7 +139,8 @@ fn with_recorded_admin_request(request: Request<Body>, record: &RecordGuard) -> 
     })
 }
 
-/// A token that covers any response sent now, because the state is published before it is used for responses.
+/// Returns a session token that covers any response sent now. This holds because the state is published before it is used for
+/// responses.
 fn session_token(shared: &Shared, sent: Option<SessionToken>) -> Option<HeaderValue> {
     let overview = shared.state.overview();
     let (incarnation, index) = (shared.incarnation_of(&overview), overview.applied_index());
@@ -302,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_services_and_methods_are_named() {
+    fn errors_name_the_unknown_service_or_method() {
         let named = |path: &'static str| unknown(&Uri::from_static(path), &CallCounts::default()).message().to_owned();
         assert_eq!(named("/etcdserverpb.KV/Get"), "unknown method Get for service etcdserverpb.KV");
         assert_eq!(named("/a.B/C"), "unknown service a.B");

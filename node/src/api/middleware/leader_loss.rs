@@ -28,7 +28,7 @@ const READS: [&str; 6] = [
 ];
 /// Calls that wait in a lock or election queue, and that leave the queue when they are cancelled.
 const QUEUED: [&str; 2] = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"];
-/// Streams that can be idle indefinitely. A key watch is not listed: it handles leader loss itself, because one of its messages can
+/// Streams that can be idle indefinitely. A key watch is not listed: it handles leader loss itself, because a single watch message can
 /// span several frames.
 const IDLE_STREAMS: [&str; 4] = [
     "/etcdserverpb.Lease/LeaseKeepAlive",
@@ -48,7 +48,7 @@ pub(crate) fn long_grace(election_timeout: Duration) -> Duration {
     (election_timeout * 3).max(Duration::from_secs(1))
 }
 
-/// What happens to one call if the leader is lost.
+/// How one call is ended if the leader is lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct LeaderLoss {
     grace: Duration,
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leader_loss_ends_only_opted_in_calls_and_reports_no_leader_only_if_they_had_no_effect() {
+    fn leader_loss_ends_only_opted_in_calls_and_reports_their_outcome_correctly() {
         let (put, range, lock) = ("/etcdserverpb.KV/Put", READS[0], QUEUED[0]);
         for (path, header, value, expected) in [
             (put, "user-agent", "true", None),

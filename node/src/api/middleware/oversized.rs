@@ -11,7 +11,7 @@ use crate::api::Options;
 use crate::api::request::status;
 use crate::api::request::wire_fields::byte_fields;
 
-/// A request that takes less memory than this when it is decoded is left to its handler.
+/// A request whose decoded size is below this is not checked here. Its handler checks it after decoding.
 const CHECKED_FROM_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +40,8 @@ impl RequestLimits {
 
     fn check_shares(self, execute: &[u8]) -> Result<(), StateError> {
         let shares = || byte_fields(execute).filter(|(number, _)| *number == 2);
-        // Shares without a participant name are merged into one, so each can be a single compare or operation.
+        // Shares (each participant's operations) without a participant name are merged, so each share can be a single compare or
+        // operation.
         if shares().count() > self.ops_max.saturating_mul(2).saturating_add(PARTICIPANTS_MAX) {
             return Err(StateError::TooManyOps);
         }
@@ -75,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operations_are_counted_as_the_handlers_count_them() {
+    fn the_early_check_counts_operations_exactly_as_the_handlers_do() {
         let limits = RequestLimits { bytes_max: 1 << 10, ops_max: 8 };
         let error = |kind, message: Vec<u8>| {
             limits.check(kind, &message, usize::MAX).err().map(|error| error.message().to_owned())

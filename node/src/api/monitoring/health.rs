@@ -19,7 +19,7 @@ use crate::api::{Api, is_learner};
 use crate::replica::handle::NodeStatus;
 use crate::system::clock;
 
-/// The driver publishes its status many times a second. If it has not for this long, it is considered hung.
+/// The driver publishes its status many times a second. If it publishes nothing for this long, it is considered hung.
 const DRIVER_SILENT_MAX_US: u64 = 10_000_000;
 const PROBE_EVERY_NOT_READY: Duration = Duration::from_millis(100);
 /// The member is not ready if its probe read takes longer than this, because clients would wait just as long.

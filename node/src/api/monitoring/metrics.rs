@@ -166,7 +166,7 @@ pub(crate) fn text(api: &Api) -> String {
         "Transactions that are prepared in this cluster and whose outcome it does not know yet.",
         catalog.in_doubt_count(),
     );
-    // Only the leader reports this, because a partitioned member does not learn the outcomes.
+    // Only the leader reports the age of in-doubt transactions, because a partitioned member does not learn their outcomes.
     let leads = api.handle().term_led().is_some();
     let in_doubt = catalog.in_doubt(TransactionId::default()).take_while(|_| leads);
     let oldest = in_doubt.map(|(_, prepared)| prepared.since_ms).min();
@@ -348,7 +348,7 @@ fn tls(page: &mut Page, api: &Api) {
     let of_each = |family: &mut PageFamily, value: &dyn Fn(&ListenerGroup) -> Option<i64>| {
         for plane in api.tls().planes() {
             if let Some(value) = value(plane) {
-                family.add(&[("plane", plane.role.name())], value);
+                family.add(&[("listener", plane.role.name()), ("plane", plane.role.name())], value);
             }
         }
     };

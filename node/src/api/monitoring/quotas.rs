@@ -1,4 +1,4 @@
-//! The metrics of quotas. Their labels have the names of quotas, and never those of users or keys.
+//! Quota metrics. Their labels contain quota names, and never user names or keys.
 
 use quorate_state::View;
 use quorate_state::quota::QuotaName;

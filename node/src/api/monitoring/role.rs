@@ -1,4 +1,5 @@
-//! Metrics of the cluster's role and of a replica's progress. Members use "replica" for each other too, so these names say "source".
+//! Metrics of the cluster's role and of a replica cluster's progress. Their names use "source", because other metrics use "replica" for
+//! the members of one cluster.
 
 use quorate_state::View;
 use quorate_state::replica::{ClusterRole, ReplicaHalt};

@@ -138,7 +138,7 @@ impl Admin for Api {
         let (status, overview, now_us) = (self.handle().status(), self.handle().overview(), clock::now().0);
         let (raft, identity) = (&status.raft, self.handle().identity());
         let is_leader = raft.role == RoleName::Leader;
-        // The state may be newer than the status.
+        // The applied index may have been read later than the commit index, so report the higher value.
         let commit = raft.commit.max(overview.applied_index());
         let reason = self.readiness().reason();
         let fault = if raft.has_failed {
@@ -223,7 +223,9 @@ impl Admin for Api {
         let status = self.leading()?;
         let request = request.into_inner();
         if request.idempotency_key.is_empty() {
-            return Err(Status::invalid_argument("idempotency_key is empty: give the UID of the record"));
+            return Err(Status::invalid_argument(
+                "idempotency_key is empty: set it to the UID of the member's StatefulSet",
+            ));
         }
         if request.peer_urls.is_empty() {
             return Err(Status::invalid_argument("peer_urls is empty: other members must reach the learner"));
@@ -273,7 +275,7 @@ impl Admin for Api {
         let pb::TransferLeaderRequest { to, expect_term } = request.into_inner();
         if expect_term != 0 && expect_term != status.raft.term {
             return Err(Status::failed_precondition(format!(
-                "the term is {}, not {expect_term}: look again who leads",
+                "the term is {}, not {expect_term}: read the current leader and term again",
                 status.raft.term
             )));
         }
@@ -286,7 +288,7 @@ impl Admin for Api {
         let (asked, own) = (request.get_ref().cluster_id, self.handle().identity().cluster_id);
         if asked != own {
             return Err(Status::failed_precondition(format!(
-                "cluster_id is {asked:x}, but this member belongs to {own:x}: it is not the seed that was recorded"
+                "cluster_id is {asked:x}, but this member belongs to {own:x}: it is not the seed member that the operator recorded"
             )));
         }
         self.handle().activate().await.map_err(status::of_call)?;

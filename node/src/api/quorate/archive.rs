@@ -75,7 +75,7 @@ impl Archive for Api {
         if let Some(after) = request.after {
             let missing = || {
                 Status::invalid_argument(
-                    "history is required if after is set: send the one that was returned with that position",
+                    "history is required if after is set: send the history that was returned with that position",
                 )
             };
             if request.history.ok_or_else(missing)? != history {
@@ -152,7 +152,7 @@ impl Api {
         let recorded = self.handle().shared.journal.lock().marks(after.index, after.index).pop();
         let agrees = match recorded.or((end.index == after.index).then_some(end)) {
             _ if after.index > end.index => false,
-            // A replica knows only the term of its position, and compares the data at later marks.
+            // A replica cluster knows only the term of its position and sends no state hash. It compares the data at later marks.
             Some(own) => own.term == after.term && [0, own.state_hash].contains(&after.state_hash),
             None => self.committed_entries(after.index, after.index).await?[0].term == after.term,
         };

@@ -1,6 +1,6 @@
 //! The admin service of a member that cannot start. It reports the reason and rejects all other calls.
 //!
-//! Without it, a member that is blocked by a fault would look like one that is starting slowly.
+//! Without this service, a member that is blocked by a fault would be indistinguishable from a member that is starting slowly.
 
 use std::sync::Arc;
 
@@ -51,7 +51,7 @@ async fn answer(
     (plane, mode): (Arc<ListenerGroup>, Mode),
     mut ended: oneshot::Receiver<()>,
 ) {
-    // Accept connections only after a fault, so that during a normal start they wait for the regular service.
+    // Accept connections only after a fault, so that during a normal start they wait for the regular admin service.
     tokio::select! {
         told = fault.told.wait_for(|told| !told.is_empty()) => if told.is_err() { return },
         _ = &mut ended => return,

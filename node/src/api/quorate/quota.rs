@@ -48,7 +48,7 @@ fn to_wire(quota: &Quota) -> pb::Quota {
     }
 }
 
-/// Describes the parts of a quota that have no effect yet.
+/// Returns a warning for each part of a quota that has no effect yet.
 fn warnings(state: &Overview, quota: &Quota) -> Vec<String> {
     let missing = quota.users.iter().filter(|user| !state.catalog().has_tenant(user));
     let mut warnings: Vec<_> =
@@ -87,7 +87,7 @@ impl Api {
             || quota.users.is_empty() && quota.prefixes.iter().all(may_read)
     }
 
-    /// The usage of every resource that the quota has users or prefixes for, except registers.
+    /// Returns the usage of every resource that the quota applies to, except for registers.
     pub(crate) fn quota_usage(&self, view: &View, quota: &Quota) -> Vec<(Resource, u64)> {
         let subjects = |resource: Resource| if resource.is_size() { &quota.prefixes } else { &quota.users };
         let used = |resource| view.quota_usage(quota, resource).or_else(|| self.tenants().usage(quota, resource));

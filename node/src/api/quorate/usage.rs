@@ -20,9 +20,9 @@ use crate::features::load::{TopQuery, WINDOW_SECONDS_MAX};
 const NAME_BYTES_MAX: usize = 1_024;
 const SEPARATOR_BYTES_MAX: usize = 16;
 
-/// Size reports use one thread. It is not one of the scan threads, which an overloaded member keeps busy.
+/// Limits size reports to one thread. It is separate from the scan threads, which an overloaded member keeps busy.
 static REPORTING: Semaphore = Semaphore::const_new(1);
-/// Callers other than root take turns, so that they cannot queue ahead of an administrator.
+/// Allows one call at a time from callers other than root, so that they cannot queue ahead of an administrator.
 static RESTRICTED_CALLS: Semaphore = Semaphore::const_new(1);
 
 #[tonic::async_trait]
@@ -118,7 +118,7 @@ fn unknown(field: &str, value: i32) -> Status {
     Status::invalid_argument(format!("{field} {value} is not known to this member: use a value from its usage.proto"))
 }
 
-/// Returns `default` for 0.
+/// Returns `value` if it is at most `max`, or `default` if `value` is 0.
 fn bounded(field: &str, value: u32, default: u32, max: u32) -> Result<u32, Status> {
     match value {
         0 => Ok(default),

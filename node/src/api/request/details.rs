@@ -1,7 +1,7 @@
 //! Structured error details: the trailers `quorate-reason` and `quorate-outcome`.
 //!
-//! They are not `google.rpc.Status` details, because grpc-go includes those when it compares errors. etcd's client
-//! would stop recognizing errors such as "rpc not supported for learner", and would not fail over.
+//! These trailers are used instead of `google.rpc.Status` details, because grpc-go includes such details when it compares errors.
+//! etcd's client would stop recognizing errors such as "rpc not supported for learner", and would not fail over.
 
 use quorate_member::replication::WriteEffect;
 use quorate_raft::io::Refusal;
@@ -35,7 +35,7 @@ pub(crate) trait ErrorDetails: Sized {
         self.with_details(reason, "UNKNOWN")
     }
 
-    /// For a request that was executed. The outcome is `APPLIED` only if it is known to have written.
+    /// Marks the request as executed. The outcome is `APPLIED` only if the request is known to have written.
     fn executed(self, reason: &'static str, effect: WriteEffect) -> Status {
         let mut status = match effect.has_written {
             Some(true) => self.applied(reason),
@@ -106,11 +106,12 @@ fn of_quota(QuotaRefusal { quota, resource, limit, .. }: QuotaRefusal, mut statu
         headers::tell(status.metadata_mut(), "quorate-limit", limit.to_string());
     }
     status.not_applied(match resource {
-        // For this reason, the libraries of every release repeat a write without a request ID, so their deletes still work.
+        // After this reason, the client libraries of every release retry the write without a request ID, so their deletes still work.
         Resource::Leases | Resource::Sessions => "TOO_MANY_SESSIONS",
-        // A user's share of these tables frees itself, as a full table does.
+        // A user's share of these tables is freed automatically, so report the same temporary reason as for a full table.
         Resource::PendingWrites | Resource::Transactions if quota.is_none() => "OVERLOADED",
-        // A user's share of the store also refuses lease grants, and the libraries go on without a request ID after this reason too.
+        // A user whose share of the store is full cannot grant leases either. After this reason, the client libraries also retry
+        // without a request ID.
         Resource::Bytes if quota.is_none() => "NO_SPACE",
         _ if resource.is_rate() => "RATE_LIMITED",
         _ => "QUOTA_EXCEEDED",

@@ -16,7 +16,7 @@ const FENCE_BYTES_MAX: usize = 4 << 10;
 impl Api {
     /// The conditions that the headers put on a write.
     pub(crate) fn guard(&self, metadata: &MetadataMap) -> Result<Option<Guard>, Status> {
-        // A write sees everything that the session token covers, provided that the token is from this history.
+        // Only validate the session token. A write sees everything that the token covers, provided that the token is from this history.
         self.seen_by(metadata)?;
         let own = self.handle().incarnation();
         let fence = headers::text(metadata, FENCE)?.map(|text| parse_fence(text, own)).transpose();

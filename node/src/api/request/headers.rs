@@ -21,7 +21,7 @@ pub(crate) const FENCE: &str = "quorate-fence";
 /// Makes a write execute at most once.
 pub(crate) const REQUEST_ID: &str = "quorate-request-id";
 
-/// Makes a lock shared or a semaphore, and limits the wait for a lock.
+/// The headers that make a lock shared or a semaphore, and that limit the wait for a lock.
 pub(crate) const LOCK_LIMIT: &str = "quorate-lock-limit";
 pub(crate) const LOCK_WAIT: &str = "quorate-lock-wait";
 /// In the error for a busy lock: the oldest key of the lock's queue.
@@ -40,8 +40,8 @@ pub(crate) const DEGRADED: &str = "quorate-degraded";
 /// is sent before the first message.
 pub(crate) const ORIGIN: &str = "quorate-origin";
 
-/// Lets `Execute` return a commit that a participant has yet to apply. It lacks the prefix so that older members, which always
-/// behave this way, ignore it.
+/// Lets `Execute` return a commit that a participant has not applied yet. The name lacks the `quorate-` prefix so that older members,
+/// which always behave this way, ignore it.
 pub(crate) const ALLOW_COMMITTING: &str = "allow-committing";
 
 pub(crate) const GRPC_TIMEOUT: &str = "grpc-timeout";
@@ -74,8 +74,9 @@ const HONOURED_BY: &[(&str, &[&str])] = &[
 pub(crate) fn refusal(path: &str, headers: &HeaderMap) -> Option<Status> {
     headers.keys().filter(|name| is_ours(name)).find_map(|name| {
         let is_doubled = headers.get_all(name).iter().nth(1).is_some();
-        let doubled =
-            || Status::invalid_argument(format!("{name}: it is given twice, so nothing was done: give it once"));
+        let doubled = || {
+            Status::invalid_argument(format!("{name}: the header is given twice, so nothing was done: send it once"))
+        };
         why_not_honoured(path, name.as_str()).or_else(|| is_doubled.then(doubled))
     })
 }

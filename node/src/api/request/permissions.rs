@@ -17,7 +17,7 @@ impl Api {
         self.handle().linearizable_overview().await.map_err(status::of_call)
     }
 
-    /// A state that is at most a few seconds old if there is a quorum, and otherwise the local one.
+    /// Returns a state that is at most a few seconds old if there is a quorum, and otherwise this member's local state.
     pub(crate) async fn recent_overview(&self) -> Arc<Overview> {
         self.overview_after(self.handle().current_overview()).await
     }
@@ -54,7 +54,7 @@ impl Api {
         if view.rights(self.caller()).and_then(&check).is_ok() {
             return Ok(());
         }
-        // Boxed to keep the future of every permitted request small.
+        // Box this future, so that the future of a permitted request stays small.
         Box::pin(self.latest_overview()).await?.rights(self.caller()).and_then(check).map_err(status::of_auth)
     }
 

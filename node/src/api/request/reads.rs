@@ -57,8 +57,8 @@ impl Api {
         query: ReadQuery<'_>,
         metadata: &MetadataMap,
     ) -> Result<Arc<View>, Status> {
-        // A backup may be taken of any cluster that has data. The role is checked against the level
-        // that the client asked for, not against one that was raised to confirm a denial.
+        // A backup may be taken of any cluster that has data. For other reads, check the cluster's role against the level that the
+        // client requested, even if the level was raised to confirm a denial.
         let asked = if matches!(query, ReadQuery::Backup) { ReadLevel::From { from: 0 } } else { level };
         loop {
             let view = self.handle().view_at(level).await.map_err(status::of_call)?;
@@ -67,13 +67,13 @@ impl Api {
                 ReadStart::Answer(view) => return Ok(view),
                 ReadStart::Deny(denied) => return Err(status::of_auth(denied)),
                 ReadStart::Escalate => level = ReadLevel::LINEARIZABLE,
-                // Boxed to keep the future of every other read small.
+                // Box this future, so that the future of an ordinary read stays small.
                 ReadStart::Validate(validation) => return Box::pin(self.validate(validation, query, metadata)).await,
             }
         }
     }
 
-    /// A view that contains every acknowledged write. Only a primary has one.
+    /// Returns a view that contains every acknowledged write. Fails unless the cluster is the primary.
     pub(crate) async fn primary_view(&self) -> Result<Arc<View>, Status> {
         let view = self.handle().linearizable_view().await.map_err(status::of_call)?;
         view.catalog().site().require_primary().map_err(status::of_role)?;

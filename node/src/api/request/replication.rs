@@ -28,7 +28,7 @@ pub(crate) struct Written {
 }
 
 impl Written {
-    /// Lists the replicas in the trailers.
+    /// Builds the response, with the write's replicas in the trailers.
     pub(crate) fn respond<T>(self, message: T) -> Response<T> {
         let mut response = Response::new(message);
         if let Some(report) = self.report {
@@ -103,7 +103,7 @@ impl Api {
     /// Commits a write and waits for the replicas that its headers or the settings require.
     pub(crate) async fn write(&self, command: Command, guard: Option<Guard>, own: OwnTerms) -> Result<Written, Status> {
         let (command, terms) = {
-            // Release the view before the write waits, because the last holder of a view pays for freeing it.
+            // Release the view before the write waits, because the last holder of a view has to free its memory.
             let overview = self.current_overview().await?;
             let has_headers = own.policy.is_some() || own.timeout.is_some() || own.on_timeout.is_some();
             let terms = Api::write_terms(&overview, own)?;
@@ -112,7 +112,7 @@ impl Api {
         };
         match self.write_on(&command, terms).await? {
             WriteOutcome::Done { response, report } => Ok(Written { answer: response, report }),
-            // Boxed to keep the future of every write small.
+            // Box this future, so that the future of an ordinary write stays small.
             WriteOutcome::ResponseLost { effect, report } => match Box::pin(self.read_again(&command, effect)).await {
                 Some(answer) => Ok(Written { answer, report }),
                 None => Err(status::done_before(effect)),
@@ -148,7 +148,7 @@ impl Api {
     /// Proposes a pending write and returns the entry that executes or drops it.
     async fn write_or_roll_back(&self, command: &Command, terms: &WriteTerms) -> Result<Applied, Status> {
         command.validate(self.options().limits).map_err(status::of_state)?;
-        // Replicas can apply the write only after the decision, so that wait comes later.
+        // Replicas can apply the write only after the commit decision, so waiting for them to apply it happens later.
         let demand = ReplicationDemand { needs_applied: false, ..terms.demand.clone() };
         loop {
             let write = self.with_caller(command).await?.unwrap_or_else(|| command.clone());
@@ -187,7 +187,7 @@ impl Api {
             return None;
         }
         let (config, demand) = (&raft.committed_config.config, synchronous::demand(overview.catalog()));
-        // A new leader may not have heard from every member yet.
+        // A new leader may not have received a response from every member yet.
         let led_us = clock::now().0.saturating_sub(status.led_since_us);
         let is_early = u128::from(led_us) < self.options().election_timeout.as_micros();
         let allowed_us = synchronous::set_timeout(overview.catalog()).as_micros();

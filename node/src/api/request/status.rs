@@ -1,7 +1,7 @@
 //! Maps errors to the codes and messages that etcd's clients recognize.
 //!
-//! Go clients match the message and others the code, so both are part of the interface. Quorate has its own messages only for
-//! errors that etcd lacks.
+//! Go clients match on the message and other clients on the code, so both are part of the interface. Quorate has its own messages only
+//! for errors that etcd lacks.
 
 use quorate_member::replication::WriteEffect;
 use quorate_member::{CarriedError, ReplicationReport};
@@ -67,7 +67,8 @@ pub(crate) fn of_role(refusal: ReplicaRefusal) -> Status {
     of_state(StateError::Replica(refusal))
 }
 
-/// A refusal that ends by itself during a switchover is `Unavailable`, so that etcd's clients retry their reads and watches.
+/// Returns the status code for a refusal. A refusal that is temporary during a switchover is `Unavailable`, so that etcd's clients
+/// retry their reads and watches.
 fn role_code(refusal: ReplicaRefusal) -> Code {
     match refusal {
         ReplicaRefusal::IsFenced
@@ -83,12 +84,14 @@ pub(crate) fn not_for_learner() -> Status {
 }
 
 pub(crate) fn not_activated() -> Status {
-    Status::unavailable("etcdserver: this member waits for its operator to activate it and serves no clients yet")
-        .not_applied("NOT_SERVING")
+    Status::unavailable(
+        "etcdserver: this member is waiting for the operator to activate it and does not serve clients yet",
+    )
+    .not_applied("NOT_SERVING")
 }
 
 pub(crate) fn removed() -> Status {
-    Status::unavailable("etcdserver: this member was removed from the cluster; ask another one")
+    Status::unavailable("etcdserver: this member was removed from the cluster; use another member")
         .not_applied("NOT_SERVING")
 }
 
@@ -127,7 +130,7 @@ pub(crate) fn too_many_learners() -> Status {
 pub(crate) fn not_all_members_can(what: &str, feature: Feature, agreed: ClusterVersion) -> Status {
     Status::failed_precondition(format!(
         "etcdserver: {what} needs cluster version {}, and the cluster has agreed on {agreed}: \
-         it rises by itself once every member runs a release that understands it, so upgrade all of them first",
+         the version rises automatically once every member runs a release that supports it, so upgrade all of them first",
         feature.since()
     ))
     .not_applied("UNSUPPORTED")
@@ -329,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn state_errors_have_the_prefix_of_etcd() {
+    fn state_machine_errors_have_the_etcdserver_prefix() {
         for error in [StateError::EmptyKey, StateError::TooManyOps, StateError::DuplicateKey, StateError::LeaseNotFound]
         {
             assert!(of_state(error).message().starts_with("etcdserver: "), "{error:?}");

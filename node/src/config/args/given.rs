@@ -146,7 +146,7 @@ pub(super) fn collect(command: &Command, words: Vec<String>, around: &Around<'_>
     let file = values.remove(CONFIG_FILE).map(|value| value.text).filter(|path| !path.is_empty());
     if let Some(path) = file.or_else(|| Some(variable(CONFIG_FILE, true, around)?.0)) {
         add_variables(&ours, &mut values, around);
-        // Ignoring this flag would make an upgrade irreversible.
+        // Keep `--max-cluster-version` even with a configuration file, because ignoring it would make an upgrade irreversible.
         let limit = values.remove_entry("max-cluster-version");
         if !values.is_empty() {
             let name =
@@ -238,7 +238,7 @@ fn add_variables(ours: &Ours<'_>, values: &mut Values, around: &Around<'_>) {
 fn of_no_flag(ours: &Ours<'_>, around: &Around<'_>) -> Vec<String> {
     let is_odd = |variable: &&String| {
         let Some((prefix @ ("ETCD" | "QUORATE"), name)) = variable.split_once('_') else { return false };
-        // Skip the variables that Kubernetes sets for Services, and those of related programs.
+        // Skip the variables that Kubernetes sets for Services, and the variables of related programs.
         let is_of_service = name.split('_').any(|word| word == "PORT") || name.ends_with("SERVICE_HOST");
         let is_of_others = OF_OTHERS.contains(&variable.as_str()) || variable.starts_with(OF_TRANSACTIONS);
         let flag = name.replace('_', "-").to_lowercase();

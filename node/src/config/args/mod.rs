@@ -45,7 +45,7 @@ pub enum ClusterState {
 #[command(
     name = "quorate-node",
     version,
-    after_help = "A cluster of three on one machine (m2 and m3 alike, with ports 3379, 3380 and 4379, 4380):\n  \
+    after_help = "A cluster of three on one machine (start m2 and m3 likewise, with ports 3379, 3380 and 4379, 4380):\n  \
         quorate-node --name m1 --listen-client-urls http://127.0.0.1:2379 --listen-peer-urls http://127.0.0.1:2380 \\\n    \
         --initial-cluster m1=http://127.0.0.1:2380,m2=http://127.0.0.1:3380,m3=http://127.0.0.1:4380\n\n\
         To add a member, run `etcdctl member add m4 --peer-urls http://127.0.0.1:5380`; it prints the variables to start it with.\n\
@@ -69,8 +69,8 @@ pub struct Args {
     /// unixs://PATH are Unix sockets without and with TLS
     #[arg(long, value_delimiter = ',', default_value = "http://localhost:2379")]
     pub listen_client_urls: Vec<String>,
-    /// URLs on which this member listens for the operator and for settings of the cluster: quorate.admin.v1, every gRPC
-    /// service without a login, health and metrics [default: none]
+    /// URLs on which this member listens for the operator and for administration: quorate.admin.v1, every gRPC service without a login,
+    /// health and metrics [default: none]
     #[arg(long, value_delimiter = ',')]
     pub listen_admin_urls: Vec<String>,
     /// Additional URLs that serve only health and metrics
@@ -217,7 +217,7 @@ const HEARTBEATS_MIN: u64 = 3;
 const SNAPSHOT_COUNT_DEFAULT: u64 = 100_000;
 /// The upper limit of --max-batch-delay. Longer delays would be noticeable to clients.
 const BATCH_DELAY_MAX: Duration = Duration::from_secs(1);
-/// The minimum progress interval. Below it, idle watchers would cost more than busy ones.
+/// The minimum interval between progress notifications. Below it, idle watchers would cost more than busy watchers.
 const PROGRESS_NOTIFY_MIN: Duration = Duration::from_millis(100);
 
 /// Derives URLs to advertise from listen URLs. A wildcard address cannot be dialed and the external address is unknown,
@@ -341,7 +341,7 @@ impl Args {
 
 /// The minimum segment size. With smaller segments, most batches would need a segment of their own.
 const LOG_SEGMENT_BYTES_MIN: u64 = 1 << 20;
-/// Segments are preallocated in full, so larger ones only waste space.
+/// The maximum segment size. Segments are preallocated in full, so larger segments only waste space.
 const LOG_SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
 impl Args {

@@ -247,7 +247,7 @@ fn the_etcd_flag_reference_is_current() {
 }
 
 #[test]
-fn the_version_limit_comes_from_any_source_and_must_be_known() {
+fn max_cluster_version_is_read_from_every_source_and_must_be_a_known_version() {
     let (file, variable) = ("--config-file=etcd.yaml", [("QUORATE_MAX_CLUSTER_VERSION", "0.1")]);
     for args in [
         by_words(&["--max-cluster-version", "v0.1.3"]),

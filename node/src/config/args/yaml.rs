@@ -10,7 +10,7 @@ pub(super) fn boolean(value: &Value) -> Option<bool> {
     }
 }
 
-/// The digits of a number, also if it is written as `8e+07` or `80_000_000`.
+/// Returns the digits of a number, which may also be written as `8e+07` or `80_000_000`.
 pub(super) fn number(value: &Value) -> Option<String> {
     match value {
         Value::Number(number) if number.is_f64() => number.as_f64().map(|number| number.to_string()),

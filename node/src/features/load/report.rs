@@ -11,7 +11,7 @@ use quorate_state::KeyRange;
 use super::table::{Counts, add_counts};
 use super::tables::{counted_user, level_ends, load_of};
 
-/// The most users that are listed for one client address.
+/// The maximum number of users that are listed for one client address.
 const CLIENT_USERS_MAX: usize = 8;
 
 #[derive(Debug)]

@@ -8,14 +8,14 @@ use bytes::Bytes;
 use quorate_register::{Asked, RegisterQuestion, Replica};
 use quorate_state::KeyRange;
 
-/// Every write visits every sum, so all sums are dropped when there are more than this.
+/// The maximum number of cached sums. Every write visits every sum, so all sums are dropped when this limit is exceeded.
 const SUMS_MAX: usize = 4_096;
 
 #[derive(Debug, Default)]
 pub(super) struct RangeSizes(BTreeMap<(Bytes, Bytes), (KeyRange, u64)>);
 
 impl RangeSizes {
-    /// The ranges must not overlap.
+    /// Returns the total size of the registers in `ranges`, which must not overlap.
     pub fn measure(&mut self, replica: &Replica, ranges: Vec<KeyRange>) -> u64 {
         if self.0.len() > SUMS_MAX {
             self.0.clear();
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_measured_range_follows_later_writes() {
+    fn the_size_of_a_measured_range_is_updated_by_later_writes() {
         let (mut replica, mut sizes) = (Replica::default(), RangeSizes::default());
         let writes = [("a/1", "123"), ("b/1", "1"), ("a/2", "12"), ("a/1", ""), ("a0", "1")];
         for (counter, (key, value)) in (1..).zip(writes) {

@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_has_the_same_meaning_on_the_wire() {
+    fn every_abort_kind_round_trips_through_protobuf() {
         for kind in AbortKind::ALL {
             let why = AbortReason::new(kind, "why").with_key(&"k".into());
             let pb::PrepareResponse { reason, abort_cause, .. } = no_vote(why.clone());

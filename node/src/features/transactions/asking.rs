@@ -98,8 +98,9 @@ impl Transactions {
         one: &Enlisted,
         due: DueQuestion,
     ) -> Result<pb::PrepareResponse, Status> {
-        let share = pb::Share::decode(one.operations.clone())
-            .map_err(|error| Status::internal(format!("a share in the log cannot be read: {error}")))?;
+        let share = pb::Share::decode(one.operations.clone()).map_err(|error| {
+            Status::internal(format!("a participant's operations in the log cannot be decoded: {error}"))
+        })?;
         let request = pb::PrepareRequest {
             id: id.to_string(),
             to: Some(to_wire(one.history)),

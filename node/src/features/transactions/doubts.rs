@@ -59,7 +59,7 @@ impl Transactions {
     }
 
     async fn settle(self: Arc<Transactions>, id: TransactionId, prepared: Participation) {
-        // A restored participant has lost its Paxos promises, so it leaves a takeover to the others.
+        // A restored participant has lost its Paxos promises, so it leaves the takeover to the other participants.
         let can_take_over = prepared.acceptor.is_some() && prepared.history == self.own();
         let fate = if can_take_over {
             self.fate(id, prepared.history).await
@@ -91,7 +91,7 @@ impl Transactions {
         }
     }
 
-    /// Asks the coordinator, and then all other clusters if it is unreachable or does not know.
+    /// Asks the coordinator for the outcome, and then all other clusters if the coordinator is unreachable or does not know it.
     pub(crate) async fn fate_from_any_cluster(
         &self,
         id: TransactionId,
@@ -107,7 +107,7 @@ impl Transactions {
 
     async fn fate(&self, id: TransactionId, history: ClusterHistory) -> Result<Fate, Status> {
         let asked = timeout(FATE_TIMEOUT, self.ask_coordinator(id, history)).await;
-        asked.unwrap_or_else(|_| Err(Status::unavailable("its coordinator does not answer")))
+        asked.unwrap_or_else(|_| Err(Status::unavailable("the transaction's coordinator does not respond")))
     }
 
     /// Asks the coordinator for the outcome of a transaction that `history` of this cluster prepared.
@@ -115,7 +115,7 @@ impl Transactions {
         let cluster = id.coordinator.cluster;
         let name = self.links.name_of(cluster).await.ok_or_else(|| {
             Status::failed_precondition(format!(
-                "its coordinator, cluster {cluster:x}, does not answer, or no setting participant/<name> leads to it"
+                "its coordinator, cluster {cluster:x}, does not answer, or no setting participant/<name> refers to it"
             ))
         })?;
         let request = pb::FateRequest { id: id.to_string(), participant: Some(to_wire(history)) };

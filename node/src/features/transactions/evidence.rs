@@ -1,4 +1,4 @@
-//! Collects what other clusters have recorded about a transaction whose coordinator cannot give its outcome.
+//! Collects what other clusters have recorded about a transaction whose coordinator cannot report its outcome.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ impl Transactions {
         None
     }
 
-    /// Asks one member of another cluster. Reads do this often, and they repeat a request that gets no response.
+    /// Queries a single member of another cluster. Reads call this often, and they retry a request that gets no response.
     pub(super) async fn inspect_cluster(&self, cluster: u64, id: TransactionId) -> Option<TransactionEvidence> {
         let name = self.links.name_of(cluster).await?;
         let ask = |mut client: Client| async move { client.inspect(pb::InspectRequest { id: id.to_string() }).await };

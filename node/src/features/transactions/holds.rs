@@ -1,4 +1,5 @@
-//! Keeps this member's [`VoteHolds`], and sends the holds of its own reads to the other members.
+//! Tracks the reads that delay this member's votes on transactions ([`VoteHolds`]), and announces its own such reads to the other
+//! members.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,7 +25,7 @@ pub struct VoteHoldService {
     next_read: AtomicU64,
 }
 
-/// The hold of one read. It is released when dropped, also if the call is cancelled.
+/// One read's hold, which delays votes on transactions that write its keys. It is released when dropped, even if the call is cancelled.
 pub(super) struct ReadHold<'a> {
     service: &'a VoteHoldService,
     read: u64,
@@ -46,7 +47,7 @@ impl VoteHoldService {
         Ok(VoteHoldService { handle, table, peers: HoldLinks::new(local), next_read: crate::random()?.into() })
     }
 
-    /// Returns when the reads that already hold the keys which `share` writes have ended.
+    /// Waits for the end of the earlier reads that hold any key which `share` writes.
     pub(crate) async fn await_earlier_reads(&self, id: TransactionId, share: &Txn) {
         let mut table = self.table.subscribe();
         let vote = table.borrow().enqueue(self.handle.overview().catalog(), id, share, now_ms());

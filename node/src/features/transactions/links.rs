@@ -43,7 +43,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// restored. The check is best effort: a stale identity only aborts the transaction.
 const IDENTITY_FRESH_FOR: Duration = Duration::from_millis(500);
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(250);
-/// How a learner refuses a call. The status code does not distinguish this from a refusal by the whole cluster.
+/// The error message with which a learner refuses a call. The status code does not distinguish it from a refusal by the whole cluster.
 const NOT_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
 
 pub(super) type Client = ParticipantClient<InterceptedService<Channel, SendSecret>>;
@@ -144,7 +144,7 @@ impl Links {
         Ok(link)
     }
 
-    /// Updates the TLS trust to accept exactly the clusters in the current settings.
+    /// Updates the trusted CAs to accept exactly the clusters in the current settings.
     pub(crate) fn trust(&self) {
         let overview = self.handle.overview();
         let described = overview.catalog().settings(PARTICIPANT_TLS);
@@ -282,7 +282,7 @@ impl Links {
         self.identify(name).await.map_err(|status| {
             // Replace the status code, which describes the call to the other cluster and not the client's call.
             Status::unavailable(format!(
-                "participant {name:?} did not say who it is, so nothing was begun: {}: see whether its members run, and have the client \
+                "participant {name:?} did not identify itself, so nothing was begun: {}: check that its members run and have the client \
                  URLs of {PARTICIPANT}{name}: {}",
                 status.message(),
                 link.urls

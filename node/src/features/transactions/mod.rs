@@ -40,7 +40,7 @@ use links::Links;
 pub(crate) const PREPARE_TIMEOUT: Duration = Duration::from_millis(PREPARE_TIMEOUT_MS);
 /// How often a leader checks the records and its own leadership.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The most transactions that a status request examines.
+/// The maximum number of transactions that a status request examines.
 const COUNTED_MAX: usize = 1_000;
 
 /// Wall-clock time, for the ages of transactions and for timeouts that must survive a leader change.
@@ -49,7 +49,7 @@ pub(crate) fn unix_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Shared by the services and the leader's tasks.
+/// The transaction state of this member, shared by the gRPC services and the leader's tasks.
 #[derive(Debug)]
 pub(crate) struct Transactions {
     handle: Handle,
@@ -62,7 +62,8 @@ pub(crate) struct Transactions {
     started: Instant,
 }
 
-/// A record is driven only while this member leads in the same term and the cluster is not restored.
+/// The term and incarnation in which this member coordinates. It advances a transaction only while it leads in the same term and the
+/// cluster has not been restored.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct CoordinatorTenure {
     term: Term,
@@ -120,7 +121,7 @@ impl Transactions {
         let participants = open.iter().flat_map(|record| record.participants.iter().map(|one| one.name.clone()));
         let mut awaited: BTreeSet<String> = participants.collect();
         let coordinators = in_doubt.iter().map(|(id, _)| id.coordinator.cluster);
-        // With three-phase commit the participants also need each other.
+        // With three-phase commit, the participants must also be able to reach each other.
         let acceptors = in_doubt.iter().filter_map(|(_, prepared)| prepared.acceptor.as_ref());
         let others = acceptors.flat_map(|acceptor| &acceptor.acceptors).map(|one| one.cluster);
         let needed: BTreeSet<u64> = coordinators.chain(others.filter(|one| *one != self.own().cluster)).collect();
@@ -148,7 +149,7 @@ impl Transactions {
         loop {
             self.links.trust();
             let (term, overview) = (self.handle.term_led(), self.handle.overview());
-            // The records on a replica belong to its source, which drives them.
+            // The transaction records on a replica cluster belong to its source, which coordinates them.
             let term = term.filter(|_| overview.catalog().site().is_primary());
             let tenure = term.map(|term| CoordinatorTenure { term, incarnation: overview.catalog().incarnation() });
             if tenure != led {

@@ -16,7 +16,7 @@ use super::{Transactions, links};
 const ROUND: Duration = Duration::from_secs(5);
 /// Pause after a round without progress.
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
-/// A takeover gives up after this many rounds, and a later one tries again.
+/// A takeover gives up after this many rounds, and a later takeover tries again.
 const ROUNDS_MAX: usize = 10;
 
 impl Transactions {
@@ -27,7 +27,7 @@ impl Transactions {
         else {
             return;
         };
-        tracing::warn!(%id, ?ballot, "the coordinator is silent: the participants decide");
+        tracing::warn!(%id, ?ballot, "the coordinator does not respond, so the participants decide the outcome");
         let mut takeover = Takeover::new(ballot, acceptors.len());
         for _ in 0..ROUNDS_MAX {
             let (whom, value) = match takeover.next() {
@@ -99,7 +99,7 @@ impl Transactions {
             .ok_or_else(|| Status::internal("the participant sent a response that this release does not support"))
     }
 
-    /// Sends the decision to all participants once. Any that miss it will ask for it later.
+    /// Sends the decision to all participants once. A participant that misses it asks for it later.
     async fn tell(&self, id: TransactionId, acceptors: &[ClusterHistory], commits: bool) {
         let told = acceptors.iter().map(|to| async move {
             if to.cluster == self.own().cluster {

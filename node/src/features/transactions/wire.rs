@@ -9,7 +9,7 @@ use quorate_proto::quorate::v1::agree_response::Answer;
 use quorate_proto::quorate::v1::fate_response::Fate as WireFate;
 use quorate_proto::quorate::v1::inspect_response::ShareState;
 
-/// Carries the setting `participant-secret/NAME`. Older members would refuse a name that begins with `quorate-`.
+/// The header that carries the setting `participant-secret/NAME`. Older members would refuse a header name that begins with `quorate-`.
 pub(crate) const SECRET_HEADER: &str = "participant-secret";
 
 /// The caller's roles, stored after the encoded share in the coordinator's record under a field number that `Share` reserves. Without

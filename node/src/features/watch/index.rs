@@ -16,7 +16,7 @@ type WatcherGroups = HashMap<Bytes, BTreeSet<WatcherKey>>;
 /// Groups watchers by their key, or by the prefix that all keys of their range share. No group or map of groups is empty.
 #[derive(Debug, Default)]
 pub(super) struct WatcherIndex {
-    /// By prefix length. `None` holds the watchers of single keys.
+    /// The watcher groups by prefix length. The entry `None` holds the watchers of single keys.
     groups: BTreeMap<Option<usize>, WatcherGroups>,
 }
 

@@ -1,5 +1,5 @@
-//! The member's event loop: it receives inputs, steps [`quorate_member::Member`] and executes the resulting effects. All
-//! decisions about requests and consensus are made there.
+//! The member's event loop: it receives inputs, steps [`quorate_member::Member`] and executes the resulting effects. `Member` makes all
+//! decisions about requests and consensus.
 //!
 //! The driver is one thread and never blocks on a disk, a socket or a long-held lock. The log thread flushes, the apply thread
 //! applies, and each connection has its own task.
@@ -30,9 +30,9 @@ use status::Counts;
 
 /// Maximum number of inputs that are handled before their effects are submitted. This bounds latency under load.
 const BATCH_INPUTS_MAX: usize = 4096;
-/// Maximum number of deferred requests that are handled before a peer's response. Small enough not to delay it.
+/// Maximum number of deferred requests that are handled before a peer's response. It is small enough not to delay that response.
 const UNSEEN_MAX: usize = 256;
-/// Interval for closing connections to removed members and collecting the versions of connected ones.
+/// Interval for closing connections to removed members and collecting the versions of connected members.
 const SWEEP_EVERY_US: u64 = 500_000;
 /// The sweep interval while a new cluster waits for its first cluster version.
 const FIRST_SWEEPS_US: u64 = 10_000;
@@ -140,13 +140,13 @@ impl Driver {
         Ok(())
     }
 
-    /// Waits for input and handles everything that has arrived. Each input gets a fresh timestamp, so that one that is handled
+    /// Waits for input and handles everything that has arrived. Each input gets a fresh timestamp, so that an input that is handled
     /// late is not treated as timely.
     fn take_inputs(&mut self) -> anyhow::Result<()> {
-        let look = self.wait();
-        if !look.reads {
-            // These reads arrived while a ReadIndex request was in flight. Queue them now, so that they join the next request,
-            // which its response triggers.
+        let condition = self.wait();
+        if !condition.reads {
+            // These reads arrived while a ReadIndex request was in flight. Queue them now, so that they join the next request, which
+            // starts when the current request is answered.
             for _ in 0..UNSEEN_MAX {
                 let Some(input) = self.inbox.request() else { break };
                 self.take((self.clock)(), input)?;
@@ -181,11 +181,11 @@ impl Driver {
 
     fn wait(&self) -> WakeCondition {
         let now = (self.clock)();
-        let look = self.member.wake_condition(now);
-        let dues = [Some(self.member.deadline()), Some(self.counts.publish_due()), look.due];
+        let condition = self.member.wake_condition(now);
+        let dues = [Some(self.member.deadline()), Some(self.counts.publish_due()), condition.due];
         let due = dues.into_iter().flatten().min().unwrap_or(now);
-        self.inbox.wait(Duration::from_micros(due.since(now)), look);
-        look
+        self.inbox.wait(Duration::from_micros(due.since(now)), condition);
+        condition
     }
 
     fn take(&mut self, now: Time, input: DriverInput) -> anyhow::Result<()> {
@@ -277,7 +277,7 @@ impl Driver {
         effects.into_iter().try_for_each(|effect| self.carry_out(now, effect))
     }
 
-    /// After an error, the process must send no further messages.
+    /// Executes one effect. After an error, the process must send no further messages.
     fn carry_out(&mut self, now: Time, effect: MemberEffect) -> anyhow::Result<()> {
         match effect {
             MemberEffect::Write { seq, record } => self.to_write.push((seq, record)),
@@ -315,7 +315,7 @@ impl Driver {
 
     fn install(&mut self, meta: &SnapshotMeta) {
         let staged = self.staged.take().expect("only a staged snapshot is installed");
-        assert_eq!(staged.meta, *meta, "the staged snapshot is the one to install");
+        assert_eq!(staged.meta, *meta, "the staged snapshot must match the snapshot to install");
         self.apply(ApplyInput::Install(staged));
     }
 
@@ -385,8 +385,8 @@ impl Driver {
             RaftEvent::Removed { .. } => drop(self.out.shared.leaving.send_replace(true)),
             RaftEvent::Reverted { held, last_index } => {
                 return Err(self.halt(&format!(
-                    "its log ends at {last_index}, and it had told the leader that it holds {held} durably: its disk was \
-                     lost, exchanged or set back; replace it under a new id"
+                    "its log ends at {last_index}, but it had reported index {held} as durable to the leader: its disk was \
+                     lost, replaced or rolled back; replace it under a new id"
                 )));
             }
             _ => {}

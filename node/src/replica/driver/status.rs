@@ -11,7 +11,7 @@ use crate::replica::status::NodeStatus;
 
 /// How often the status is published while the member is busy.
 const STATUS_EVERY_US: u64 = 20_000;
-/// How often the status is published while the member is idle. This is one of the few wake-ups of an idle member.
+/// How often the status is published while the member is idle. An idle member has few other wake-ups.
 const STATUS_AT_REST_US: u64 = 250_000;
 
 /// Counts since this process started.
@@ -80,13 +80,13 @@ fn tell(event: &RaftEvent) {
             tracing::info!(?at, voters = ?config.voters, joint = config.is_joint(), "configuration committed");
         }
         RaftEvent::Removed { at } => {
-            tracing::warn!(?at, "this member was removed; it serves nothing and waits to be stopped");
+            tracing::warn!(?at, "this member was removed; it no longer serves requests and is waiting to be stopped");
         }
         RaftEvent::TransferStarted { to } => tracing::info!(%to, "handing leadership over"),
         RaftEvent::SteppedDown { term, why } => tracing::warn!(term, ?why, "stepped down"),
         RaftEvent::LogReverted { peer, held, last_index } => tracing::error!(
             %peer, held, last_index,
-            "a member's log is shorter than what it said was durable: it lost its disk and counts for nothing; \
+            "a member's log is shorter than it had reported as durable: it lost its disk and no longer counts toward a quorum; \
              replace it under another id"
         ),
         RaftEvent::BecamePreCandidate { term } => tracing::info!(term, "asking for pre-votes"),

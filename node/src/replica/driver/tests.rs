@@ -69,7 +69,7 @@ impl Bench {
     }
 
     fn hear_leader(&self, input: PeerInput) {
-        let room = self.room.clone().try_acquire_owned().expect("there is room");
+        let room = self.room.clone().try_acquire_owned().expect("a permit is available");
         self.inbox.tell(DriverInput::Peer { from: LEADER, inputs: vec![input], room });
     }
 

@@ -69,7 +69,7 @@ struct BudgetDemand {
 
 fn permits(memory: usize, kind: BudgetKind, demand: BudgetDemand) -> bool {
     let is_light = demand.connection <= memory / 256;
-    // In sixteenths of the memory. Small requests have a margin that idle streams and connections cannot take.
+    // The budgets, in sixteenths of the memory. Small requests have a reserve that idle streams and connections cannot use.
     let (budget, all_budgets) = match kind {
         _ if !is_light => (3, 6),
         BudgetKind::Requests => (4, 9),
@@ -178,7 +178,7 @@ impl Reservation {
         permits(memory, self.kind, demand) && user.as_deref().is_none_or(is_within_user_share)
     }
 
-    /// Threads that race can exceed a budget by one reservation each.
+    /// Adds `bytes` to the reservation. Concurrent threads can each exceed a budget by one reservation.
     pub(crate) fn grow(&self, bytes: usize) -> Result<(), BudgetExhausted> {
         if bytes == 0 || self.has_capacity_for(bytes) {
             self.force(bytes);

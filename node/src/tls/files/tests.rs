@@ -15,7 +15,7 @@ use super::*;
 
 type Authority = CertifiedIssuer<'static, KeyPair>;
 
-/// Returns a CA that can also serve as a leaf, like one from `openssl req -x509 -addext subjectAltName=…`.
+/// Returns a CA certificate that can also serve as a leaf, as `openssl req -x509 -addext subjectAltName=…` creates it.
 fn authority(name: &str) -> Authority {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);

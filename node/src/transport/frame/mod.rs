@@ -128,7 +128,9 @@ pub enum PeerFrameError {
     Kind(u8),
     #[error("not a Quorate peer")]
     Stranger,
-    #[error("a peer of protocol version {found}, this program supports {PROTOCOL}: run one release on all members")]
+    #[error(
+        "the peer uses protocol version {found}, but this program supports {PROTOCOL}: run the same release on all members"
+    )]
     Protocol { found: u16 },
     #[error("a snapshot of {count} runs is above the limit of {RUNS_MAX}")]
     Runs { count: usize },
@@ -182,7 +184,7 @@ impl Frame {
         envelope::seal(out, start);
     }
 
-    #[allow(clippy::too_many_lines, reason = "one match, each arm of which is short")]
+    #[allow(clippy::too_many_lines, reason = "a single match with short arms")]
     fn encode_body(&self, out: &mut BytesMut) {
         match self {
             Frame::Hello(hello) => {

@@ -22,7 +22,7 @@ impl Api {
             return Err(status::authentication_not_enabled());
         }
         self.options().authenticator.require_valid_flags()?;
-        // Without a quorum the key stays unpublished, and only this member accepts the token.
+        // Without a quorum the signing key cannot be published, and only this member accepts the token.
         if latest.is_ok()
             && let Some(public_key) = self.options().authenticator.unpublished_key(overview.catalog().auth())
         {
@@ -35,7 +35,7 @@ impl Api {
     async fn check_password(&self, name: &str, password: &str) -> Result<String, Status> {
         let store = self.handle().overview().catalog().auth().clone();
         let hash = store.user(name.as_bytes()).map(|user| user.password.clone().ok_or(AuthError::NoPasswordUser));
-        // An unknown name is neither kept nor logged: it may be a password in the wrong field.
+        // Do not keep or log an unknown user name, because it may be a password entered in the wrong field.
         let user = if hash.is_some() { Bytes::from(name.to_owned()) } else { Bytes::new() };
         self.note(|record| record.user = user.clone());
         let hash = hash.transpose().map_err(status::of_auth)?;

@@ -40,7 +40,7 @@ impl PageCounts {
             Some(page) => page.count - view.count(&KeyRange::new(page.range.key, range.key.clone()), revision)?,
             None => view.count(range, revision)?,
         };
-        // Copied, because a slice would keep the request buffer alive.
+        // Copy the keys, because a slice would keep the request buffer alive.
         let range = KeyRange::new(Bytes::copy_from_slice(&range.key), Bytes::copy_from_slice(&range.range_end));
         let mut pages = pages();
         pages.truncate(PAGES_MAX - 1);

@@ -12,9 +12,9 @@ use crate::api::Api;
 use crate::api::request::status;
 use crate::api::response::kv::KvResponder;
 
-/// The most keys that one transaction may visit. Every member applies a writing transaction while later writes wait.
+/// The maximum number of keys that one transaction may visit. Every member applies a writing transaction while later writes wait.
 const TXN_SCANNED_KEYS_MAX: usize = 1 << 24;
-/// The most compares and operations of a transaction that scans on a service thread.
+/// The maximum number of compares and operations in a transaction that is evaluated on a service thread.
 const BRIEF_OPS_MAX: usize = 8;
 
 #[derive(Debug)]
@@ -43,7 +43,7 @@ impl Api {
         }
         let (api, permit) = (self.clone(), self.0.scans.threads.clone().acquire_owned().await);
         let scanning = tokio::task::spawn_blocking(move || {
-            // The scan outlives a cancelled call, and so must its permit.
+            // Move the permit into the scan, because the scan continues even if the call is cancelled.
             let _permit = permit;
             work(&api)
         });

@@ -1,4 +1,4 @@
-//! Permissions of watchers: checked when one is created, and again whenever users or roles change.
+//! Checks the permissions of watchers when a watcher is created, and again whenever users or roles change.
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_state::{AuthError, KeyAccess, KeyRange, Overview};
@@ -11,7 +11,8 @@ use crate::api::request::status;
 pub(super) struct WatchPermissions {
     /// The auth revision at which all watchers were last checked. `None` while authentication is disabled.
     pub checked_at: Option<u64>,
-    /// A create request that the local state denies. Later requests wait until the latest state has confirmed or lifted the denial.
+    /// A create request that this member's local state denies. Later requests wait until the request has been checked against the
+    /// latest state.
     pub unconfirmed: Option<Box<pb::WatchCreateRequest>>,
 }
 

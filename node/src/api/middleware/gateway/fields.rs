@@ -81,7 +81,7 @@ fn encode_item(field: &FieldDescriptor, json: &mut JsonCursor<'_>, out: &mut Vec
     Ok(())
 }
 
-/// A message that has only this scalar.
+/// Builds a message in which only this scalar field is set.
 fn message_with(field: &FieldDescriptor, text: &[u8]) -> Option<DynamicMessage> {
     let mut value: Value = serde_json::from_slice(text).ok()?;
     if let Value::String(text) = &mut value {
@@ -126,7 +126,7 @@ fn expected(field: &FieldDescriptor) -> String {
 }
 
 fn invalid(value: &[u8], expected: &str) -> String {
-    // A character has at most four bytes.
+    // Cut the value before converting it. A character has at most four bytes, so this prefix is long enough for the quoted text.
     let mut text = String::from_utf8_lossy(&value[..value.len().min(4 * (QUOTED_CHARS_MAX + 1))]).into_owned();
     if let Some((end, _)) = text.char_indices().nth(QUOTED_CHARS_MAX) {
         text.replace_range(end.., "...");

@@ -123,7 +123,7 @@ impl JsonObjects {
             match self.body.frame().await {
                 Some(frame) => self.read.extend(frame?.into_data().ok()),
                 None if self.read.iter().all(u8::is_ascii_whitespace) => return Ok(None),
-                // The body is truncated. Return what there is, so that the parser reports the position.
+                // The body is truncated. Return the partial text, so that the parser reports the position.
                 None => return self.take().map(Some),
             }
         }

@@ -17,8 +17,8 @@ pub(super) fn check(allowed: &[String], headers: &HeaderMap, is_websocket: bool)
     }
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let origin = text(header::ORIGIN);
-    // Some WebSocket libraries send the server's own address. From a browser, that would be DNS rebinding, because a member
-    // serves no pages. A page cannot change the user agent of a WebSocket handshake.
+    // Some WebSocket libraries send the server's own address as the origin. From a browser, that origin would indicate DNS rebinding,
+    // because a member serves no pages. The user agent identifies browsers, because a page cannot change it in a WebSocket handshake.
     let is_library = is_websocket
         && origin.split_once("://").is_some_and(|(_, host)| host.trim_end_matches('/') == text(header::HOST))
         && !text(header::USER_AGENT).starts_with("Mozilla/");

@@ -19,7 +19,7 @@ use crate::system::memory::budget::{BudgetKind, ClientAccount, Reservation};
 const BRIEF_BYTES: usize = 64 << 10;
 /// Memory per byte of a message while it is converted.
 const CONVERSION_FACTOR: usize = 5;
-/// How long a stream waits for that memory, and how often it checks.
+/// How long a stream waits for the memory to convert a message, and how often it checks.
 const CONVERSION_WAIT: Duration = Duration::from_secs(10);
 const CONVERSION_POLL: Duration = Duration::from_millis(20);
 

@@ -8,7 +8,7 @@ impl<'a> JsonCursor<'a> {
     pub(super) fn peek(&mut self) -> u8 {
         let start = self.0.iter().position(|byte| !byte.is_ascii_whitespace() && !b",:".contains(byte));
         self.0 = &self.0[start.unwrap_or(self.0.len())..];
-        // Valid JSON does not end inside a container, but no loop may depend on that to end.
+        // Valid JSON never ends inside a container, but return a closing brace at the end anyway, so that every loop terminates.
         self.0.first().copied().unwrap_or(b'}')
     }
 

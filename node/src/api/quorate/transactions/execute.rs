@@ -112,7 +112,8 @@ impl Api {
             let what = format!("{} on Execute", headers::FENCE);
             return Err(status::not_all_members_can(&what, Feature::CombinedGuarantees, overview.cluster_version()));
         }
-        // Merging shares can leave too few participants for three-phase commit, so the protocol is checked again.
+        // Merging operations for the same participant can leave too few participants for three-phase commit, so check the protocol
+        // again.
         let merged = pb::ExecuteRequest {
             shares: self.name_own_share(shares).await?,
             protocol: requested,
@@ -127,14 +128,14 @@ impl Api {
         let TransactionAnswer::Begun { number } = self.transact(command).await? else { return Err(kv::mismatch()) };
         if self.handle().incarnation() != incarnation {
             return Err(Status::unavailable(
-                "etcdserver: the cluster was restored while the transaction began, so its outcome is unknown: look for it with List",
+                "etcdserver: the cluster was restored while the transaction began, so its outcome is unknown: use List to find it",
             ));
         }
         self.report_outcome(&overview, number, partial).await
     }
 
-    /// Assigns a share without a participant name to this cluster, so that clients need not know its name. If another share names this
-    /// cluster, the unnamed share is appended to that share.
+    /// Assigns a share (one participant's operations) without a participant name to this cluster, so that clients need not know the
+    /// cluster's name. If another share names this cluster, the unnamed share is appended to it.
     async fn name_own_share(&self, mut shares: Vec<pb::Share>) -> Result<Vec<pb::Share>, Status> {
         let unnamed = shares.extract_if(.., |one| one.participant.is_empty()).reduce(|mut own, next| {
             append(&mut own, next);
@@ -206,7 +207,8 @@ impl Api {
         Ok(summary(overview.catalog(), id, &record))
     }
 
-    /// Returns an abort as soon as it is decided, and a commit when all participants have applied it or at the deadline.
+    /// Waits for the outcome. An abort is returned as soon as it is decided, and a commit when all participants have applied it or at
+    /// the deadline.
     async fn outcome(&self, id: TransactionId, report_by: Option<Instant>) -> Result<TransactionRecord, Status> {
         let mut news = self.handle().transaction_notices();
         let limit = Instant::now() + PREPARE_TIMEOUT + self.handle().request_timeout();

@@ -26,11 +26,11 @@ pub(super) fn client_id(text: &str, now_ms: u64) -> Result<Option<u128>, Status>
     let id = u128::from_str_radix(&digits, 16).ok().filter(|_| digits.len() == 32);
     let id = id.filter(|id| id >> 76 & 0xf == 7).ok_or_else(|| {
         refused(
-            "is no UUID of version 7: generate one with a UUID library, because the coordinator needs its timestamp",
+            "is not a version 7 UUID: generate one with a UUID library, because the coordinator needs its timestamp",
         )
     })?;
     if made_ms(id) > now_ms + CLOCKS_DIFFER_MS {
-        return Err(refused("was made in the future: correct the client's clock"));
+        return Err(refused("has a timestamp in the future: correct the client's clock"));
     }
     Ok(Some(id))
 }
@@ -41,7 +41,7 @@ pub(super) fn share(share: pb::Share) -> Result<Txn, Status> {
     let refused = |why: &str| Status::invalid_argument(format!("shares of {participant:?}: {why}"));
     let (txn, _) = convert::txn(TxnRequest { compare, success: operations, failure: Vec::new() })?;
     let keys = share_keys(&txn).map_err(|why| refused(&why))?;
-    if keys.is_empty() { Err(refused("nothing to do: leave this participant out")) } else { Ok(txn) }
+    if keys.is_empty() { Err(refused("nothing to do: omit this participant")) } else { Ok(txn) }
 }
 
 pub(super) fn id(text: &str) -> Result<TransactionId, Status> {
@@ -105,13 +105,13 @@ pub(super) fn summary(catalog: &Catalog, id: TransactionId, record: &Transaction
         message: message.to_owned(),
         age_ms: unix_ms().saturating_sub(record.began_ms),
         participants: record.participants.iter().map(participant).collect(),
-        // A watch can report an earlier state with the fields of a later one.
+        // A watch can report an earlier state together with the fields of a later state, so include the cause only for an abort.
         abort_cause: record.cause.as_deref().filter(|_| record.decision() == Some(false)).map(aborts::cause_to_wire),
         commit_decided: commits,
     }
 }
 
-/// The summary with the shares that the record still holds.
+/// Returns the transaction's summary, with the participants' operations that the record still holds.
 pub(super) fn details(catalog: &Catalog, id: TransactionId, record: &TransactionRecord) -> pb::Transaction {
     let mut transaction = summary(catalog, id, record);
     for (result, one) in transaction.participants.iter_mut().zip(&record.participants) {
@@ -131,9 +131,9 @@ mod tests {
         let id = client_id("01900000-0000-7abc-8000-000000000001", made).unwrap().unwrap();
         assert_eq!(made_ms(id), made);
         for (text, part) in [
-            ("01900000-0000-4abc-8000-000000000001", "no UUID of version 7"),
-            ("order 12", "no UUID of version 7"),
-            ("01910000-0000-7abc-8000-000000000001", "made in the future"),
+            ("01900000-0000-4abc-8000-000000000001", "not a version 7 UUID"),
+            ("order 12", "not a version 7 UUID"),
+            ("01910000-0000-7abc-8000-000000000001", "timestamp in the future"),
         ] {
             let refused = client_id(text, made).unwrap_err();
             assert!(refused.message().contains(part), "{refused:?}");

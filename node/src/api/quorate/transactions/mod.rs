@@ -21,7 +21,7 @@ use crate::config::settings::{REFUSED, TRANSACTIONS};
 /// The reason why new transactions are rejected, if they are.
 fn why_refused(overview: &Overview) -> Option<&'static str> {
     (overview.catalog().setting(TRANSACTIONS) == Some(REFUSED))
-        .then_some("this cluster is being stopped and accepts no new transactions: try again when it runs again")
+        .then_some("this cluster is stopping and accepts no new transactions: retry after it has restarted")
 }
 
 impl Api {
@@ -41,7 +41,7 @@ impl Api {
             let (reason, why) = if id.coordinator == own && overview.fate(own.cluster, id, own) == Fate::Unknowable {
                 ("TRANSACTION_UNKNOWN", "was never begun in this cluster: check the ID".to_owned())
             } else if id.coordinator == own {
-                ("TRANSACTION_FINISHED", "is not known here any more: every participant has ended it".to_owned())
+                ("TRANSACTION_FINISHED", "is no longer known here: every participant has ended it".to_owned())
             } else if id.coordinator.cluster == own.cluster {
                 (
                     "TRANSACTION_UNKNOWN",

@@ -71,7 +71,7 @@ impl Api {
         overview.require(Feature::CombinedGuarantees).map(|()| token.to_string()).unwrap_or_default()
     }
 
-    /// Why this cluster refuses a new transaction, if it does.
+    /// Returns the reason if this cluster refuses to take part in a new transaction.
     async fn why_no_part(&self, overview: &Overview, acceptors: &[ClusterHistory]) -> Option<AbortReason> {
         if let Some(why) = why_refused(overview) {
             return Some(AbortReason::new(AbortKind::Unavailable, why));
@@ -82,7 +82,7 @@ impl Api {
         for ClusterHistory { cluster, .. } in acceptors {
             if *cluster != own && self.transactions().links.name_of(*cluster).await.is_none() {
                 let why = format!(
-                    "this cluster does not reach cluster {cluster:x}, with which it would have to decide: let all participants of \
+                    "this cluster cannot reach cluster {cluster:x}, which it needs for the decision: make all participants of \
                      THREE_PHASE name each other, in spec.transactions.participants or by settings participant/<name>"
                 );
                 return Some(AbortReason::new(AbortKind::InvalidShare, why));
@@ -146,7 +146,7 @@ impl Participant for Api {
         };
         self.note(|record| {
             record.succeeded = Some(vote.is_ok());
-            // A denied share is a no vote, not an error.
+            // A permission denial is a no vote, not an error.
             if let Err(NoVote::Refused(why)) = &vote
                 && why.cause.as_ref().is_some_and(|cause| cause.kind == AbortKind::PermissionDenied)
             {
@@ -162,7 +162,7 @@ impl Participant for Api {
         }
         Ok(Response::new(match vote {
             Ok(kvs) => {
-                let kvs = kvs.iter().map(|one| convert::kv(one)).collect();
+                let kvs = kvs.iter().map(convert::kv).collect();
                 let reads = pb::Reads { kvs, session: self.token_after_prepare(message.own) };
                 pb::PrepareResponse { yes: true, reads: Some(reads), ..Default::default() }
             }
@@ -229,7 +229,7 @@ impl Participant for Api {
         Ok(Response::new(evidence_to_wire(overview.catalog().evidence(self.transactions().cluster(), id))))
     }
 
-    /// The read is linearizable, because a lagging member would report a transaction that it has not seen as aborted.
+    /// The read is linearizable, because a lagging member would report a transaction that it has not seen yet as aborted.
     async fn fate(&self, request: Request<pb::FateRequest>) -> Result<Response<pb::FateResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let pb::FateRequest { id: text, participant } = request.into_inner();
@@ -237,7 +237,7 @@ impl Participant for Api {
         self.transactions().heard_from_another_cluster();
         let own = self.transactions().own();
         if id.coordinator.cluster != own.cluster {
-            // Not `Unknowable`: the caller has a wrong address, and the real coordinator may know the outcome.
+            // Return an error instead of `Unknowable`: the caller has a wrong address, and the real coordinator may know the outcome.
             return Err(Status::not_found(format!(
                 "this is cluster {:x}, and cluster {:x} coordinates transaction {id}",
                 own.cluster, id.coordinator.cluster

@@ -13,7 +13,7 @@ use crate::api::request::status;
 use crate::features::transactions::wire::ShareCaller;
 
 impl Api {
-    /// Shares for other clusters are checked too. Otherwise every user could reach a participant that has no authentication.
+    /// Operations for other clusters are checked too. Otherwise every user could reach a participant that has no authentication.
     pub(super) async fn authorize_shares(&self, shares: &[pb::Share]) -> Result<ShareCaller, Status> {
         if !self.handle().overview().catalog().auth().is_in_use() {
             return Ok(ShareCaller::default());

@@ -54,14 +54,15 @@ impl Api {
         }
     }
 
-    /// A record still names a participant whose setting was removed.
+    /// Checks the names of the participants that are declared destroyed. A name is also valid if only the transaction's record has it,
+    /// because its setting may have been removed.
     fn check_gone_names(&self, request: &ResolutionRequest, record: Option<&TransactionRecord>) -> Result<(), Status> {
         let known = self.transactions().links.names();
         let is_enlisted =
             |name: &str| record.is_some_and(|record| record.participants.iter().any(|one| one.name == name));
         match request.gone.iter().find(|name| !known.contains(name) && !is_enlisted(name)) {
             Some(unknown) => Err(Status::invalid_argument(format!(
-                "gone: no setting participant/{unknown} is there: give names of {}",
+                "gone: there is no setting participant/{unknown}: the known participants are {}",
                 known.join(", ")
             ))),
             None => Ok(()),

@@ -34,7 +34,7 @@ pub(crate) struct TransactionWatch {
 
 impl TransactionWatch {
     /// # Errors
-    /// The requested transaction is unknown.
+    /// Fails if the requested transaction is unknown.
     pub(crate) async fn begin(api: &Api, wanted: Option<TransactionId>) -> Result<TransactionStates, Status> {
         // Subscribe before reading the state, so that no change in between is missed.
         let news = api.handle().transaction_notices();
@@ -83,12 +83,12 @@ impl TransactionWatch {
                 Err(RecvError::Closed) => return None,
             };
             self.is_over = true;
-            let status = Status::aborted(format!("{why}: watch again, it begins with what is there"));
+            let status = Status::aborted(format!("{why}: watch again; a new watch begins with the current states"));
             return Some(Err(status.not_applied(reason)));
         }
     }
 
-    /// The next record of the initial state: the requested transaction, or each open one.
+    /// Returns the next record of the initial listing: the requested transaction, or the next open transaction.
     fn next_there(&mut self) -> Option<(u64, TransactionRecord)> {
         let from = self.next.take()?;
         if let Some(number) = self.wanted {

@@ -36,7 +36,7 @@ pub(super) struct SocketWriter<'a> {
     is_inside_message: bool,
 }
 
-/// `memory` grows with the largest message received, as the library's buffer does.
+/// Opens the socket. The reservation `memory` grows with the largest message received, as the library's buffer does.
 pub(super) async fn open(
     connection: &mut TokioIo<Upgraded>,
     message_bytes_max: usize,
