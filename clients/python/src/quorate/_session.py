@@ -10,7 +10,7 @@ from functools import partial
 
 from ._connection import Connection
 from ._errors import AppliedError, NotAppliedError, QuorateError, Reason
-from ._lease import Renewer, Leases
+from ._lease import Leases, Renewer
 from ._marker_leases import MarkerLeases
 from ._retry import REQUIRE_LEADER, Call, Deadline, Safety, deadline_for, obtain, send
 from ._runtime import Reply, SingleFlight, on_drop

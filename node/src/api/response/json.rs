@@ -78,7 +78,7 @@ impl JsonFields<'_> {
 
     fn integer<T: Display + Default + PartialEq>(&mut self, name: &str, value: T) {
         if value != T::default() {
-            write!(self.field(name).tail(), "\"{value}\"").expect("a vector accepts every write");
+            write!(self.field(name).tail(), "\"{value}\"").expect("writing to a Vec cannot fail");
         }
     }
 
