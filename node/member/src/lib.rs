@@ -50,7 +50,7 @@
 //!
 //! - `reads` and [`Consistency`] decide how fresh a read must be and which state can serve it.
 //! - [`SessionToken`], fences and request IDs are values that clients pass from one call to the next.
-//! - `batches` groups writes, so that they share a flush, a message and a wake-up.
+//! - `batches` groups writes, so that they share a flush, a message and a wake-up. [`ReadBatches`] does the same for reads.
 //! - [`disk_space`] and `quota` refuse growth. They decide before a command gets an index, so a refused write never
 //!   takes effect.
 //! - [`cluster_version`] finds the version that all members support, which gates new kinds of entries.
@@ -79,6 +79,7 @@ pub mod monitoring;
 mod proposal;
 mod push_plan;
 mod quota;
+mod read_batches;
 mod reads;
 pub mod replication;
 mod requests;
@@ -98,5 +99,6 @@ pub use member::{Member, MemberSettings, OWN_TOKENS, RequestTimeouts, WakeCondit
 pub use proposal::{Proposal, decode_proposal, encode_proposal};
 pub use push_plan::PushPlan;
 pub use quota::StorageQuota;
+pub use read_batches::ReadBatches;
 pub use replication::{ReplicationDemand, ReplicationPolicy, ReplicationReport};
 pub use requests::{Request, Write, WriteState};

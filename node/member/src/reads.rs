@@ -12,6 +12,7 @@ use quorate_raft::types::{Index, Time, Token};
 use crate::consistency::ReadLevel;
 use crate::io::{CallError, MemberEffect};
 use crate::member::Member;
+use crate::read_batches::ReadBatches;
 use crate::requests::Request;
 
 /// The maximum number of reads that wait for an entry to be applied. A limit is needed because a session token can contain any index.
@@ -32,6 +33,11 @@ struct Confirmed {
 }
 
 impl Member {
+    /// Returns an empty collector for the reads that the driver passes to this member as one.
+    pub fn read_batches<Caller>(&self) -> ReadBatches<Caller> {
+        ReadBatches::new(self.settings.batches)
+    }
+
     pub(crate) fn on_read(&mut self, now: Time, token: Token, level: ReadLevel, out: &mut Vec<MemberEffect>) {
         match level {
             ReadLevel::Latest(mode) => self.ask_for_index(now, token, mode, out),

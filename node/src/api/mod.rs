@@ -344,7 +344,8 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
             // Only client calls count in the metrics.
             let calls = if is_for_clients { api.calls().clone() } else { Arc::default() };
             let (gateway, recorder, is_admin_port) = (gateway.clone(), recorder.clone(), what == "admin");
-            let routes = Gated { routes, calls, shared: shared.clone(), gateway, recorder, is_admin_port };
+            let kv = is_for_clients.then(|| kv_service(&api));
+            let routes = Gated { routes, kv, calls, shared: shared.clone(), gateway, recorder, is_admin_port };
             let (accept_gate, slots) = if is_for_clients {
                 (accept_gate.clone(), &connections.clients)
             } else {
@@ -395,44 +396,50 @@ async fn open(api: Api, accept_gate: tokio::sync::watch::Sender<bool>) {
     tracing::info!("ready to serve client requests");
 }
 
-fn client_routes(api: &Api) -> Routes {
-    let decode_max = api.options().max_request_bytes + REQUEST_OVERHEAD_BYTES;
-    macro_rules! server {
-        ($server:ident, $api:expr) => {
-            server!($server, $api, decode_max)
+/// Wraps a generated service in the memory budgets and access rules.
+macro_rules! server {
+    ($server:ident, $api:expr) => {
+        server!($server, $api, 0)
+    };
+    ($server:ident, $api:expr, $decode_min:expr) => {{
+        let api: &Api = $api;
+        let decode_max = usize::max(api.options().max_request_bytes + REQUEST_OVERHEAD_BYTES, $decode_min);
+        let service = move |api: Api| {
+            $server::new(api)
+                .max_decoding_message_size(decode_max)
+                .max_encoding_message_size(response::wire::MESSAGE_BYTES_MAX)
+                .accept_compressed(CompressionEncoding::Gzip)
+                .accept_compressed(CompressionEncoding::Deflate)
+                .send_compressed(CompressionEncoding::Gzip)
+                .send_compressed(CompressionEncoding::Deflate)
         };
-        ($server:ident, $api:expr, $decode_max:expr) => {{
-            let decode_max = $decode_max;
-            let service = move |api: Api| {
-                $server::new(api)
-                    .max_decoding_message_size(decode_max)
-                    .max_encoding_message_size(response::wire::MESSAGE_BYTES_MAX)
-                    .accept_compressed(CompressionEncoding::Gzip)
-                    .accept_compressed(CompressionEncoding::Deflate)
-                    .send_compressed(CompressionEncoding::Gzip)
-                    .send_compressed(CompressionEncoding::Deflate)
-            };
-            Budgeted { service: Arc::new(service), api: $api, message_bytes_max: decode_max }
-        }};
-    }
-    let routes = Routes::new(server!(KvServer, api.clone()))
-        .add_service(server!(WatchServer, api.clone()))
-        .add_service(server!(ClusterServer, api.clone()))
-        .add_service(server!(MaintenanceServer, api.clone()))
-        .add_service(server!(AuthServer, api.clone()))
-        .add_service(server!(LeaseServer, api.clone()))
-        .add_service(server!(LockServer, api.clone()))
-        .add_service(server!(ElectionServer, api.clone()))
-        .add_service(server!(TransactionsServer, api.clone()))
-        .add_service(server!(ParticipantServer, api.clone()))
-        .add_service(server!(RegisterServer, api.clone()))
-        .add_service(server!(QuotasServer, api.clone()))
-        .add_service(server!(ArchiveServer, api.clone()))
-        .add_service(server!(HistoryServer, api.clone()))
-        .add_service(server!(RestoreServer, api.clone()))
-        .add_service(server!(ReplicaServer, api.clone(), decode_max.max(quorate::replica::REQUEST_BYTES_MAX)))
-        .add_service(server!(UsageServer, api.clone()))
-        .add_service(server!(HealthServer, api.clone()));
+        Budgeted { service: Arc::new(service), api: api.clone(), message_bytes_max: decode_max }
+    }};
+}
+
+fn kv_service(api: &Api) -> Budgeted<KvServer<Api>> {
+    server!(KvServer, api)
+}
+
+fn client_routes(api: &Api) -> Routes {
+    let routes = Routes::new(kv_service(api))
+        .add_service(server!(WatchServer, api))
+        .add_service(server!(ClusterServer, api))
+        .add_service(server!(MaintenanceServer, api))
+        .add_service(server!(AuthServer, api))
+        .add_service(server!(LeaseServer, api))
+        .add_service(server!(LockServer, api))
+        .add_service(server!(ElectionServer, api))
+        .add_service(server!(TransactionsServer, api))
+        .add_service(server!(ParticipantServer, api))
+        .add_service(server!(RegisterServer, api))
+        .add_service(server!(QuotasServer, api))
+        .add_service(server!(ArchiveServer, api))
+        .add_service(server!(HistoryServer, api))
+        .add_service(server!(RestoreServer, api))
+        .add_service(server!(ReplicaServer, api, quorate::replica::REQUEST_BYTES_MAX))
+        .add_service(server!(UsageServer, api))
+        .add_service(server!(HealthServer, api));
     with_http(reflection::add_to(routes, api), api)
 }
 

@@ -7,9 +7,9 @@
 //! This module must not depend on gRPC. The Watch service in `api` builds the responses.
 
 mod index;
+mod queue;
 
-use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -20,11 +20,8 @@ use tokio::sync::{Notify, broadcast, mpsc, watch};
 
 use crate::replica::handle::{EventBatch, Handle};
 use index::WatcherIndex;
+pub use queue::{QueuedItem, Sink};
 
-/// Maximum number of items queued for one stream. Beyond that, its watchers read from history.
-const QUEUED_MAX: usize = 1024;
-/// Maximum size of the values queued for one stream. Queued batches keep even compacted values in memory.
-const QUEUED_BYTES_MAX: usize = 8 << 20;
 /// How often the hub checks whether a snapshot has advanced the revision without producing events.
 const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -44,103 +41,6 @@ impl Filters {
             EventKind::Put => !self.no_puts,
             EventKind::Delete => !self.no_deletes,
         }
-    }
-}
-
-/// An item in a watch stream's queue.
-#[derive(Debug)]
-pub enum QueuedItem {
-    /// `span` runs from the watcher's first event in the batch to its last. It may include other events.
-    Events { watcher: WatcherKey, batch: Arc<EventBatch>, span: Range<usize> },
-    /// The watcher has fallen behind. It gets no more events until it has read history starting at `from` and is resumed.
-    Behind { watcher: WatcherKey, from: i64 },
-    /// All events up to `revision` precede this item, for the given watcher or, if `None`, for all watchers of the stream.
-    Progress { watcher: Option<WatcherKey>, revision: i64 },
-}
-
-/// The queue of one stream. Bounded by [`QUEUED_MAX`] plus one marker per watcher.
-#[derive(Debug, Default)]
-pub struct Sink {
-    queue: Mutex<EventQueue>,
-    wake: Notify,
-}
-
-/// # Invariants
-/// - `bytes` is the weight of all items.
-#[derive(Debug, Default)]
-struct EventQueue {
-    items: VecDeque<QueuedItem>,
-    bytes: usize,
-    /// How many items at the front are already grouped by watcher.
-    grouped: usize,
-}
-
-impl QueuedItem {
-    fn weight(&self) -> usize {
-        match self {
-            QueuedItem::Events { batch, .. } => batch.bytes,
-            QueuedItem::Behind { .. } | QueuedItem::Progress { .. } => 0,
-        }
-    }
-}
-
-impl EventQueue {
-    /// Groups the events before the next marker by watcher, so that a stream can join them into fewer responses.
-    fn group(&mut self) {
-        let watcher = |item: &QueuedItem| match item {
-            QueuedItem::Events { watcher, .. } => Some(*watcher),
-            QueuedItem::Behind { .. } | QueuedItem::Progress { .. } => None,
-        };
-        self.grouped = self.items.iter().map_while(watcher).count();
-        if self.grouped > 2 {
-            self.items.make_contiguous()[..self.grouped].sort_by_key(watcher);
-        }
-    }
-
-    fn push(&mut self, item: QueuedItem) {
-        self.bytes += item.weight();
-        self.items.push_back(item);
-    }
-}
-
-impl Sink {
-    fn lock(&self) -> MutexGuard<'_, EventQueue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub fn pop(&self) -> Option<QueuedItem> {
-        let mut queue = self.lock();
-        if queue.grouped == 0 {
-            queue.group();
-        }
-        queue.grouped = queue.grouped.saturating_sub(1);
-        let item = queue.items.pop_front()?;
-        queue.bytes -= item.weight();
-        Some(item)
-    }
-
-    /// Waits until an item has been pushed since the last call. Only one task may wait.
-    pub async fn pushed(&self) {
-        self.wake.notified().await;
-    }
-
-    fn push(&self, item: QueuedItem) {
-        self.lock().push(item);
-        self.wake.notify_one();
-    }
-
-    /// Queues the events, or a `Behind` marker if the queue is full. Returns whether the events were queued.
-    fn offer(&self, watcher: WatcherKey, batch: &Arc<EventBatch>, span: Range<usize>) -> bool {
-        let mut queue = self.lock();
-        let has_capacity = queue.items.len() < QUEUED_MAX && queue.bytes < QUEUED_BYTES_MAX;
-        queue.push(if has_capacity {
-            QueuedItem::Events { watcher, batch: batch.clone(), span }
-        } else {
-            QueuedItem::Behind { watcher, from: batch.revision }
-        });
-        drop(queue);
-        self.wake.notify_one();
-        has_capacity
     }
 }
 
@@ -211,12 +111,15 @@ impl WatchState {
         let next = if asked == 0 { revision + 1 } else { asked };
         let is_live = next > self.dispatched;
         self.index.insert(&range, key);
+        sink.add_watcher();
         self.watchers.insert(key, Watcher { range, filters, next, asked, is_live, sink });
         Begun { key, revision, behind_from: (!is_live).then_some(next) }
     }
 
     fn end(&mut self, key: WatcherKey, range: &KeyRange) {
-        self.watchers.remove(&key);
+        if let Some(watcher) = self.watchers.remove(&key) {
+            watcher.sink.remove_watcher();
+        }
         self.index.remove(range, key);
     }
 
@@ -238,9 +141,9 @@ impl WatchState {
         }
         self.skip_to(batch.revision - 1);
         self.dispatched = batch.revision;
-        let mut hits = Vec::new();
+        let (mut hits, allowance) = (Vec::new(), queue::allowance(self.watchers.len()));
         for (at, event) in batch.events.iter().enumerate() {
-            hits.extend(self.index.candidates(&event.kv.key).map(|group| (group.first(), group, at)));
+            hits.extend(self.index.candidates(event.kv.key()).map(|group| (group.first(), group, at)));
         }
         hits.sort_by_key(|(id, ..)| *id);
         for hits in hits.chunk_by(|a, b| a.0 == b.0) {
@@ -248,11 +151,11 @@ impl WatchState {
                 let Some(watcher) = self.watchers.get_mut(key).filter(|watcher| watcher.wants(batch.revision)) else {
                     continue;
                 };
-                let is_wanted = |event: &Event| watcher.filters.pass(event) && watcher.range.contains(&event.kv.key);
+                let is_wanted = |event: &Event| watcher.filters.pass(event) && watcher.range.contains(event.kv.key());
                 let mut wanted = hits.iter().map(|(.., at)| *at).filter(|at| is_wanted(&batch.events[*at]));
                 if let Some(first) = wanted.next() {
                     let last = wanted.next_back().unwrap_or(first);
-                    watcher.offer(*key, batch, first..last + 1);
+                    watcher.is_live = watcher.sink.offer(*key, batch, first..last + 1, allowance);
                 }
             }
         }
@@ -320,10 +223,6 @@ impl WatchState {
 impl Watcher {
     fn wants(&self, revision: i64) -> bool {
         self.is_live && self.next <= revision
-    }
-
-    fn offer(&mut self, key: WatcherKey, batch: &Arc<EventBatch>, span: Range<usize>) {
-        self.is_live = self.sink.offer(key, batch, span);
     }
 }
 
@@ -465,16 +364,16 @@ impl Hub {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use quorate_state::KeyValue;
+    use quorate_state::{KeyValue, KeyValueFields};
 
+    use super::queue::{QUEUED_BYTES_MAX, QUEUED_MAX};
     use super::*;
 
     fn batch(revision: i64, keys: &[&str]) -> Arc<EventBatch> {
         let event = |key: &&str| Event {
             kind: EventKind::Put,
-            kv: Arc::new(KeyValue {
-                key: Bytes::from((*key).to_owned()),
+            kv: KeyValue::new(KeyValueFields {
+                key: key.as_bytes(),
                 mod_revision: revision,
                 version: 1,
                 ..Default::default()
@@ -543,13 +442,24 @@ mod tests {
     fn a_slow_watcher_falls_back_to_history_without_losing_events() {
         let (mut state, sink, range) = (WatchState::new(1), Arc::new(Sink::default()), KeyRange::all());
         begin(&mut state, &range, 0, &sink);
-        let last = 1 + i64::try_from(QUEUED_MAX).expect("small");
+        let capacity = QUEUED_MAX + queue::allowance(1);
+        let last = 1 + i64::try_from(capacity).expect("small");
         for revision in 2..=last + 3 {
             state.dispatch(&batch(revision, &["a"]));
         }
         let queued = drain(&sink);
-        assert_eq!(queued.len(), QUEUED_MAX + 1);
+        assert_eq!(queued.len(), capacity + 1);
         assert_eq!(queued.last().map(String::as_str), Some(format!("1: behind {}", last + 1).as_str()));
+    }
+
+    #[test]
+    fn a_thousand_watchers_on_one_stream_stay_live_during_a_burst() {
+        let (mut state, sink, range) = (WatchState::new(1), Arc::new(Sink::default()), KeyRange::all());
+        for _ in 0..1_000 {
+            begin(&mut state, &range, 0, &sink);
+        }
+        (2..=30).for_each(|revision| state.dispatch(&batch(revision, &["a"])));
+        assert!(state.watchers.values().all(|watcher| watcher.is_live));
     }
 
     #[test]
@@ -598,18 +508,13 @@ mod tests {
         let (mut state, sink, range) = (WatchState::new(1), Arc::new(Sink::default()), KeyRange::all());
         begin(&mut state, &range, 0, &sink);
         for revision in 2..=20 {
-            let kv = KeyValue {
-                key: "a".into(),
-                value: vec![0; 1 << 20].into(),
-                mod_revision: revision,
-                version: 1,
-                ..Default::default()
-            };
-            let events = vec![Event { kind: EventKind::Put, kv: Arc::new(kv), replaced: None }];
+            let value = vec![0; 1 << 20];
+            let kv =
+                KeyValueFields { key: b"a", value: &value, mod_revision: revision, version: 1, ..Default::default() };
+            let events = vec![Event { kind: EventKind::Put, kv: KeyValue::new(kv), replaced: None }];
             state.dispatch(&Arc::new(EventBatch::new(revision, events)));
         }
         assert_eq!(drain(&sink).len(), (QUEUED_BYTES_MAX >> 20) + 1, "the last item is a Behind marker");
-        assert_eq!(sink.lock().bytes, 0);
     }
 
     #[test]

@@ -8,7 +8,8 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_member::{CallError, WakeCondition};
+use quorate_member::{CallError, ReadLevel, WakeCondition};
+use quorate_raft::io::ReadMode;
 
 use crate::mailbox::channels::{DriverInput, Haste};
 
@@ -35,6 +36,8 @@ struct Queues {
     requests_arrived: Arrived,
     /// The driver's wakeup condition, while it is waiting.
     awaited: Option<WakeCondition>,
+    /// The number of reads that complete the driver's batch.
+    reads_min: usize,
     is_over: bool,
 }
 
@@ -44,6 +47,8 @@ struct Arrived {
     pressing: usize,
     writes: usize,
     reads: usize,
+    /// Lease reads need no heartbeat round, so they do not wait for a batch.
+    lease_reads: usize,
 }
 
 impl Arrived {
@@ -51,6 +56,9 @@ impl Arrived {
         match input.haste() {
             Haste::AtOnce => Arrived { pressing: 1, ..Arrived::default() },
             Haste::Writes(writes) => Arrived { writes, ..Arrived::default() },
+            Haste::Read if matches!(input, DriverInput::Read { level: ReadLevel::Latest(ReadMode::Lease), .. }) => {
+                Arrived { lease_reads: 1, ..Arrived::default() }
+            }
             Haste::Read => Arrived { reads: 1, ..Arrived::default() },
         }
     }
@@ -59,19 +67,22 @@ impl Arrived {
         self.pressing += other.pressing;
         self.writes += other.writes;
         self.reads += other.reads;
+        self.lease_reads += other.lease_reads;
     }
 
     fn remove(&mut self, other: Arrived) {
         self.pressing -= other.pressing;
         self.writes -= other.writes;
         self.reads -= other.reads;
+        self.lease_reads -= other.lease_reads;
     }
 }
 
 impl Queues {
-    fn is_worth(&self, look: WakeCondition) -> bool {
+    fn is_worth(&self, condition: WakeCondition) -> bool {
         let (a, b) = (self.urgent_arrived, self.requests_arrived);
-        a.pressing + b.pressing > 0 || a.writes + b.writes >= look.writes.max(1) || look.reads && a.reads + b.reads > 0
+        let has_reads = a.reads + b.reads >= self.reads_min.max(1) || a.lease_reads + b.lease_reads > 0;
+        a.pressing + b.pressing > 0 || a.writes + b.writes >= condition.writes.max(1) || condition.reads && has_reads
     }
 }
 
@@ -103,7 +114,7 @@ impl Inbox {
             queues.urgent_arrived.add(arrived);
             queues.urgent.push(input);
         }
-        let rings = queues.awaited.is_some_and(|look| queues.is_worth(look));
+        let rings = queues.awaited.is_some_and(|condition| queues.is_worth(condition));
         if rings {
             queues.awaited = None;
         }
@@ -131,13 +142,15 @@ impl Drop for Inputs {
 }
 
 impl Inputs {
-    /// Waits until the queued inputs satisfy the wakeup condition, or until `limit` has passed.
-    pub(crate) fn wait(&self, limit: Duration, look: WakeCondition) {
+    /// Waits until the queued inputs satisfy the wakeup condition, or until `limit` has passed. Reads satisfy it only if
+    /// `reads_min` of them are queued.
+    pub(crate) fn wait(&self, limit: Duration, condition: WakeCondition, reads_min: usize) {
         let mut queues = self.0.lock();
-        if queues.is_worth(look) {
+        queues.reads_min = reads_min;
+        if queues.is_worth(condition) {
             return;
         }
-        queues.awaited = Some(look);
+        queues.awaited = Some(condition);
         let waited = self.0.bell.wait_timeout_while(queues, limit, |queues| queues.awaited.is_some());
         waited.unwrap_or_else(PoisonError::into_inner).0.awaited = None;
     }
@@ -160,7 +173,7 @@ impl Inputs {
     /// Waits up to `limit` for the next input of any kind. For tests that replace the driver.
     #[cfg(test)]
     pub(crate) fn next(&self, limit: Duration) -> Option<DriverInput> {
-        self.wait(limit, WakeCondition::AT_ONCE);
+        self.wait(limit, WakeCondition::AT_ONCE, 1);
         let mut queues = self.0.lock();
         if queues.urgent.is_empty() {
             drop(queues);
@@ -175,8 +188,7 @@ impl Inputs {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use quorate_member::{MemberInput, ReadLevel};
-    use quorate_raft::io::ReadMode;
+    use quorate_member::MemberInput;
     use quorate_raft::types::Token;
     use tokio::sync::oneshot;
 
@@ -185,9 +197,9 @@ mod tests {
     const LONG: Duration = Duration::from_secs(30);
 
     /// Whether the wait ends before its timeout.
-    fn is_woken(inputs: &Inputs, look: WakeCondition) -> bool {
+    fn is_woken(inputs: &Inputs, condition: WakeCondition) -> bool {
         let began = std::time::Instant::now();
-        inputs.wait(LONG, look);
+        inputs.wait(LONG, condition, 1);
         began.elapsed() < LONG
     }
 
@@ -223,9 +235,23 @@ mod tests {
     }
 
     #[test]
+    fn reads_wake_the_driver_when_they_complete_a_batch_or_use_the_lease() {
+        for (modes, expected) in
+            [(&[ReadMode::Index; 2][..], false), (&[ReadMode::Index; 3][..], true), (&[ReadMode::Lease][..], true)]
+        {
+            let (inbox, inputs) = channel();
+            for mode in modes {
+                inbox.tell(DriverInput::Read { level: ReadLevel::Latest(*mode), sender: oneshot::channel().0 });
+            }
+            inputs.wait(Duration::ZERO, WakeCondition::AT_ONCE, 3);
+            assert_eq!(inputs.0.lock().is_worth(WakeCondition::AT_ONCE), expected, "{modes:?}");
+        }
+    }
+
+    #[test]
     fn the_driver_wakes_only_when_its_condition_is_met() {
         let (inbox, inputs) = channel();
-        let is_worth = |look| inputs.0.lock().is_worth(look);
+        let is_worth = |condition| inputs.0.lock().is_worth(condition);
         let company = WakeCondition { writes: 3, reads: false, due: None };
         (1..=2).for_each(|number| inbox.tell(write(number)));
         inbox.tell(DriverInput::Read { level: ReadLevel::Latest(ReadMode::Index), sender: oneshot::channel().0 });

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 
 use super::frame::{ConnectionPurpose, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frame, Hello, IdentityMessage};
 use super::shared::SharedSocket;
-use super::{ConnectionLine, FrameWriter, Local, Queued, Refused};
+use super::{ConnectionLine, Local, Queued, Refused};
 use crate::config::urls::authority;
 use crate::mailbox::channels::DriverInput;
 use crate::tls::{ListenerGroup, Mode, Stream};
@@ -203,17 +203,9 @@ pub(super) async fn keep(
                 // The driver may have queued frames for the previous connection after it ended.
                 discard(&line, &mut queued);
                 (pause, told) = (BACKOFF.0, String::new());
-                let ended = match stream {
-                    Stream::Plain(stream) => {
-                        let stream = Arc::new(stream);
-                        line.stream.store(Some(Arc::new(FrameWriter::Driver(stream.clone()))));
-                        carry(line.traffic.counted(SharedSocket(stream)), &line, &mut queued).await
-                    }
-                    Stream::Tls(stream) => {
-                        line.stream.store(Some(Arc::new(FrameWriter::Task)));
-                        carry(line.traffic.counted(stream), &line, &mut queued).await
-                    }
-                };
+                let socket = Arc::new(SharedSocket::new(stream));
+                line.stream.store(Some(socket.clone()));
+                let ended = carry(line.traffic.counted(&*socket), &line, &mut queued).await;
                 line.stream.store(None);
                 discard(&line, &mut queued);
                 tracing::debug!(%to, ?purpose, "connection ended: {ended:#}");

@@ -37,7 +37,6 @@ use quorate_datadir::checkpoints::Snapshots;
 use quorate_member::{ForwardRefusal, MemberInput, PeerMessage, PeerVersions};
 use quorate_raft::types::{ConfigId, Index, MemberId, Membership, Term, Time};
 use quorate_raft::wire::Msg;
-use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
@@ -55,6 +54,7 @@ pub(crate) use load::LoadLinks;
 pub(crate) use peer_restarts::PeerRestarts;
 pub(crate) use registers::RegisterLinks;
 pub(crate) use repairs::{ANSWER_BYTES_MAX, ask_entries};
+use shared::SharedSocket;
 pub(crate) use traffic::{PeerTraffic, Traffic};
 
 use crate::mailbox::inbox::Inbox;
@@ -116,7 +116,8 @@ impl Queued {
     fn size_bytes(&self) -> usize {
         match self {
             Queued::Frame(frame) => frame.size_bytes(),
-            Queued::Rest(rest) => rest.len(),
+            // An empty remainder still needs a flush, during which the driver must not write.
+            Queued::Rest(rest) => rest.len().max(1),
         }
     }
 }
@@ -127,7 +128,7 @@ pub(crate) struct ConnectionLine {
     /// The number of queued bytes. If it is zero, the task is not writing and has nothing to write.
     pub queued_bytes: AtomicUsize,
     /// The connection's writer, or `None` while there is no connection.
-    pub stream: ArcSwapOption<FrameWriter>,
+    pub stream: ArcSwapOption<SharedSocket>,
     pub traffic: Arc<PeerTraffic>,
 }
 
@@ -136,14 +137,6 @@ pub(crate) struct ConnectionLine {
 pub(crate) struct Queue {
     sender: mpsc::UnboundedSender<Queued>,
     line: Arc<ConnectionLine>,
-}
-
-/// Whether the driver or the connection's task writes small frames to the connection.
-#[derive(Debug)]
-pub(crate) enum FrameWriter {
-    Driver(Arc<TcpStream>),
-    /// The task writes all frames, because TLS keeps state between writes that only the task may access.
-    Task,
 }
 
 impl Queue {
@@ -166,28 +159,22 @@ impl Queue {
         if queued + bytes > QUEUED_BYTES_MAX {
             return false;
         }
-        match &**stream {
-            FrameWriter::Driver(stream) if queued == 0 && bytes <= DIRECT_BYTES_MAX => self.write(stream, &frames),
-            FrameWriter::Driver(_) | FrameWriter::Task => {
-                frames.into_iter().all(|frame| self.enqueue(Queued::Frame(frame)))
-            }
+        if queued == 0 && bytes <= DIRECT_BYTES_MAX {
+            self.write(stream, &frames)
+        } else {
+            frames.into_iter().all(|frame| self.enqueue(Queued::Frame(frame)))
         }
     }
 
     /// Writes small frames directly from the driver's thread. Waking the task would cost more than the write, and a linearizable read
     /// waits for a round trip of such messages to each follower.
-    fn write(&self, stream: &TcpStream, frames: &[Frame]) -> bool {
+    fn write(&self, stream: &SharedSocket, frames: &[Frame]) -> bool {
         let bytes = frames.iter().map(|frame| FRAME_HEADER_BYTES + frame.size_bytes());
         let mut out = BytesMut::with_capacity(bytes.sum());
         frames.iter().for_each(|frame| frame.encode(&mut out));
-        let written = stream.try_write(&out);
-        self.line.traffic.sent(*written.as_ref().unwrap_or(&0));
-        match written {
-            Ok(written) if written == out.len() => true,
-            Ok(written) => self.enqueue(Queued::Rest(out.split_off(written).freeze())),
-            // Leave the data to the task, which detects a broken stream or waits until the stream is writable.
-            Err(_) => self.enqueue(Queued::Rest(out.freeze())),
-        }
+        let (written, is_sent) = stream.write_now(&out);
+        self.line.traffic.sent(written);
+        is_sent || self.enqueue(Queued::Rest(out.split_off(written).freeze()))
     }
 
     fn enqueue(&self, queued: Queued) -> bool {

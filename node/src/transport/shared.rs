@@ -1,46 +1,56 @@
-//! A socket that the driver and the connection's task both write to, never at the same time.
+//! A connection that the driver and the connection's task both write to.
 
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 
-#[derive(Clone, Debug)]
-pub(super) struct SharedSocket(pub Arc<TcpStream>);
+use crate::tls::Stream;
 
-impl AsyncRead for SharedSocket {
-    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        loop {
-            ready!(self.0.poll_read_ready(context))?;
-            match self.0.try_read(buffer.initialize_unfilled()) {
-                Ok(read) => {
-                    buffer.advance(read);
-                    return Poll::Ready(Ok(()));
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return Poll::Ready(Err(error)),
-            }
-        }
+/// The lock protects the state of TLS. It is held only for one non-blocking operation.
+#[derive(Debug)]
+pub(crate) struct SharedSocket(Mutex<Stream>);
+
+impl SharedSocket {
+    pub(super) fn new(stream: Stream) -> SharedSocket {
+        SharedSocket(Mutex::new(stream))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Stream> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Writes without waiting. Returns the number of bytes that the stream accepted, and whether it has sent all of `bytes`. If not,
+    /// the task must write the remainder and flush, which also reports a broken connection.
+    ///
+    /// The task must not be writing, because this call can replace its waker.
+    pub(super) fn write_now(&self, bytes: &[u8]) -> (usize, bool) {
+        let Ok(mut stream) = self.0.try_lock() else { return (0, false) };
+        let mut context = Context::from_waker(Waker::noop());
+        let Poll::Ready(Ok(written)) = Pin::new(&mut *stream).poll_write(&mut context, bytes) else {
+            return (0, false);
+        };
+        let is_flushed = matches!(Pin::new(&mut *stream).poll_flush(&mut context), Poll::Ready(Ok(())));
+        (written, is_flushed && written == bytes.len())
     }
 }
 
-impl AsyncWrite for SharedSocket {
+impl AsyncRead for &SharedSocket {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.lock()).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for &SharedSocket {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        loop {
-            ready!(self.0.poll_write_ready(context))?;
-            match self.0.try_write(bytes) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                written => return Poll::Ready(written),
-            }
-        }
+        Pin::new(&mut *self.lock()).poll_write(context, bytes)
     }
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.lock()).poll_flush(context)
     }
-    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(socket2::SockRef::from(&*self.0).shutdown(std::net::Shutdown::Write))
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.lock()).poll_shutdown(context)
     }
 }

@@ -10,17 +10,20 @@ use std::task::{Context, Poll};
 use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
 use axum::response::IntoResponse;
 use bytes::{Buf, Bytes};
+use futures::future::Either;
 use http_body::Frame;
 use http_body_util::{BodyExt, Limited, StreamBody};
 use quorate_member::SessionToken;
 use quorate_proto::admin::v1::admin_server;
+use quorate_proto::etcdserverpb::kv_server::KvServer;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::service::Routes;
 use tonic::{Code, Status};
 
+use crate::api::Api;
 use crate::api::middleware::authentication::PlainHttp;
-use crate::api::middleware::budgeted::ClientContext;
+use crate::api::middleware::budgeted::{Budgeted, ClientContext};
 use crate::api::middleware::calls::{CallCounts, CountedAnswer, ObservedCall, code_in};
 use crate::api::middleware::direct::ResponseFuture;
 use crate::api::middleware::leader_loss::LeaderLoss;
@@ -81,9 +84,11 @@ fn judge<B>(request: &Request<B>) -> GateVerdict {
 }
 
 /// A router whose requests first pass the checks of this module.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Gated {
     pub routes: Routes,
+    /// The KV service of `routes`, if it is known. Calling it directly saves the router's allocations on the most frequent calls.
+    pub kv: Option<Budgeted<KvServer<Api>>>,
     pub calls: Arc<CallCounts>,
     pub shared: Arc<Shared>,
     pub gateway: Arc<gateway::GatewayOptions>,
@@ -214,7 +219,10 @@ impl Gated {
         let mut call = ObservedCall { counted: calls.begin(uri.path()), record };
         let sent = request.headers().get(headers::SESSION).and_then(|token| token.to_str().ok()?.parse().ok());
         let leader_loss = LeaderLoss::of(uri.path(), request.headers(), shared.election_timeout);
-        let answering = self.routes.call(request);
+        let answering = match self.kv.as_mut().filter(|_| uri.path().starts_with("/etcdserverpb.KV/")) {
+            Some(kv) => Either::Left(kv.call(request)),
+            None => Either::Right(self.routes.call(request)),
+        };
         Box::pin(async move {
             let mut answer = match leader_loss {
                 Some(leader_loss) => leader_loss.guard(&shared, answering).await?,

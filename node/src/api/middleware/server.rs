@@ -23,7 +23,7 @@ use super::gateway;
 use crate::api::KEEPALIVE_EVERY;
 use crate::api::request::headers;
 use crate::system::memory::budget::{BudgetKind, ClientAccount};
-use crate::tls::AcceptedConnections;
+use crate::tls::{AcceptedConnections, SILENCE_MAX};
 
 /// The limit on concurrent streams of a connection, far above what clients open. Without a limit, memory stays allocated after a burst.
 const STREAMS_PER_CONNECTION_MAX: u32 = 100_000;
@@ -75,7 +75,8 @@ async fn serve_connection(stream: Tolerant, routes: Gated, guard: ShutdownGuard)
         Box::pin(respond(routes.clone(), expose_rights(request.map(Body::new))).instrument(span))
     });
     let mut builder = Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new());
+    // This timeout also closes idle connections. The default of 30 s would race with clients that poll at that interval.
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(SILENCE_MAX);
     builder
         .http2()
         .timer(TokioTimer::new())

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use quorate_datadir::checkpoints::Staged;
 use quorate_log::MissingEntries;
-use quorate_member::{CallError, Member, MemberEffect, MemberInput, OwnSpace, WakeCondition};
-use quorate_raft::io::RaftEvent;
+use quorate_member::{CallError, Member, MemberEffect, MemberInput, OwnSpace, ReadBatches, ReadLevel, WakeCondition};
+use quorate_raft::io::{RaftEvent, ReadMode};
 use quorate_raft::types::{ConfigId, Entry, Index, MemberId, Record, SnapshotMeta, Time, Token, WriteSeq};
 use quorate_raft::wire::Msg;
 use tokio::sync::oneshot;
@@ -50,10 +50,14 @@ pub(crate) struct Outlets {
 
 /// A caller that waits for a response. Writers wait in [`Shared`] instead, where the apply thread answers them directly.
 enum PendingRequest {
-    Read(oneshot::Sender<Result<(), CallError>>),
+    Read(ReadSender),
+    /// Linearizable reads that share one read index.
+    ReadBatch(Vec<ReadSender>),
     Change(oneshot::Sender<Result<ConfigId, CallError>>),
     Transfer(oneshot::Sender<Result<(), CallError>>),
 }
+
+type ReadSender = oneshot::Sender<Result<(), CallError>>;
 
 /// The driver's only source of time.
 pub(crate) type DriverClock = Box<dyn Fn() -> Time + Send>;
@@ -69,6 +73,7 @@ pub(crate) struct Driver {
     /// Messages that are held until their log write is durable.
     sends: VecDeque<(WriteSeq, MemberId, Msg)>,
     callers: BTreeMap<Token, PendingRequest>,
+    reads: ReadBatches<ReadSender>,
     staged: Option<Box<Staged>>,
     space: OwnSpace,
     counts: Counts,
@@ -88,6 +93,7 @@ pub(crate) fn own_space(shared: &Shared) -> OwnSpace {
 impl Driver {
     pub(crate) fn new(member: Member, inbox: Inputs, clock: DriverClock, out: Outlets) -> Driver {
         Driver {
+            reads: member.read_batches(),
             member,
             inbox,
             clock,
@@ -151,13 +157,22 @@ impl Driver {
                 let Some(input) = self.inbox.request() else { break };
                 self.take((self.clock)(), input)?;
             }
+            self.submit_reads()?;
         }
         for _ in 0..BATCH_INPUTS_MAX {
             self.take_urgent()?;
             let Some(input) = self.inbox.request() else { break };
             self.take((self.clock)(), input)?;
         }
-        Ok(())
+        self.submit_reads()
+    }
+
+    /// Passes the waiting linearizable reads to the member as one read, if their batch is due.
+    fn submit_reads(&mut self) -> anyhow::Result<()> {
+        let now = (self.clock)();
+        let Some(batch) = self.reads.take_due(now) else { return Ok(()) };
+        let token = self.expect(PendingRequest::ReadBatch(batch));
+        self.step(now, MemberInput::Read { token, level: ReadLevel::Latest(ReadMode::Index) })
     }
 
     fn take_urgent(&mut self) -> anyhow::Result<()> {
@@ -182,9 +197,11 @@ impl Driver {
     fn wait(&self) -> WakeCondition {
         let now = (self.clock)();
         let condition = self.member.wake_condition(now);
-        let dues = [Some(self.member.deadline()), Some(self.counts.publish_due()), condition.due];
+        let (reads_min, reads_due) = self.reads.wake_condition(now);
+        let reads_due = reads_due.filter(|_| condition.reads);
+        let dues = [Some(self.member.deadline()), Some(self.counts.publish_due()), condition.due, reads_due];
         let due = dues.into_iter().flatten().min().unwrap_or(now);
-        self.inbox.wait(Duration::from_micros(due.since(now)), condition);
+        self.inbox.wait(Duration::from_micros(due.since(now)), condition, reads_min);
         condition
     }
 
@@ -196,6 +213,10 @@ impl Driver {
                     self.send_what_waited(upto);
                 }
                 self.step(now, input)
+            }
+            DriverInput::Read { level: ReadLevel::Latest(ReadMode::Index), sender } => {
+                self.reads.add(now, sender);
+                Ok(())
             }
             DriverInput::Read { level, sender } => {
                 let token = self.expect(PendingRequest::Read(sender));
@@ -346,11 +367,21 @@ impl Driver {
     }
 
     fn read_at(&mut self, token: Token, index: Index) {
-        let Some(PendingRequest::Read(sender)) = self.callers.remove(&token) else { return };
-        if self.out.shared.state.overview().applied_index() >= index {
-            let _ = sender.send(Ok(()));
-        } else {
-            self.apply(ApplyInput::ReadAt { index, sender });
+        let senders = match self.callers.remove(&token) {
+            Some(PendingRequest::Read(sender)) => vec![sender],
+            Some(PendingRequest::ReadBatch(batch)) => {
+                self.reads.finish(batch.len());
+                batch
+            }
+            _ => return,
+        };
+        let is_applied = self.out.shared.state.overview().applied_index() >= index;
+        for sender in senders {
+            if is_applied {
+                let _ = sender.send(Ok(()));
+            } else {
+                self.apply(ApplyInput::ReadAt { index, sender });
+            }
         }
     }
 
@@ -358,6 +389,10 @@ impl Driver {
     fn fail(&mut self, token: Token, error: CallError) {
         match self.callers.remove(&token) {
             Some(PendingRequest::Read(sender)) => drop(sender.send(Err(error))),
+            Some(PendingRequest::ReadBatch(batch)) => {
+                self.reads.finish(batch.len());
+                batch.into_iter().for_each(|sender| drop(sender.send(Err(error.clone()))));
+            }
             Some(PendingRequest::Change(sender)) => drop(sender.send(Err(error))),
             Some(PendingRequest::Transfer(sender)) => drop(sender.send(Err(error))),
             None => self.out.shared.waiters.fail(token, error),

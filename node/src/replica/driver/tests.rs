@@ -3,8 +3,6 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::{self, Receiver};
 
-use quorate_member::ReadLevel;
-use quorate_raft::io::ReadMode;
 use quorate_raft::types::{MemberInfo, Membership, Recovered};
 use quorate_raft::wire::Msg;
 use quorate_raft::{Node, RoleName, Settings};
@@ -123,4 +121,26 @@ async fn queued_heartbeats_are_handled_before_the_election_timeout() {
         RoleName::PreCandidate,
         "without heartbeats the election timeout fires"
     );
+}
+
+#[tokio::test]
+async fn concurrent_reads_share_one_request_and_a_later_read_does_not_get_its_result() {
+    let mut bench = Bench::new();
+    let read = |bench: &Bench| {
+        let (sender, receiver) = oneshot::channel();
+        bench.inbox.tell(DriverInput::Read { level: ReadLevel::Latest(ReadMode::Index), sender });
+        receiver
+    };
+    let mut early = [read(&bench), read(&bench), read(&bench)];
+    bench.driver.take_inputs().expect("the driver continues");
+    let tokens: Vec<Token> = bench.driver.callers.keys().copied().collect();
+    assert_eq!(tokens.len(), 1);
+    let mut late = read(&bench);
+    bench.driver.take_inputs().expect("the driver continues");
+    bench.driver.read_at(tokens[0], 0);
+    assert!(early.iter_mut().all(|receiver| receiver.try_recv() == Ok(Ok(()))));
+    assert!(late.try_recv().is_err(), "the index was requested before this read arrived");
+    let token = *bench.driver.callers.keys().next().expect("the late read has its own request");
+    bench.driver.fail(token, CallError::NoLeader);
+    assert_eq!(late.try_recv(), Ok(Err(CallError::NoLeader)));
 }

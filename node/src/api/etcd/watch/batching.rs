@@ -36,7 +36,7 @@ pub(super) fn parts(events: Vec<Event>, bytes_max: usize, may_split: bool) -> Ve
 pub(super) fn keep_bytes(events: &mut Events, bytes_max: usize) {
     let mut bytes = 0;
     let too_much = events.events.iter().position(|event| {
-        bytes += event.kv.value.len();
+        bytes += event.kv.value().len();
         bytes > bytes_max
     });
     let Some(at) = too_much else { return };
@@ -53,19 +53,16 @@ pub(super) fn keep_bytes(events: &mut Events, bytes_max: usize) {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use bytes::Bytes;
-    use quorate_state::{EventKind, KeyValue};
+    use quorate_state::{EventKind, KeyValue, KeyValueFields};
 
     use super::*;
 
     fn events(revisions: &[i64]) -> Vec<Event> {
         let event = |revision: &i64| Event {
             kind: EventKind::Put,
-            kv: Arc::new(KeyValue {
-                key: Bytes::from_static(b"key"),
-                value: Bytes::from(vec![0; 85]),
+            kv: KeyValue::new(KeyValueFields {
+                key: b"key",
+                value: &[0; 85],
                 mod_revision: *revision,
                 version: 1,
                 ..Default::default()
@@ -101,8 +98,8 @@ mod tests {
 
     #[test]
     fn previous_values_count_toward_the_size_limit() {
-        let old = KeyValue { value: Bytes::from(vec![0; 200]), ..Default::default() };
-        let deleted = |event: &Event| Event { replaced: Some(Arc::new(old.clone())), ..event.clone() };
+        let old = KeyValue::new(KeyValueFields { value: &[0; 200], ..Default::default() });
+        let deleted = |event: &Event| Event { replaced: Some(old.clone()), ..event.clone() };
         let all: Vec<_> = events(&[2, 2, 2, 2]).iter().map(deleted).collect();
         assert_eq!(parts(all, 700, true).iter().map(|part| part.events.len()).collect::<Vec<_>>(), [2, 2]);
     }

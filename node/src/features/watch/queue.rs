@@ -1,0 +1,201 @@
+//! The bounded queue between the watch hub and one stream.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::Notify;
+
+use super::WatcherKey;
+use crate::replica::handle::EventBatch;
+
+/// The number of items that every stream may queue, in addition to the allowance of its watchers.
+pub(super) const QUEUED_MAX: usize = 1024;
+/// Maximum size of the values queued for one stream. Queued batches keep even compacted values in memory.
+pub(super) const QUEUED_BYTES_MAX: usize = 8 << 20;
+/// The sum of the allowances of all watchers of the member. This many items take about 10 MiB.
+const ALLOWANCES_MAX: usize = 1 << 18;
+const ALLOWANCE_MAX: usize = 64;
+
+/// The number of items that each watcher adds to the capacity of its stream, if the member has `watchers` in total.
+pub(super) fn allowance(watchers: usize) -> usize {
+    (ALLOWANCES_MAX / watchers.max(1)).min(ALLOWANCE_MAX)
+}
+
+/// An item in a watch stream's queue.
+#[derive(Debug)]
+pub enum QueuedItem {
+    /// `span` runs from the watcher's first event in the batch to its last. It may include other events.
+    Events { watcher: WatcherKey, batch: Arc<EventBatch>, span: Range<usize> },
+    /// The watcher has fallen behind. It gets no more events until it has read history starting at `from` and is resumed.
+    Behind { watcher: WatcherKey, from: i64 },
+    /// All events up to `revision` precede this item, for the given watcher or, if `None`, for all watchers of the stream.
+    Progress { watcher: Option<WatcherKey>, revision: i64 },
+}
+
+impl QueuedItem {
+    /// The bytes of values that this item keeps in memory in addition to those of the item before it.
+    fn weight(&self, previous: Option<&QueuedItem>) -> usize {
+        match (self, previous) {
+            (QueuedItem::Events { batch, .. }, Some(QueuedItem::Events { batch: other, .. }))
+                if Arc::ptr_eq(batch, other) =>
+            {
+                0
+            }
+            (QueuedItem::Events { batch, .. }, _) => batch.bytes,
+            (QueuedItem::Behind { .. } | QueuedItem::Progress { .. }, _) => 0,
+        }
+    }
+}
+
+/// The queue of one stream. If it is full, a watcher gets a `Behind` marker instead of events.
+#[derive(Debug, Default)]
+pub struct Sink {
+    queue: Mutex<EventQueue>,
+    wake: Notify,
+}
+
+/// # Invariants
+/// - `bytes` is `round_bytes` plus the weight of the items after the round.
+#[derive(Debug, Default)]
+struct EventQueue {
+    items: VecDeque<QueuedItem>,
+    bytes: usize,
+    watchers: usize,
+    /// The number of items at the front that belong to the current round. They are grouped by watcher.
+    round: usize,
+    /// The weight of the current round. Its items share their batches, so it is released with the last item.
+    round_bytes: usize,
+}
+
+impl EventQueue {
+    /// Groups the events before the next marker by watcher, so that a stream can join them into fewer responses.
+    fn begin_round(&mut self) {
+        let watcher = |item: &QueuedItem| match item {
+            QueuedItem::Events { watcher, .. } => Some(*watcher),
+            QueuedItem::Behind { .. } | QueuedItem::Progress { .. } => None,
+        };
+        let mut previous = None;
+        for item in self.items.iter().take_while(|item| watcher(item).is_some()) {
+            self.round_bytes += item.weight(previous.replace(item));
+            self.round += 1;
+        }
+        if self.round > 2 {
+            self.items.make_contiguous()[..self.round].sort_by_key(watcher);
+        }
+    }
+
+    fn push(&mut self, item: QueuedItem) {
+        self.bytes += item.weight(self.items.back().filter(|_| self.items.len() > self.round));
+        self.items.push_back(item);
+    }
+
+    fn pop(&mut self) -> Option<QueuedItem> {
+        let item = self.items.pop_front()?;
+        self.round = self.round.saturating_sub(1);
+        if self.round == 0 {
+            self.bytes -= std::mem::take(&mut self.round_bytes);
+        }
+        if self.items.is_empty() {
+            self.items.shrink_to(QUEUED_MAX);
+        }
+        Some(item)
+    }
+}
+
+impl Sink {
+    fn lock(&self) -> MutexGuard<'_, EventQueue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes the next item, and begins a new round if the current one has ended.
+    pub fn pop(&self) -> Option<QueuedItem> {
+        let mut queue = self.lock();
+        if queue.round == 0 {
+            queue.begin_round();
+        }
+        queue.pop()
+    }
+
+    /// Takes the next item of the current round. Items that were pushed after the round began stay queued.
+    pub fn pop_in_round(&self) -> Option<QueuedItem> {
+        let mut queue = self.lock();
+        if queue.round == 0 { None } else { queue.pop() }
+    }
+
+    /// Waits until an item has been pushed since the last call. Only one task may wait.
+    pub async fn pushed(&self) {
+        self.wake.notified().await;
+    }
+
+    pub(super) fn add_watcher(&self) {
+        self.lock().watchers += 1;
+    }
+
+    pub(super) fn remove_watcher(&self) {
+        self.lock().watchers -= 1;
+    }
+
+    pub(super) fn push(&self, item: QueuedItem) {
+        self.lock().push(item);
+        self.wake.notify_one();
+    }
+
+    /// Queues the events, or a `Behind` marker if the queue is full. Returns whether the events were queued.
+    pub(super) fn offer(
+        &self,
+        watcher: WatcherKey,
+        batch: &Arc<EventBatch>,
+        span: Range<usize>,
+        allowance: usize,
+    ) -> bool {
+        let mut queue = self.lock();
+        let has_capacity =
+            queue.items.len() < QUEUED_MAX + queue.watchers * allowance && queue.bytes < QUEUED_BYTES_MAX;
+        queue.push(if has_capacity {
+            QueuedItem::Events { watcher, batch: batch.clone(), span }
+        } else {
+            QueuedItem::Behind { watcher, from: batch.revision }
+        });
+        drop(queue);
+        self.wake.notify_one();
+        has_capacity
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn batch(revision: i64) -> Arc<EventBatch> {
+        Arc::new(EventBatch { revision, events: Vec::new(), bytes: 100 })
+    }
+
+    fn watcher_and_revision(item: QueuedItem) -> (WatcherKey, i64) {
+        let QueuedItem::Events { watcher, batch, .. } = item else { panic!("{item:?} is a marker") };
+        (watcher, batch.revision)
+    }
+
+    #[test]
+    fn a_round_is_grouped_by_watcher_and_charges_each_batch_once_until_it_ends() {
+        let (sink, batches) = (Sink::default(), [1, 2].map(batch));
+        for (watcher, at) in [(7, 0), (8, 0), (7, 1), (8, 1)] {
+            assert!(sink.offer(watcher, &batches[at], 0..0, 0));
+        }
+        assert_eq!(sink.lock().bytes, 200);
+        assert!(sink.pop_in_round().is_none(), "no round has begun");
+        assert_eq!(sink.pop().map(watcher_and_revision), Some((7, 1)));
+        assert!(sink.offer(9, &batches[1], 0..0, 0));
+        assert_eq!(sink.lock().bytes, 300);
+        let rest: Vec<_> = std::iter::from_fn(|| sink.pop_in_round()).map(watcher_and_revision).collect();
+        assert_eq!(rest, [(7, 2), (8, 1), (8, 2)]);
+        assert_eq!(sink.lock().bytes, 100);
+        assert_eq!(sink.pop().map(watcher_and_revision), Some((9, 2)));
+        assert_eq!(sink.lock().bytes, 0);
+    }
+
+    #[test]
+    fn the_allowances_of_all_watchers_are_bounded() {
+        assert_eq!([0, 1_000, 100_000, 1_000_000].map(allowance), [64, 64, 2, 0]);
+    }
+}
