@@ -8,6 +8,7 @@ mod application;
 mod bench;
 mod chaos;
 mod hosted;
+mod kube_apiserver;
 mod kubernetes;
 mod local;
 mod migration;

@@ -1,5 +1,7 @@
 //! `cargo xtask bench`: builds the programs and tools that a benchmark needs, and runs it with `quorate-e2e`.
 
+mod pages;
+
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -12,7 +14,9 @@ use crate::{baseline, chaos, tools};
 
 const HELP: &str = "\
 Benchmarks:
+  all            Measures every section of docs/performance.md and docs/costs.md, and updates their tables and charts
   (none)         Puts, ranges and keep-alives compared with etcd
+  go-client      Puts, reads, watches and Kubernetes workloads through etcd's Go client with mutual TLS, compared with etcd
   --policies     The cost of writes by replication policy; updates docs/costs.md
   --levels       The cost of reads by consistency level; updates docs/costs.md
   --redraw       Regenerates docs/costs.md from the stored figures
@@ -31,6 +35,7 @@ Benchmarks:
 Flags that this command handles:
   --against <RELEASE|PROGRAM>  Compare with a release (0.1, 0.3) or a build of quorate-node instead of etcd
   --programs <DIR>             Use the programs in this directory instead of building them
+  --sections <NAME,...>        With all: measure only these sections
   --alone                      With failover: leave etcd out
 
 `cargo xtask bench -- [BENCHMARK] --help` lists the other flags.";
@@ -44,10 +49,18 @@ pub struct BenchArgs {
 }
 
 pub fn bench(args: &BenchArgs) -> Result<()> {
-    let mut words = args.args.clone();
+    match args.args.split_first() {
+        Some((subject, flags)) if subject == "all" => pages::measure(flags.to_vec()),
+        _ => cmd::run(&mut command(&args.args)?),
+    }
+}
+
+/// Builds what the benchmark that `args` describe needs, and returns the command that runs it.
+fn command(args: &[String]) -> Result<Command> {
+    let mut words = args.to_vec();
     let subject = if words.first().is_some_and(|word| !word.starts_with('-')) { Some(words.remove(0)) } else { None };
     let subject = subject.as_deref();
-    let has = |flags: &[&str]| args.args.iter().any(|word| flags.contains(&word.as_str()));
+    let has = |flags: &[&str]| args.iter().any(|word| flags.contains(&word.as_str()));
     let wants_help = has(&["--help", "-h"]);
     let prebuilt = take_value(&mut words, "--programs")?;
     let mut provided = if wants_help { Vec::new() } else { provide(subject, &mut words)? };
@@ -71,7 +84,8 @@ pub fn bench(args: &BenchArgs) -> Result<()> {
     for (flag, path) in provided {
         command.arg(flag).arg(path);
     }
-    cmd::run(command.args(words))
+    command.args(words);
+    Ok(command)
 }
 
 /// Builds or finds what the benchmark needs besides the current programs. Returns it as flags of `quorate-e2e`.
@@ -79,10 +93,15 @@ fn provide(subject: Option<&str>, words: &mut Vec<String>) -> Result<Vec<(&'stat
     let is_about_costs = words.iter().any(|word| ["--policies", "--levels", "--redraw"].contains(&word.as_str()));
     Ok(match subject {
         None if is_about_costs => vec![("--checkout", cmd::root())],
-        None | Some("control-plane") => match take_value(words, "--against")? {
-            Some(other) => vec![("--against", other_member(&other)?)],
-            None => vec![("--etcd", given_or(words, "--etcd", tools::etcd)?)],
-        },
+        None | Some("control-plane") => vec![other_server(words)?],
+        Some("go-client") => {
+            tools::apt(&[("strace", "strace")])?;
+            vec![
+                other_server(words)?,
+                ("--go-load", given_or(words, "--go-load", go_load)?),
+                ("--kube-apiserver", given_or(words, "--kube-apiserver", tools::kube_apiserver)?),
+            ]
+        }
         Some("failover") => match words.extract_if(.., |word| word == "--alone").count() {
             0 => vec![("--etcd", given_or(words, "--etcd", tools::etcd)?)],
             _ => Vec::new(),
@@ -90,6 +109,13 @@ fn provide(subject: Option<&str>, words: &mut Vec<String>) -> Result<Vec<(&'stat
         Some("auth") => vec![("--etcdctl", given_or(words, "--etcdctl", tools::etcdctl)?)],
         Some("clients") if wants_go(words.clone())? => vec![("--go-load", given_or(words, "--go-load", go_load)?)],
         Some(_) => Vec::new(),
+    })
+}
+
+fn other_server(words: &mut Vec<String>) -> Result<(&'static str, PathBuf)> {
+    Ok(match take_value(words, "--against")? {
+        Some(other) => ("--against", other_member(&other)?),
+        None => ("--etcd", given_or(words, "--etcd", tools::etcd)?),
     })
 }
 
@@ -107,12 +133,12 @@ fn wants_go(mut words: Vec<String>) -> Result<bool> {
     Ok(lists.is_empty() || lists.join(",").split(',').any(|language| language == "go"))
 }
 
-/// Builds the load generator of the Go client.
+/// Builds the load generator that uses the Go clients.
 fn go_load() -> Result<PathBuf> {
     tools::require_go()?;
-    let (program, mut go) = (std::path::absolute(cmd::target_dir().join("putload"))?, Command::new("go"));
+    let (program, mut go) = (std::path::absolute(cmd::target_dir().join("benchload"))?, Command::new("go"));
     go.current_dir(cmd::root().join("clients/go")).env("CGO_ENABLED", "0");
-    cmd::run(go.args(["build", "-trimpath", "-buildvcs=false", "-o"]).arg(&program).arg("./internal/putload"))?;
+    cmd::run(go.args(["build", "-trimpath", "-buildvcs=false", "-o"]).arg(&program).arg("./internal/benchload"))?;
     Ok(program)
 }
 

@@ -12,6 +12,7 @@ use super::cluster::BenchCluster;
 use super::measure::{Measurement, measure, median, wait_for};
 use super::programs::BenchPrograms;
 
+pub const OPERATIONS: [&str; 3] = ["put", "range", "keep-alive"];
 const SECONDS_DEFAULT: f64 = 3.0;
 const PREPARE_SECONDS: f64 = 0.2;
 
@@ -36,7 +37,7 @@ pub fn run(args: &BenchmarkArgs, programs: &BenchPrograms) -> Result<()> {
         args.rounds
     );
     println!("{}", table[0]);
-    for operation in ["put", "range", "keep-alive"] {
+    for operation in &args.operations {
         // A short unmeasured run creates the data that the operation needs.
         measure(&load, &ours, &call(&ours, operation), 1, PREPARE_SECONDS)?;
         if let Err(error) = measure(&load, &theirs, &call(&theirs, operation), 1, PREPARE_SECONDS) {

@@ -26,7 +26,7 @@ pub struct ClientBenchOptions {
     writers: Vec<NonZeroUsize>,
     #[arg(long, value_delimiter = ',', default_value = "rust,go", value_parser = ["rust", "go"])]
     languages: Vec<String>,
-    /// A build of clients/go/internal/putload; `cargo xtask bench` provides it
+    /// A build of clients/go/internal/benchload; `cargo xtask bench` provides it
     #[arg(long, value_name = "PROGRAM")]
     go_load: Option<PathBuf>,
 }
@@ -42,11 +42,11 @@ impl PutGenerator {
     fn measure(&self, cluster: &BenchCluster, client: &str, writers: NonZeroUsize, seconds: f64) -> Result<(f64, f64)> {
         let mut command = Command::new(&self.program);
         command.args(self.subcommand).args(["--endpoints", &cluster.endpoints[0], "--client", client]);
-        command.args([format!("--writers={writers}"), format!("--duration={seconds}s")]);
+        command.args([format!("--clients={writers}"), format!("--duration={seconds}s")]);
         let before = cluster.cpu_us()?;
         let result: serde_json::Value = serde_json::from_str(&output(&mut command)?)?;
         let number = |name: &str| result[name].as_f64().with_context(|| format!("no {name} in {result}"));
-        Ok((number("rate")?, (cluster.cpu_us()? - before) / number("puts")?))
+        Ok((number("rate")?, (cluster.cpu_us()? - before) / number("operations")?))
     }
 
     fn compare(&self, cluster: &BenchCluster, writers: NonZeroUsize, options: &ClientBenchOptions) -> Result<String> {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
-use quorate_testbed::{LOOPBACK, MemberPorts, OwnedProcess, TestbedMember, free_port, initial_cluster};
+use quorate_testbed::{LOOPBACK, MemberPorts, OwnedProcess, TestAuthority, TestbedMember, free_port, initial_cluster};
 
 use super::programs::BenchPrograms;
 
@@ -27,6 +27,30 @@ impl BenchCluster {
             member
         };
         BenchCluster::launch((0..size).map(member).collect(), None, dir, flags)
+    }
+
+    /// Starts three members of quorate-node or etcd, whose clients and peers must present a certificate of `ca`. Each member runs
+    /// under the command `wrapper`, if that is not empty.
+    pub fn with_mutual_tls(program: &Path, dir: &Path, ca: &TestAuthority, wrapper: &[&str]) -> Result<BenchCluster> {
+        let member = |n| {
+            let mut member = TestbedMember::new(program, dir, &format!("m{n}"), LOOPBACK, MemberPorts::free());
+            member.serves_admin = false;
+            member.set_scheme("https");
+            member.peer_url = format!("https://{LOOPBACK}:{}", member.ports.peer);
+            member.wrapper = wrapper.iter().map(|word| (*word).to_owned()).collect();
+            member
+        };
+        let identity = ca.issue(&dir.file_name().unwrap_or_default().to_string_lossy());
+        let flags = ["", "peer-"].map(|listener| {
+            [
+                format!("--{listener}cert-file={}", identity.cert.display()),
+                format!("--{listener}key-file={}", identity.key.display()),
+                format!("--{listener}trusted-ca-file={}", ca.ca().display()),
+                format!("--{listener}client-cert-auth"),
+            ]
+        });
+        let flags: Vec<&str> = flags.iter().flatten().map(String::as_str).collect();
+        BenchCluster::launch((0..3).map(member).collect(), None, dir, &flags)
     }
 
     /// Starts quorate-node with an admin port.

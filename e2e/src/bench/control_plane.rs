@@ -34,9 +34,13 @@ const ROWS: [&str; 11] = [
 const WATCHER_COST: &str = "idle-watcher-cost";
 const WATCHER_COST_PAIRS: usize = 7;
 const MEMORY: &str = "memory";
+/// A second result of the memory row: the resident bytes per key beyond the key, its value and the memory of an empty member.
+const KEY_OVERHEAD: &str = "bytes-per-key";
+/// The size of a key of the memory row and its value.
+const MEMORY_PAIR_BYTES: f64 = 23.0 + 256.0;
 const MEMBERS: u8 = 3;
 /// Time for checkpoints to finish and for freed memory to return to the kernel.
-const SETTLING: Duration = Duration::from_secs(5);
+const SETTLING: Duration = Duration::from_secs(10);
 
 #[derive(Args, Debug)]
 pub struct ControlPlaneOptions {
@@ -78,7 +82,8 @@ pub fn run(options: &ControlPlaneOptions, programs: &BenchPrograms) -> Result<()
     }
     println!("{} keys, median of {} paired rounds against {}", options.keys, options.rounds, servers[1].display());
     println!("{:<18}{:>10}{:>10}{:>7}{:>10}{:>10}{:>7}", "row", "ours", "other", "ratio", "CPU ours", "other", "ratio");
-    for (at, row) in rows.iter().enumerate() {
+    let overhead = rows.contains(&MEMORY).then_some(&KEY_OVERHEAD);
+    for (at, row) in rows.iter().chain(overhead).enumerate() {
         print!("{row:<18}");
         for figure in 0..2 {
             let of = |pick: fn(f64, f64) -> f64| {
@@ -106,10 +111,13 @@ fn measure(program: &Path, load: &Path, rows: &[&str], options: &ControlPlaneOpt
         let output = output(&mut command).with_context(|| format!("the members' logs are in {}", dir.display()))?;
         Ok([output.trim().parse()?, (cluster.cpu_us()? - before) / 1e3])
     };
+    let empty_mib = cluster.rss_mib()? / f64::from(MEMBERS);
     let [_, fill_cpu] = run("fill")?;
     let samples = if rows == [MEMORY] {
         std::thread::sleep(SETTLING);
-        vec![[cluster.rss_mib()? / f64::from(MEMBERS), fill_cpu]]
+        let mib = cluster.rss_mib()? / f64::from(MEMBERS);
+        let overhead = (mib - empty_mib) * f64::from(1 << 20) / keys.get() as f64 - MEMORY_PAIR_BYTES;
+        vec![[mib, fill_cpu], [overhead, fill_cpu]]
     } else {
         rows.iter().map(|&row| if row == WATCHER_COST { watcher_cost(run) } else { run(row) }).collect::<Result<_>>()?
     };

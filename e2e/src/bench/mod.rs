@@ -10,6 +10,7 @@ mod contention;
 mod control_plane;
 mod costs;
 mod du;
+mod go_client;
 pub mod load;
 mod measure;
 pub mod prepare;
@@ -43,6 +44,9 @@ pub struct BenchmarkArgs {
     /// Concurrent clients, one row each
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64, 256])]
     clients: Vec<usize>,
+    /// Operations to measure
+    #[arg(long, value_delimiter = ',', default_values = beside::OPERATIONS, value_parser = beside::OPERATIONS)]
+    operations: Vec<String>,
     #[command(flatten)]
     other: OtherServerArgs,
     /// Directory with the programs to measure [default: that of this program]
@@ -71,6 +75,8 @@ enum Subject {
     ControlPlane(control_plane::ControlPlaneOptions),
     /// The duration of `quoratectl du` on stores with a million keys
     Du(du::DuBenchOptions),
+    /// Puts, reads, watches and Kubernetes workloads through etcd's Go client with mutual TLS, compared with etcd
+    GoClient(go_client::GoClientOptions),
     /// The put rate with load accounting and limits, and with every write in the audit log, compared with the rate without
     RequestRecords(request_records::RecordBenchOptions),
     /// The cost of quotas, and the latency of one user while another exceeds its limits tenfold
@@ -110,6 +116,7 @@ pub fn run(args: &BenchmarkArgs) -> Result<()> {
         Some(Subject::Contention(options)) => contention::run(options, programs),
         Some(Subject::ControlPlane(options)) => control_plane::run(options, programs),
         Some(Subject::Du(options)) => du::run(options, programs),
+        Some(Subject::GoClient(options)) => go_client::run(options, programs),
         Some(Subject::RequestRecords(options)) => request_records::run(options, programs),
         Some(Subject::Quota(options)) => quota::run(options, programs),
         Some(Subject::Replica(options)) => replica::run(options, programs),

@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use tonic::transport::Channel;
 
-/// The flags match those of `clients/go/internal/putload`.
+/// The flags match those of `clients/go/internal/benchload`.
 #[derive(Args, Debug)]
 pub struct PutLoadArgs {
     /// The client URL of one member
@@ -18,7 +18,7 @@ pub struct PutLoadArgs {
     #[arg(long, value_parser = ["quorate", "stub"])]
     client: String,
     #[arg(long)]
-    writers: usize,
+    clients: usize,
     /// Measured time, after a warm-up of one tenth of it
     #[arg(long, value_parser = quorate_duration::parse)]
     duration: Duration,
@@ -52,7 +52,7 @@ pub async fn run(args: PutLoadArgs) -> Result<()> {
         _ => PutSender::Library(Client::connect(ClientConfig::new([args.endpoints])).await?),
     };
     let load = async |until| -> Result<u64> {
-        let writers = (0..args.writers).map(|writer| {
+        let writers = (0..args.clients).map(|writer| {
             let (key, value) = (format!("load/{writer}").into(), vec![b'x'; args.value_bytes].into());
             tokio::spawn(sender.clone().repeat(PutRequest { key, value, ..PutRequest::default() }, until))
         });
@@ -62,7 +62,7 @@ pub async fn run(args: PutLoadArgs) -> Result<()> {
     let started = Instant::now();
     let puts = load(started + args.duration).await?;
     let seconds = started.elapsed().as_secs_f64();
-    println!("{}", serde_json::json!({"puts": puts, "seconds": seconds, "rate": puts as f64 / seconds}));
+    println!("{}", serde_json::json!({"operations": puts, "rate": puts as f64 / seconds}));
     if let PutSender::Library(client) = sender {
         client.close().await;
     }

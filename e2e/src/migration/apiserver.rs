@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::MigrationArgs;
 use super::clients::{AddressClients, SequenceWriter, ensure_sequence};
 use super::rig::{HANG_LIMIT, LoggedProcess, MigrationRig, POLL};
-use crate::poll;
+use crate::{kube_apiserver, poll};
 
 const LOCK_TTL: u64 = 15;
 const TOKEN: &str = "migration-test";
@@ -28,17 +28,8 @@ fn start_server(
     let (identity, port, tokens) =
         (authority.issue("kube-apiserver"), free_port(), rig.quorate.dir().join("tokens.csv"));
     std::fs::write(&tokens, format!("{TOKEN},admin,1,system:masters\n"))?;
-    let mut command = Command::new(&args.kube_apiserver);
-    command.args([format!("--etcd-servers={}", rig.address.url), format!("--secure-port={port}")]);
-    command.args(["--etcd-compaction-interval=20s", "--bind-address=127.0.0.1", "--advertise-address=127.0.0.1"]);
-    command.args(["--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.0.0.0/24"]);
-    command.arg("--service-account-issuer=https://localhost").arg("--token-auth-file").arg(tokens);
-    command.arg("--tls-cert-file").arg(&identity.cert).arg("--tls-private-key-file").arg(&identity.key);
-    command
-        .arg("--service-account-key-file")
-        .arg(&identity.cert)
-        .arg("--service-account-signing-key-file")
-        .arg(&identity.key);
+    let mut command = Command::from(kube_apiserver::command(&args.kube_apiserver, &rig.address.url, port, &identity));
+    command.arg("--etcd-compaction-interval=20s").arg("--token-auth-file").arg(tokens);
     let mut config = kube::Config::new(format!("https://127.0.0.1:{port}").parse()?);
     (config.accept_invalid_certs, config.auth_info.token) = (true, Some(TOKEN.to_owned().into()));
     Ok((rig.spawn(&mut command)?, kube::Client::try_from(config)?))

@@ -14,7 +14,7 @@ impl OwnedProcess {
         command.spawn().map(OwnedProcess).with_context(|| format!("cannot start {}", command.get_program().display()))
     }
 
-    pub(crate) fn id(&self) -> u32 {
+    pub fn id(&self) -> u32 {
         self.0.id()
     }
 

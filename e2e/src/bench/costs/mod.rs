@@ -5,7 +5,7 @@
 
 pub mod levels;
 mod page;
-mod picture;
+pub mod picture;
 pub mod policies;
 
 use std::path::{Path, PathBuf};

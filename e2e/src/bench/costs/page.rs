@@ -74,10 +74,10 @@ impl PriceList {
         let ms = |choice: &str, circumstance| Some(costs.price(MEMBERS_SHOWN, circumstance, choice)?.lone.p50_us / 1e3);
         let row = |name: &str| PictureRow {
             name: name.to_owned(),
-            values_ms: self.circumstances.map(|(circumstance, _)| ms(name, circumstance)),
+            values: self.circumstances.map(|(circumstance, _)| ms(name, circumstance)),
         };
         let rows = self.choices(costs).into_iter().map(row).collect();
-        Picture { title: self.title, circumstances: self.circumstances.map(|(_, name)| name), rows }
+        Picture { title: self.title, circumstances: self.circumstances.map(|(_, name)| name), unit: " ms", rows }
     }
 
     /// Renders all results as Markdown tables.

@@ -1,4 +1,4 @@
-//! Draws a dumbbell chart in SVG: for each choice, its latency in two circumstances as points joined by a line.
+//! Draws a dumbbell chart in SVG: each row has two values, shown as points joined by a line.
 //!
 //! The chart has its own background, which follows the reader's light or dark theme, so that it is legible on any page.
 
@@ -8,13 +8,15 @@ pub struct Picture<'a> {
     pub title: &'a str,
     /// The legend labels of the two points.
     pub circumstances: [&'a str; 2],
+    /// Follows the last number on the axis.
+    pub unit: &'a str,
     pub rows: Vec<PictureRow>,
 }
 
 pub struct PictureRow {
     /// Text between backticks is rendered in a monospace font.
     pub name: String,
-    pub values_ms: [Option<f64>; 2],
+    pub values: [Option<f64>; 2],
 }
 
 const WIDTH: f64 = 760.0;
@@ -80,7 +82,7 @@ impl Picture<'_> {
     pub fn svg(&self) -> String {
         let rows = self.rows.len() as f64;
         let height = HEAD + rows * ROW + FOOT;
-        let scale = Scale::around(self.rows.iter().flat_map(|row| row.values_ms).flatten());
+        let scale = Scale::around(self.rows.iter().flat_map(|row| row.values).flatten());
         let mut svg = format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" width=\"{WIDTH}\" height=\"{height}\" role=\"img\">\n\
              <title>{}</title>\n<style>\n{STYLE}\n</style>\n\
@@ -93,7 +95,7 @@ impl Picture<'_> {
         for mark in &scale.marks {
             let (x, bottom) = (scale.x(*mark), HEAD + rows * ROW);
             line(&mut svg, "grid", (x, HEAD - 8.0), (x, bottom));
-            let unit = if mark == &scale.marks[scale.marks.len() - 1] { " ms" } else { "" };
+            let unit = if mark == &scale.marks[scale.marks.len() - 1] { self.unit } else { "" };
             text(&mut svg, "axis", "middle", (x, bottom + 17.0), &format!("{mark}{unit}"));
         }
         for (at, row) in self.rows.iter().enumerate() {
@@ -119,7 +121,7 @@ impl PictureRow {
     fn draw(&self, svg: &mut String, scale: &Scale, y: f64) {
         let baseline = y + 4.5;
         text(svg, "name", "start", (MARGIN, baseline), &self.name);
-        let places = self.values_ms.map(|value| value.map(|ms| scale.x(ms)));
+        let places = self.values.map(|value| value.map(|ms| scale.x(ms)));
         if let [Some(first), Some(second)] = places {
             line(svg, "join", (first, y), (second, y));
         }
@@ -129,7 +131,7 @@ impl PictureRow {
         if let Some(x) = places[0] {
             point(svg, (x, y));
         }
-        for ((value, x), class) in self.values_ms.iter().zip(NUMBERS).zip(["first", "second"]) {
+        for ((value, x), class) in self.values.iter().zip(NUMBERS).zip(["first", "second"]) {
             text(svg, class, "end", (x, baseline), &value.map_or("–".to_owned(), milliseconds));
         }
     }
@@ -194,8 +196,8 @@ mod tests {
 
     #[test]
     fn labels_are_xml_escaped() {
-        let row = PictureRow { name: "`a<b` & c".into(), values_ms: [Some(1.0), None] };
-        let svg = Picture { title: "<t>", circumstances: ["one", "other"], rows: vec![row] }.svg();
+        let row = PictureRow { name: "`a<b` & c".into(), values: [Some(1.0), None] };
+        let svg = Picture { title: "<t>", circumstances: ["one", "other"], unit: " ms", rows: vec![row] }.svg();
         assert!(svg.contains("<tspan class=\"code\">a&lt;b</tspan> &amp; c"), "{svg}");
         assert!(svg.contains("<title>&lt;t&gt;</title>") && svg.contains(">–</text>"), "{svg}");
     }

@@ -1,0 +1,181 @@
+// Benchload generates the load of the benchmarks that use etcd's Go client or this one. It runs one workload and prints the
+// results as a line of JSON.
+package main
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"log"
+	"os"
+	"strings"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	quorate "quorate.dev/client"
+)
+
+const (
+	// hangLimit bounds the preparation of a workload and the wait for its last responses.
+	hangLimit    = 3 * time.Minute
+	pollInterval = 100 * time.Millisecond
+)
+
+var (
+	endpoints   = flag.String("endpoints", "", "comma-separated client URLs, or the URL of kube-apiserver")
+	kind        = flag.String("client", "etcd", "etcd, or quorate, which supports only puts without TLS")
+	name        = flag.String("workload", "put", "put, get, fan-out, kubernetes or apiserver")
+	clients     = flag.Int("clients", 64, "concurrent requests, or the watchers of fan-out")
+	connections = flag.Int("connections", 1, "instances of etcd's client that share the puts or gets")
+	leaderOnly  = flag.Bool("leader", false, "connect only to the leader")
+	duration    = flag.Duration("duration", 3*time.Second, "measured time, after a warm-up of one tenth of it")
+	valueBytes  = flag.Uint("value-bytes", 256, "size of the values of put, get and fan-out")
+	caFile      = flag.String("cacert", "", "CA certificate; enables mutual TLS")
+	certFile    = flag.String("cert", "", "client certificate")
+	keyFile     = flag.String("key", "", "private key of the client certificate")
+	serverPIDs  = flag.String("server-pids", "", "comma-separated processes whose CPU time counts as the servers'")
+	clientPIDs  = flag.String("client-pids", "", "comma-separated processes whose CPU time counts as the generator's")
+)
+
+func tlsConfig() (*tls.Config, error) {
+	if *caFile == "" {
+		return nil, nil
+	}
+	ca, err := os.ReadFile(*caFile)
+	if err != nil {
+		return nil, err
+	}
+	roots := x509.NewCertPool()
+	if !roots.AppendCertsFromPEM(ca) {
+		return nil, fmt.Errorf("-cacert %s contains no PEM certificate", *caFile)
+	}
+	identity, err := tls.LoadX509KeyPair(*certFile, *keyFile)
+	return &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{identity}}, err
+}
+
+// poll repeats attempt until it succeeds or ctx ends.
+func poll(ctx context.Context, attempt func() error) error {
+	for {
+		if err := attempt(); err == nil || ctx.Err() != nil {
+			return err
+		}
+		time.Sleep(pollInterval)
+	}
+}
+
+// findLeader waits until every endpoint knows a leader, and returns the leader's URL.
+func findLeader(ctx context.Context, config clientv3.Config) (leader string, err error) {
+	client, err := clientv3.New(config)
+	if err != nil {
+		return "", err
+	}
+	defer client.Close()
+	err = poll(ctx, func() error {
+		leader = ""
+		for _, url := range config.Endpoints {
+			status, err := client.Status(ctx, url)
+			if err != nil {
+				return err
+			}
+			if status.Leader == 0 {
+				return fmt.Errorf("%s knows no leader", url)
+			}
+			if status.Leader == status.Header.MemberId {
+				leader = url
+			}
+		}
+		if leader == "" {
+			return errors.New("-endpoints does not include the leader")
+		}
+		return nil
+	})
+	return leader, err
+}
+
+// connect returns clients that stay open until the program exits.
+func connect(ctx context.Context, config clientv3.Config) ([]*clientv3.Client, error) {
+	leader, err := findLeader(ctx, config)
+	if err != nil {
+		return nil, err
+	}
+	if *leaderOnly {
+		config.Endpoints = []string{leader}
+	}
+	pool := make([]*clientv3.Client, *connections)
+	for n := range pool {
+		if pool[n], err = clientv3.New(config); err != nil {
+			return nil, err
+		}
+	}
+	return pool, nil
+}
+
+func prepare(ctx context.Context) (workload, error) {
+	security, err := tlsConfig()
+	if err != nil {
+		return workload{}, err
+	}
+	urls, value := strings.Split(*endpoints, ","), strings.Repeat("x", int(*valueBytes))
+	switch {
+	case *kind == "quorate" && *name == "put" && security == nil:
+		client, err := quorate.Connect(ctx, quorate.Config{Endpoints: urls})
+		return puts([]clientv3.KV{client}, *clients, value), err
+	case *kind != "etcd":
+		return workload{}, fmt.Errorf("-client is %q: use etcd, or quorate with -workload put and no -cacert", *kind)
+	case *name == "apiserver":
+		return apiServerMix(ctx, urls[0], security, *clients)
+	}
+	pool, err := connect(ctx, clientv3.Config{Endpoints: urls, TLS: security, Logger: zap.NewNop()})
+	if err != nil {
+		return workload{}, err
+	}
+	var stores []clientv3.KV
+	for _, client := range pool {
+		stores = append(stores, client)
+	}
+	switch *name {
+	case "put":
+		return puts(stores, *clients, value), nil
+	case "get":
+		return gets(ctx, stores, *clients, value)
+	case "fan-out":
+		return fanOut(ctx, pool[0], *clients, value)
+	case "kubernetes":
+		return kubernetesMix(ctx, pool[0], *clients)
+	default:
+		return workload{}, fmt.Errorf("-workload is %q: use put, get, fan-out, kubernetes or apiserver", *name)
+	}
+}
+
+func run() error {
+	if *endpoints == "" || *clients < 1 || *connections < 1 || *duration <= 0 {
+		return errors.New("-endpoints is required, and -clients, -connections and -duration must be positive")
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 2**duration+hangLimit)
+	defer cancel()
+	load, err := prepare(ctx)
+	if err != nil {
+		return err
+	}
+	if _, err := load.run(ctx, *duration/10); err != nil {
+		return err
+	}
+	measured, err := load.measure(ctx, *duration, *serverPIDs, *clientPIDs)
+	if err != nil {
+		return err
+	}
+	return json.NewEncoder(os.Stdout).Encode(measured)
+}
+
+func main() {
+	flag.Parse()
+	if err := run(); err != nil {
+		log.Fatal(err)
+	}
+}
