@@ -40,9 +40,9 @@ const SECRET: [&str; 5] = [
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed={PROTO_DIR}");
     let descriptors = protox::compile(FILES, [PROTO_DIR])?;
-    // For server reflection and the JSON gateway.
+    // The descriptors are used by server reflection and the JSON gateway.
     std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("descriptors.bin"), descriptors.encode_to_vec())?;
-    // `Bytes` keeps keys and values shared from the socket to the log and back.
+    // With `Bytes` fields, keys and values are not copied between the socket and the log.
     tonic_prost_build::configure().bytes(".").skip_debug(SECRET).compile_fds(descriptors)?;
     Ok(())
 }

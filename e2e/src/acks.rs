@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn recorded_acks_are_read_back() {
+    fn recorded_acknowledgements_are_read_back() {
         let path = std::env::temp_dir().join(format!("quorate-acks-{}", std::process::id()));
         let ack = Ack { key: "w/0/1".into(), value: "x".into(), revision: 7 };
         AckFile::create(&path).and_then(|mut f| f.record(&ack)).expect("temp dir is writable");

@@ -174,7 +174,7 @@ async fn leader_killed(local: &LocalCluster, writer: &Writer) -> Result<String> 
     writer.progress(50, READY_LIMIT).await?;
     let gap = writer.take_gap_ms();
     // The status on disk may still be the one from before the kill.
-    poll::until("a leader of a later term", READY_LIMIT, POLL, async || {
+    poll::until("a leader in a later term", READY_LIMIT, POLL, async || {
         let now = local.term()?;
         ensure!(now > term, "term {now}, was {term}");
         Ok(())
@@ -200,7 +200,7 @@ async fn scaled(local: &LocalCluster, writer: &Writer, replicas: u64) -> Result<
 async fn invalid_edit(local: &LocalCluster, writer: &Writer) -> Result<String> {
     let good = std::fs::read_to_string(local.manifest())?;
     local.edit(&|line| line.trim_start().starts_with("replicas:").then(|| "  replicas: 4000".to_owned()))?;
-    let message = poll::until("the invalid edit to be shown", READY_LIMIT, POLL, async || {
+    let message = poll::until("the invalid edit to be reported", READY_LIMIT, POLL, async || {
         let log = std::fs::read_to_string(local.dir.join("operator.log"))?;
         let line = log.lines().rev().find(|l| l.contains("replicas") && l.contains("4000"));
         line.map(str::to_owned).context("no line in the operator's log names the field and the value")
@@ -251,7 +251,7 @@ async fn restarted(local: &mut LocalCluster) -> Result<String> {
     local.ready(3).await?;
     let endpoint = local.endpoints()?.join(",");
     let kept = local.etcdctl(&endpoint, &["get", "kept", "--print-value-only"], None).await?;
-    ensure!(kept.trim() == "over the restart", "after the restart the key reads {kept:?}");
+    ensure!(kept.trim() == "over the restart", "after the restart the key has the value {kept:?}");
     Ok("data kept".to_owned())
 }
 

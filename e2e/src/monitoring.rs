@@ -105,7 +105,7 @@ async fn story(local: &LocalCluster) -> Result<String> {
     }
     let term = local.term()?;
     kill_process(local.member_pid(&local.leader()?)?, Signal::KILL)?;
-    poll::until("a leader of a later term", LIMIT, POLL, async || {
+    poll::until("a leader in a later term", LIMIT, POLL, async || {
         ensure!(local.term()? > term, "still term {term}");
         Ok(())
     })
@@ -279,7 +279,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metrics_are_found_in_expressions() {
+    fn metric_names_are_extracted_from_expressions() {
         let found =
             metric_names("max by (quorate_dev_x) (quorate_a{x=~\"b|c\"}) > 0.9 * quorate_b_total and quorate_b_total");
         assert_eq!(found, ["quorate_a", "quorate_b_total", "quorate_b_total"]);

@@ -258,7 +258,7 @@ async fn event(
     members.start_missing()?;
     let now = members.settled(SETTLE_LIMIT).await?;
     if kind == Incident::Move {
-        ensure!(now == target, "leadership was moved to member {target}, but member {now} has it");
+        ensure!(now == target, "leadership was transferred to member {target}, but member {now} is the leader");
     }
     Ok(Some(sample))
 }

@@ -1,4 +1,5 @@
-//! A client of a primary and its replica. It writes to whichever accepts writes, and moves one watch back and forth between them.
+//! A client of a primary and its replica. It writes to whichever cluster accepts writes, and moves one watch back and forth between
+//! them.
 //!
 //! Every key is written once. At the end, both clusters must have every acknowledged write at its revision, and the watch must have
 //! delivered exactly the keys that exist, in order.
@@ -35,7 +36,7 @@ pub struct SwitchoverLoadArgs {
     /// Directory with the files N.endpoints, N.ca.crt, N.tls.crt and N.tls.key for the clusters 0 and 1
     #[arg(long)]
     secret_dir: PathBuf,
-    /// The client checks its results and ends when this file appears
+    /// The client verifies its results and exits when this file appears
     #[arg(long)]
     stop_file: PathBuf,
 }
@@ -99,7 +100,7 @@ impl SwitchoverLoad {
         Ok(revision)
     }
 
-    /// Each worker begins every write at its own cluster, so a moment in which both clusters accept writes would be used.
+    /// Each worker tries its own cluster first for every write, so that the test would notice if both clusters accepted writes at once.
     async fn write(&self, worker: usize, args: &SwitchoverLoadArgs) {
         for number in (0u64..).take_while(|_| !args.stop_file.exists()) {
             for site in [worker % 2, 1 - worker % 2] {
@@ -192,7 +193,7 @@ impl SwitchoverLoad {
     }
 }
 
-/// The time without an acknowledgement at each change of the primary. `stored` is sorted by revision.
+/// Returns the gap between acknowledged writes at each change of the primary. `stored` is sorted by revision.
 fn pauses(mut acknowledged: Vec<AcknowledgedPut>, stored: &[Version]) -> Result<Vec<u64>> {
     for AcknowledgedPut { version, site, .. } in &acknowledged {
         let found = stored.binary_search_by_key(&version.1, |(_, revision)| *revision).ok().map(|index| &stored[index]);
@@ -208,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_are_measured_and_a_write_to_a_second_primary_is_detected() {
+    fn pause_calculation_measures_gaps_and_rejects_two_primaries() {
         let put = |key: &'static str, revision, site, ms| AcknowledgedPut {
             version: (key.into(), revision),
             site,

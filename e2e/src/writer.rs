@@ -35,10 +35,10 @@ pub struct WriterArgs {
     /// Directory for the records of acknowledgements
     #[arg(long)]
     pub dir: PathBuf,
-    /// The writer ends when this file appears
+    /// The writer exits when this file appears
     #[arg(long)]
     pub stop_file: PathBuf,
-    /// Ends by itself after this many seconds
+    /// Exit after this many seconds
     #[arg(long, default_value_t = 1800)]
     pub seconds_max: u64,
     #[arg(long, default_value_t = 4)]
@@ -86,7 +86,7 @@ impl Summary {
             lost: lost.iter().map(|l| l.as_str().unwrap_or_default().to_owned()).collect(),
         })
     }
-    /// Fails unless something was written and nothing was lost.
+    /// Fails unless at least one write was acknowledged and none was lost.
     pub fn check(&self) -> Result<String> {
         if !self.lost.is_empty() {
             bail!("{} acknowledged write(s) lost, first: {}", self.lost.len(), self.lost[0]);
@@ -298,7 +298,7 @@ impl ClientTlsArgs {
 async fn put(kv: &mut KvClient<Channel>, key: &str, value: &str) -> Result<i64> {
     let request = PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() };
     let answer = tokio::time::timeout(PUT_TIMEOUT, kv.put(request)).await??.into_inner();
-    Ok(answer.header.context("a put was answered without a header")?.revision)
+    Ok(answer.header.context("the put response has no header")?.revision)
 }
 
 /// The writer's record directory, and the endpoints to verify it against.
@@ -317,7 +317,7 @@ pub struct CheckArgs {
     pub tls: ClientTlsArgs,
 }
 
-/// Compares what a running writer recorded so far with what the cluster holds.
+/// Checks that the cluster has every write that a running writer has recorded so far.
 pub async fn check_now(args: CheckArgs) -> Result<()> {
     let lost = check(&args.endpoints, &args.dir, &args.prefix, &args.tls).await?;
     match lost.first() {
@@ -326,7 +326,7 @@ pub async fn check_now(args: CheckArgs) -> Result<()> {
     }
 }
 
-/// Reads everything below `prefix` and compares with every record in `dir`.
+/// Reads all keys under `prefix` and compares them with the acknowledgements recorded in `dir`.
 pub async fn check(endpoints: &[String], dir: &Path, prefix: &str, tls: &ClientTlsArgs) -> Result<Vec<String>> {
     let mut acked = Vec::new();
     for entry in std::fs::read_dir(dir)? {
@@ -336,7 +336,7 @@ pub async fn check(endpoints: &[String], dir: &Path, prefix: &str, tls: &ClientT
         }
     }
     let limit = Duration::from_secs(30);
-    let found = crate::poll::until("everything to be read back", limit, Duration::from_millis(200), async || {
+    let found = crate::poll::until("all keys to be read back", limit, Duration::from_millis(200), async || {
         let mut last = anyhow::anyhow!("no endpoint given");
         for endpoint in endpoints {
             let listed = match tls.connect(endpoint).await {
@@ -378,7 +378,7 @@ async fn pages(kv: KvClient<Channel>, prefix: &str, own_word: Option<i64>) -> Re
         };
         let page = kv.range(request).await?.into_inner();
         if revision == 0 {
-            revision = page.header.context("a range was answered without a header")?.revision;
+            revision = page.header.context("the range response has no header")?.revision;
         }
         found.extend(page.kvs.iter().map(plain));
         match page.kvs.last() {

@@ -172,7 +172,7 @@ fn shortest_cycle(graph: &ImportGraph) -> Option<String> {
 }
 
 #[test]
-fn the_state_machine_and_the_planner_have_no_import_cycle() {
+fn state_machine_and_planner_have_no_import_cycle() {
     let mut cycles = Vec::new();
     for name in CRATES {
         let mut sources = ModuleSources::new();

@@ -10,7 +10,7 @@ use crate::local::LocalArgs;
 #[command(
     name = "quorate-operator",
     version,
-    about = "Runs strongly consistent clusters that answer the etcd v3 API",
+    about = "Runs strongly consistent clusters that serve the etcd v3 API",
     after_help = "\
 Try it here, without Kubernetes:
   quorate-operator local -f examples/orders.yaml --data-dir /tmp/orders
@@ -52,7 +52,7 @@ pub struct RunArgs {
     /// Namespace of the Lease through which one of several operators is elected
     #[arg(long, env = "QUORATE_LEASE_NAMESPACE", default_value = "quorate-system")]
     pub lease_namespace: String,
-    /// Name of that Lease
+    /// Name of the leader election Lease
     #[arg(long, env = "QUORATE_LEASE_NAME", default_value = "quorate-operator")]
     pub lease_name: String,
     /// Name of this operator in the Lease and in Events; the chart sets it to the name of the pod
@@ -82,7 +82,7 @@ impl RunArgs {
     /// Validates constraints that involve several flags.
     ///
     /// # Errors
-    /// Two flags contradict each other.
+    /// Fails if two flags contradict each other.
     pub fn check(&self) -> Result<()> {
         // The next CA is distributed during the last third of the current CA's lifetime. That takes at most a fifth of a leaf certificate's
         // lifetime.

@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-/// Allows for hashing a password on a busy member.
+/// The timeout of a call. It allows for hashing a password on a busy member.
 const CALL_LIMIT: Duration = Duration::from_secs(10);
 const ROOT: &str = "root";
 
@@ -34,7 +34,8 @@ impl AuthAdministrator {
         Ok(AuthenticationReport { enabled: status.enabled, revision: status.auth_revision })
     }
 
-    /// etcd requires a root user. A missing one is created without a password; an existing one keeps its password.
+    /// Enables or disables authentication. etcd requires a root user, so a missing root user is created without a password. An existing
+    /// one keeps its password.
     pub async fn set_enabled(mut self, enabled: bool) -> Result<(), Status> {
         if !enabled {
             return call(self.0.auth_disable(pb::AuthDisableRequest {})).await.map(drop);
@@ -78,12 +79,12 @@ impl AuthAdministrator {
         Ok(catalog)
     }
 
-    /// `password` applies to `AddLogin`.
+    /// Executes one change to users or roles. `password` is used only by `AddLogin`.
     pub async fn change(&self, change: CatalogChange, password: Option<&str>) -> Result<(), Status> {
         let mut client = self.0.clone();
         match change {
             CatalogChange::AddRole(name) => match call(client.role_add(pb::AuthRoleAddRequest { name })).await {
-                // All users share the namespace's marker role.
+                // The role may exist already, because all users share the namespace's marker role.
                 Err(status) if status.message() == "etcdserver: role name already exists" => Ok(()),
                 result => result.map(drop),
             },

@@ -12,7 +12,7 @@ pub fn now_ms() -> u64 {
 /// A random version 4 UUID.
 ///
 /// # Errors
-/// The kernel's generator cannot be read.
+/// Fails if the kernel's random number generator cannot be read.
 pub fn uuid() -> std::io::Result<String> {
     let mut bytes = [0u8; 16];
     std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;

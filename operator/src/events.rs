@@ -1,6 +1,6 @@
 //! Derives Events from the step that a pass executed and from changes in the status.
 //!
-//! Pure. Kubernetes publishes these as Events, local mode prints them.
+//! This module does no I/O. On Kubernetes the results are published as Events, and local mode prints them.
 
 mod replica;
 
@@ -32,7 +32,7 @@ impl EventDraft {
     }
 }
 
-/// How many published Events are remembered until the status is written.
+/// Maximum number of published Events that are remembered until the status is written.
 const AHEAD_MAX: usize = 32;
 
 /// The Events published about a cluster. The status alone is not enough to avoid duplicates: it omits the leader and the operation
@@ -132,7 +132,7 @@ fn member_step_note(step: &MemberStep, member: &str) -> Option<EventDraft> {
         }
         MemberStep::TransferLeader { leader, to, .. } => EventDraft::new(
             EventReason::LeaderTransferred,
-            format!("leader {leader} was asked to hand leadership over to {to}"),
+            format!("leader {leader} was asked to transfer leadership to {to}"),
         ),
         MemberStep::Configure { settings, .. } => {
             EventDraft::new(EventReason::SettingsChanged, changed_settings(settings))
@@ -155,7 +155,7 @@ fn changed_settings(settings: &BTreeMap<String, String>) -> String {
             domain => format!("member {id} is in the failure domain {domain}"),
         },
         "" => format!("{name} is back at its default"),
-        // PEM would make the Event unreadable.
+        // Omit the value, because PEM data would make the Event unreadable.
         value if value.contains("-----BEGIN") => format!("{name} has new certificates"),
         value => format!("{name} is {value} now"),
     });
@@ -164,14 +164,15 @@ fn changed_settings(settings: &BTreeMap<String, String>) -> String {
 
 fn object_step_note(step: &ObjectStep, member: &str, report: &Report) -> Option<EventDraft> {
     Some(match step {
-        ObjectStep::RecordBootstrap { cluster_id } => {
-            EventDraft::new(EventReason::Bootstrapped, format!("the first member of cluster {cluster_id} leads"))
-        }
+        ObjectStep::RecordBootstrap { cluster_id } => EventDraft::new(
+            EventReason::Bootstrapped,
+            format!("the first member of cluster {cluster_id} has become the leader"),
+        ),
         ObjectStep::MarkRetiring { reason: RetireReason::Abandoned, .. } => EventDraft::new(
             EventReason::LearnerAbandoned,
             format!(
-                "learner {member} is removed because {}",
-                report.abandonment.as_deref().unwrap_or("it is not needed")
+                "{member} is removed because {}",
+                report.abandonment.as_deref().unwrap_or("the learner is no longer needed")
             ),
         ),
         ObjectStep::MarkRetiring { reason, .. } => {
@@ -192,7 +193,7 @@ fn object_step_note(step: &ObjectStep, member: &str, report: &Report) -> Option<
                 EventReason::NoBackupFound,
                 "the repository has no data of this cluster, so it starts empty",
             ),
-            // A bootstrap from a backup ends with this origin too, but adopts nothing.
+            // A bootstrap from a backup also ends with the origin `Volumes`, but adopts no volumes, so it emits no Event.
             DataOrigin::Volumes if report.operation != Some(Operation::Recover) => return None,
             DataOrigin::Volumes => {
                 EventDraft::new(EventReason::VolumesAdopted, "the cluster continues with the data on its volumes")
@@ -335,7 +336,7 @@ fn upgrades(status: &ConsistentClusterStatus) -> bool {
     status.operation.as_ref().is_some_and(|o| o.kind == "Upgrade")
 }
 
-/// Another operation may interrupt an upgrade, and its progress is unknown without a leader.
+/// Whether a rolling update is still in progress. Another operation may interrupt it, and its progress is unknown without a leader.
 fn still_upgrades(upgrading: bool, pass: &PassResult) -> bool {
     let is_over = pass.plan.report.operation.is_none() && last_member(pass).is_some();
     upgrades(&pass.status) || (upgrading && !is_over)
@@ -450,12 +451,12 @@ mod tests {
         assert_eq!(quorum_note(&down, &up).unwrap().reason.as_str(), "QuorumRestored");
         assert_eq!(quorum_note(&up, &up), None);
         let never = ConsistentClusterStatus::default();
-        assert_eq!(quorum_note(&never, &up), None, "the first status does not restore a quorum");
+        assert_eq!(quorum_note(&never, &up), None, "the first status must not emit QuorumRestored");
         let unread = answering(0, available(ConditionStatus::Unknown));
         assert_eq!(quorum_note(&up, &unread), None, "unreachable members do not prove a lost quorum");
         assert_eq!(quorum_note(&unread, &down).unwrap().reason.as_str(), "QuorumLost");
         let electing = answering(2, available(ConditionStatus::False));
-        assert_eq!(quorum_note(&up, &electing), None, "two of three elect a leader");
+        assert_eq!(quorum_note(&up, &electing), None, "two of three members can elect a leader");
     }
 
     fn with_condition(kind: &str, status: ConditionStatus, reason: &str) -> ConsistentClusterStatus {
@@ -465,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn each_cause_of_refused_writes_is_reported_once_and_an_election_is_not() {
+    fn each_cause_of_refused_writes_emits_one_event_but_an_election_emits_none() {
         use ConditionStatus::{False, True};
         let mut before = ConsistentClusterStatus::default();
         for (status, reason, expected) in [
@@ -485,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn a_passed_deadline_and_a_storage_fault_are_reported_once() {
+    fn exceeded_deadline_and_storage_fault_each_emit_one_event() {
         for (status, event) in [
             (with_condition("Stalled", ConditionStatus::True, "DeadlineExceeded"), "Stalled"),
             (with_condition("StorageHealthy", ConditionStatus::False, "DiskStalled"), "StorageUnhealthy"),
@@ -600,7 +601,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_restore_is_not_reported_as_an_adoption() {
+    fn finishing_a_restore_emits_no_adoption_event() {
         let identity = serde_json::json!({"resource": "a", "lineage": "a", "incarnation": 1, "origin": "volumes"});
         let step = RecoveryStep::SetIdentity(serde_json::from_value(identity).unwrap()).into();
         assert_eq!(step_note(&step, &Report::default()), None);

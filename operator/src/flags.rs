@@ -3,7 +3,7 @@
 use quorate_api::{AuditLogScope, AutoCompactionMode, LogFormat, LogLevel, Options, units};
 use quorate_plan::ValidatedCluster;
 
-/// Sets `--max-cluster-version`. A 0.1 member ignores the variable, but would reject the flag.
+/// The environment variable that sets `--max-cluster-version`. A 0.1 member ignores the variable, but would reject the flag.
 pub const MAX_CLUSTER_VERSION: &str = "QUORATE_MAX_CLUSTER_VERSION";
 
 /// Unset options produce no flag, so that the member's defaults apply.

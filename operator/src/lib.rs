@@ -1,4 +1,4 @@
-//! The operator's shell. It observes a cluster, runs the planner, executes its step, and reports the status from the same
+//! The I/O layer of the operator. It observes a cluster, runs the planner, executes its step, and reports the status from the same
 //! observation.
 //!
 //! The same loop serves two platforms: `kubernetes` (API objects) and `local` (processes and directories). `quorate_plan` makes all

@@ -18,12 +18,12 @@ use quorate_plan::{Decision, Intent, Role};
 use crate::reconcile::{Acted, PassResult};
 
 const CLUSTER: [&str; 2] = ["namespace", "name"];
-/// A pass takes a few API requests and one round trip to the members.
+/// Histogram buckets for a pass, which takes a few API requests and one round trip to the members.
 const PASS_SECONDS: [f64; 8] = [0.01, 0.03, 0.1, 0.3, 1.0, 2.0, 5.0, 10.0];
-/// A step ranges from a single call to the catch-up of a learner.
+/// Histogram buckets for a step, which ranges from a single call to the catch-up of a learner.
 const STEP_SECONDS: [f64; 9] = [0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 100.0, 300.0, 1_000.0];
 
-/// Older health values are withheld, so that they neither raise nor suppress an alert.
+/// Health values older than this are not exported, so that they neither raise nor suppress an alert.
 const HEALTH_KEPT: Duration = Duration::from_secs(60);
 
 /// The metric values that one pass observed for a cluster.
@@ -37,7 +37,7 @@ struct ClusterFacts {
     config_index: f64,
     budget: f64,
     failovers: f64,
-    /// None before the first failover.
+    /// The duration of the last failover, or `None` before the first.
     failover_seconds: Option<f64>,
     waiting: Option<&'static str>,
     blocked: Option<&'static str>,
@@ -65,7 +65,7 @@ struct ClusterHealth {
 /// The metrics that are kept for a cluster between passes.
 #[derive(Debug)]
 struct ClusterMetrics {
-    /// A re-created cluster with the same name starts with fresh values.
+    /// The cluster's UID. A re-created cluster with the same name has another UID and starts with fresh values.
     uid: String,
     facts: ClusterFacts,
     /// The time of the last pass.
@@ -76,7 +76,7 @@ struct ClusterMetrics {
     promised: Promised,
 }
 
-/// Values that must never decrease or change.
+/// Values from earlier passes that must never decrease or change, which are used to detect invariant violations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Promised {
     pub cluster_id: Option<u64>,
@@ -184,7 +184,7 @@ impl Metrics {
             ),
             lag: gauge("member_match_lag", "Number of log entries that the member lacks", &of_member),
             waiting: gauge("step_waiting", "1 for the reason why the next step has to wait", &with_reason),
-            blocked: gauge("blocked", "1 for the reason why the cluster needs a person", &with_reason),
+            blocked: gauge("blocked", "1 for the reason why the cluster needs manual intervention", &with_reason),
             errors: counter("reconcile_errors_total", "Number of reconciliations that failed, by reason", &["reason"]),
             steps: counter("steps_total", "Number of steps taken", &["step"]),
             violations: counter(
@@ -353,7 +353,7 @@ fn health(pass: &PassResult) -> ClusterHealth {
         ConditionStatus::Unknown => None,
     };
     let seen = &pass.seen.observation;
-    // A cluster that is scaled to zero has no members to answer.
+    // A cluster that is scaled to zero counts as observed, because it has no members that could respond.
     let is_heard = !seen.reports.is_empty() || status.replicas == 0;
     let ready_pods = || {
         let pods = seen.records.iter().filter_map(|record| record.pod.as_ref());
@@ -366,7 +366,7 @@ fn health(pass: &PassResult) -> ClusterHealth {
     let leader = quorate_plan::view::ClusterView::new(seen).leader;
     let replica =
         leader.and_then(|leader| leader.report.replica.as_ref()).filter(|state| state.role == ObservedRole::Replica);
-    // The first copy can take long, and is not an outage.
+    // The initial copy of a replica can take a long time, and does not count as an outage.
     let is_copying = has_reason(ConditionType::Following, ConditionReason::Copying) == Some(true);
     ClusterHealth {
         following: holds("Following").filter(|_| replica.is_some() && !is_copying),
@@ -387,7 +387,7 @@ fn health(pass: &PassResult) -> ClusterHealth {
     }
 }
 
-/// Reports that would violate an invariant.
+/// Observations of members that violate an invariant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImpossibleReading {
     TwoLeadersOfOneTerm,
@@ -531,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_has_metrics_until_it_is_deleted() {
+    fn cluster_metrics_are_removed_when_the_cluster_is_deleted() {
         let metrics = Metrics::new();
         let waits = pass(Decision::Wait(Waiting::ChangeInFlight), vec![report(1, Role::Leader, 4, 9)]);
         metrics.observe(&intent(), &waits, Duration::from_millis(5));
@@ -599,7 +599,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_is_timed_when_the_next_one_follows() {
+    fn step_duration_is_recorded_when_the_next_step_begins() {
         let metrics = Metrics::new();
         for step in [Some("CreateMember"), Some("CreateMember"), Some("Promote"), None] {
             let mut pass = pass(Decision::Steady, Vec::new());

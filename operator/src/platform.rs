@@ -79,7 +79,7 @@ pub struct MemberUrls {
 /// Why a step failed, classified by how the loop reacts.
 #[derive(Debug, thiserror::Error)]
 pub enum ActError {
-    /// A precondition no longer holds: not an error, observe again.
+    /// A precondition no longer holds. This is not an error: the loop observes again.
     #[error("{0}")]
     Conflict(String),
     /// The step failed or its outcome is unknown. The loop reports this in the status and observes again after a delay.
@@ -111,7 +111,7 @@ pub trait Executor {
     /// Carries out one step.
     ///
     /// # Errors
-    /// See `ActError`. After either variant, the caller makes no assumption about what took effect.
+    /// Fails as described by `ActError`. After any error, the caller makes no assumption about what took effect.
     fn act(
         &self,
         intent: &Intent,

@@ -60,7 +60,7 @@ async fn in_span<W: Observer + Executor + Sync>(
     let mut seen = platform.observe(intent).await;
     let intent = &intent.with_defaults(&seen.observation);
     platform.equip(intent, &mut seen).await;
-    // After the objects, so that no report is older than the record it is joined with.
+    // Query the members after reading the objects, so that no report is older than its member's record.
     members.ask(&mut seen).await;
     let plan = planned(intent, &seen);
     if let Some(operation) = plan.report.operation {

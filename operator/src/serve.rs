@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_default_address_serves_both_families() {
+    async fn default_listen_address_accepts_ipv4_and_ipv6() {
         let has_v6 = std::net::TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok();
         let listener = listen((Ipv4Addr::UNSPECIFIED, 0).into()).await.expect("a port is free");
         let port = listener.local_addr().expect("the listener is bound").port();

@@ -14,7 +14,8 @@ const PAUSE_FIRST: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A step's backoff resets after this long without an attempt.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(150);
-/// A step may be repeated this often before it counts as a conflict with another controller, since users also delete objects.
+/// How often a step may be repeated before this counts as a conflict with another controller. Some repetitions are normal, because
+/// users also delete objects.
 const DONE_MAX: u32 = 8;
 /// Maximum number of steps tracked per cluster. The newest are kept.
 const TRIES_MAX: usize = 32;
@@ -125,7 +126,7 @@ mod tests {
         assert_eq!(
             tried_in_ten_minutes(&Err(ActError::Conflict("changed".to_owned()))),
             12_000,
-            "the platform was not as it was read"
+            "conflicts are retried without backoff"
         );
     }
 

@@ -31,7 +31,7 @@ fn archive_of(target: &str) -> Result<PathBuf> {
 }
 
 fn act(action: &str) -> Result<()> {
-    let dir = || std::env::args_os().nth(1).map(PathBuf::from).context("give a directory as the first argument");
+    let dir = || std::env::args_os().nth(1).map(PathBuf::from).context("pass a directory as the first argument");
     match action {
         "list" => TARGETS.iter().for_each(|target| println!("{}", target.name)),
         "seeds" => {
@@ -47,7 +47,7 @@ fn act(action: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns only if there is a target to fuzz.
+/// Runs the command that the environment selects. Returns only if that command is to fuzz a target.
 fn start() {
     let started = match std::env::var("QUORATE_FUZZ_ACTION") {
         Ok(action) => act(&action).map(|()| std::process::exit(0)),
@@ -60,5 +60,5 @@ fn start() {
 }
 
 fuzz_target!(init: start(), |data: &[u8]| {
-    (CHOSEN.get().expect("chosen before the first input").run)(data);
+    (CHOSEN.get().expect("the target is chosen before the first input").run)(data);
 });

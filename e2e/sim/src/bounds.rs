@@ -14,7 +14,7 @@ const OUTAGE_MIXED_US: u64 = 10 * 600_000 + 1_500_000;
 const TERM_WINDOW_US: u64 = 10_000_000;
 /// A member cannot start a new term until its vote in the previous term is durable, which limits the rate.
 const TERMS_PER_WINDOW: u64 = 60;
-/// Number of checkpoints that may pass before the log must be compacted.
+/// Number of checkpoints after which an oversized log must have been compacted.
 const CUTS_MISSED_MAX: u64 = 3;
 /// Allowance for segments without live entries: the active segment, a spare, and segments awaiting deletion.
 const SEGMENTS_BESIDES: u64 = 8;
@@ -56,14 +56,17 @@ impl World {
         let due = process.over_since.map(|since| since + CUTS_MISSED_MAX * shape.persist_every);
         hold!(
             due.is_none_or(|due| persisted < due),
-            "I17 {id} keeps {kept} entries that its engine holds, the limit is {limit}"
+            "I17 {id} retains {kept} log entries that its checkpoint covers; the limit is {limit}"
         );
         // Entries appended as leader are excluded, because the limit on uncommitted entries already bounds them.
         let followed = process.to_write.iter().filter(|(seq, _)| *seq > process.led_upto);
         let waiting: usize = followed.map(|(_, record)| record_bytes(record)).sum();
         let largest = process.member.node().entries().map(Entry::size_bytes).max().unwrap_or_default();
         let limit = (2 * (shape.inflight_bytes_max + shape.max_append_bytes)).max(largest);
-        hold!(waiting <= limit, "I17 {waiting} bytes from leaders wait for the disk of {id}, the limit is {limit}");
+        hold!(
+            waiting <= limit,
+            "I17 {id} has {waiting} bytes of replicated entries queued for its disk; the limit is {limit}"
+        );
         Ok(())
     }
 

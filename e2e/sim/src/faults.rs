@@ -395,7 +395,7 @@ impl Faults {
             draw -= weight;
             None
         });
-        let fault = fault.expect("the draw is below the total");
+        let fault = fault.expect("the random number is less than the sum of the weights");
         let gap = match self.profile {
             Profile::Calm => 4_000_000,
             Profile::Congested => 9_000_000,
@@ -414,7 +414,7 @@ impl Faults {
         self.cause(world, fault, &mut rng)
     }
 
-    #[allow(clippy::too_many_lines, reason = "one match, each arm of which is short")]
+    #[allow(clippy::too_many_lines, reason = "a single match with short arms")]
     fn cause(&mut self, world: &mut World, fault: Fault, rng: &mut Rng) -> Result<(), BrokenPromise> {
         let ids = world.ids();
         let voters: Vec<MemberId> = world.config().voters.iter().copied().collect();
@@ -628,7 +628,7 @@ impl Faults {
                 }
             }
             Fault::Twin => {
-                // The copy is taken while the original is down, and the original starts first.
+                // The volume is copied while the original member is down, and the original starts before its duplicate.
                 if !world.start_twin(target)? {
                     world.copy_volume(target);
                     world.crash(target, false)?;

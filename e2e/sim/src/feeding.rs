@@ -8,7 +8,8 @@ use quorate_raft::wire::Msg;
 use crate::oracle::{BrokenPromise, hold};
 use crate::world::World;
 
-/// Appends that may resend entries in one fault-free period. Messages in flight when the last fault ended may have been lost.
+/// Maximum number of appends that may resend entries in one fault-free period. Some resends are normal, because messages that were in
+/// flight when the last fault ended may have been lost.
 const REPEATS_MAX: u32 = 8;
 /// A lagging member must catch up within this fault-free time, even under load.
 const LEVEL_US: u64 = 3_000_000;
@@ -57,7 +58,7 @@ impl World {
             let held = self.members[id].process.as_ref().map_or(0, |process| process.member.node().status().last_index);
             hold!(
                 held + LAG_MAX >= last,
-                "I18 {id} holds {held} of {last} entries, although no fault was active for {LEVEL_US} µs; {}",
+                "I18 {id} has only {held} of {last} entries, although no fault was active for {LEVEL_US} µs; {}",
                 self.describe()
             );
         }

@@ -10,7 +10,7 @@ use quorate_raft::types::{Index, MemberId};
 use crate::oracle::{BrokenPromise, hold};
 use crate::world::{VolumeCopy, World};
 
-/// Copies kept of one member's volume.
+/// Maximum number of copies that are kept of one member's volume.
 const COPIES_MAX: usize = 3;
 
 impl World {
@@ -85,7 +85,7 @@ impl World {
         }
     }
 
-    /// Whether every other live member has seen a boot of `id` that invalidates a boot with this generation.
+    /// Whether every other live member has seen a newer start of `id`, and would therefore reject a start with this generation.
     fn all_know_better(&self, id: MemberId, generation: u64) -> bool {
         let knows = |seen: Option<&Boot>| seen.is_some_and(|seen| seen.generation >= generation);
         let others = self.members.iter().filter(|(other, member)| **other != id && !member.is_dead);

@@ -4,7 +4,7 @@
 
 use std::fmt::Write;
 
-/// The text that precedes the rows.
+/// The header of the ledger file, which precedes the rows.
 const HEAD: &str = "\
 # Seeds that were run
 
@@ -74,7 +74,7 @@ impl Row {
 /// Returns the ledger with `row` appended.
 pub fn append(ledger: &str, row: &Row) -> String {
     let mut text = if ledger.is_empty() { HEAD.to_owned() } else { ledger.to_owned() };
-    write!(text, "{}", row.print()).expect("writing to a string does not fail");
+    write!(text, "{}", row.print()).expect("writing to a string cannot fail");
     text
 }
 
@@ -113,13 +113,13 @@ mod tests {
     }
 
     #[test]
-    fn row_round_trips() {
+    fn ledger_row_is_parsed_as_it_was_printed() {
         let row = row((1, 1001), "abc1234", 2);
         assert_eq!(Row::parse(row.print().trim_end()), Some(row));
     }
 
     #[test]
-    fn total_counts_one_commit_and_each_seed_once() {
+    fn total_covers_only_the_given_commit_and_counts_each_seed_once() {
         let mut ledger = append("", &row((1, 101), "abc", 0));
         for next in [row((51, 151), "abc", 1), row((1, 1001), "other", 0), row((500, 600), "abc", 0)] {
             ledger = append(&ledger, &next);

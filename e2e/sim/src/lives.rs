@@ -1,4 +1,4 @@
-//! Crashes, starts and pauses.
+//! Simulates crashes, restarts and pauses of members.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -31,8 +31,8 @@ const REPAIR_ROUNDS_MAX: u32 = 3;
 const TIME_ALLOWED: RequestTimeouts = RequestTimeouts { whole_us: 1_200_000, leaderless_us: 600_000 };
 
 impl SimMember {
-    /// Treats a member on a stale copy or a truncated log as replaced. Repeated restarts would eventually make it indistinguishable from
-    /// the original.
+    /// Treats a member that runs on a stale copy of its volume, or on a truncated log, as replaced. After enough restarts its peers
+    /// could no longer distinguish it from the original.
     fn give_up_copy(&mut self) {
         self.is_dead |= self.lost.is_some() || self.forgot.is_some();
     }
@@ -160,7 +160,8 @@ impl World {
         member.is_behind = false;
         let was_lying = std::mem::take(&mut member.is_lying);
         if was_lying {
-            // A lost flush is detectable only if the newest metadata slot records it as durable, so stop dropping flushes here.
+            // Stop dropping flushes before the crash. Recovery can detect a dropped flush only if the newest metadata slot records it
+            // as durable.
             member.storage.disk.own_up();
         }
         member.storage.disk.lie_about(None);
@@ -314,14 +315,14 @@ impl World {
         Ok(())
     }
 
-    /// The next flush of this member fails.
+    /// Makes the next flush of this member fail.
     pub fn fail_next_fsync(&mut self, id: MemberId) {
         if let Some(member) = self.members.get(&id).filter(|m| m.process.is_some()) {
             member.storage.disk.fail_next_sync();
         }
     }
 
-    /// The next write of this member fails.
+    /// Makes the next write of this member fail.
     pub fn fail_next_write(&mut self, id: MemberId) {
         if let Some(member) = self.members.get(&id).filter(|m| m.process.is_some()) {
             member.storage.disk.fail_next_write();

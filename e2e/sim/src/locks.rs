@@ -213,7 +213,7 @@ impl World {
         }
     }
 
-    // Queries that only the leader answers.
+    // Lease and lock queries, which only the leader answers.
 
     fn keep_alive(&mut self, number: usize, target: MemberId) -> Result<(), BrokenPromise> {
         let lease = self.lockers.get(number).map_or(0, |locker| locker.lease);
@@ -275,7 +275,7 @@ impl World {
                     locker.stage = LockStage::Holding { token };
                     self.count("locks taken");
                     if !older.is_empty() {
-                        self.count("locks taken together with other holders");
+                        self.count("locks acquired while others hold them");
                     }
                 }
             }
@@ -334,7 +334,7 @@ impl World {
         self.count("remainders of leases written");
         let Some((command, promise)) = self.renewals.remove(&token).filter(|_| is_done) else { return };
         if self.process(id).is_some_and(|process| process.lessor.renewed(&command)) {
-            self.count("leases renewed by way of the log");
+            self.count("lease renewals written to the log");
             self.promise(promise);
         }
     }

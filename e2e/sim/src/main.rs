@@ -43,7 +43,7 @@ impl std::str::FromStr for Seeds {
 #[derive(Parser, Debug)]
 #[command(
     name = "quorate-sim",
-    about = "Runs whole simulated clusters from seeds and checks every promise at every step",
+    about = "Simulates whole clusters from random seeds and checks all invariants at every step",
     after_help = "A failing seed prints the command that replays it:\n  cargo xtask sim --seed 42 --trace"
 )]
 struct Cli {
@@ -59,13 +59,13 @@ struct Cli {
     /// Use this fault profile instead of the one the seed draws
     #[arg(long)]
     profile: Option<Profile>,
-    /// Simulate transactions across several clusters. By default, one seed in twenty does
+    /// Simulate transactions across several clusters. Without this flag, one seed in twenty simulates them
     #[arg(long, conflicts_with = "profile")]
     transactions: bool,
-    /// Simulate registers. By default, one seed in ten does
+    /// Simulate registers. Without this flag, one seed in ten simulates them
     #[arg(long, conflicts_with = "transactions")]
     registers: bool,
-    /// Simulate replica clusters and switchovers. By default, one seed in twenty does
+    /// Simulate replica clusters and switchovers. Without this flag, one seed in twenty simulates them
     #[arg(long, conflicts_with_all = ["profile", "transactions", "registers"])]
     switchovers: bool,
     /// Print a trace of every message
@@ -209,7 +209,7 @@ impl Sum {
         let missing: Vec<_> =
             CLASSES.iter().filter(|class| self.counts.get(*class).copied().unwrap_or_default() == 0).collect();
         if asked >= SEEDS_FOR_ALL_CLASSES && !missing.is_empty() {
-            println!("RED: fault classes that never happened: {missing:?}");
+            println!("FAILED: these fault classes were never triggered: {missing:?}");
             return true;
         }
         !self.violations.is_empty()
@@ -231,7 +231,7 @@ fn run_seeds(cli: &Cli, first: u64, count: u64) -> Sum {
                         return;
                     }
                     let outcome = one(cli, first + offset);
-                    let mut sum = sum.lock().expect("no thread panics while it holds the sum");
+                    let mut sum = sum.lock().expect("no thread panics while it holds the lock");
                     sum.add(outcome);
                     if sum.seeds.is_multiple_of(100) {
                         eprintln!("[sim] {} of {count} seeds, {} s", sum.seeds, started.elapsed().as_secs());
@@ -305,7 +305,7 @@ fn enter(file: &Path, sum: &Sum, first: u64, count: u64, seconds: f64) -> Result
     std::fs::write(file, &new).map_err(|error| format!("cannot write the ledger {shown}: {error}"))?;
     let total = ledger::total(&new, &commit);
     println!(
-        "ledger {shown}: {} seeds on core and log {commit}, {} failed, {:.1} hours that count",
+        "ledger {shown}: {} seeds on Raft and log commit {commit}, {} failed, {:.1} simulated hours under load",
         total.seeds, total.failed, total.counted_hours
     );
     Ok(())

@@ -11,7 +11,7 @@ use quorate_raft::types::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokenPromise(pub String);
 
-/// Fails the run with this text unless the condition holds.
+/// Fails the run with the given message unless the condition holds.
 macro_rules! hold {
     ($condition:expr, $($text:tt)*) => {
         if !$condition {
@@ -81,12 +81,13 @@ impl DurableRecords {
                     "I1 {who} truncated to {index}, below its snapshot {}",
                     self.snapshot.index
                 );
-                let keep = usize::try_from(index - self.snapshot.index).expect("a simulated log is short");
+                let keep = usize::try_from(index - self.snapshot.index).expect("simulated log indexes fit in usize");
                 self.entries.truncate(keep);
             }
             Record::SnapshotMark(meta) => {
                 if self.term_at(meta.index) == Some(meta.term) {
-                    let drop = usize::try_from(meta.index - self.snapshot.index).expect("a simulated log is short");
+                    let drop =
+                        usize::try_from(meta.index - self.snapshot.index).expect("simulated log indexes fit in usize");
                     self.entries.drain(..drop);
                 } else {
                     self.entries.clear();
@@ -182,7 +183,7 @@ impl Oracle {
         Oracle { config: bootstrap.clone(), bootstrap, ..Oracle::default() }
     }
 
-    /// I5, election safety. Source: Raft thesis, figure 3.2.
+    /// Checks election safety (invariant I5): a term has at most one leader. Source: Raft thesis, figure 3.2.
     pub fn leader(&mut self, term: Term, who: MemberId) -> Result<(), BrokenPromise> {
         let first = *self.leaders.entry(term).or_insert(who);
         hold!(first == who, "I5 two leaders in term {term}: {first} and {who}");
@@ -207,7 +208,7 @@ impl Oracle {
             let count = voters.intersection(&mine).count();
             hold!(
                 voters.is_empty() || count > voters.len() / 2,
-                "I5 {id} leads term {term} with the durable votes of {mine:?} only, voters are {voters:?}"
+                "I5 {id} is leader of term {term}, but only {mine:?} of the voters {voters:?} durably voted for it"
             );
         }
         Ok(())
@@ -267,7 +268,7 @@ impl Oracle {
 
     /// I5 (state machine safety) and I6: all members commit the same entry at each index. Returns true if the entry is newly committed.
     pub fn commit(&mut self, who: MemberId, term: Term, entry: &Entry) -> Result<bool, BrokenPromise> {
-        let at = usize::try_from(entry.index - 1).expect("a simulated log is short");
+        let at = usize::try_from(entry.index - 1).expect("simulated log indexes fit in usize");
         if let Some(known) = self.committed.get(at) {
             hold!(
                 known == entry,
@@ -297,7 +298,11 @@ impl Oracle {
         {
             let request = (proposal.origin, proposal.token);
             hold!(!self.refused.contains(&request), "I2 {request:?} was refused, and is committed at {}", entry.index);
-            hold!(self.executed.insert(request), "I2 {request:?} is committed a second time, at {}", entry.index);
+            hold!(
+                self.executed.insert(request),
+                "I2 {request:?} was committed a second time, at index {}",
+                entry.index
+            );
         }
         self.committed.push(entry.clone());
         let not_before = self.committed_in.last().copied().unwrap_or_default();
@@ -345,7 +350,8 @@ fn fingerprint(entry: &Entry) -> u64 {
     }
 }
 
-/// I6: one change at a time, quorums of successive configurations intersect, a removed id never returns.
+/// Checks invariant I6: membership changes happen one at a time, quorums of successive configurations intersect, and a removed ID is
+/// never reused.
 fn successive(old: &Membership, new: &Membership) -> Result<(), BrokenPromise> {
     hold!(!new.voters.is_empty(), "I6 a configuration without voters: {new:?}");
     let back: Vec<_> = new.members.keys().filter(|id| old.removed.contains(id)).collect();
@@ -384,14 +390,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_leader_of_a_term_is_refused() {
+    fn second_leader_in_one_term_is_a_violation() {
         let mut oracle = Oracle::default();
         assert!(oracle.leader(3, MemberId(1)).is_ok());
         assert!(oracle.leader(3, MemberId(2)).is_err());
     }
 
     #[test]
-    fn a_vote_changed_within_a_term_is_refused() {
+    fn changing_a_vote_within_a_term_is_a_violation() {
         let mut durable = DurableRecords::default();
         let vote = |n| Record::HardState(HardState { term: 2, vote: Some(MemberId(n)) });
         assert!(durable.follow(MemberId(9), &vote(1)).is_ok());

@@ -31,14 +31,14 @@ const SNAPSHOT_STEP_US_MAX: u64 = 100_000;
 /// Delay before a connection retransmits a lost message.
 const RESEND_US: (u64, u64) = (20_000, 300_000);
 
-/// Equals the timeout with which a real member waits for the log entry that a read needs.
+/// How long a read waits for the log entry that it needs. A real member uses the same timeout.
 const ENTRY_WITHIN_US: u64 = 5_000_000;
 
 /// A flush older than this is reported as a stall.
 const STALL_US: u64 = 500_000;
 /// Delay before retrying a batch that failed because the disk was full.
 const NOSPACE_RETRY_US: u64 = 50_000;
-/// Memory is compared with the disk once in this many flushes.
+/// The in-memory log is compared with the disk once in this many flushes.
 const COMPARE_EVERY: u64 = 16;
 /// The log does background work after one in this many flushes.
 const TEND_EVERY: u64 = 12;
@@ -94,7 +94,7 @@ pub(crate) struct Process {
     pub(crate) led_upto: WriteSeq,
     pub(crate) held: VecDeque<(WriteSeq, MemberId, Msg)>,
     pub(crate) staged: Option<(SnapshotMeta, SimMachine)>,
-    /// When this process became leader of the current voters.
+    /// When this process became leader, or when the set of voters last changed under its leadership.
     pub(crate) led_since: Option<u64>,
     /// When the simulator first saw that the volume was nearly full.
     pub(crate) low_since: Option<u64>,
@@ -295,14 +295,14 @@ impl World {
                 let committed = usize::try_from(noop_index).ok().and_then(|at| self.oracle.committed.get(at - 1));
                 hold!(
                     committed.is_some_and(|entry| entry.term == term),
-                    "I6 {id} is ready in term {term}, of which nothing is committed"
+                    "I6 {id} reports that it is ready to lead term {term}, but no entry of that term is committed"
                 );
             }
             RaftEvent::ConfigActive { at, config } => {
                 if process.member.node().is_leader() && at.term == process.member.node().term() {
                     hold!(
                         self.oracle.has_committed_in(at.term),
-                        "I6 {id} changes the configuration before its own term {} committed",
+                        "I6 {id} changes the configuration before committing an entry of its term {}",
                         at.term
                     );
                     process.watch.config_appended(time, &config, process.member.node())?;
@@ -416,7 +416,7 @@ impl World {
         }
     }
 
-    // Commit and apply.
+    // Committing and applying entries.
 
     fn commit(&mut self, id: MemberId, entries: Vec<Entry>) -> Result<(), BrokenPromise> {
         let term = self.process(id).map_or(0, |process| process.member.node().term());
@@ -485,7 +485,7 @@ impl World {
         let Some(process) = self.members.get(&id).and_then(|m| m.process.as_ref()) else { return Ok(()) };
         hold!(
             process.watch.leads(process.member.node()),
-            "I5 {id} follows and is the first to report {} of term {} committed",
+            "I5 {id} is not the leader, but is the first to report entry {} of term {} as committed",
             entry.index,
             entry.term
         );
@@ -674,7 +674,7 @@ impl World {
         self.input(id, MemberInput::Persisted { meta })
     }
 
-    // Snapshots.
+    // Sending and installing snapshots.
 
     fn send_snapshot(
         &mut self,
@@ -820,7 +820,7 @@ impl World {
         }
         hold!(
             !is_leader || self.oracle.has_committed_in(term),
-            "I2 {id} answers a read in term {term} before anything of it committed"
+            "I2 {id} answers a read in term {term} before any entry of that term is committed"
         );
         self.answer_reads(id)
     }
@@ -884,7 +884,7 @@ impl World {
 
     /// Handles a completed membership change or leadership transfer.
     fn ended(&mut self, id: MemberId, token: Token, what: &'static str) -> Result<(), BrokenPromise> {
-        hold!(!self.must_refuse.contains(&token), "I6 {id} grants a change that must be refused: {token:?}");
+        hold!(!self.must_refuse.contains(&token), "I6 {id} accepted an invalid membership change: {token:?}");
         let asked = self.process(id).and_then(|process| process.asked.remove(&token));
         hold!(asked.is_some(), "I2 {id} answers {token:?} twice: {what}");
         self.count(what);
@@ -895,7 +895,7 @@ impl World {
     fn failed(&mut self, id: MemberId, token: Token, error: &CallError) -> Result<(), BrokenPromise> {
         self.say(|| format!("{id} fails {token:?}: {error}"));
         let may_be_made = *error == CallError::Unknown && self.must_refuse.contains(&token);
-        hold!(!may_be_made, "I6 {id} began a change that must be refused");
+        hold!(!may_be_made, "I6 {id} started an invalid membership change");
         if *error == CallError::NoSpace {
             self.count("growth refused");
         }

@@ -3,32 +3,32 @@
 
 /// The ID, name and description of each invariant.
 pub const PROMISES: [(&str, &str, &str); 19] = [
-    (
-        "I1",
-        "AcknowledgedWritesSurvive",
-        "what was acknowledged or promised is on disk and is found again after a crash",
-    ),
-    ("I2", "OneOrderOfCalls", "all answers agree with one order of the calls, which agrees with real time"),
+    ("I1", "AcknowledgedWritesSurvive", "acknowledged writes and votes are durable and survive a crash"),
+    ("I2", "OneOrderOfCalls", "responses are linearizable: they match one order of calls that respects real time"),
     ("I3", "EqualStates", "members that have applied the same entries hold the same state"),
-    ("I4", "WatchesMissNothing", "a watch gets every change once and in order, and nothing that did not happen"),
-    ("I5", "RaftIsSafe", "one leader per term, logs that match, and no committed entry that a later leader lacks"),
-    ("I6", "MembershipChangesAreSafe", "one change at a time, overlapping majorities, and no removed id that returns"),
-    ("I7", "LeasesExcludeOthers", "while a lease holds, a majority votes for nobody else"),
+    ("I4", "WatchesMissNothing", "a watch receives every change exactly once, in order, and receives no other events"),
+    ("I5", "RaftIsSafe", "each term has one leader, logs match, and later leaders have every committed entry"),
+    (
+        "I6",
+        "MembershipChangesAreSafe",
+        "changes happen one at a time, majorities overlap, and removed IDs are not reused",
+    ),
+    ("I7", "LeasesExcludeOthers", "while a leader lease is valid, a majority votes for no other member"),
     (
         "I8",
         "ReadsKeepTheirLevel",
-        "a read shows what its client has seen, and what is older than the age that it accepts",
+        "a read includes all that its client has seen and all writes older than its staleness limit",
     ),
-    ("I9", "LocksHold", "no lease ends early, and nobody writes behind a fence after the next holder of the lock"),
+    ("I9", "LocksHold", "no lease expires early, and a former lock holder cannot write after the next holder"),
     (
         "I10",
         "AcknowledgementsAreTrue",
-        "whoever is said to have acknowledged a write holds it, and nobody is left out unsaid",
+        "a replication report lists only replicas that have the write, and names any that are missing",
     ),
-    ("I13", "DamageIsNoticed", "damaged bytes are never taken for sound ones, nor sound ones for damaged"),
-    ("I14", "OnlyTheMemberItselfSpeaks", "no old copy, duplicate or emptied disk counts as the member"),
+    ("I13", "DamageIsNoticed", "corrupt data is never accepted, and valid data is never reported as corrupt"),
+    ("I14", "OnlyTheMemberItselfSpeaks", "no stale copy, duplicate or empty disk is accepted as the original member"),
     ("I17", "ResourcesAreBounded", "memory, disk, messages and terms stay within their limits"),
-    ("I19", "TransactionsAreWhole", "a transaction is committed in all of its clusters or in none, and ends"),
+    ("I19", "TransactionsAreWhole", "every transaction finishes, and commits in all of its clusters or in none"),
     (
         "I20",
         "StrictSerializability",
@@ -45,7 +45,7 @@ pub const PROMISES: [(&str, &str, &str); 19] = [
         "ReplicasCopyExactly",
         "a replica has its source's data and events, and a switchover keeps every acknowledged write and lease",
     ),
-    ("I18", "HealthyClustersServe", "when nothing is wrong, requests are answered and members catch up"),
+    ("I18", "HealthyClustersServe", "while no fault is active, requests are answered and members catch up"),
 ];
 
 /// Formats a violation, followed by a line that describes the violated invariant.
@@ -64,7 +64,7 @@ mod tests {
     #[test]
     fn a_violation_is_printed_with_its_invariant() {
         let text = described("I5 two leaders in term 3: 1 and 2");
-        assert!(text.starts_with("I5 two leaders in term 3: 1 and 2\n  broken promise: RaftIsSafe: one leader"));
+        assert!(text.starts_with("I5 two leaders in term 3: 1 and 2\n  broken promise: RaftIsSafe: each term"));
         assert_eq!(described("panic: no promise"), "panic: no promise");
     }
 }

@@ -326,7 +326,7 @@ impl World {
         Ok(())
     }
 
-    // Epochs.
+    // Register epochs.
 
     /// Returns the number of committed entries and the newest epoch among them.
     fn newest_epoch(&self) -> (usize, Arc<Epoch>) {

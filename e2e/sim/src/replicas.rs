@@ -19,7 +19,7 @@ use crate::world::{SimMember, World};
 
 /// One write in this many stays pending until the required replicas acknowledge it.
 const PENDING_EVERY: u64 = 5;
-/// For one entry in this many, the member asks afterwards which replicas have it.
+/// After one in this many entries is applied, the member queries which replicas have that entry.
 const ASKED_EVERY: u64 = 4;
 /// The replication timeout. Many faults last longer.
 const WITHIN_US: u64 = 400_000;
@@ -63,7 +63,10 @@ fn check_outcome(outcome: &WriteOutcome, result: AttemptResult, is_met: bool) ->
         WriteOutcome::RolledBack(_) => result == AttemptResult::RolledBack,
         WriteOutcome::Refused(_) => result == AttemptResult::Refused,
     };
-    hold!(is_true, "I10 a client is told {outcome:?} of a write that was {result:?}; policy met: {is_met}");
+    hold!(
+        is_true,
+        "I10 a client received {outcome:?} for a write whose actual result was {result:?}; policy met: {is_met}"
+    );
     Ok(())
 }
 
@@ -95,7 +98,7 @@ impl World {
     fn write_pending(&mut self, target: MemberId, token: Token, command: Command) -> Result<(), BrokenPromise> {
         let kept = self.token();
         self.ask(target, kept, TokenPurpose::Kept(token));
-        self.count("writes that may be rolled back");
+        self.count("writes proposed as pending");
         let mut wanted = BytesMut::new();
         ReplicationDemand { needs_applied: false, ..demand(token.0) }.encode(&mut wanted);
         let pending = PendingWrite {
@@ -111,7 +114,7 @@ impl World {
         self.request(target, MemberInput::Write { token: kept, payload })
     }
 
-    /// The pending write did not reach the log, so no decision will follow.
+    /// Handles a pending write that did not reach the log, and for which no decision will therefore follow.
     pub(crate) fn not_kept(&mut self, id: MemberId, token: Token, error: &CallError) {
         let asked = self.process(id).and_then(|process| process.asked.remove(&token));
         if let Some((_, TokenPurpose::Write(ticket))) = asked {
@@ -150,7 +153,7 @@ impl World {
         }
     }
 
-    /// Asks for the replicas of some of the entries that were just applied.
+    /// Queries which replicas have some of the entries that were just applied.
     pub(crate) fn ask_replicas(&mut self, id: MemberId, entries: Vec<Index>) -> Result<(), BrokenPromise> {
         for index in entries.into_iter().filter(|index| index.is_multiple_of(ASKED_EVERY)) {
             let token = self.token();
@@ -181,13 +184,16 @@ impl World {
             return Ok(());
         };
         self.count(if report.is_met() { "policies met" } else { "policies missed" });
-        let at = usize::try_from(index - 1).expect("a simulated log is short");
+        let at = usize::try_from(index - 1).expect("simulated log indexes fit in usize");
         let term = self.oracle.committed[at].term;
         let named = |name: &String| name.strip_prefix('m').and_then(|id| id.parse().ok()).map(MemberId);
         let acked: BTreeSet<MemberId> = report.acked.iter().filter_map(|(name, _)| named(name)).collect();
         for holder in &acked {
             let holds = self.members.get(holder).is_some_and(|member| member.holds(index, term));
-            hold!(holds, "I10 {id} says that {holder} acknowledged {index} of term {term}, which it does not hold");
+            hold!(
+                holds,
+                "I10 {id} reports that {holder} acknowledged entry {index} of term {term}, but that replica lacks the entry"
+            );
         }
         let is_all = demand(token.0).policy == ReplicationPolicy::All;
         if !is_all || !report.is_met() || report.is_degraded() {

@@ -12,16 +12,16 @@ impl Rng {
     pub fn next_u64(&mut self) -> u64 {
         self.0.next_u64()
     }
-    /// Uniform in `0..bound`. The bias of the plain remainder does not matter here.
+    /// Returns a uniformly distributed number in `0..bound`. The modulo bias does not matter here.
     pub fn below(&mut self, bound: u64) -> u64 {
         assert!(bound > 0, "the bound must be positive");
         self.0.below(bound)
     }
-    /// Uniform in `low..=high`.
+    /// Returns a uniformly distributed number in `low..=high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }
-    /// True `per_mille` times in a thousand.
+    /// Returns true with a probability of `per_mille` in 1000.
     pub fn chance(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }

@@ -55,7 +55,7 @@ impl World {
         };
         hold!(
             !low(&id),
-            "I17 {id} accepts a growing write, although its volume has been nearly full for {KNOWN_US} µs"
+            "I17 {id} accepts a write that grows the store, although its volume has been nearly full for {KNOWN_US} µs"
         );
         let leader = &self.members[&id];
         let Some(process) = leader.process.as_ref().filter(|_| !leader.paused) else { return Ok(()) };

@@ -10,15 +10,15 @@ use crate::switchover::Sites;
 use crate::transactions::{Federation, FederationReport, FederationWorkload};
 use crate::world::World;
 
-/// Simulated length of the part with faults.
+/// Range of the simulated duration during which faults are injected.
 const FAULTY_US: (u64, u64) = (15_000_000, 45_000_000);
-/// After healing, fresh writes must be acknowledged within ten election timeouts, drawn up to twice the lower bound.
+/// After all faults are healed, new writes must be acknowledged within this time, which is ten election timeouts.
 const SERVE_US: u64 = 10 * 300_000;
 const SERVE_MIXED_US: u64 = 10 * 600_000;
 /// All running members must have equal states within this time after the cluster serves again.
 const CONVERGE_US: u64 = 20_000_000;
 
-/// A request that a running process has not answered for this long is lost.
+/// A request counts as lost if a running process has not answered it for this long.
 const ANSWER_US: u64 = 3_000_000;
 
 /// A run with fewer calls per simulated second, or with rarer faults, is too idle for its simulated time to be counted.
@@ -252,5 +252,9 @@ pub(crate) fn converge(world: &mut World) -> Result<(), BrokenPromise> {
             return Ok(());
         }
     }
-    Err(BrokenPromise(format!("I3 healed, but members did not converge: {:?}; {}", world.states(), world.describe())))
+    Err(BrokenPromise(format!(
+        "I3 members did not converge after all faults were healed: {:?}; {}",
+        world.states(),
+        world.describe()
+    )))
 }

@@ -29,7 +29,7 @@ fn promise(outcome: &RunOutcome) -> Option<String> {
     outcome.violation.as_deref().and_then(|text| text.split_whitespace().next()).map(str::to_owned)
 }
 
-/// `None` when the seed does not fail at all.
+/// Returns the smallest failing run, or `None` if the seed does not fail.
 pub fn shrink(seed: u64, options: &Options) -> Option<Shrunk> {
     let first = run(seed, options);
     let promise = promise(&first)?;

@@ -45,7 +45,7 @@ impl Storage {
         }
     }
 
-    /// A copy of the whole volume.
+    /// Returns a copy of the whole volume.
     pub fn fork(&self, seed: u64) -> Storage {
         let disk = self.disk.fork(seed);
         disk.power_loss(Survival::Everything);
@@ -177,14 +177,14 @@ impl Storage {
         let anywhere = rng.below(used + 1);
         // Batches start at block boundaries, and most of each block is unused padding.
         let at = if rng.chance(700) { anywhere / BLOCK_BYTES * BLOCK_BYTES + rng.below(300) } else { anywhere };
-        let at = usize::try_from(at).expect("a simulated file is small");
+        let at = usize::try_from(at).expect("simulated file offsets fit in usize");
         match rng.below(10) {
             0..=5 => {
                 self.disk.rot(name, at, 1 << rng.below(8));
                 "rot"
             }
             6..=7 => {
-                let sector = usize::try_from(rng.below(used / 512 + 1)).expect("a simulated file is small");
+                let sector = usize::try_from(rng.below(used / 512 + 1)).expect("simulated file offsets fit in usize");
                 self.disk.misdirect(name, sector, at / SECTOR_BYTES);
                 "misdirected write"
             }

@@ -29,7 +29,7 @@ pub struct Watch {
     heard: (Term, BTreeMap<MemberId, Time>),
     leading_since: Option<(Term, Time)>,
     stalled_since: Option<Time>,
-    /// Properties of the current input that the checks need.
+    /// Whether the current input is a vote request for a leadership transfer, which the member may grant despite a live leader.
     forced_vote: bool,
     is_change: bool,
     is_tick: bool,
@@ -241,12 +241,12 @@ impl Watch {
         let config = node.status().newest_config.config.clone();
         let quiet_us = self.quorum_silence(now, since, &config, node.term());
         let limit_us = 2 * self.election_us;
-        hold!(quiet_us <= limit_us, "I5 {id} leads though no majority was heard for {quiet_us} µs");
+        hold!(quiet_us <= limit_us, "I5 {id} is still leader after {quiet_us} µs without contact with a majority");
         if let Some(stalled) = self.stalled_since {
             let stalled_us = now.since(stalled.max(since));
             hold!(
                 stalled_us <= limit_us,
-                "I18 {id} leads with a disk that has hung for {stalled_us} µs more than the limit"
+                "I18 {id} is still leader although its disk has hung for {stalled_us} µs beyond the limit"
             );
         }
         Ok(())
@@ -292,7 +292,7 @@ impl Watch {
             .take_while(|entry| entry.index > node.commit())
             .filter(|entry| matches!(entry.payload, quorate_raft::types::Payload::Config(_)))
             .count();
-        hold!(uncommitted <= 1, "I6 {id} has {uncommitted} configurations that are not committed");
+        hold!(uncommitted <= 1, "I6 {id} has {uncommitted} uncommitted configurations");
         let is_same = self.voters_before[0] == config.voters && self.voters_before[1] == config.voters_outgoing;
         if !self.is_change || is_same {
             return Ok(());
@@ -329,7 +329,7 @@ pub fn leaves(
         Msg::Vote { term, .. } => {
             hold!(
                 durable.hard.term >= *term,
-                "I5 {id} asks for votes in term {term}, its disk holds {:?}",
+                "I5 {id} requests votes in term {term}, but its durable state is {:?}",
                 durable.hard
             );
         }

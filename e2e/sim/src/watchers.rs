@@ -21,7 +21,7 @@ const BEHIND_EVERY: u64 = 24;
 pub(crate) struct SimWatcher {
     rng: Rng,
     log: WatchLog,
-    /// Logs of watches that a compaction ended.
+    /// The event logs of watches that were canceled by a compaction.
     ended: Vec<WatchLog>,
     /// The member and process lifetime that the watcher is connected to.
     at: Option<(MemberId, u64)>,

@@ -143,7 +143,7 @@ pub(crate) enum WorldEvent {
     Watcher {
         watcher: usize,
     },
-    /// The periodic check of the bounds.
+    /// The periodic check of resource and availability bounds.
     Look,
     Register(Box<RegisterEvent>),
     /// A directed link is cut or restored.
@@ -344,7 +344,7 @@ pub struct World {
     pub shape: Shape,
     pub counts: BTreeMap<&'static str, u64>,
     pub trace: bool,
-    /// Faults and changes caused so far.
+    /// Number of faults and membership changes injected so far.
     pub faults: u64,
     queue: BinaryHeap<Reverse<(u64, u64)>>,
     events: BTreeMap<u64, WorldEvent>,
@@ -704,7 +704,7 @@ impl World {
         self.plan_wake(id);
     }
 
-    // Membership.
+    // Membership changes.
 
     /// The member with the highest term among those that consider themselves leader.
     pub fn leader(&self) -> Option<MemberId> {
@@ -728,7 +728,7 @@ impl World {
         self.ask_change(id, token, expect, change)
     }
 
-    /// Asks for a change that must be refused.
+    /// Requests an invalid membership change, which the leader must reject.
     pub fn change_wrongly(
         &mut self,
         id: MemberId,
@@ -791,7 +791,7 @@ impl World {
     ) -> Result<(), BrokenPromise> {
         let is_wrong = self.must_refuse.contains(&token);
         let Some(expect) = self.after_registers(id, expect, &change).or(is_wrong.then_some(expect)) else {
-            self.count("changes that wait for registers");
+            self.count("membership changes delayed by registers");
             return Ok(());
         };
         self.say(|| format!("change {token:?} at {id} expecting {expect:?}: {change:?}"));

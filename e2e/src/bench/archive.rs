@@ -18,14 +18,14 @@ use super::programs::{BenchPrograms, output};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longer than an election and than the archiver's timeout for an unresponsive member.
+/// How long a member is frozen. This exceeds both an election and the archiver's timeout for an unresponsive member.
 const FREEZE: Duration = Duration::from_secs(4);
 const FIGURES: [&str; 6] = [
     "put rate, relative to no archiver",
     "put p99, relative to no archiver",
     "member RSS above no archiver, MiB",
     "largest lag, seconds",
-    "largest lag as members freeze in turn",
+    "largest lag with one member frozen",
     "revisions replayed per second",
 ];
 
@@ -53,7 +53,7 @@ impl BenchArchiver {
         let process = OwnedProcess::spawn(command.args(["--listen-status", &address]))?;
         let (archiver, started) = (BenchArchiver { _process: process, address }, Instant::now());
         while !archiver.status().is_ok_and(|status| status["window"].is_object()) {
-            ensure!(started.elapsed() < START_TIMEOUT, "the archiver stored no base");
+            ensure!(started.elapsed() < START_TIMEOUT, "the archiver did not store a base backup in time");
             std::thread::sleep(SAMPLE_INTERVAL);
         }
         Ok(archiver)

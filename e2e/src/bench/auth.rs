@@ -11,7 +11,7 @@ use super::cluster::BenchCluster;
 use super::measure::{Measurement, measure, median, wait_for};
 use super::programs::{BenchPrograms, output};
 
-/// The load runs as a user with a prefix permission, because root skips the range checks.
+/// The etcdctl commands that create the users. The load runs as a user with a prefix permission, because root skips the range checks.
 const SETUP: [&str; 8] = [
     "user add root --no-password",
     "role add root",

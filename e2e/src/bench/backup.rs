@@ -15,7 +15,7 @@ use super::measure::{median, wait_for};
 use super::programs::{BenchPrograms, output};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
-/// Time per MiB of data for the checkpoints that follow the initial writes.
+/// How long to wait, per MiB of data, for the checkpoints that follow the initial writes.
 const SETTLING: Duration = Duration::from_millis(15);
 const PHASES: [(&str, &[&str]); 2] =
     [("backup", &["create", "--no-verify", "--keep=1"]), ("verification", &["verify"])];
@@ -131,7 +131,7 @@ fn under_load(
         work.join().expect("the worker thread does not panic")
     })?;
     let elapsed = started.elapsed();
-    // This closes the standard input of the load generator, which ends it.
+    // `wait_with_output` closes the load generator's standard input, which makes it exit.
     let result: serde_json::Value = serde_json::from_slice(&writers.wait_with_output()?.stdout)?;
     ensure!(result["failed"] == 0, "writes failed: {result}");
     let number = |name: &str| result[name].as_f64().with_context(|| format!("no {name} in {result}"));

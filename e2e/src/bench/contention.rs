@@ -53,7 +53,7 @@ pub fn run(options: &ContentionOptions, programs: &BenchPrograms) -> Result<()> 
     let start = |name| BenchCluster::with_admin(&programs.node(), &dir.path().join(name), options.members.get());
     let clusters = [start("stock")?, start("billing")?];
     let postgres = Postgres::create();
-    // The members flush every commit, so PostgreSQL must too.
+    // Quorate flushes every commit, so enable fsync in PostgreSQL too for a fair comparison.
     postgres.sql("ALTER SYSTEM SET fsync = on");
     postgres.sql("SELECT pg_reload_conf(); CREATE TABLE accounts AS SELECT 0 AS spent");
     let address = format!("{LOOPBACK}:{}", free_port());

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 pub struct BenchPrograms(PathBuf);
 
 impl BenchPrograms {
-    /// Defaults to the directory of the running program.
+    /// Uses the programs in `dir`, which defaults to the directory of the running program.
     pub fn new(dir: Option<PathBuf>) -> Result<BenchPrograms> {
         Ok(BenchPrograms(dir.map_or_else(|| std::env::current_exe().map(|own| own.with_file_name("")), Ok)?))
     }

@@ -28,7 +28,8 @@ use crate::poll;
 
 const MEMBERS: u8 = 3;
 const VALUE: &[u8] = &[b'v'; 256];
-/// Other keys make the store larger than the limit on bytes. Otherwise members would never need to measure the prefix.
+/// Size of the filler keys that make the store larger than the quota's byte limit. Without them, members would never need to measure
+/// the prefix.
 const FILLER_MIB: u64 = 128;
 const QUIET_CLIENTS: usize = 6;
 

@@ -96,7 +96,8 @@ async fn connection(mut dialled: TcpStream, routes: &[Route], to: usize) -> io::
     Ok(())
 }
 
-/// Returns the larger of the two members' delays. The dialing member is identified by its address in the first bytes that it sends.
+/// Returns the delay of a link, which is the larger of its two members' delays. The dialing member is identified by its address in the
+/// first bytes that it sends.
 fn between(routes: &[Route], to: usize, first: &[u8]) -> Duration {
     let is_named = |route: &&Route| {
         let name = route.listen.to_string();
@@ -140,7 +141,7 @@ struct FineAlarm(AsyncFd<OwnedFd>);
 impl FineAlarm {
     #[allow(
         deprecated,
-        reason = "the replacement is unsafe because it accepts borrowed descriptors; this one is owned"
+        reason = "the suggested replacement is unsafe because it accepts borrowed descriptors; this descriptor is owned"
     )]
     fn new() -> io::Result<FineAlarm> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
@@ -199,7 +200,7 @@ mod tests {
             shortest = shortest.min(started.elapsed());
         }
         assert!(shortest >= 2 * DELAY, "{shortest:?}");
-        // Use the shortest of twenty, because a busy machine slows down some round trips but not all.
+        // Check the shortest of twenty round trips, because a busy machine slows down some of them but not all.
         assert!(shortest < 3 * DELAY, "{shortest:?}");
     }
 

@@ -16,7 +16,7 @@ use super::programs::BenchPrograms;
 use super::transactions::{START_LIMIT, START_POLL, channel};
 use crate::poll;
 
-/// The load never reaches these limits, so it pays only for checking them.
+/// Request limits that the load never reaches, so that only the cost of checking them is measured.
 const LIMITS: [(&str, u64); 3] =
     [("bytes", 1 << 30), ("writes-per-second", 1_000_000), ("write-bytes-per-second", 1 << 30)];
 

@@ -23,7 +23,7 @@ use crate::poll;
 use crate::transfers::put;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
-/// Transactions write these keys in turn. Fewer transactions than that are open at once, so they do not conflict.
+/// Number of keys that transactions write in turn. Fewer transactions than this are open at once, so they do not conflict.
 const KEYS: usize = 200;
 const OPEN_MAX: usize = KEYS / 2;
 const READER_PAUSE: Duration = Duration::from_millis(20);
@@ -98,7 +98,7 @@ async fn measure(options: &TransactionBenchOptions, clusters: &[BenchCluster]) -
     Ok(())
 }
 
-/// Gives each cluster the names and URLs of the participants.
+/// Configures each cluster with the names and URLs of the participants.
 pub(super) async fn introduce(
     clusters: &[BenchCluster],
     participants: impl IntoIterator<Item = (&str, String)>,

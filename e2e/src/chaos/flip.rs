@@ -165,7 +165,10 @@ async fn verdict(campaign: &mut Campaign, victim: usize, log_from: u64) -> Resul
         }
         tokio::time::sleep(Duration::from_millis(30)).await;
     }
-    bail!("the member neither served nor rejected its data within {} s: {last:#}", VERDICT_LIMIT.as_secs())
+    bail!(
+        "the member neither served requests nor rejected its data directory within {} s: {last:#}",
+        VERDICT_LIMIT.as_secs()
+    )
 }
 
 /// Returns the member's revision. Fails until it follows the current leader and has caught up.
@@ -175,7 +178,7 @@ async fn serves(campaign: &Campaign, victim: usize) -> Result<i64> {
     let reference = campaign.members.list[leader].status().await?;
     ensure!(status.leader == reference.leader, "the member follows a different leader, {:x}", status.leader);
     let revision = |s: &quorate_proto::etcdserverpb::StatusResponse| s.header.as_ref().map_or(0, |h| h.revision);
-    // The leader was queried later, so allow some lag.
+    // The leader's status was fetched later than the member's, so allow some lag.
     ensure!(
         revision(&status) > 1 && status.raft_applied_index + 200 > reference.raft_applied_index,
         "the member has not caught up"

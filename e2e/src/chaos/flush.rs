@@ -60,7 +60,11 @@ async fn classes(campaign: &mut Campaign, setting: &Setting) -> Result<()> {
         .class("flush hangs on follower", rounds, async |c, _| {
             let victim = (c.members.led().await? + 1) % 3;
             let gap = hangs(c, victim).await?;
-            ensure!(gap <= FOLLOWER_GAP_MAX, "no write for {} ms although only a follower is slow", gap.as_millis());
+            ensure!(
+                gap <= FOLLOWER_GAP_MAX,
+                "no write succeeded for {} ms, although only a follower's disk is slow",
+                gap.as_millis()
+            );
             Ok(1)
         })
         .await
@@ -80,7 +84,7 @@ async fn fails(campaign: &mut Campaign, victim: usize) -> Result<u32> {
     ensure!(seen > 0, "no flush error was injected");
     no_second_try(&lines)?;
     let said = member.log_since(log_from);
-    ensure!(said.contains("os error 5"), "the log does not name the reason: {}", member.log_tail(5));
+    ensure!(said.contains("os error 5"), "the member's log does not mention the I/O error: {}", member.log_tail(5));
     campaign.members.start(victim)?;
     Ok(u32::try_from(seen).unwrap_or(u32::MAX))
 }
@@ -133,7 +137,10 @@ async fn self_test(dir: &Path) -> Result<()> {
         }
     };
     let (failed, _) = dd("inject=fdatasync:error=EIO").await;
-    ensure!(failed.is_err_and(|e| e.to_string().contains("Input/output error")), "an injected error has no effect");
+    ensure!(
+        failed.is_err_and(|e| e.to_string().contains("Input/output error")),
+        "the injected flush error had no effect"
+    );
     let (slow, took) = dd("inject=fdatasync:delay_enter=300000").await;
     slow?;
     ensure!(took >= Duration::from_millis(300), "an injected delay of 300 ms took {} ms", took.as_millis());

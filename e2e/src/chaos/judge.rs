@@ -32,12 +32,13 @@ const AGREE_LIMIT: Duration = Duration::from_secs(30);
 /// The number of history windows to search, and the calls per window. Search time grows exponentially with the calls.
 const WINDOWS_MAX: usize = 200;
 const WINDOW_CALLS: usize = 24;
-/// Windows with more unknown outcomes are left to the strict check: each can be ordered anywhere, so the search would explode.
+/// Maximum number of calls with an unknown outcome in a searched window. Each such call can be ordered anywhere, which makes the search
+/// too slow, so other windows get only the strict check.
 const WINDOW_OPEN_MAX: usize = 2;
 /// The client's limit on one message of the full history.
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
 
-/// How much a run checked. A pass with low counts means little.
+/// Counts of what a run verified. A passing run with low counts proves little.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Coverage {
     pub acks: usize,
@@ -94,7 +95,7 @@ fn write_lines(dir: &Path, lines: &[Line]) -> Result<()> {
 
 /// Checks that every acknowledged write of a write-once key is stored with its value and revision.
 pub async fn check_acks(recorder: &ChaosRecorder, endpoint: &str) -> Result<usize> {
-    // Take the acknowledgements first, because later ones may be missing from the listing.
+    // Collect the acknowledgements before listing the keys, because writes acknowledged later may be missing from the listing.
     let acks = recorder.acks();
     let (_, stored) = read_all(endpoint, ONCE_PREFIX, None).await.context("cannot list the acknowledged writes")?;
     let stored: Vec<Kv> = stored.into_iter().map(kept_kv).collect();
@@ -150,7 +151,7 @@ fn change(event: &quorate_proto::mvccpb::Event) -> Option<KeyChange> {
     Some(KeyChange { revision: kv.mod_revision, key: kv.key.clone(), kv: (!is_delete).then_some(kv) })
 }
 
-/// The keys at the end of the full history.
+/// Replays the full history and returns the resulting keys.
 fn replay(history: &History) -> BTreeMap<String, Kv> {
     let mut kvs = BTreeMap::new();
     for change in &history.changes {
@@ -205,7 +206,7 @@ fn search_windows(history: &History) -> Result<usize> {
     for window in all.iter().step_by(step) {
         match search::check(window) {
             Searched::Linearizable => judged += 1,
-            // Too large to search. The strict check covers it.
+            // The window is too large to search. The strict serializability check still covers it.
             Searched::TooLarge { .. } | Searched::GaveUp => {}
             verdict @ Searched::Impossible { .. } => {
                 let first = window.operations.first().map_or(0, |o| o.id);
@@ -352,7 +353,7 @@ mod tests {
     fn valid_history_passes_whether_or_not_an_unknown_write_took_effect() {
         for is_executed in [true, false] {
             let judged = search_windows(&history(is_executed, 3)).expect("the history is linearizable");
-            assert_eq!(judged, 2, "60 calls make two windows of 24");
+            assert_eq!(judged, 2, "60 calls contain two full windows of 24 calls");
         }
     }
 

@@ -50,7 +50,7 @@ pub fn kept(value: String) -> String {
 #[derive(Debug)]
 pub struct ChaosRecorder {
     lines: Mutex<Vec<Line>>,
-    /// One list for each client, in order.
+    /// The acknowledged writes of each client, in order.
     acks: Mutex<BTreeMap<u64, Vec<Ack>>>,
     order: AtomicU64,
     started: Instant,
@@ -308,7 +308,7 @@ fn draw(rng: &mut Rng, client: u64, count: u64, seen: &BTreeMap<String, i64>, pa
                 key: register.clone(),
                 relation: Relation::Equal,
             }],
-            // No padding here, because values inside a transaction are recorded in full.
+            // Do not pad this value, because values inside a transaction are recorded in full.
             success: vec![Call::Put { key: register.clone(), value: format!("t{client}-{count}") }],
             failure: vec![get(&register, false)],
         },

@@ -47,7 +47,7 @@ pub struct Program {
 pub struct Home {
     pub data_dir: PathBuf,
     pub host: String,
-    /// Added to the usual ports, so that members can share an address.
+    /// An offset that is added to the usual ports, so that members can share an IP address.
     pub port_offset: u16,
     /// Network namespace to start in.
     pub namespace: Option<String>,
@@ -130,7 +130,7 @@ pub async fn status(url: &str) -> Result<StatusResponse> {
 #[derive(Debug)]
 pub struct Members {
     pub list: Vec<ChaosMember>,
-    /// What the next call of `start` runs.
+    /// The program that the next call of `start` runs.
     pub program: Program,
 }
 
@@ -202,7 +202,7 @@ impl Members {
         found.map(|(_, at)| at).context("no member reports itself as leader")
     }
 
-    /// Returns the cluster ID as the prefix of the IDs of transactions that this cluster coordinates.
+    /// Returns the cluster ID, formatted as the prefix of the IDs of the transactions that this cluster coordinates.
     pub async fn cluster_id(&self) -> Result<String> {
         let header =
             self.list[self.led().await?].status().await?.header.context("the status response has no header")?;

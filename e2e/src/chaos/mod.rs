@@ -290,8 +290,8 @@ impl Campaign {
                 bail!("{} exited unexpectedly ({status}): {}", member.name, member.log_tail(3));
             }
         }
-        self.load.answers_everywhere(HEAL_LIMIT).await.context("no recovery after the fault")?;
-        self.load.progress(WRITES_BETWEEN, HEAL_LIMIT).await.context("no recovery after the fault")
+        self.load.answers_everywhere(HEAL_LIMIT).await.context("the cluster did not recover after the fault")?;
+        self.load.progress(WRITES_BETWEEN, HEAL_LIMIT).await.context("the cluster did not recover after the fault")
     }
 
     /// Stops the clients, verifies the history and returns all results. `body` is the result of running the fault classes.

@@ -41,7 +41,7 @@ pub fn home(dir: &Path, n: usize) -> Home {
 /// A rule that drops the packets from one source at one member.
 #[derive(Clone, Debug)]
 pub struct Cut {
-    /// An address, or a whole network, as iptables shows it.
+    /// The source address or network, as iptables prints it.
     from: String,
     at: usize,
 }
@@ -117,11 +117,11 @@ async fn classes(campaign: &mut Campaign, setting: &Setting) -> Result<()> {
 
 async fn cut_for_a_while(cuts: &[Cut], condition: &[&str], rng: &mut Rng) -> Result<u32> {
     let seen = cut_for(Duration::from_millis(FAULT_MS / 2 + rng.u64(..FAULT_MS)), cuts, condition).await?;
-    ensure!(seen == cuts.len(), "only {seen} of these dropped a packet: {cuts:?}");
+    ensure!(seen == cuts.len(), "only {seen} of these firewall rules dropped a packet: {cuts:?}");
     Ok(u32::try_from(seen)?)
 }
 
-/// Applies the cuts for `time`. Returns how many of them dropped a packet.
+/// Applies the firewall rules for `time`. Returns how many of the rules dropped a packet.
 pub async fn cut_for(time: Duration, cuts: &[Cut], condition: &[&str]) -> Result<usize> {
     cut(cuts, condition).await?;
     tokio::time::sleep(time).await;

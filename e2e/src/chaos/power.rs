@@ -12,12 +12,13 @@ use crate::chaos::rig::{Image, cut_power};
 use crate::chaos::{Campaign, ClassResult, Setting, judge};
 
 const ROUNDS: u32 = 20;
-/// Large enough for the log segments, the spare segment and checkpoints.
+/// Size of each disk image, which is enough for the log segments, the spare segment and checkpoints.
 const IMAGE_MIB: u64 = 640;
-/// Maximum load time before a cut. It is short because the kernel writes dirty pages back within seconds.
+/// Maximum time under load before a power cut. It is short because the kernel writes dirty pages back within seconds.
 const WORK_MS_MAX: u64 = 700;
 const SELF_TEST_BYTES: usize = 4096;
-/// With flushes disabled, the first cut usually loses data, but the kernel may have written everything back already.
+/// Maximum number of power cuts in the self-test with flushes disabled. The first cut usually loses data, but the kernel may have
+/// written everything back already.
 const LYING_CUTS_MAX: u32 = 5;
 const DEAD_LIMIT: Duration = Duration::from_secs(5);
 
@@ -118,7 +119,7 @@ async fn self_test(dir: &Path) -> Result<()> {
     image.unmount().await?;
     ensure!(
         left == [b'a'; SELF_TEST_BYTES],
-        "{} bytes are left after a cut, not the {SELF_TEST_BYTES} that were flushed",
+        "{} bytes survived a power cut, but {SELF_TEST_BYTES} were flushed",
         left.len()
     );
     eprintln!("    self-test: of {} bytes written, the {} flushed are left", 2 * SELF_TEST_BYTES, left.len());

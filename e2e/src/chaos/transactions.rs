@@ -35,7 +35,7 @@ const ROUNDS: u32 = 2;
 /// Time after a fault ends by which all earlier transactions must be resolved.
 const DOUBT_LIMIT: Duration = Duration::from_secs(10);
 const DOUBT_GRACE: Duration = Duration::from_secs(1);
-/// Participants wait 10 s for their coordinator before they decide without it, in rounds of 5 s.
+/// Time limit for participants to decide without their coordinator. They wait 10 s for it, and then decide in rounds of 5 s.
 const TAKEOVER_LIMIT: Duration = Duration::from_secs(25);
 /// Maximum attempts to cut the network in the middle of the pre-commit phase.
 const CUTS_MAX: usize = 50;
@@ -244,7 +244,7 @@ impl Trial {
         self.class("kill participant's leader after its vote", rounds, async |trial, at| {
             let coordinators = others(at).map(|other| trial.clusters[other].cluster_id());
             let coordinators = try_join_all(coordinators).await?;
-            poll::until("a vote for another cluster", HEAL_LIMIT, POLL, async || {
+            poll::until("a vote in another cluster's transaction", HEAL_LIMIT, POLL, async || {
                 let ids = in_doubt(&trial.clusters[at]).await?;
                 let is_vote = |id: &String| coordinators.iter().any(|coordinator| id.starts_with(coordinator));
                 ensure!(ids.keys().any(is_vote), "none of {ids:?}");
@@ -294,7 +294,7 @@ impl Trial {
         }
         row.operations = self.bank.committed() - before;
         eprintln!(
-            "    {name}: {} rounds, {} transfers, worst gap of other keys {} ms{}",
+            "{name}: {} rounds, {} transfers, longest gap in writes to other keys {} ms{}",
             row.rounds,
             row.operations,
             row.worst_gap.as_millis(),
@@ -317,7 +317,7 @@ impl Trial {
                 }
             }
             // Transactions that began just before the fault ended reach their vote timeout about now, so allow a grace period.
-            poll::until("nothing to be in doubt", DOUBT_GRACE, POLL, async || {
+            poll::until("all in-doubt transactions to be resolved", DOUBT_GRACE, POLL, async || {
                 let old = in_doubt(members).await?.into_iter().find(|(_, age)| *age > healed.elapsed());
                 ensure!(old.is_none(), "{name}: {old:?}, {:?} after the fault", healed.elapsed());
                 Ok(())
@@ -378,7 +378,7 @@ impl Trial {
         };
         let made = made.await;
         network::mend(&cuts, &[]).await?;
-        ensure!(made? > 0, "no transfer with {} was made while one follower was cut off", NAMES[at]);
+        ensure!(made? > 0, "no transfer involving {} committed while one follower was isolated", NAMES[at]);
         Ok(())
     }
 
@@ -424,7 +424,7 @@ impl Trial {
                         let doubts = in_doubt(&self.clusters[other]).await?;
                         ensure!(
                             !open.iter().any(|id| doubts.contains_key(id)),
-                            "{} is still in doubt about one of {open:?}",
+                            "{} is still in doubt about one of the transactions {open:?}",
                             NAMES[other]
                         );
                     }
@@ -434,7 +434,7 @@ impl Trial {
             network::mend(&cuts, &[]).await?;
             return decided;
         }
-        bail!("no transaction was interrupted between its phases in {CUTS_MAX} partitions")
+        bail!("none of {CUTS_MAX} partitions interrupted a transaction between its phases")
     }
 
     async fn finish(mut self, body: Result<()>) -> Result<Vec<ClassResult>> {
@@ -469,7 +469,7 @@ impl Trial {
             writes += judge::check_acks(&recorder, &leader).await?;
         }
         let total = self.bank.end(std::mem::take(&mut self.workers)).await?;
-        poll::until("nothing to be in doubt", DOUBT_LIMIT, POLL, async || {
+        poll::until("all in-doubt transactions to be resolved", DOUBT_LIMIT, POLL, async || {
             for members in &self.clusters {
                 let doubts = in_doubt(members).await?;
                 ensure!(doubts.is_empty(), "{doubts:?}");
@@ -485,9 +485,7 @@ impl Trial {
         ensure!(self.bank.totals() > 0, "no consistent read of all accounts succeeded during the transfers");
         let made = self.compare_clusters().await?;
         let told = self.bank.describe();
-        Ok(format!(
-            "the sum is {total} as before; {made} transfers, each in all its clusters; {writes} other writes, 0 lost; {told}"
-        ))
+        Ok(format!("the total is still {total}; {made} transfers, all atomic; {writes} other writes, 0 lost; {told}"))
     }
 
     /// Checks that each transfer is in all of its clusters or in none, that this matches its client's result, and that the transfers
@@ -526,10 +524,11 @@ impl Trial {
     }
 }
 
-/// Applies the cuts for a while. Only the leader's own followers are certain to exchange packets with it, so other cuts may drop none.
+/// Isolates a leader for a while. Only its own followers are certain to exchange packets with it, so the other firewall rules may drop
+/// none.
 async fn cut_leader_off(cuts: &[Cut]) -> Result<()> {
     let seen = cut_for(ONE_WAY_CUT, cuts, &[]).await?;
-    ensure!(seen >= MEMBERS - 1, "only {seen} of these dropped a packet: {cuts:?}");
+    ensure!(seen >= MEMBERS - 1, "only {seen} of these firewall rules dropped a packet: {cuts:?}");
     Ok(())
 }
 

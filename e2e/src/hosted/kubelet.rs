@@ -24,7 +24,7 @@ pub const NODE: &str = "hosted";
 /// The members' address range. It is local to the host pod's node, and the other nodes route it there.
 pub const RANGE: &str = "10.99.0.0/16";
 const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
-/// Well below the time after which Kubernetes marks a node without heartbeats as not ready.
+/// Interval for renewing the node's Lease. It is well below the time after which Kubernetes marks the node as not ready.
 const RENEW_EVERY: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Label selector for member pods.
@@ -69,7 +69,7 @@ pub enum KubeletRequest {
 }
 
 impl Kubelet {
-    /// `host` is the command that runs the host program.
+    /// Starts the fake kubelet. `host` is the command that runs the host program.
     pub async fn start(api: KubeApi, namespace: String, mut host: Command) -> Result<Kubelet> {
         let mut host = host.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
         let orders = host.stdin.take().context("the host's stdin is not piped")?;

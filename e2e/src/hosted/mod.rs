@@ -200,7 +200,7 @@ impl HostedSuite {
             let all = self.api.items(&self.path()).await?;
             let others = all.iter().filter(|c| c["metadata"]["name"] != WEDGED);
             let late = others.filter(|c| c["metadata"]["generation"] != c["status"]["observedGeneration"]).count();
-            ensure!(late == 0, "{late} of {} still report an older generation", all.len());
+            ensure!(late == 0, "{late} of {} clusters still report an older generation", all.len());
             Ok(())
         })
         .await?;
@@ -271,7 +271,7 @@ fn tail(text: &str, lines: usize) -> String {
     all[all.len().saturating_sub(lines)..].join("\n")
 }
 
-/// Returns a cluster whose members run on the virtual node. Its timing is slow because hundreds of members share a few cores.
+/// Returns a cluster whose members run on the virtual node. It has long Raft timeouts, because hundreds of members share a few cores.
 fn many(number: usize) -> Value {
     json!({
         "apiVersion": "quorate.dev/v1alpha1", "kind": "ConsistentCluster", "metadata": {"name": format!("many-{number}")},

@@ -26,7 +26,7 @@ impl KubeApi {
         let mut config = Config::infer().await.context("cannot load a kubeconfig")?;
         // Tests assert on rejections, so the client must not retry them.
         config.default_retry = false;
-        let client = Client::try_from(config).context("cannot make a client from KUBECONFIG")?;
+        let client = Client::try_from(config).context("cannot create a client from KUBECONFIG")?;
         Ok(KubeApi { client })
     }
 

@@ -1,6 +1,6 @@
 //! Parses the API server's audit log, which has one JSON object per line.
 //!
-//! Other modules check the requests.
+//! The checks on these requests are in other modules.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Seek, SeekFrom};

@@ -25,7 +25,7 @@ pub async fn prove(cluster: &Cluster, evidence: &Evidence, report: &mut Scenario
     let used = if cluster.args.only.is_empty() {
         report.scenario(PROOFS[2], rights(cluster)).await
     } else {
-        report.left_out(PROOFS[2], "only a part of the scenarios was run");
+        report.left_out(PROOFS[2], "only some of the scenarios were run");
         Ok(())
     };
     handed_over.and(one_by_one).and(used)
@@ -65,8 +65,15 @@ fn hand_overs(cluster: &Cluster, evidence: &Evidence) -> Result<String> {
     if asked == 0 && !cluster.args.only.is_empty() {
         return Ok(NOTHING_TO_PROVE.to_owned());
     }
-    ensure!(asked > 0, "{} disruptions, but none of a former leader, so the check is vacuous", verdict.checked);
-    Ok(format!("{} disruptions, {asked} of former leaders, each after a successor was serving", verdict.checked))
+    ensure!(
+        asked > 0,
+        "none of the {} disruptions affected a former leader, so the handover check proves nothing",
+        verdict.checked
+    );
+    Ok(format!(
+        "{} disruptions; {asked} affected former leaders, each after its successor was serving",
+        verdict.checked
+    ))
 }
 
 fn one_by_one(cluster: &Cluster, evidence: &Evidence) -> Result<String> {
@@ -79,7 +86,7 @@ fn one_by_one(cluster: &Cluster, evidence: &Evidence) -> Result<String> {
     if verdict.taken_down == 0 && !cluster.args.only.is_empty() {
         return Ok(NOTHING_TO_PROVE.to_owned());
     }
-    ensure!(verdict.taken_down > 0, "no running voter was disrupted, so the check is vacuous");
+    ensure!(verdict.taken_down > 0, "no running voter was disrupted, so the check proves nothing");
     Ok(format!(
         "{} voters disrupted one at a time, the longest for {} ms; {} exempt disruptions",
         verdict.taken_down, verdict.longest_ms, verdict.others

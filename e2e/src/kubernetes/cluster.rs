@@ -150,7 +150,7 @@ impl Cluster {
 
     /// Waits until a member leads in a later term.
     pub async fn leader_after(&self, term: u64) -> Result<String> {
-        poll::until("a leader of a later term", LIMIT, POLL, async || {
+        poll::until("a leader in a later term", LIMIT, POLL, async || {
             let (name, now) = self.leader().await?;
             ensure!(now > term, "term {now}, was {term}");
             Ok(name)
@@ -182,7 +182,7 @@ impl Cluster {
         Ok(String::new())
     }
 
-    /// Starts the writer on a node that no scenario touches.
+    /// Starts the writer on a node that no scenario disrupts.
     pub async fn start_writer(&self) -> Result<()> {
         let secret = format!("{NAME}-client-tls");
         let pause = format!("--pause-ms={}", if self.args.all { WRITER_PAUSE_MS } else { SLOW_WRITER_PAUSE_MS });

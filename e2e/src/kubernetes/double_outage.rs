@@ -54,7 +54,8 @@ pub struct OutageReport {
 /// Clusters up to this size tolerate no failure, so an edit that restarts a member implies downtime.
 const SIZE_WITHOUT_MARGIN: usize = 2;
 
-/// The kubelet reports a pod as unready until its next probe. For this long, the member's own log takes precedence.
+/// The kubelet reports a recovered pod as unready until its next probe. For this long, the member's own log takes precedence over such
+/// reports.
 const PROBED_WITHIN_MS: i128 = 5_000;
 
 /// The known state of a member's pod.
@@ -106,7 +107,7 @@ impl<'a> PodHistory<'a> {
         self.down.take_if(|down| down.uid != Some(&heard.uid)).filter(|down| down.was_up).map(|down| down.since)
     }
 
-    /// Like `hear`, for a line of the member's log.
+    /// Applies a line of the member's log. If it ends an outage, returns the time at which the outage began.
     fn read(&mut self, line: &MemberLogLine) -> Option<Timestamp> {
         match line.event {
             MemberEvent::Started { .. } => (self.has_started, self.serves) = (true, None),

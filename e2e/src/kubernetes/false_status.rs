@@ -1,5 +1,5 @@
-//! Checks that the status reports it whenever a client's writes fail for 15 s or a listed backup cannot be restored. This applies to
-//! every scenario. No I/O: [`super::write_watch`] and the repository scenarios record the samples.
+//! Checks that the status reports the problem whenever a client's writes fail for 15 s or a listed backup cannot be restored. This
+//! applies to every scenario. This module does no I/O: [`super::write_watch`] and the repository scenarios record the samples.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,7 @@ pub struct RestoreSample {
 /// Fails if the status was incorrect for too long. The samples must be in chronological order.
 pub fn check(writes: &[WriteSample], restores: &[RestoreSample]) -> Result<()> {
     let violations: Vec<_> = unreported_outages(writes).chain(unreported_losses(restores)).collect();
-    ensure!(violations.is_empty(), "the status was falsely healthy: {}", violations.join("; "));
+    ensure!(violations.is_empty(), "the status wrongly reported a healthy state: {}", violations.join("; "));
     Ok(())
 }
 

@@ -19,7 +19,7 @@ use super::timeline::{self, LOG_ENDED, MemberEvent};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_AFTER: Duration = Duration::from_millis(300);
 
-/// The newest leader, by `namespace/cluster`.
+/// The newest leader of each cluster, by `namespace/cluster`.
 pub type Leaders = Arc<Mutex<BTreeMap<String, Leading>>>;
 
 /// A leader that became ready to serve, according to its own log.
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_that_stepped_down_is_no_longer_expected_in_the_status() {
+    fn leader_that_stepped_down_is_not_expected_in_the_status() {
         let leaders = Leaders::default();
         let at: Timestamp = "2026-11-25T07:00:00Z".parse().unwrap();
         let note = |member: &str, event: &MemberEvent| take_note(&leaders, "n/orders".to_owned(), member, event, at);

@@ -12,7 +12,7 @@ use super::timeline::{
 /// A disruption counts as following a handover if the member was leader within this many seconds before it.
 const RECENTLY_SECONDS: i64 = 120;
 
-/// A member that led shortly before it was disrupted, and how it handed over.
+/// A member that was leader shortly before it was disrupted, with the timing of its leadership transfer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HandOver {
     pub member: String,
@@ -132,7 +132,7 @@ impl<'a> Leaderships<'a> {
             && votes(voters)
             && !(is_fenced && *what == DisruptionKind::Stop)
         {
-            return Some(format!("{at}: {what:?} of {member} while it is a voter of the committed configuration"));
+            return Some(format!("{at}: {what:?} of {member} while it is a voter in the committed configuration"));
         }
         // A sole voter cannot transfer leadership, so the edit implies downtime.
         if self.voters.is_some_and(|(_, voters)| voters.len() == 1 && votes(voters)) {
@@ -140,7 +140,9 @@ impl<'a> Leaderships<'a> {
         }
         let (term, ended) = self.last_leadership(member)?;
         if ended.is_none() {
-            return Some(format!("{at}: {what:?} of {member}, which leads term {term} and did not hand over"));
+            return Some(format!(
+                "{at}: {what:?} of {member}, which is leader of term {term} and did not transfer leadership"
+            ));
         }
         // A former leader that is still running may be disrupted only after another leader has served.
         let served = self.ready.range(term + 1..).any(|(_, (who, _))| who != member);
@@ -182,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_is_evicted_while_it_leads_is_a_violation() {
+    fn evicting_the_current_leader_is_a_violation() {
         let lines = logs(&[(A, START), (B, SECOND)]);
         let verdict = judge(&lines, at("10.0", A, DisruptionKind::Evict));
         assert_eq!(verdict.violations.len(), 1, "{verdict:?}");
@@ -211,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_is_gone_may_be_deleted() {
+    fn deleting_a_member_whose_process_has_exited_is_allowed() {
         let ended = format!("2026-11-25T07:00:05.000000Z {LOG_ENDED}");
         let lines = logs(&[(A, START), (B, SECOND), (A, &ended)]);
         assert!(judge(&lines, at("10.0", A, DisruptionKind::DeletePod)).violations.is_empty());
@@ -242,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_scaled_to_zero_stops_as_a_whole() {
+    fn scaling_to_zero_may_stop_all_members_at_once() {
         let edits = [edit("09", json!({"spec": {"replicas": 0}})), edit("11", json!({"spec": {"replicas": 3}}))];
         let lines = logs(&[(A, START), (B, SECOND)]);
         let verdict = |disruption| check(&lines, &[disruption], &asked(&edits)).violations;
@@ -251,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_asked_to_remove_itself_is_a_violation() {
+    fn asking_a_leader_to_remove_itself_is_a_violation() {
         let asked = |id: &str| {
             format!(
                 "2026-11-25T07:00:08.0Z  INFO quorate_node::api::admin: the operator asks for a change of the configuration \
@@ -264,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn sole_voter_and_deleted_cluster_need_no_handover() {
+    fn handover_is_not_required_for_a_sole_voter_or_a_deleted_cluster() {
         let alone = START.replace("{1a, 2b, 3c}", "{1a}");
         assert!(judge(&logs(&[(A, &alone)]), at("10.0", A, DisruptionKind::Evict)).violations.is_empty());
         let verdict = |edits: &[AuditedRequest], second: &str| {

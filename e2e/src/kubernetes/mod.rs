@@ -1,7 +1,7 @@
 //! Tests the operator on a real Kubernetes: a table of scenarios under one continuous linearizable writer.
 //!
-//! The writer runs as a pod, so any KUBECONFIG will do. Members' logs are kept from their first line; at the end they are
-//! joined with the API server's audit log, where there is one, to check that no leader was disrupted before it handed over.
+//! The writer runs as a pod, so any KUBECONFIG works. The members' complete logs are saved. At the end they are compared with the API
+//! server's audit log, if it is available, to check that no leader was disrupted before it transferred leadership.
 
 pub mod api;
 mod audit;
@@ -74,7 +74,7 @@ pub struct KubernetesArgs {
     /// Run only scenarios whose name contains one of these comma-separated words, plus setup and teardown
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// The API server's audit log, on this machine. Without it, the checks that need it are reported as left out
+    /// Path of the API server's audit log on this machine. Without it, the checks that need it are reported as skipped
     #[arg(long)]
     audit_log: Option<PathBuf>,
     /// Offset in the audit log at which the operator was installed
@@ -83,16 +83,16 @@ pub struct KubernetesArgs {
     /// Where the members' logs are kept
     #[arg(long, default_value = "/tmp/quorate-e2e-logs")]
     logs: PathBuf,
-    /// The built kubectl-quorate; scenarios that use it are left out without it
+    /// Path of kubectl-quorate. Without it, scenarios that use the plugin are skipped
     #[arg(long)]
     plugin: Option<PathBuf>,
-    /// The helm program; scenarios that install the chart are left out without it
+    /// Path of helm. Without it, scenarios that install the chart are skipped
     #[arg(long, requires = "chart")]
     helm: Option<PathBuf>,
     /// The directory of the chart
     #[arg(long)]
     chart: Option<PathBuf>,
-    /// The nodes are containers that `docker` can reach; scenarios that stop them are left out without it
+    /// The nodes are containers that `docker` can control. Without this flag, scenarios that stop nodes are skipped
     #[arg(long)]
     docker: bool,
     /// Writes the table of scenarios to this file
@@ -216,7 +216,7 @@ async fn one(
             cluster.nothing_lost().await?;
             let writes = evidence.writes.take();
             false_status::check(&writes, &[])?;
-            eprintln!("    {} samples of writers agree with the status", writes.len());
+            eprintln!("the status agrees with all {} samples of the writers' progress", writes.len());
             Ok(remark)
         })
         .await;

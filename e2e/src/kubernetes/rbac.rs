@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::audit::AuditedRequest;
 
-/// (API group, resource or resource/subresource, verb).
+/// An RBAC permission: the API group, the resource or resource/subresource, and the verb.
 pub type Right = (String, String, String);
 
 /// Permissions that the suite cannot exercise, each with the reason.

@@ -81,7 +81,7 @@ pub struct MemberDisruption {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SpecEdit {
     pub at: Timestamp,
-    /// `namespace/name`.
+    /// The cluster, as `namespace/name`.
     pub cluster: String,
     /// The fenced members.
     pub fenced: Option<BTreeSet<String>>,
@@ -197,7 +197,7 @@ pub fn asked(requests: &[AuditedRequest]) -> Vec<SpecEdit> {
     });
     let asked = |r: &AuditedRequest| {
         let fence = r.body.pointer("/metadata/annotations").and_then(|all| all.get(ANNOTATION_FENCE));
-        // Null removes the annotation.
+        // A null value in the patch removes the annotation.
         let names =
             |value: &Value| value.as_str().unwrap_or_default().split(',').map(|n| n.trim().to_owned()).collect();
         SpecEdit {

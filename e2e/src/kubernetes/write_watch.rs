@@ -53,7 +53,7 @@ async fn sample_all(api: &KubeApi, args: &KubernetesArgs, origin: Instant) -> Re
     let has_operator = renewals.any(|time| Timestamp::now().duration_since(time).as_secs() < LEASE_AGE_MAX_SECONDS);
     let mut samples = Vec::new();
     for pod in api.items("/api/v1/pods?labelSelector=app").await? {
-        // Scenarios with a namespace of their own derive its name from the suite's.
+        // Scenarios that have their own namespace derive its name from the suite's namespace.
         if text(&pod, "/metadata/namespace").starts_with(&args.namespace)
             && let Ok(sample) = sample(api, &pod, origin, has_operator).await
         {

@@ -1,4 +1,4 @@
-//! Clients that must not notice a move: a writer, and etcd's own client with a watch and a lock.
+//! Clients that must not notice a migration: a writer, and etcd's own client with a watch and a lock.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -117,7 +117,8 @@ impl AddressClients {
         Ok(AddressClients { writer, client, watch, watched: Vec::new(), holder, lock })
     }
 
-    /// etcdctl ends its watch if a member has no leader. Call this after killing a server, to watch on from the last event.
+    /// Restarts the watch from its last event. Call this after killing a server, because etcdctl ends its watch if a member has no
+    /// leader.
     pub async fn resume_watch(&mut self, rig: &MigrationRig) -> Result<()> {
         if self.watch.is_running() {
             return Ok(());

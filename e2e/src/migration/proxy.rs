@@ -1,4 +1,4 @@
-//! A TCP proxy whose destination can be switched, and that can hold each piece of data that a client sends.
+//! A TCP proxy whose destination can be switched, and that can delay each chunk of data that a client sends.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -30,7 +30,7 @@ impl SwitchedProxy {
         Ok(SwitchedProxy { url, gate, _task: task })
     }
 
-    /// Holds each piece of data from a client, until the receiver is dropped.
+    /// Delays each chunk of data from a client until the receiver drops the chunk's handle.
     pub fn hold(&self) -> mpsc::UnboundedReceiver<HeldData> {
         let (sender, receiver) = mpsc::unbounded_channel();
         *self.gate.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);

@@ -1,6 +1,6 @@
 //! Tests an upgrade from 0.3 with authentication enabled, including restores and alarms while members run different releases.
 //!
-//! These operations interrupt other clients, so they have a cluster of their own.
+//! These operations interrupt other clients, so they run on a separate cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +16,7 @@ use crate::chaos::members::Program;
 
 const USER: &str = "shop";
 const ALLOWED_KEY: &str = "shop/key";
-/// The member that is upgraded first, and the one that is upgraded last.
+/// Indexes of the member that is upgraded first and of the member that is upgraded last.
 const NEW: usize = 0;
 const OLD: usize = 2;
 

@@ -1,4 +1,4 @@
-//! Backups and the log archive across an upgrade: what each release can restore.
+//! Checks which backups and log archives each release can restore across an upgrade.
 
 use std::path::Path;
 

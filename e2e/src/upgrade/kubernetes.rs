@@ -131,7 +131,8 @@ impl InstallSuite {
         self.cluster.edit(json!({"paused": true, "maxClusterVersion": hold})).await?;
         let crds = self.crds().await?;
         let check = async |timeout: &str| {
-            // Fields are pruned on a write. Wait for the previous operator to write the status as well.
+            // The API server prunes unknown fields only on a write, so edit the spec and wait for the previous operator to write the
+            // status too.
             self.cluster.edit(json!({"progressDeadline": timeout})).await?;
             until("the operator to write the status", LIMIT, POLL, async || self.cluster.status().await).await?;
             ensure!(self.crds().await? == crds, "the rollback changed or deleted a CRD");

@@ -115,7 +115,7 @@ async fn bootstrap(args: &RollingArgs, name: &str, programs: [&Program; 3], old:
 }
 
 impl RollingUpgrade {
-    /// Requires progress, a compaction and clean audits under each of `leaders`.
+    /// Checks that clients make progress, a compaction succeeds and audits pass while each of `leaders` is the leader.
     async fn serve(&mut self, leaders: &[usize], version: &str) -> Result<String> {
         for &leader in leaders {
             self.cluster.elect(leader).await?;
@@ -141,7 +141,7 @@ impl RollingUpgrade {
         self.serve(&[at, 2], self.previous_version).await
     }
 
-    /// Keeps `follower` down until `leader` has discarded the log entries that it needs.
+    /// Forces a snapshot transfer, by keeping `follower` down until `leader` has discarded the log entries that it needs.
     async fn snapshot(&mut self, leader: usize, follower: usize, program: Program) -> Result<String> {
         self.cluster.elect(leader).await?;
         self.cluster.members.list[follower].kill().await?;

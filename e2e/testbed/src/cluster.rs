@@ -115,14 +115,14 @@ impl TestbedMember {
         (head.split(' ').nth(1) == Some("200")).then(|| body.to_owned())
     }
 
-    /// Waits for the cluster version to rise. If a member starts late, the cluster begins at version 0.1, and it stays there if a
-    /// member stops too soon.
+    /// Waits for the cluster version to be raised. If a member starts late, the cluster begins at version 0.1, and stays there if a
+    /// member is stopped too soon.
     fn wait_for_version(&self) {
         if !self.flags.iter().any(|flag| flag.starts_with("--max-cluster-version")) {
             let has_risen = |page: &String| {
                 ["0.0", "0.1"].iter().all(|old| !page.contains(&format!(r#""quorateCluster":"{old}""#)))
             };
-            wait_for("the cluster version to rise", || self.get("/version").filter(has_risen));
+            wait_for("the cluster version to be raised", || self.get("/version").filter(has_risen));
         }
     }
 }

@@ -24,9 +24,9 @@ pub const LOOPBACK: &str = "127.0.0.1";
 
 /// The path of a program of this workspace, from `QUORATE_PROGRAMS` or the directory of the running build.
 pub fn program(name: &str) -> PathBuf {
-    let running = std::env::current_exe().expect("the test has a path");
+    let running = std::env::current_exe().expect("the path of the test program is known");
     let chosen = std::env::var_os("QUORATE_PROGRAMS").map(PathBuf::from);
-    // Cargo puts test programs in a subdirectory of the one that has the other programs.
+    // Cargo puts test programs in a subdirectory of the directory that holds the other programs.
     let directories = chosen.as_deref().into_iter().chain(running.ancestors().skip(1).take(2));
     let found = directories.map(|directory| directory.join(name)).find(|path| path.is_file());
     found.unwrap_or_else(|| panic!("{name} is not built; run `cargo build --bin {name}` or `cargo test --workspace`"))

@@ -26,7 +26,7 @@ pub struct TestbedMember {
     /// The program and flags of the next start.
     pub program: PathBuf,
     pub flags: Vec<String>,
-    /// A command that executes the program under its own process ID, such as `ip netns exec NAME`.
+    /// A wrapper command that executes the program under the same process ID, such as `ip netns exec NAME`.
     pub wrapper: Vec<String>,
     /// The scheme and host of the peer and metrics listeners.
     origin: String,
@@ -95,7 +95,8 @@ impl TestbedMember {
         Ok(())
     }
 
-    /// A process that has exited counts as started until [`TestbedMember::try_ended`] reports it.
+    /// Whether the process was started. A process that has exited counts as started until [`TestbedMember::try_ended`] reports the
+    /// exit.
     pub fn is_started(&self) -> bool {
         self.process.is_some()
     }

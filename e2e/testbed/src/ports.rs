@@ -1,10 +1,11 @@
-//! The ports of members.
+//! Allocates ports for test members.
 
 use std::net::TcpListener;
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
-/// Below the ephemeral range, so that a port stays free while its server restarts, and below the range of local mode.
+/// The range of test ports. It lies below the ephemeral range, so that a port stays free while its server restarts, and below the range
+/// of local mode.
 const PORT_RANGE: Range<u16> = 10_000..20_000;
 const BLOCK_SIZE: u16 = 50;
 

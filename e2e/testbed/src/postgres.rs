@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::{free_port, wait_for};
 
-/// PostgreSQL refuses to run as root.
+/// The user ID that PostgreSQL runs as when the tests run as root, which PostgreSQL refuses.
 const NOBODY: u32 = 65534;
 
 static PROGRAMS: LazyLock<PathBuf> = LazyLock::new(|| {
@@ -22,7 +22,7 @@ static PROGRAMS: LazyLock<PathBuf> = LazyLock::new(|| {
         let apt = format!("{sudo} env DEBIAN_FRONTEND=noninteractive apt-get -q -o DPkg::Lock::Timeout=300");
         let script = format!("{apt} update && {apt} install -y --no-install-recommends postgresql");
         output(Command::new("sh").args(["-c", &script])).expect("PostgreSQL can be installed");
-        installed().expect("the package postgresql provides initdb")
+        installed().expect("the postgresql package provides initdb")
     })
 });
 
@@ -31,7 +31,7 @@ fn installed() -> Option<PathBuf> {
     versions.map(|version| version.path().join("bin")).filter(|dir| dir.join("initdb").exists()).max()
 }
 
-/// Standard output on success, and standard error on failure.
+/// Runs a command. Returns its standard output on success, and its standard error on failure.
 pub fn output(command: &mut Command) -> Result<String, String> {
     let output = command.output().unwrap();
     let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
@@ -57,7 +57,7 @@ impl Postgres {
         give_to_server(postgres.dir.path());
         let flags = ["-D", "data", "-U", "admin", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync"];
         output(postgres.command("initdb").args(flags)).unwrap();
-        // The tests kill processes, not the machine, so the page cache survives.
+        // Disabling fsync is safe here: the tests kill processes, not the machine, so the page cache survives.
         let settings = "max_prepared_transactions = 32\nshared_buffers = 8MB\nfsync = off\n\
             listen_addresses = '127.0.0.1'\ndynamic_shared_memory_type = mmap\n";
         postgres.write("postgresql.conf", settings);
@@ -84,7 +84,7 @@ impl Postgres {
 
     fn start(&mut self) {
         wait_for("PostgreSQL to start", || {
-            // A new server exits if a killed backend still holds the shared memory.
+            // Start the server again if it has exited, which happens while a killed backend still holds the shared memory.
             if self.server.as_mut().is_none_or(|server| server.try_wait().unwrap().is_some()) {
                 let mut command = self.command("postgres");
                 command.args(["-D", "data", "-k"]).arg(self.dir.path());
@@ -98,7 +98,7 @@ impl Postgres {
     pub fn crash(&mut self) {
         let backends = self.sql("SELECT pid FROM pg_stat_activity WHERE pid <> pg_backend_pid()");
         let mut server = self.server.take().unwrap();
-        // While the server is stopped it cannot reap its children, so their IDs stay reserved.
+        // Stop the server first. It then cannot reap its children, so their process IDs cannot be reused.
         kill_process(Pid::from_child(&server), Signal::STOP).unwrap();
         for pid in backends.lines() {
             let _ = kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), Signal::KILL);

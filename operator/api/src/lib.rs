@@ -45,7 +45,8 @@ pub use status::{
 pub use transactions::{ClusterTransactions, ParticipantCertificates, ParticipantRef};
 pub use vocabulary::{ConditionReason, ConditionType, EventReason};
 
-// The derive macros refer to `::kube::core`. The `kube` crate itself would make these types wait for its HTTP client to compile.
+// The derive macros refer to `::kube::core`, so alias this crate as `kube`. Depending on the real `kube` crate would delay these types
+// until its HTTP client has compiled.
 extern crate self as kube;
 use kube_core as core;
 use kube_core::CustomResourceExt;

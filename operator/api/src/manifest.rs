@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 
 use crate::ConsistentCluster;
 
-/// Finds the one ConsistentCluster among the YAML or JSON documents of `text`. Returns it as written, and parsed.
+/// Finds the single ConsistentCluster among the YAML or JSON documents of `text`. Returns it both as raw JSON and parsed.
 ///
 /// # Errors
-/// One sentence per problem, with the path of the field. An unknown field is an error.
+/// Returns one message per problem, with the path of the field. An unknown field is an error.
 pub fn parse(text: &str) -> Result<(Value, ConsistentCluster), Vec<String>> {
     let mut found = documents(text).map_err(|error| vec![format!("invalid YAML: {error}")])?;
     found.retain(|document| document["kind"] == "ConsistentCluster");
@@ -71,7 +71,7 @@ mod tests {
         "apiVersion: quorate.dev/v1alpha1\nkind: ConsistentCluster\nmetadata: {name: orders}\nspec:\n  replicas: 5\n";
 
     #[test]
-    fn output_of_editors_and_templates_is_accepted() {
+    fn manifests_generated_by_editors_and_templates_are_accepted() {
         let (written, expected) = parse(PLAIN).unwrap();
         for text in [
             PLAIN.replace('\n', "\r\n"),
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_field() {
+    fn manifest_errors_name_the_invalid_field() {
         for (more, expected) in [
             ("  storage: {sise: 1}", "spec.storage.sise is not a field"),
             ("  podTemplate: {env: [{name: A, valu: b}]}", "spec.podTemplate.env[0].valu is not a field"),

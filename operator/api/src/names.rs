@@ -1,4 +1,5 @@
-//! Names, labels and annotations of owned objects, and the token that keeps members of different clusters apart.
+//! Names, labels and annotations of the objects that the operator owns, and the token that prevents members of different clusters from
+//! connecting.
 //!
 //! Names only have to be unique and readable. Destructive calls identify objects by UID, and members by ID.
 
@@ -79,7 +80,8 @@ pub const FINALIZER_CLUSTER: &str = "quorate.dev/cluster";
 /// The data directory of a member, relative to the root of its volume.
 pub const DATA_DIRECTORY: &str = "member";
 
-/// The characters of a member's suffix. Without vowels and look-alikes, it forms no word and is hard to misread.
+/// The characters of a member name's suffix. There are no vowels or easily confused characters, so a suffix forms no word and is hard
+/// to misread.
 const SUFFIX_ALPHABET: &[u8] = b"bcdfghjkmnpqrstvwxz2456789";
 const SUFFIX_CHARS: usize = 5;
 
@@ -88,13 +90,13 @@ pub const FIRST_INCARNATION: u64 = 1;
 
 /// A hash of the cluster's UID, from which its members' names are derived.
 pub fn seed(cluster_uid: &str) -> u64 {
-    // FNV-1a: stable across releases, which the standard hasher does not promise.
+    // Use FNV-1a, because the standard hasher is not guaranteed to be stable across Rust releases.
     cluster_uid
         .bytes()
         .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
-/// Name of a new member: `orders-b7xk2`. Equal arguments give equal names.
+/// Returns the name of a new member, such as `orders-b7xk2`. The name is determined by the arguments.
 pub fn member(cluster: &str, seed: u64, config_index: u64, attempt: u64) -> String {
     let mut left = mix(seed ^ mix(config_index ^ mix(attempt)));
     let mut name = format!("{cluster}-");
@@ -153,7 +155,7 @@ pub fn admin_secret(cluster: &str) -> String {
 pub fn client_secret(cluster: &str) -> String {
     format!("{cluster}-client-tls")
 }
-/// Secret that a record's pod mounts.
+/// The Secret that a member's pod mounts.
 pub fn member_secret(record: &str) -> String {
     format!("{record}-tls")
 }
@@ -168,15 +170,15 @@ pub fn server_certificate(record: &str) -> String {
 pub fn network_policy(cluster: &str) -> String {
     cluster.to_owned()
 }
-/// The pod of a record's StatefulSet.
+/// The pod of a member's StatefulSet.
 pub fn pod(record: &str) -> String {
     format!("{record}-0")
 }
-/// The volume claim of a record.
+/// The PersistentVolumeClaim of a member.
 pub fn volume(record: &str) -> String {
     format!("{record}-data")
 }
-/// The record whose volume has this name.
+/// The name of the member that owns the PersistentVolumeClaim with this name.
 pub fn record_of_volume(volume: &str) -> &str {
     volume.strip_suffix("-data").unwrap_or(volume)
 }
@@ -190,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_repeat_for_equal_arguments_and_differ_for_others() {
+    fn member_names_are_deterministic_and_depend_on_every_argument() {
         let seed = seed("2f1c");
         let name = member("orders", seed, 7, 0);
         assert_eq!(name, member("orders", seed, 7, 0));
@@ -200,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_name_is_not_ours() {
+    fn names_not_generated_for_the_cluster_are_not_member_names() {
         for name in ["orders", "orders-", "orders-abcde", "orders-b7xk", "orders-b7xk22", "order-b7xk2", "x"] {
             assert!(!is_member_of("orders", name), "{name}");
         }
@@ -208,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_cluster_name_leaves_room_for_every_object() {
+    fn object_names_fit_the_length_limit_with_the_longest_cluster_name() {
         let cluster = "c".repeat(crate::spec::NAME_BYTES_MAX);
         let record = member(&cluster, 1, 1, 1);
         // A StatefulSet's revision label adds eleven characters to its name.

@@ -124,7 +124,7 @@ pub struct RestoredData {
     pub possible_loss: Option<String>,
 }
 
-/// Completes the phrase "restored from".
+/// Describes the source of the data, in a form that can follow the words "restored from".
 impl std::fmt::Display for RestoredData {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let facts = [

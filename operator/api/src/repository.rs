@@ -73,12 +73,12 @@ pub struct WorkloadIdentity {
 }
 
 impl BackupRepository {
-    /// The URL or the claim.
+    /// The repository's URL, or the name of its PersistentVolumeClaim.
     pub fn location(&self) -> &str {
         self.url.as_deref().or(self.claim_name.as_deref()).unwrap_or_default().trim_end_matches('/')
     }
 
-    /// The Secrets in use, each after the field that names it.
+    /// The Secrets that this repository uses, as pairs of field name and Secret name.
     pub fn secrets(&self) -> impl Iterator<Item = (&'static str, &str)> {
         let all = [
             ("credentialsSecretRef", self.credentials_secret_ref.as_ref().map(|secret| &secret.name)),

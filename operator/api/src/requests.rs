@@ -1,7 +1,7 @@
 //! One-time requests, which `kubectl quorate` writes as annotations of the ConsistentCluster.
 //!
-//! Each names a specific pod, member ID or term, so it has no effect once it is fulfilled and needs no cleanup. Only a fence lasts until
-//! it is removed.
+//! Each request names a specific pod, member ID or term, so it has no effect once it is fulfilled and needs no cleanup. Only a request
+//! to fence a member lasts until it is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,7 +49,7 @@ impl Requests {
         }
     }
 
-    /// The annotations for these requests. None removes an annotation.
+    /// Returns the annotations that encode these requests. A value of `None` removes the annotation.
     pub fn annotations(&self) -> [(&'static str, Option<String>); 4] {
         let filled = |text: String| (!text.is_empty()).then_some(text);
         let joined = |map: &BTreeMap<String, String>| {

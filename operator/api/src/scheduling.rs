@@ -1,4 +1,4 @@
-//! `Affinity` and `TopologySpreadConstraint` of Kubernetes' `core/v1`, field by field.
+//! Copies of the Kubernetes `core/v1` types `Affinity` and `TopologySpreadConstraint`.
 //!
 //! Unlike in Kubernetes, an omitted pod selector selects the members of the cluster.
 

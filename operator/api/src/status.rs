@@ -1,6 +1,7 @@
-//! `ConsistentCluster.status`: what the operator observed. All of it is written from one observation, and joined by member id.
+//! `ConsistentCluster.status`, which reports what the operator observed. The whole status is derived from one observation, and member
+//! data is joined by member ID.
 //!
-//! 64-bit ids are strings, since JSON readers lose digits of such numbers. Times are RFC 3339.
+//! 64-bit IDs are strings, because JSON readers lose digits of such large numbers. Times are in RFC 3339 format.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -318,7 +319,7 @@ fn steady(status: &ConsistentClusterStatus) -> ConsistentClusterStatus {
     }
     if let Some(replica) = &mut status.replica {
         (replica.revision, replica.source_revision, replica.complete_time) = (None, None, None);
-        // A growing lag is written every ten seconds, because users decide on a failover by it.
+        // Write a growing lag every ten seconds, because users rely on it to decide on a failover.
         replica.lag_seconds = replica.lag_seconds.map(|seconds| seconds / 10);
     }
     for step in &mut status.plan {

@@ -1,6 +1,6 @@
 //! The conditions, reasons and Events of a ConsistentCluster. The comments here are the source of docs/reference/conditions.md.
 
-/// Defines an enum whose variants know their name, their comment, and the words in brackets.
+/// Defines an enum whose variants expose their name, their doc comment, and the tags listed in brackets.
 macro_rules! vocabulary {
     ($(#[$meta:meta])* $name:ident { $($(#[doc = $doc:literal])+ $variant:ident [$($tag:ident),*],)+ }) => {
         $(#[$meta])*
@@ -40,7 +40,7 @@ macro_rules! vocabulary {
 }
 
 vocabulary! {
-    /// Each comment says when the condition is True.
+    /// The condition types of a ConsistentCluster. Each variant's comment says when the condition is True.
     ConditionType {
         /// The cluster matches its spec: it serves reads and writes, follows its source as a replica, or is scaled to zero.
         Ready [],
@@ -80,7 +80,7 @@ vocabulary! {
 }
 
 vocabulary! {
-    /// The tags name the conditions that can have the reason.
+    /// The reasons of conditions. The tags in brackets name the conditions that can have each reason.
     ConditionReason {
         /// The cluster matches its spec.
         Reconciled [Ready],
@@ -94,7 +94,7 @@ vocabulary! {
         ReconcileFailed [Ready, Degraded],
         /// No member's pod is ready, so the Services have no endpoints.
         NoEndpoints [Ready, Writable],
-        /// No voter reported its alarms. Members of release 0.1 never do.
+        /// No voter reported its alarms. Members of release 0.1 cannot report them.
         AlarmsUnknown [Ready, Writable],
         /// A linearizable read succeeded.
         QuorumHealthy [Available],
@@ -117,7 +117,7 @@ vocabulary! {
         CommitStalled [Writable, Degraded],
         /// Writes wait for replicas that the replication policy requires.
         ReplicationUnsatisfied [Writable, Degraded],
-        /// There is nothing to do.
+        /// No operation is in progress.
         Idle [Progressing],
         /// The operator is updating an object or a setting, expanding volumes, or waiting for a member.
         Reconciling [Progressing],
@@ -153,9 +153,9 @@ vocabulary! {
         StepRefused [Stalled],
         /// The spec is invalid, so nothing is changed.
         InvalidSpec [Ready, Progressing, Stalled],
-        /// `spec.paused` holds back a step.
+        /// A step is pending, but `spec.paused` is set.
         Paused [Ready, Progressing, Stalled],
-        /// `spec.approval` holds back a step.
+        /// A step is pending, but `spec.approval` requires the user to approve it.
         WaitingForApproval [Ready, Progressing, Stalled],
         /// A member is stopped by request.
         MemberFenced [Ready, Progressing, Stalled],
@@ -167,7 +167,7 @@ vocabulary! {
         ForeignLearner [Ready, Progressing, Stalled],
         /// Two members have the same name.
         AmbiguousMember [Ready, Progressing, Stalled],
-        /// Volumes exist without members, and a new cluster would hide their data.
+        /// Volumes exist without members, and bootstrapping a new cluster would hide their data.
         BootstrapRefused [Ready, Progressing, Stalled],
         /// It is not clear which retained volumes to adopt.
         AdoptionAmbiguous [Ready, Progressing, Stalled],
@@ -201,7 +201,7 @@ vocabulary! {
         RemovalPending [MembershipStable],
         /// A member was not added by the operator.
         ConfigDrift [MembershipStable],
-        /// No failure domain is needed for the quorum.
+        /// The quorum does not depend on any single failure domain.
         Spread [TopologySatisfied],
         /// The loss of one zone would break the quorum.
         ZoneMajority [TopologySatisfied],
@@ -237,7 +237,7 @@ vocabulary! {
         NoneInDoubt [TransactionsInDoubt],
         /// A prepared transaction waits for another cluster.
         OutcomeUnknown [TransactionsInDoubt],
-        /// The leader is too old to report this.
+        /// The leader runs an older release that does not report this information.
         NotTold [ReplicationSatisfied, TransactionsInDoubt],
         /// All participants are configured.
         Known [ParticipantsReady],
@@ -305,9 +305,9 @@ vocabulary! {
 }
 
 vocabulary! {
-    /// The tag is the type of the Event.
+    /// The reasons of Events. The tag in brackets is the type of the Event.
     EventReason {
-        /// The first member of a new or rebuilt cluster leads.
+        /// The first member of a new or rebuilt cluster has become the leader.
         Bootstrapped [Normal],
         /// A learner was added.
         MemberAdded [Normal],
@@ -321,7 +321,7 @@ vocabulary! {
         MemberRemoved [Normal],
         /// There is a new leader or term.
         LeaderChanged [Normal],
-        /// The operator asked the leader to hand over.
+        /// The operator asked the leader to transfer leadership.
         LeaderTransferred [Normal],
         /// The operator changed cluster settings.
         SettingsChanged [Normal],
@@ -399,13 +399,13 @@ vocabulary! {
         NoBackupFound [Warning],
         /// A recovery waits for approval.
         RecoveryUnapproved [Warning],
-        /// A recovery cannot reach a plan.
+        /// A recovery has no usable copy of the data, or a setting or quota prevents it.
         RecoveryBlocked [Warning],
         /// A recovery passed the point after which it cannot be cancelled.
         RecoveryStarted [Warning],
         /// The first member could not be restored from its source.
         RestoreFailed [Warning],
-        /// Another operator manages this cluster, so this one leaves it alone.
+        /// Another operator installation manages this cluster, so this operator does not change it.
         KeptByAnother [Warning],
     }
 }

@@ -22,7 +22,8 @@ impl CertificateInfo {
         now.saturating_sub(self.not_before) >= (self.not_after - self.not_before) / 3 * 2
     }
 
-    /// A certificate cannot outlive its issuer, so one that already expires with its issuer is not renewed.
+    /// Whether the certificate is due for renewal. A certificate cannot outlive its issuer, so it is not renewed if it already expires
+    /// with its issuer.
     pub fn needs_renewal(&self, issuer: &CertificateInfo, now: i64) -> bool {
         self.is_due(now) && self.not_after < issuer.not_after
     }
@@ -187,7 +188,7 @@ fn next_phase(
         let is_over = issuer.not_after <= now;
         return ((all && is_time) || is_over).then_some(CertificateChange::IssueByNext);
     }
-    // The request stops matching once another CA issues, so the user does not have to withdraw it.
+    // The request names the old CA, so it stops matching after the rotation and the user does not have to remove it.
     let is_asked = rotate == Some(issuer.sha256.as_str());
     (is_asked || issuer.is_due(now)).then_some(CertificateChange::TrustNext)
 }

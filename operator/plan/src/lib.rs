@@ -112,7 +112,7 @@ pub use view::budget_floor;
 
 pub use model::{intent, observation, replica, report, step};
 
-/// Adoption and recovery: the objects that were found, and the steps that only these take.
+/// Types for adoption and recovery: the objects that were found, and the steps that are specific to these operations.
 pub mod recovery {
     pub use crate::concerns::recovery::adoption::is_identity_settled;
     pub use crate::model::inventory::{

@@ -1,7 +1,7 @@
 //! Finds the other clusters that take part in transactions, with their endpoints and CAs.
 //!
-//! Both clusters must opt in. A participant in doubt asks the coordinator, so each must reach the other, or keys could stay locked
-//! indefinitely.
+//! Both clusters must opt in. A participant that is in doubt asks the coordinator for the outcome, so each cluster must reach the
+//! other, or keys could stay locked indefinitely.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,14 +18,14 @@ use crate::model::observation::{ClusterAccess, Observation, OtherCluster};
 /// The prefixes of the participants' settings. See docs/reference/settings.md.
 pub(crate) const PARTICIPANT: &str = "participant/";
 pub(crate) const PARTICIPANT_TLS: &str = "participant-tls/";
-/// A restore into a new cluster moves each participant to this prefix. Setting the participant again confirms it.
+/// A restore into a new cluster moves each participant's setting to this prefix. Setting the participant again confirms it.
 pub(crate) const UNCONFIRMED: &str = "unconfirmed-participant/";
 const CLIENT_PORT: u16 = 2379;
 /// The maximum number of participants in the status.
 const FOUND_MAX: usize = 2 * PARTICIPANTS_MAX;
 
 impl OtherCluster {
-    /// Reads the resource even if the rest of its spec is invalid.
+    /// Reads the transaction settings of another cluster, even if the rest of its spec is invalid.
     pub fn of(cluster: &ConsistentCluster, access: Option<ClusterAccess>) -> OtherCluster {
         let identity = ClusterIdentity::of(cluster);
         OtherCluster {
@@ -107,7 +107,7 @@ pub(crate) fn participants(cluster: &ValidatedCluster, observed: &Observation) -
         .iter()
         .map(|(name, settings)| FoundParticipant { name: name.clone(), standing: Standing::Ready(settings.clone()) });
     let mut all: Vec<_> = found.chain(external).collect();
-    // Clusters that are admitted by namespace come last, so that they cannot displace named ones.
+    // Clusters that are admitted by namespace come last, so that they cannot displace explicitly named participants.
     let is_let_in = |one: &FoundParticipant| {
         let named = intent.clusters.iter().any(|key| key.seen_from(&own.namespace) == one.name);
         !named && !intent.external.contains_key(&one.name)
@@ -159,13 +159,13 @@ fn standing(
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum UrlSchemes {
     Plain,
-    /// During a change of TLS mode, some members accept only one of the two.
+    /// During a change of TLS mode, some members accept only HTTP and others only HTTPS.
     Either,
     Secure,
 }
 
 impl UrlSchemes {
-    /// In the order in which they are tried.
+    /// The URL schemes, in the order in which they are tried.
     fn schemes(self) -> &'static [&'static str] {
         match self {
             UrlSchemes::Plain => &["http"],
@@ -209,8 +209,8 @@ pub(crate) fn participant_of(setting: &str) -> Option<&str> {
     [PARTICIPANT, PARTICIPANT_TLS].iter().find_map(|prefix| setting.strip_prefix(prefix))
 }
 
-/// Whether the operator manages the participants' settings. Manual settings of a cluster without `spec.transactions` are left alone.
-/// The operator recognizes its own by the entry that lists the cluster's leader Service.
+/// Whether the operator manages the participants' settings. It does not change manual settings of a cluster without
+/// `spec.transactions`. It recognizes its own settings by the entry that lists the cluster's leader Service.
 pub(crate) fn are_kept(cluster: &ValidatedCluster, told: &BTreeMap<String, String>) -> bool {
     let own = key_of(&cluster.identity);
     let service = format!("{}.{}.svc", names::leader_service(&own.name), own.namespace);
@@ -218,8 +218,8 @@ pub(crate) fn are_kept(cluster: &ValidatedCluster, told: &BTreeMap<String, Strin
     !cluster.transactions.is_empty() || told.get(&format!("{PARTICIPANT}{}", own.name)).is_some_and(is_own)
 }
 
-/// The desired settings of all participants. `told` are the current settings. The `awaited` participants, which unfinished
-/// transactions need, keep theirs.
+/// Returns the desired settings of all participants, given the current settings in `told`. The `awaited` participants keep their
+/// current settings, because unfinished transactions need them.
 pub(crate) fn settings(
     cluster: &ValidatedCluster,
     observed: &Observation,
@@ -242,7 +242,7 @@ pub(crate) fn settings(
     for (name, settings) in ready {
         put(&mut all, &name, settings);
     }
-    // A cluster reaches itself as it reaches others.
+    // A cluster is also its own participant, and reaches itself in the same way as it reaches other clusters.
     if let Some(here) = here.filter(|_| !all.is_empty())
         && let Ok(spoken) = spoken((&own, here), (&own, here))
     {
@@ -273,8 +273,8 @@ pub(crate) fn participant_hashes(settings: &BTreeMap<String, String>) -> Vec<Str
 pub(crate) struct UnconfirmedParticipant<'a> {
     pub name: &'a str,
     pub urls: &'a str,
-    /// The cluster used it, with the same URLs, until the operator rebuilt the cluster. This is never true of the participants that a
-    /// copy inherited from its source, even if the copy is rebuilt later.
+    /// Whether the cluster used this participant, with the same URLs, until the operator rebuilt the cluster. This is never true of
+    /// participants that a copy inherited from its source, even if the copy is rebuilt later.
     pub was_in_use: bool,
 }
 
@@ -304,7 +304,7 @@ fn put(all: &mut BTreeMap<String, String>, name: &str, settings: ParticipantSett
 }
 
 impl ClusterKey {
-    /// The name that transactions in `namespace` use for this cluster.
+    /// The participant name by which transactions in `namespace` refer to this cluster.
     fn seen_from(&self, namespace: &str) -> String {
         if self.namespace == namespace { self.name.clone() } else { format!("{}.{}", self.name, self.namespace) }
     }

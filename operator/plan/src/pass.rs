@@ -13,32 +13,32 @@ use crate::view::{ClusterView, ConfirmedLeader};
 /// A pod younger than this receives leadership only if there is no other candidate.
 const NEWCOMER_MS: u64 = 10_000;
 
-/// The decision of a concern. None if it has nothing to do.
+/// The decision of one group of planner rules (a concern), or `None` if it has nothing to do.
 pub(crate) type Next = Option<Decision>;
 
-/// A voter that is to be replaced. It stays unmarked until its replacement has caught up.
+/// A voter that will be replaced. It is not marked for removal until its replacement has caught up.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Replaced<'a> {
     pub record: &'a MemberRecord,
     pub reason: RetireReason,
 }
 
-/// One pass over one observation.
+/// The state of one planning pass over one observation.
 pub(crate) struct Pass<'a> {
     pub cluster: &'a ValidatedCluster,
     pub view: ClusterView<'a>,
     pub now_ms: u64,
     pub seed: u64,
     pub template_hash: String,
-    /// The unmarked voter that is being replaced.
+    /// The voter that is being replaced and is not yet marked for removal.
     pub replaced: Option<Replaced<'a>>,
-    /// Waits that do not block later concerns.
+    /// Reasons to wait that do not block the concerns that run later.
     pub aside: Vec<Waiting>,
     pub report: Report,
 }
 
 impl<'a> Pass<'a> {
-    /// Sorted by name.
+    /// All member records, sorted by name.
     pub fn records(&self) -> Vec<&'a MemberRecord> {
         self.view.records.values().copied().collect()
     }
@@ -64,7 +64,7 @@ impl<'a> Pass<'a> {
         self.view.records.values().find(|r| r.member_id == Some(id)).copied()
     }
 
-    /// A name that no member has ever had. It derives from the configuration's index, which only grows.
+    /// Returns a name that no member has ever had. It is derived from the configuration's log index, which only grows.
     pub fn fresh_name(&self) -> String {
         let index = self.view.leader.map_or(0, |leader| leader.config_at().index);
         let taken = |name: &str| {
@@ -73,7 +73,7 @@ impl<'a> Pass<'a> {
                 || observed.volumes.iter().any(|v| v.record == name)
                 || observed.reports.iter().any(|w| w.members.iter().any(|m| m.name == name))
         };
-        // Released volumes of earlier incarnations still hold their names.
+        // Vary the seed by incarnation, because retained volumes of earlier incarnations still use their names.
         let seed = self.seed.wrapping_add(self.cluster.identity.incarnation).wrapping_sub(names::FIRST_INCARNATION);
         (0..)
             .map(|attempt| names::member(&self.cluster.identity.name, seed, index, attempt))
@@ -87,7 +87,7 @@ impl<'a> Pass<'a> {
         failed.find(|tried| tried.step.without_versions() == step.without_versions()).map(|tried| tried.why.as_str())
     }
 
-    /// Whether the step waits for a retry. If so, its error is reported and later concerns proceed.
+    /// Whether the step failed recently and is waiting for a retry. If so, its error is reported and later concerns proceed.
     pub fn is_put_off(&mut self, step: &Step) -> bool {
         let Some(why) = self.recent_failure(step).filter(|_| step.may_be_put_off()) else { return false };
         let waiting = Waiting::StepRefused { step: step.name(), why: why.to_owned() };
@@ -97,7 +97,7 @@ impl<'a> Pass<'a> {
         true
     }
 
-    /// Forgets the current operation, because the next decision is not part of it.
+    /// Clears the current operation from the report, because the next decision is not part of it.
     pub fn leave_operation(&mut self) {
         (self.replaced, self.report.operation, self.report.member) = (None, None, None);
     }
@@ -129,7 +129,8 @@ impl Pass<'_> {
     }
 }
 
-/// The next leader: a caught-up voter that stays. Prefers the current template, then an older pod, then the longest log.
+/// Chooses the next leader among the caught-up voters that will remain. Prefers the current template, then an older pod, then the
+/// longest log.
 pub(crate) fn successor(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<MemberId> {
     let staying = |r: &&MemberRecord| {
         let able = r.member_id.is_some_and(|id| id != leader.id() && leader.is_caught_up(id));

@@ -19,7 +19,7 @@ pub fn survives(places: &[VoterPlace<'_>]) -> Option<bool> {
     let domains: BTreeSet<&str> = places.iter().filter_map(|p| p.domain).collect();
     let needed = quorum(places.len());
     let caught_up = || places.iter().filter(|p| p.is_caught_up);
-    // A voter with an unknown domain may or may not be in the lost one.
+    // A voter with an unknown domain may or may not be in the lost domain.
     let surely = |lost: &str| caught_up().filter(|p| p.domain.is_some_and(|d| d != lost)).count();
     let at_best = |lost: &str| caught_up().filter(|p| p.domain != Some(lost)).count();
     if domains.is_empty() {
@@ -32,7 +32,7 @@ pub fn survives(places: &[VoterPlace<'_>]) -> Option<bool> {
     (everywhere || domains.iter().all(|lost| surely(lost) >= needed)).then_some(true)
 }
 
-/// The domain whose loss would take a majority of the voters, caught up or not.
+/// Returns a domain whose loss would break the quorum, counting all voters whether or not they are caught up.
 pub fn majority_domain<'a>(places: &[VoterPlace<'a>]) -> Option<(&'a str, usize)> {
     majorities(places).max_by_key(|(_, count)| *count)
 }
@@ -48,7 +48,7 @@ fn within(places: &[VoterPlace<'_>], domain: &str) -> usize {
     places.iter().filter(|p| p.domain == Some(domain)).count()
 }
 
-/// The domain that a replacement would give a majority. A domain that had as many voters before does not count.
+/// Returns the domain that would gain a majority through a replacement. A domain whose number of voters does not grow is ignored.
 pub fn builds_majority<'a>(before: &[VoterPlace<'a>], after: &[VoterPlace<'a>]) -> Option<(&'a str, usize)> {
     // With one or two voters, the loss of any domain breaks the quorum.
     if after.len() <= 2 {
@@ -71,7 +71,7 @@ mod tests {
 
     /// Checks every placement of up to five voters in three zones against the loss of each zone.
     #[test]
-    fn survival_matches_the_loss_of_each_domain() {
+    fn survival_prediction_matches_simulated_loss_of_each_domain() {
         const ZONES: [&str; 3] = ["a", "b", "c"];
         let mut seen = [0, 0];
         for voters in 1..=5u32 {
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_majority_is_found_even_if_another_domain_had_one() {
+    fn replacement_that_moves_the_majority_to_another_domain_is_detected() {
         let at = |domain| VoterPlace { domain: Some(domain), is_caught_up: true };
         for worse in ["a", "z"] {
             let before = [at("m"), at("m"), at("n"), at(worse)];
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_domains_give_no_verdict() {
+    fn survival_is_unknown_if_domains_are_unknown() {
         let at = |domain| VoterPlace { domain, is_caught_up: true };
         assert_eq!(survives(&[at(None), at(None), at(None)]), None);
         assert_eq!(survives(&[at(Some("a")), at(Some("b")), at(None)]), None);

@@ -11,25 +11,25 @@ use crate::model::member::{
 use crate::model::member_report::{ConfigMember, MemberProgress, MemberReport, Role};
 use crate::model::observation::Observation;
 
-/// Older reports authorize nothing. This allows for two missed confirmations of a leader with WAN timing.
+/// Maximum age of a report on which a step may be based. This allows for two missed confirmations of a leader with WAN timing.
 pub const EVIDENCE_AGE_MS_MAX: u64 = 3_000;
 /// A leader that no majority has confirmed for longer than this may have been replaced.
 pub const CONFIRMED_AGE_MS_MAX: u64 = 2_000;
-/// The largest lag, in entries, at which a member counts as caught up and a learner is promoted. A follower under full load has some
-/// hundreds in flight, and a thousand more are sent in well under a second.
+/// The largest lag, in entries, at which a member counts as caught up and a learner is promoted. A follower under full load has a few
+/// hundred entries in flight, and a thousand more are sent in well under a second.
 pub const LAG_ENTRIES_MAX: u64 = 1_000;
 
 /// A pod that is still terminating this long after its grace period is stuck on an unresponsive node.
 const HANGS_AFTER_MS: u64 = 60_000;
 
-/// The waiting reasons of a normal start.
+/// The container waiting reasons that occur during a normal start.
 const STARTING: [&str; 2] = ["ContainerCreating", "PodInitializing"];
 
 /// An observation with its records indexed and its leader identified.
 #[derive(Debug)]
 pub struct ClusterView<'a> {
     pub observed: &'a Observation,
-    /// By name.
+    /// The member records, by name.
     pub records: BTreeMap<&'a str, &'a MemberRecord>,
     pub leader: Option<ConfirmedLeader<'a>>,
 }
@@ -44,7 +44,7 @@ pub struct ConfirmedLeader<'a> {
 /// What is known about a started member's disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskState {
-    /// It never ran, so its disk holds nothing.
+    /// The member has never run, so its disk is empty.
     Fresh,
     Sound,
     /// The volume is missing or being deleted, or the member reports that it is unusable.
@@ -93,7 +93,8 @@ impl<'a> ClusterView<'a> {
             .or_else(|| told().max_by_key(|w| (w.config_at, w.record.as_str())).filter(is_current))
     }
 
-    /// Whether the pod proves that the member's process is not running, and no member has heard from it. Silence alone is not proof.
+    /// Whether the pod's status proves that the member's process is not running, and no member has heard from it. Unreachability alone
+    /// is not proof.
     pub fn is_proven_down(&self, record: &MemberRecord) -> bool {
         let Some(pod) = &record.pod else { return false };
         let is_heard = |leader: &ConfirmedLeader<'_>| record.member_id.is_some_and(|id| leader.is_reachable(id));
@@ -136,15 +137,17 @@ impl<'a> ClusterView<'a> {
         match &record.pod {
             None => match &record.refused {
                 Some(why) => format!("its pod was refused: {why}"),
-                None => "its pod does not exist yet".to_owned(),
+                None => "the pod does not exist yet".to_owned(),
             },
             Some(pod) => {
                 let reason = pod.waiting_reason.clone().unwrap_or_else(|| match pod.phase {
                     PodPhase::Pending => "its pod is pending".to_owned(),
                     PodPhase::Ended => "its process ended".to_owned(),
-                    PodPhase::Unknown => "its node does not answer".to_owned(),
+                    PodPhase::Unknown => "the pod's node is not responding".to_owned(),
                     PodPhase::Running => match &pod.out_of_reach {
-                        Some(why) => format!("it runs, but its admin port gives the operator no answer: {why}"),
+                        Some(why) => {
+                            format!("the member is running, but the operator cannot reach its admin port: {why}")
+                        }
                         None => "it is starting".to_owned(),
                     },
                 });
@@ -209,7 +212,7 @@ impl<'a> ConfirmedLeader<'a> {
         self.report.members.iter().filter(|m| m.is_learner)
     }
 
-    /// What the leader knows of this member's log.
+    /// The leader's replication progress for this member.
     pub fn progress(&self, id: MemberId) -> Option<&'a MemberProgress> {
         self.report.progress.iter().find(|p| p.member_id == id)
     }
@@ -225,7 +228,7 @@ impl<'a> ConfirmedLeader<'a> {
         heard.then(|| self.report.commit_index.saturating_sub(progress.matched))
     }
 
-    /// A member whose pod is terminating does not count, although it may still serve for a while.
+    /// Whether the member is caught up. A member whose pod is terminating does not count, although it may still serve for a while.
     pub fn is_caught_up(&self, id: MemberId) -> bool {
         self.lag(id).is_some_and(|lag| lag <= LAG_ENTRIES_MAX) && !self.is_ending(id)
     }
@@ -234,8 +237,8 @@ impl<'a> ConfirmedLeader<'a> {
         self.records.iter().any(|r| r.member_id == Some(id) && ClusterView::is_ending(r))
     }
 
-    /// How long the member has certainly not answered the leader. The leader's clock measures this, so the operator's restarts and
-    /// clock do not affect it. A new leader counts from the start of its term.
+    /// A lower bound on the time since the member last responded to the leader. The leader's clock measures it, so the operator's
+    /// restarts and clock do not affect it. A new leader counts from the start of its term.
     pub fn silence_ms(&self, id: MemberId) -> u64 {
         let progress = self.progress(id);
         progress.filter(|p| !p.active).map_or(0, |p| p.last_ack_age_ms.min(self.report.led_ms))
@@ -268,7 +271,7 @@ pub fn quorum(voters: usize) -> usize {
 
 /// The `minAvailable` for this many voters: all but one, and at least a quorum.
 ///
-/// It is absolute because `maxUnavailable: 1` admits further evictions while the number of pods changes.
+/// The budget uses an absolute number, because `maxUnavailable: 1` allows further evictions while the number of pods changes.
 pub fn budget_floor(voters: usize) -> u32 {
     let floor = quorum(voters).max(voters.saturating_sub(1));
     u32::try_from(floor).expect("a configuration has fewer than 2^32 voters")

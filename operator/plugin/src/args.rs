@@ -15,7 +15,7 @@ use crate::recover::RecoverArgs;
     name = "kubectl-quorate",
     bin_name = "kubectl quorate",
     version,
-    about = "Inspect and control the clusters that Quorate runs",
+    about = "Inspect and control Quorate clusters",
     after_help = "\
 Examples:
   kubectl quorate status                          list the clusters in the namespace
@@ -390,8 +390,8 @@ pub enum TransactionsCommand {
         /// Declare the coordinating cluster permanently lost, so that --decision applies. Refused if that cluster responds
         #[arg(long, requires = "decision")]
         coordinator_is_gone: bool,
-        /// A participant that is permanently lost, by its name in spec.transactions.participants. With three-phase commit, --decision takes
-        /// effect only if a majority of them is lost
+        /// A participant that is permanently lost, by its name in spec.transactions.participants. With three-phase commit, --decision
+        /// takes effect only if a majority of the participants is lost
         #[arg(long, value_name = "NAME", requires = "decision")]
         gone: Vec<String>,
         /// Print the action without performing it
@@ -436,7 +436,7 @@ mod tests {
     use clap::CommandFactory;
 
     #[test]
-    fn the_command_line_is_well_formed() {
+    fn command_line_definition_is_valid() {
         Cli::command().debug_assert();
     }
 

@@ -37,7 +37,7 @@ fn share(text: &str) -> Result<f64, String> {
         None => number(text),
     };
     let is_share = |share: &f64| *share > 0.0 && *share < 1.0;
-    share.filter(is_share).ok_or_else(|| "give a share of the time between 0 and 1, such as 0.999 or 99.9%".to_owned())
+    share.filter(is_share).ok_or_else(|| "expected a fraction between 0 and 1, such as 0.999 or 99.9%".to_owned())
 }
 
 /// The distribution of members over failure domains, with the availability of nodes and domains.
@@ -122,7 +122,7 @@ fn majority(members: usize) -> usize {
 }
 
 /// # Errors
-/// A flag is out of range. The message names the flag, its value and the valid range.
+/// Fails if a flag is out of range. The message names the flag, its value and the valid range.
 pub fn availability(args: &AvailabilityArgs) -> Result<String> {
     let members = args.members;
     ensure!((1..=MEMBERS_MAX).contains(&members), "--members {members}: give a size from 1 to {MEMBERS_MAX}");
@@ -261,7 +261,7 @@ mod tests {
     #[test]
     fn errors_name_the_flag_value_and_remedy() {
         for (line, message) in [
-            ("--node 99.9", "invalid value '99.9' for '--node <SHARE>': give a share of the time between 0 and 1"),
+            ("--node 99.9", "invalid value '99.9' for '--node <SHARE>': expected a fraction between 0 and 1"),
             ("--node 1", "invalid value '1' for '--node <SHARE>': give"),
             ("--node nan", "invalid value 'nan'"),
             ("--node 0.9 --members 10", "--members 10: give a size from 1 to 9"),

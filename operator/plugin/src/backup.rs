@@ -13,7 +13,7 @@ use crate::connect::Connection;
 use crate::transactions::reach;
 
 /// # Errors
-/// No member is reachable, the requested consistency is unavailable, or the file cannot be written.
+/// Fails if no member is reachable, the requested consistency is unavailable, or the file cannot be written.
 pub async fn save(
     connection: &Connection,
     cluster: &str,
@@ -29,7 +29,7 @@ pub async fn save(
 }
 
 /// # Errors
-/// The file is not a backup, no member is reachable, or `options` do not permit the restore into this cluster.
+/// Fails if the file is not a backup, no member is reachable, or `options` do not permit the restore into this cluster.
 pub async fn restore(
     connection: &Connection,
     cluster: &str,

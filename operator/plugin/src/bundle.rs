@@ -42,10 +42,10 @@ struct Bundle {
     seconds: u64,
 }
 
-/// Writes the bundle; returns how many files are in it and what could not be read.
+/// Writes the bundle. Returns the number of files in it, and a list of the items that could not be read.
 ///
 /// # Errors
-/// The cluster cannot be read, or the file cannot be written.
+/// Fails if the cluster cannot be read, or the file cannot be written.
 pub async fn write(connection: &Connection, name: &str, path: &Path, tail: u32) -> Result<(u32, Vec<String>)> {
     let found = connection.found(name).await?;
     let file = File::create(path).with_context(|| format!("cannot write {}", path.display()))?;
@@ -197,7 +197,7 @@ async fn reports(bundle: &mut Bundle, connection: &Connection, found: &OwnedObje
     }
     let silent = observe::silent(&seen);
     for member in &silent {
-        bundle.unread(&format!("the report of {member}"), &"it did not answer through a port-forward");
+        bundle.unread(&format!("the report of {member}"), &"the member did not respond through a port-forward");
     }
     let seed = names::seed(&intent.identity().uid);
     let plan = plan(&intent, &seen.observation, seconds.saturating_mul(1_000), seed);
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_one_line() {
+    fn each_event_is_formatted_as_one_line() {
         let mut event =
             Event { reason: Some("LeaderChanged".into()), message: Some("a\nb".into()), ..Event::default() };
         event.involved_object.kind = Some("ConsistentCluster".into());

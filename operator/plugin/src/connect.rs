@@ -33,7 +33,7 @@ pub struct OwnedObjects {
 
 impl Connection {
     /// # Errors
-    /// There is no kubeconfig, or no such context in it.
+    /// Fails if there is no kubeconfig, or if it lacks the context.
     pub async fn open(args: &ConnectArgs) -> Result<Connection> {
         let config = config::load(args.kubeconfig.as_deref(), args.context.as_deref()).await?;
         let namespace = args.namespace.clone().unwrap_or_else(|| config.default_namespace.clone());
@@ -45,7 +45,7 @@ impl Connection {
     }
 
     /// # Errors
-    /// The cluster does not exist. The error lists the existing clusters.
+    /// Fails if the cluster does not exist. The error lists the existing clusters.
     pub async fn cluster(&self, name: &str) -> Result<ConsistentCluster> {
         match self.clusters().get_opt(name).await.map_err(|e| explain(&e, "read ConsistentClusters"))? {
             Some(cluster) => Ok(cluster),
@@ -54,7 +54,7 @@ impl Connection {
     }
 
     /// # Errors
-    /// The list request fails.
+    /// Fails if the list request fails.
     pub async fn list(&self) -> Result<Vec<ConsistentCluster>> {
         let listed = self.clusters().list(&ListParams::default()).await;
         Ok(listed.map_err(|e| explain(&e, "list ConsistentClusters"))?.items)
@@ -63,7 +63,7 @@ impl Connection {
     /// Lists the clusters in all namespaces.
     ///
     /// # Errors
-    /// The list request fails.
+    /// Fails if the list request fails.
     pub async fn list_all(&self) -> Result<Vec<ConsistentCluster>> {
         let listed = Api::all(self.client.clone()).list(&ListParams::default()).await;
         Ok(listed.map_err(|e| explain(&e, "list ConsistentClusters of all namespaces"))?.items)
@@ -72,7 +72,7 @@ impl Connection {
     /// Reads a cluster with its member StatefulSets and pods.
     ///
     /// # Errors
-    /// One of them cannot be read.
+    /// Fails if the cluster, its StatefulSets or its pods cannot be read.
     pub async fn found(&self, name: &str) -> Result<OwnedObjects> {
         let cluster = self.cluster(name).await?;
         let own = ListParams::default().labels(&names::selector(&quorate_api::StoredIdentity::of(&cluster).lineage));
@@ -97,7 +97,7 @@ fn missing(name: &str, namespace: &str, others: &[ConsistentCluster]) -> String 
 pub fn explain(error: &kube::Error, what: &str) -> anyhow::Error {
     match error {
         kube::Error::Api(status) if status.code == 404 => anyhow::anyhow!(
-            "cannot {what}: the API server does not know the kind. Install the chart: helm install quorate charts/quorate"
+            "cannot {what}: the CRD is not installed. Install the chart: helm install quorate charts/quorate"
         ),
         kube::Error::Api(status) if status.code == 403 => {
             anyhow::anyhow!("cannot {what}: {}. Ask for this permission, or use another --context", status.message)

@@ -19,7 +19,7 @@ use crate::port::MemberPort;
 use crate::undo::ClusterArchiver;
 
 /// # Errors
-/// No member is running, or the certificate cannot be read. The command reports its own errors.
+/// Fails if no member is running, or the certificate cannot be read. The command reports its own errors.
 pub async fn run(connect: &ConnectArgs, cluster: &str, args: &[OsString]) -> Result<ExitCode> {
     run_command(connect, cluster, Quoratectl::parse_from(std::iter::once(&"quoratectl".into()).chain(args))).await
 }
@@ -27,7 +27,7 @@ pub async fn run(connect: &ConnectArgs, cluster: &str, args: &[OsString]) -> Res
 /// Like [`run`], for a command that is already parsed.
 ///
 /// # Errors
-/// See [`run`].
+/// Fails in the same cases as [`run`].
 pub async fn run_command(connect: &ConnectArgs, cluster: &str, command: Quoratectl) -> Result<ExitCode> {
     run_through(connect, cluster, command, MemberPort::privileged).await
 }
@@ -35,7 +35,7 @@ pub async fn run_command(connect: &ConnectArgs, cluster: &str, command: Quoratec
 /// Like [`run_command`], for a command that may enable authentication while it runs.
 ///
 /// # Errors
-/// See [`run`].
+/// Fails in the same cases as [`run`].
 pub async fn run_on_admin_port(connect: &ConnectArgs, cluster: &str, command: Quoratectl) -> Result<ExitCode> {
     run_through(connect, cluster, command, MemberPort::admin).await
 }
@@ -52,7 +52,7 @@ async fn run_through(
     let (found, members) = running_members(&connection, cluster).await?;
     let is_set = |flag: &Option<String>| flag.as_ref().is_some_and(|value| !value.is_empty());
     let has_certificate = is_set(&target.cert) || is_set(&target.secret_dir);
-    // The admin port would ignore the permissions of the caller's user.
+    // If the caller has credentials, use the client port, because the admin port would ignore that user's permissions.
     let port = if has_certificate || is_set(&target.user) { MemberPort::client(&found) } else { default_port(&found) };
     if port.uses_tls && !has_certificate {
         let mut secret = port.certificate(&connection).await?;

@@ -1,4 +1,4 @@
-//! Collects what the status lacks: each member's node, resource usage and latest warning Event.
+//! Collects details that the status does not contain: each member's node, resource usage and latest warning Event.
 //!
 //! A missing permission hides only the details that need it.
 
@@ -16,15 +16,15 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
 use crate::connect::Connection;
 
-/// A member whose metrics take longer is shown without them.
+/// Timeout for reading a member's metrics. A slower member is shown without them.
 const FIGURES_LIMIT: Duration = Duration::from_secs(2);
 /// A member's metrics page is about 20 kB, so this limit is generous.
 const PAGE_BYTES_MAX: u64 = 1 << 20;
 
-/// By member.
+/// The details of each member, by member name.
 pub type DetailsByMember = BTreeMap<String, MemberDetails>;
 
-/// Unknown values are None.
+/// The details of one member. Unknown values are `None`.
 #[derive(Deserialize, Debug, Clone, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct MemberDetails {
@@ -33,9 +33,9 @@ pub struct MemberDetails {
     pub is_running: Option<bool>,
     pub node: Option<String>,
     pub restarts: Option<i32>,
-    /// Why its process ended last, such as `OOMKilled`.
+    /// Why the member's process last exited, such as `OOMKilled`.
     pub ended: Option<String>,
-    /// The latest warning about its pod, or about its StatefulSet while it has no pod.
+    /// The latest warning about the member's pod, or about its StatefulSet while it has no pod.
     pub warning: Option<Warning>,
     pub figures: Figures,
 }
@@ -45,7 +45,7 @@ pub struct MemberDetails {
 pub struct Warning {
     pub reason: String,
     pub message: String,
-    /// Milliseconds since the Unix epoch.
+    /// When the Event occurred, in milliseconds since the Unix epoch.
     pub at_ms: Option<i64>,
 }
 
@@ -83,7 +83,7 @@ pub async fn details(connection: &Connection, cluster: &ConsistentCluster) -> De
 
 fn detail(member: &str, is_read: bool, pod: Option<&Pod>, warnings: &[Event]) -> MemberDetails {
     let status = pod.and_then(|p| p.status.as_ref());
-    // An injected container is not the member.
+    // Select the member's container by name, because the pod may have injected sidecars.
     let container = status.and_then(|s| s.container_statuses.iter().flatten().find(|c| c.name == "member"));
     let ended = container.and_then(|c| {
         let now = c.state.as_ref().and_then(|s| s.terminated.as_ref());
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_without_a_pod_is_explained_by_its_record() {
+    fn member_without_a_pod_shows_the_warning_of_its_statefulset() {
         let (early, late) = ("2026-01-02T03:04:05Z", "2026-01-02T03:05:05Z");
         let warnings = [
             warning("StatefulSet", "orders-b7xk2", "FailedCreate", late),

@@ -32,7 +32,7 @@ const TIME_ALLOWED: Duration = Duration::from_secs(1);
 /// interrupted.
 ///
 /// # Errors
-/// No member has a pod, the certificate cannot be read, or there is no such program.
+/// Fails if no member has a pod, the certificate cannot be read, or the program does not exist.
 pub async fn run(connection: &Connection, cluster: &str, program: &Path, args: &[String]) -> Result<i32> {
     let (found, members) = running_members(connection, cluster).await?;
     let port = if has_own_credentials(args) { MemberPort::client(&found) } else { MemberPort::privileged(&found) };
@@ -59,7 +59,7 @@ pub async fn run(connection: &Connection, cluster: &str, program: &Path, args: &
 /// Returns a cluster with its running pods, and the names of their members.
 ///
 /// # Errors
-/// There is no such cluster, or none of its pods runs.
+/// Fails if the cluster does not exist, or none of its pods is running.
 pub async fn running_members(connection: &Connection, cluster: &str) -> Result<(OwnedObjects, Vec<String>)> {
     let mut found = connection.found(cluster).await?;
     found.pods.retain(|pod| pod.status.as_ref().and_then(|s| s.phase.as_deref()) == Some("Running"));
@@ -70,7 +70,7 @@ pub async fn running_members(connection: &Connection, cluster: &str) -> Result<(
     Ok((found, members))
 }
 
-/// A caller who names a user expects that user's permissions, which the admin port would ignore.
+/// Whether the arguments name a user or certificate. Such a caller expects that user's permissions, which the admin port would ignore.
 fn has_own_credentials(args: &[String]) -> bool {
     let variables = ["ETCDCTL_USER", "ETCDCTL_CERT", "ETCDCTL_AUTH_JWT_TOKEN"];
     variables.iter().any(|name| std::env::var_os(name).is_some() || is_given(name, args))
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variables_set_endpoints_and_certificates_unless_flags_do() {
+    fn environment_sets_endpoints_and_certificates_unless_flags_are_given() {
         let endpoints = ["https://127.0.0.1:1".to_owned(), "https://127.0.0.1:2".to_owned()];
         let told = variables(&endpoints, Some(Path::new("/tmp/x")));
         assert_eq!(told[0], ("ETCDCTL_ENDPOINTS", "https://127.0.0.1:1,https://127.0.0.1:2".to_owned()));

@@ -26,7 +26,7 @@ impl ForwardFailure {
 /// Listens on a free local port and forwards each connection to `port` of the pod.
 ///
 /// # Errors
-/// No local port can be bound.
+/// Fails if no local port can be bound.
 pub async fn forward(pods: Api<Pod>, pod: String, port: u16, failed: ForwardFailure) -> Result<SocketAddr> {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.context("no port of 127.0.0.1 is free")?;
     let local = listener.local_addr()?;

@@ -52,7 +52,7 @@ impl LogSelection {
 /// Returns the names of the selected members, or of all members if `wanted` is empty.
 ///
 /// # Errors
-/// A requested member has no pod.
+/// Fails if a requested member has no pod.
 pub fn chosen(found: &OwnedObjects, wanted: &[String]) -> Result<Vec<String>> {
     let label = |pod: &Pod| pod.metadata.labels.as_ref().and_then(|l| l.get(names::LABEL_MEMBER)).cloned();
     let mut known: Vec<String> = found.pods.iter().filter_map(label).collect();
@@ -64,7 +64,7 @@ pub fn chosen(found: &OwnedObjects, wanted: &[String]) -> Result<Vec<String>> {
 }
 
 /// # Errors
-/// No log can be read, or standard output is closed.
+/// Fails if no log can be read, or standard output is closed.
 pub async fn print(connection: &Connection, cluster: &str, wanted: &LogSelection, colors: Colors) -> Result<()> {
     let found = connection.found(cluster).await?;
     let members = chosen(&found, &wanted.members)?;
@@ -146,7 +146,7 @@ impl LogReader {
     /// Reads the whole log. With `--follow`, continues across container and pod restarts for as long as the member exists.
     ///
     /// # Errors
-    /// The log cannot be read.
+    /// Fails if the log cannot be read.
     async fn all(&self, wanted: LogParams) -> Result<()> {
         let mut last = None;
         let pod = names::pod(&self.member);

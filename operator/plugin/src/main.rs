@@ -40,7 +40,7 @@ fn main() -> ExitCode {
     }
 }
 
-#[allow(clippy::too_many_lines, reason = "an arm for each command")]
+#[allow(clippy::too_many_lines, reason = "one match arm for each command")]
 async fn command(cli: Cli) -> Result<ExitCode> {
     let colors = Colors::of(cli.color);
     let connect = async || Connection::open(&cli.connect).await;

@@ -20,7 +20,7 @@ use crate::forward::{ForwardFailure, forward};
 /// Returns an observation with the reports of all reachable members, and the reason why others were unreachable, if known.
 ///
 /// # Errors
-/// No local port can be bound.
+/// Fails if no local port can be bound.
 pub async fn observed(connection: &Connection, intent: &Intent) -> Result<(ObservedCluster, Option<String>)> {
     let mut seen = observe(&connection.client, &Zones::default(), intent, None).await;
     let pods: Api<Pod> = Api::namespaced(connection.client.clone(), &connection.namespace);

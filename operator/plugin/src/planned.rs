@@ -67,7 +67,7 @@ impl Planned {
     }
 }
 
-/// Leaves that differ between two specs, as `spec.path: old -> new`.
+/// Lists the leaf fields that differ between two specs, as `spec.path: old -> new`.
 pub fn changes(old: &Value, new: &Value) -> Vec<String> {
     let mut found = Vec::new();
     differ("spec", old, new, &mut found);
@@ -139,7 +139,7 @@ pub fn caveats(plan: &Plan, silent: &[String], refusal: Option<String>) -> Vec<S
     let mut caveats: Vec<String> = silent.iter().map(told).chain(refusal).chain(notes).collect();
     if let Decision::Wait(Waiting::ObservationIncomplete { what }) = &plan.next {
         caveats.push(format!(
-            "you may not read everything that the operator reads ({what}); ask for the permission to list it"
+            "you lack permission to read some objects that the operator reads ({what}); ask for permission to list them"
         ));
     }
     caveats

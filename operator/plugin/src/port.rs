@@ -23,7 +23,7 @@ impl MemberPort {
         MemberPort::new(found, CLIENT_PORT, |modes| modes.client, names::client_secret)
     }
 
-    /// A port with full access. With authentication that is the admin port, which depends on no user.
+    /// Chooses a port with full access. If authentication is enabled, that is the admin port, which needs no login.
     pub fn privileged(found: &OwnedObjects) -> MemberPort {
         if found.cluster.status.as_ref().is_some_and(|status| status.authentication_enabled) {
             MemberPort::admin(found)

@@ -16,10 +16,11 @@ use crate::colors::{Colors, Tone};
 use crate::connect::{Connection, explain};
 use crate::screen::ago;
 
-/// How many users are named in the summary, and how many of those that are not ready are explained.
+/// Maximum number of users that the summary names, and of unready users that it explains.
 const USERS_SHOWN_MAX: usize = 5;
 
-/// The resources that name a cluster. A kind that cannot be listed has an error message instead, so that it is not shown as absent.
+/// The backups, users and recoveries that refer to a cluster. A kind that cannot be listed has an error message, so that it is not
+/// shown as absent.
 #[derive(Deserialize, Debug, Clone, Default)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct RelatedResources {
@@ -85,7 +86,7 @@ impl RelatedResources {
         pending.chain(unknown(self.recoveries_error.as_deref(), colors)).collect()
     }
 
-    /// Each schedule, or without one the newest backups that were created by hand.
+    /// Formats each backup schedule or, if there is none, the newest manually created backups.
     pub(crate) fn backup_lines(&self, now_ms: i64, colors: Colors) -> Vec<String> {
         let mut lines: Vec<String> =
             self.schedules.iter().flat_map(|one| schedule_lines(one, now_ms, colors)).collect();
@@ -95,7 +96,7 @@ impl RelatedResources {
             lines.push(colors.tone(Tone::Warning, "none scheduled"));
             let mut newest_first: Vec<&ConsistentBackup> = self.backups.iter().collect();
             newest_first.sort_by_key(|backup| std::cmp::Reverse(backup.creation_timestamp()));
-            // If the newest backup is not usable, the newest usable backup follows it.
+            // If the newest backup is not usable, also show the newest usable backup.
             let usable = newest_first.iter().position(|backup| backup_problem(backup).is_none());
             let shown = newest_first.iter().enumerate().filter(|(at, _)| *at == 0 || Some(*at) == usable);
             lines.extend(shown.map(|(_, backup)| single_backup_line(backup, now_ms, colors)));

@@ -1,6 +1,6 @@
 //! Renders the status of a ConsistentCluster as text.
 //!
-//! It warns if the status is old or the pods contradict it.
+//! The output warns if the status is old or the pods contradict it.
 
 use std::fmt::Write as _;
 
@@ -128,7 +128,7 @@ fn is(status: &ConsistentClusterStatus, kind: &str) -> ConditionStatus {
     status.condition(kind).map_or(ConditionStatus::Unknown, |c| c.status)
 }
 
-/// Scaled to zero, and nothing is left to do.
+/// Whether the cluster is scaled to zero and the operator has no step left to take.
 fn is_asleep(status: &ConsistentClusterStatus) -> bool {
     status.replicas == 0 && is(status, "Ready") == ConditionStatus::True
 }
@@ -137,7 +137,7 @@ fn message(condition: Option<&Condition>) -> &str {
     condition.map_or("", |c| c.message.as_str())
 }
 
-/// The condition `Writable` if it is False, unless the cluster is scaled to zero or is a replica, as requested.
+/// Returns the condition `Writable` if it is False, unless that is intended because the cluster is scaled to zero or is a replica.
 fn write_refusal(status: &ConsistentClusterStatus) -> Option<&Condition> {
     status
         .condition("Writable")
@@ -153,9 +153,9 @@ fn reason_to_doubt(status: &ConsistentClusterStatus, details: &DetailsByMember, 
     let is_down = |m: &&MemberStatus| m.ready && details.get(&m.name).is_some_and(|d| d.is_running == Some(false));
     let down: Vec<_> = status.members.iter().filter(is_down).map(|member| member.name.as_str()).collect();
     if !down.is_empty() {
-        return Some(format!("members that the status calls ready are not running: {}", down.join(", ")));
+        return Some(format!("members that are listed as ready are not running: {}", down.join(", ")));
     }
-    // The operator renews its entry even while no member answers it.
+    // Use the operator's renew time, which advances even while no member responds.
     let renewed = status.operator.as_ref().map(|operator| operator.renew_time.as_str());
     let written = renewed.or(status.last_observed_time.as_deref())?.parse::<Timestamp>().ok()?;
     let age_ms = now_ms.saturating_sub(written.as_millisecond());
@@ -167,7 +167,7 @@ fn alert(status: &ConsistentClusterStatus, is_outdated: bool) -> Option<&str> {
     if is_outdated {
         return Some("the status is out of date");
     }
-    // The message begins with the effect on clients.
+    // The condition's message begins with the effect on clients, which becomes the alert.
     if let Some(refusal) = write_refusal(status) {
         return refusal.message.split(':').next();
     }
@@ -189,7 +189,7 @@ fn state(status: &ConsistentClusterStatus, colors: Colors) -> String {
         (ConditionStatus::False, _, _) => labelled(Tone::Bad, "Not serving", message(available)),
         (_, Some(refusal), _) => labelled(Tone::Bad, "Not writable", &refusal.message),
         (ConditionStatus::Unknown, _, _) => labelled(Tone::Bad, "Unknown", message(available)),
-        // A failed step is shown as the blocker.
+        // Skip ReconcileFailed here, because a failed step is shown on the blocker line.
         (_, _, Some(degraded)) if degraded.reason != "ReconcileFailed" => {
             format!("{}, and serving: {}", colors.tone(Tone::Warning, "Degraded"), degraded.message)
         }
@@ -269,7 +269,7 @@ fn blocker(status: &ConsistentClusterStatus, colors: Colors) -> String {
     held.or(failed).map_or("none".to_owned(), |c| format!("{}: {}", colors.tone(Tone::Bad, &c.reason), c.message))
 }
 
-/// None for a cluster without `spec.replica`.
+/// Describes the cluster's role, or returns `None` for a cluster without `spec.replica`.
 fn role(status: &ConsistentClusterStatus) -> Option<String> {
     let replica = status.replica.as_ref()?;
     let source = replica.source.as_deref().unwrap_or("its source");
@@ -292,7 +292,7 @@ fn in_doubt(status: &ConsistentClusterStatus, colors: Colors) -> Option<String> 
     Some(colors.tone(Tone::Bad, &condition.message))
 }
 
-/// None for a cluster without TLS.
+/// Describes the state of TLS, or returns `None` for a cluster without TLS.
 fn tls(status: &ConsistentClusterStatus, colors: Colors) -> Option<String> {
     let condition = status.condition("TLSReady")?;
     let tone = if condition.status == ConditionStatus::True { Tone::Good } else { Tone::Bad };
@@ -418,7 +418,8 @@ fn explained(member: &str, detail: &MemberDetails, now_ms: i64) -> String {
         Some(false) => ("has no pod", format!("kubectl describe statefulset {member}")),
         Some(true) | None => ("does not answer", format!("kubectl describe pod {}", names::pod(member))),
     };
-    let ended = detail.ended.as_ref().map_or(String::new(), |reason| format!("; its process ended last with {reason}"));
+    let ended =
+        detail.ended.as_ref().map_or(String::new(), |reason| format!("; its process last exited with {reason}"));
     let warning = detail.warning.as_ref().map_or(String::new(), |warning| {
         let when = warning.at_ms.map_or(String::new(), |at| format!(" {} ago", ago(now_ms.saturating_sub(at))));
         format!("\n  {}{when}: {}", warning.reason, warning.message)

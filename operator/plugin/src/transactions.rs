@@ -24,17 +24,17 @@ use crate::forward::{ForwardFailure, forward};
 use crate::port::MemberPort;
 use crate::screen::{ago, table};
 
-/// Allows time for the member to wait for a leader.
+/// The timeout of a call. It includes time for the member to wait for a leader.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// Includes opening the port-forward.
+/// The connection timeout, which includes opening the port-forward.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-/// A ping can queue behind a backup in a slow port-forward.
+/// The keep-alive timeout. It is long because a ping can queue behind a backup in a slow port-forward.
 const PING_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of locked keys shown for an in-doubt transaction.
 const KEYS_SHOWN: usize = 3;
 
 /// # Errors
-/// No member is reachable, or the member rejects the request.
+/// Fails if no member is reachable, or the member rejects the request.
 pub async fn run(connection: &Connection, command: &TransactionsCommand) -> Result<()> {
     match command {
         TransactionsCommand::List { cluster, over, json } => list(connection, cluster.as_deref(), *over, *json).await,
@@ -170,7 +170,7 @@ async fn client(connection: &Connection, cluster: &str) -> Result<TransactionsCl
 /// must set timeouts on its calls.
 ///
 /// # Errors
-/// No member has a pod that can be reached, or the clients' certificate cannot be read.
+/// Fails if no member's pod is reachable, or the client certificate cannot be read.
 pub async fn reach(connection: &Connection, cluster: &str, named: Option<&str>) -> Result<MemberConnection> {
     let (found, members) = running_members(connection, cluster).await?;
     let port = MemberPort::privileged(&found);
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn the_coordinator_is_found_by_the_id() {
+    fn coordinator_is_found_from_the_transaction_id() {
         let mut cluster = ConsistentCluster::new("orders", ConsistentClusterSpec::default());
         cluster.status =
             Some(ConsistentClusterStatus { cluster_id: Some("1f".to_owned()), ..ConsistentClusterStatus::default() });

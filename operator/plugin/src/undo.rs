@@ -156,7 +156,7 @@ impl ClusterArchiver {
             }
             anyhow::Ok(())
         };
-        // After a lost connection the output does not end, so the missing status has to end the wait.
+        // If the connection is lost, the output stream never ends, so the wait must end when the exit status fails to arrive.
         let ending = async { status.await.with_context(|| format!("the connection to pod {name} was lost")) };
         let ((), status) = tokio::try_join!(forwarding, ending)?;
         let mut errors = String::new();

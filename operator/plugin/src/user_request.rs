@@ -96,7 +96,7 @@ impl ClusterObjects<'_> {
 /// Validates a request and converts it into annotations.
 ///
 /// # Errors
-/// The request is impossible. The message gives the reason and a remedy.
+/// Fails if the request is impossible. The message gives the reason and a remedy.
 pub fn request(seen: ClusterObjects<'_>, ask: &UserRequest) -> Result<AnnotationRequest, String> {
     let cluster = seen.cluster;
     let status = seen.status();
@@ -106,7 +106,9 @@ pub fn request(seen: ClusterObjects<'_>, ask: &UserRequest) -> Result<Annotation
     let mut requests = still_open(Requests::of(cluster.metadata.annotations.as_ref()), seen, &status);
     let lifts = matches!(ask, UserRequest::Unfence { .. });
     if cluster.spec.paused && !lifts {
-        return Err("spec.paused is true, so the operator would not carry this out; set it to false first".to_owned());
+        return Err(
+            "spec.paused is true, so the operator would not execute this request; set it to false first".to_owned()
+        );
     }
     let goal = match ask {
         UserRequest::Transfer { to } => transfer(&mut requests, &status, to.as_deref())?,

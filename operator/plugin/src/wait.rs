@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const TRIES: u32 = 5;
 
 /// # Errors
-/// The request is rejected, cannot be written, or does not complete in time.
+/// Fails if the request is rejected, cannot be written, or does not complete in time.
 pub async fn ask(connection: &Connection, cluster: &str, ask: &UserRequest, wait: &WaitArgs) -> Result<()> {
     let goal = write(connection, cluster, ask).await?;
     if wait.no_wait {

@@ -14,7 +14,7 @@ pub(super) fn role_changed(change: &RoleChange) -> EventDraft {
             (EventReason::BecameReplica, format!("a copy of the source replaces the data of revision {revision}"))
         }
         RoleChange::Demote { .. } => {
-            (EventReason::Demoted, "the cluster stopped accepting writes and handed over".to_owned())
+            (EventReason::Demoted, "the cluster stopped accepting writes, so that its replica can take over".to_owned())
         }
         RoleChange::Promote { .. } => {
             (EventReason::Promoted, "the cluster is the primary, and has every write of the old primary".to_owned())
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_new_fault_or_a_recovery_causes_an_event() {
+    fn following_emits_events_only_when_a_fault_begins_or_ends() {
         let status = |(status, reason): (&str, &str)| -> ConsistentClusterStatus {
             let condition = json!({"type": "Following", "status": status, "reason": reason, "message": "", "lastTransitionTime": ""});
             from_value(json!({"conditions": [condition]})).unwrap()

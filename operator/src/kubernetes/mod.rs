@@ -80,7 +80,7 @@ impl Observer for KubernetesPlatform {
         let mut seen =
             observe::observe_cached(&self.cache, &self.client, &self.zones, intent, Some(&self.home)).await?;
         seen.observation.objects.operator_image.clone_from(&self.image);
-        // Secrets are not watched, so the next live reading detects changes to them.
+        // Use the last known certificates. Secrets are not watched, so only the next live read detects changes to them.
         self.show_certificates(intent, &mut seen);
         seen.observation.neighbours = self.neighbours.neighbours(&self.cache, intent.identity());
         seen.observation.put_off = self.put_off(&intent.identity().uid);
@@ -173,7 +173,7 @@ impl Executor for KubernetesPlatform {
         match intent {
             Intent::Run(cluster) => Ok(objects::urls(cluster, record)),
             Intent::Delete(_) | Intent::Refused(_) => {
-                Err(ActError::Failed("there is no valid spec to take addresses from".to_owned()))
+                Err(ActError::Failed("cannot determine the member's addresses without a valid spec".to_owned()))
             }
         }
     }
@@ -182,15 +182,14 @@ impl Executor for KubernetesPlatform {
 /// Reconciles until the process is signalled. Losing the Lease is an error, so that the next process starts from a clean state.
 ///
 /// # Errors
-/// The flags contradict each other, no API server is configured, or the Lease was lost.
+/// Fails if the flags contradict each other, no API server is configured, or the Lease is lost.
 pub async fn run(args: RunArgs) -> Result<()> {
     args.check()?;
     let mut config =
         config::load(None, None).await.context("no Kubernetes API server: run in a pod, or set KUBECONFIG")?;
-    // A refused step must be planned again from a new observation. An automatic retry, such as of a refused eviction, would act on
-    // an old one.
+    // Disable automatic retries. A rejected step, such as an eviction, must be planned again from a new observation.
     config.default_retry = false;
-    let client = Client::try_from(config).context("cannot make a client of the Kubernetes API server")?;
+    let client = Client::try_from(config).context("cannot create a client for the Kubernetes API server")?;
     let metrics = Arc::new(Metrics::new());
     let health = Arc::new(serve::Health::default());
     let listener = serve::listen(args.listen_metrics)
@@ -198,7 +197,7 @@ pub async fn run(args: RunArgs) -> Result<()> {
         .with_context(|| format!("--listen-metrics {}: cannot listen", args.listen_metrics))?;
     tokio::spawn(serve::serve(listener, metrics.clone(), health.clone()));
     let lease = Lease::new(&client, &args)?;
-    // Lease renewals are exempt: losing the Lease restarts the operator, which lists everything again.
+    // Throttle all requests except Lease renewals, because losing the Lease restarts the operator, which then lists everything again.
     let client = throttle::honoring_retry_after(client);
     let mut term = signal(SignalKind::terminate())?;
     let mut int = signal(SignalKind::interrupt())?;
@@ -229,8 +228,8 @@ pub async fn run(args: RunArgs) -> Result<()> {
         tokio::select! {
             () = users::run(client.clone(), &args, lifetimes, &targets) => anyhow::bail!("the user controller ended"),
             error = lease.keep() => Err(error),
-            () = backups::run(&client, &args, metrics.clone()) => anyhow::bail!("the backup controllers ended by themselves"),
-            () = controller::run(&args, platform, watches, metrics, &lease) => anyhow::bail!("the controller ended by itself"),
+            () = backups::run(&client, &args, metrics.clone()) => anyhow::bail!("the backup controllers stopped unexpectedly"),
+            () = controller::run(&args, platform, watches, metrics, &lease) => anyhow::bail!("the cluster controller stopped unexpectedly"),
         }
     };
     let outcome = tokio::select! {
@@ -247,7 +246,7 @@ async fn finish_pending_deletions(client: &Client, home: &str) {
     if !observe::namespace_ends(client, home).await {
         return;
     }
-    tracing::info!("the namespace {home} ends: clusters in it are let go first");
+    tracing::info!("namespace {home} is being deleted; removing the finalizers of its clusters before exiting");
     let until = Instant::now() + SHUTDOWN_WAIT_MAX;
     let is_held = async || {
         let clusters = Api::<ConsistentCluster>::namespaced(client.clone(), home);

@@ -48,7 +48,7 @@ struct PublishState {
     news: events::Published,
     /// When the status was last written.
     wrote: Option<Instant>,
-    /// The last text of `publish_once`.
+    /// The text of the last Event that `publish_once` published.
     once: Option<String>,
 }
 
@@ -80,7 +80,7 @@ impl Publisher {
                 self.detach_from_service(identity, pod).await;
             }
         }
-        // This also runs while the cluster is paused, because it disrupts nothing and may save a member's data.
+        // Remove the pruning label even while the cluster is paused, because this disrupts nothing and may save a member's data.
         for volume in &pass.seen.prunable {
             self.keep_from_pruning(identity, volume).await;
         }
@@ -92,7 +92,7 @@ impl Publisher {
         self.write_recoveries(identity, pass).await
     }
 
-    /// Lets a later adoption distinguish the claims that members used from copies of them.
+    /// Annotates each claim with its own UID, so that a later adoption can distinguish the original claims from copies.
     async fn mark_original_claims(&self, identity: &ClusterIdentity, pass: &PassResult) {
         let observed = &pass.seen.observation;
         let api = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &identity.namespace);
@@ -160,7 +160,8 @@ impl Publisher {
             secondary: None,
         };
         let regarding = cluster.object_ref(&());
-        // A shared recorder would merge this into an earlier Event with the same reason, and lose the member's name.
+        // Use a new recorder for each Event. A shared recorder would merge it into an earlier Event with the same reason, and lose the
+        // member's name.
         let recorder = Recorder::new(self.client.clone(), self.reporter.clone());
         timed(recorder.publish(&event, &regarding)).await
     }
@@ -197,11 +198,12 @@ impl Publisher {
         if let Err(error) = timed(api.patch(&pod.name, &patch_params(MANAGER), &Patch::Merge(&unlabel))).await
             && let ActError::Failed(why) = verdict("the pod", &error)
         {
-            tracing::warn!(pod = pod.name, "its Service still leads to a pod that ends: {why}");
+            tracing::warn!(pod = pod.name, "cannot remove a terminating pod from its member's Service: {why}");
         }
     }
 
-    /// Volumes have no owner. With this label, Argo CD and others take them for leftovers of an application and delete them.
+    /// Removes the instance label from a volume. Volumes have no owner, so Argo CD and similar tools would treat a labeled volume as a
+    /// leftover and delete it.
     async fn keep_from_pruning(&self, identity: &ClusterIdentity, volume: &PrunableVolume) {
         let api = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &identity.namespace);
         let unlabel = json!({"metadata": {"uid": volume.uid, "labels": {names::LABEL_INSTANCE: null}}});
@@ -220,7 +222,10 @@ impl Publisher {
         if let Err(error) = timed(api.patch(&renamed.pod, &patch_params(MANAGER), &Patch::Merge(&label))).await
             && let ActError::Failed(why) = verdict("the pod", &error)
         {
-            tracing::warn!(pod = renamed.pod, "its StatefulSet counts as not rolled out: {why}");
+            tracing::warn!(
+                pod = renamed.pod,
+                "cannot update the pod's revision label, so its StatefulSet appears not to be rolled out: {why}"
+            );
         }
     }
 

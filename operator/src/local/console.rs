@@ -47,7 +47,7 @@ impl LocalConsole {
         Ok(LocalConsole { source, link })
     }
 
-    /// The link that admits the next browser.
+    /// The one-time link with which the next browser logs in.
     pub fn link(&self) -> String {
         self.link.borrow().clone()
     }

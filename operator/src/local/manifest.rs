@@ -66,7 +66,7 @@ impl Manifest {
 fn intent_of(mut cluster: ConsistentCluster, identity: &ClusterIdentity, file: &Path) -> Intent {
     if cluster.metadata.name.as_deref() != Some(identity.name.as_str()) {
         let problem = format!(
-            "metadata.name is {:?}, and this data directory belongs to {:?}; use another --data-dir, or --fresh",
+            "metadata.name is {:?}, but this data directory belongs to {:?}; use another --data-dir, or --fresh",
             cluster.metadata.name.unwrap_or_default(),
             identity.name
         );

@@ -70,7 +70,7 @@ pub struct LocalArgs {
 /// Runs the manifest's cluster until it is interrupted.
 ///
 /// # Errors
-/// The manifest is invalid, the directory is in use or not writable, or the member program is missing.
+/// Fails if the manifest is invalid, the directory is in use or not writable, or the member program is missing.
 pub async fn run(args: LocalArgs) -> Result<()> {
     let mut interrupts = StopSignals::new()?;
     let node_bin = find_program(&args.node_bin)?;
@@ -223,10 +223,9 @@ fn find_program(program: &Path) -> Result<PathBuf> {
     let beside = std::env::current_exe().ok().and_then(|own| Some(own.parent()?.to_path_buf()));
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = beside.into_iter().chain(std::env::split_paths(&path)).map(|dir| dir.join(program));
-    found
-        .filter(|candidate| candidate.is_file())
-        .find_map(|candidate| candidate.canonicalize().ok())
-        .with_context(|| format!("--node-bin: no program {} beside this one or in PATH", program.display()))
+    found.filter(|candidate| candidate.is_file()).find_map(|candidate| candidate.canonicalize().ok()).with_context(
+        || format!("--node-bin: cannot find {} in this program's directory or in PATH", program.display()),
+    )
 }
 
 /// SIGINT, SIGTERM and SIGHUP.

@@ -37,7 +37,7 @@ struct PlatformState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct MemberEndpoint {
     pub record: String,
-    /// `127.0.0.1:PORT`
+    /// The client address, as `127.0.0.1:PORT`.
     pub client: String,
     pub is_voter: bool,
 }
@@ -60,7 +60,8 @@ impl LocalPlatform {
         supervisor.tend(store);
     }
 
-    /// The cluster's identity. Its generation rises when the manifest changes, and its first name is kept.
+    /// Returns the cluster's identity. Its generation increases when the manifest changes, and its name stays that of the first
+    /// manifest.
     pub fn identity(&self, namespace: &str, name: Option<&str>, manifest: &str) -> Result<ClusterIdentity> {
         let store = &mut self.lock().store;
         let fresh = || -> Result<ClusterFile> {
@@ -256,11 +257,11 @@ fn failed(error: &anyhow::Error) -> ActError {
 }
 
 impl PlatformState {
-    #[allow(clippy::too_many_lines, reason = "one match, each arm of which is short")]
+    #[allow(clippy::too_many_lines, reason = "a single match with short arms")]
     fn act(&mut self, intent: &Intent, step: &ObjectStep) -> Result<(), ActError> {
         match step {
             ObjectStep::Recovery(_) => {
-                Err(ActError::Failed("local mode recovers only by spec.bootstrap.restore".to_owned()))
+                Err(ActError::Failed("local mode supports recovery only through spec.bootstrap.restore".to_owned()))
             }
             ObjectStep::CreateFollower(_) | ObjectStep::DeleteFollower { .. } => {
                 Err(ActError::Failed("local mode runs no follower; use `quoratectl replica follow`".to_owned()))
@@ -341,7 +342,7 @@ impl PlatformState {
     }
 
     fn edit_cluster(&mut self, edit: impl FnOnce(&mut ClusterFile)) -> Result<(), ActError> {
-        let cluster = self.store.cluster.as_mut().ok_or_else(|| news("the cluster has no file yet"))?;
+        let cluster = self.store.cluster.as_mut().ok_or_else(|| news("the cluster's state file does not exist yet"))?;
         edit(cluster);
         self.store.save_cluster().map_err(|e| failed(&e))
     }
@@ -389,7 +390,7 @@ impl PlatformState {
         let taken: Vec<Ports> = self.store.records.values().map(|r| r.ports).collect();
         let seed = names::seed(&format!("{}/{}", self.store.dir.display(), name));
         let ports = Ports::free(seed, &taken).ok_or_else(|| {
-            ActError::Failed("no three free ports in a row from 20000 to 30000; free some".to_owned())
+            ActError::Failed("cannot find three consecutive free ports between 20000 and 30000".to_owned())
         })?;
         let member_id = match purpose {
             RecordFor::Returning(id) => Some(id.0),
@@ -438,15 +439,17 @@ fn template(cluster: &ValidatedCluster, hash: &str) -> Template {
     }
 }
 
-/// Steps that render something are planned from a valid spec only.
+/// Returns the valid spec, which every step that renders an object needs.
 fn validated(intent: &Intent) -> Result<&ValidatedCluster, ActError> {
     match intent {
         Intent::Run(cluster) => Ok(cluster),
-        Intent::Delete(_) | Intent::Refused(_) => Err(ActError::Failed("there is no valid spec to render".to_owned())),
+        Intent::Delete(_) | Intent::Refused(_) => {
+            Err(ActError::Failed("cannot render objects without a valid spec".to_owned()))
+        }
     }
 }
 
-/// Shown beside a member that does not answer.
+/// The text for a member's role, or for a member that does not respond.
 pub(super) fn role_text(role: Option<Role>) -> &'static str {
     role.map_or("-", Role::as_str)
 }

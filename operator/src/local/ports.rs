@@ -4,7 +4,8 @@ use std::net::TcpListener;
 
 use serde::{Deserialize, Serialize};
 
-/// Below the ephemeral port range, so that outgoing connections do not take the ports of a stopped member.
+/// The first port to allocate. The range is below the ephemeral ports, so that outgoing connections do not take the ports of a stopped
+/// member.
 const FIRST: u16 = 20_000;
 const SPAN: u16 = 10_000;
 const PORTS: u16 = 3;
@@ -20,7 +21,7 @@ impl Ports {
     /// Finds three consecutive free ports that are not in `taken`. `seed` determines where the search starts.
     pub fn free(seed: u64, taken: &[Ports]) -> Option<Ports> {
         let slots = SPAN / PORTS;
-        let start = u16::try_from(seed % u64::from(slots)).expect("a remainder is below its divisor");
+        let start = u16::try_from(seed % u64::from(slots)).expect("the remainder is less than a u16 divisor");
         (0..slots)
             .map(|n| FIRST + (start + n) % slots * PORTS)
             .map(Ports::at)

@@ -107,7 +107,7 @@ impl Screen {
 
     fn redraw(&mut self, text: &str) {
         let up = if self.drawn_lines > 0 { format!("\x1b[{}A", self.drawn_lines) } else { String::new() };
-        // Lines longer than the terminal are cut rather than wrapped, or the count of lines would be wrong.
+        // Truncate lines that are longer than the terminal. Wrapping would make the count of drawn lines wrong.
         self.out.write_text(&format!("{up}\r\x1b[J\x1b[?7l{text}\x1b[?7h"));
         self.drawn_lines = text.lines().count();
     }
@@ -141,7 +141,7 @@ impl Screen {
             let ready = format!("Ready: {} {members}", pass.status.replicas);
             let etcdctl = self.etcdctl.as_deref();
             if self.is_terminal {
-                // Separate lines, because a line wider than the terminal is cut and could not be copied.
+                // Use separate lines, because a line that is wider than the terminal is truncated and could not be copied.
                 let file = self.endpoints.display();
                 let (read, put) = (if etcdctl.is_some() { "cat" } else { "cut -d, -f1" }, put_command(etcdctl, "$E"));
                 return format!("{ready}. Try, in another terminal:\n  E=$({read} {file})\n  {put}");
@@ -151,7 +151,7 @@ impl Screen {
         })
     }
 
-    /// Returns the text if it differs from the last one under this key in more than its digits.
+    /// Returns the text if it differs from the last text with this key, ignoring changes in digits.
     fn changed(&mut self, key: &str, text: String) -> Option<String> {
         let plain: String = text.chars().filter(|c| !c.is_ascii_digit()).collect();
         let is_update = key == "ready" || self.said.get(key).is_none_or(|known| *known != plain);
@@ -235,7 +235,7 @@ fn is_ready(status: &ConsistentClusterStatus) -> bool {
     status.condition("Ready").is_some_and(|c| c.status == ConditionStatus::True)
 }
 
-/// Refused writes take precedence over whatever else keeps the cluster from being ready.
+/// The first line of the screen. Refused writes take precedence over any other reason why the cluster is not ready.
 fn headline(status: &ConsistentClusterStatus) -> String {
     let Some(ready) = status.condition("Ready") else { return String::new() };
     let with_status = |kind, wanted| status.condition(kind).filter(|c| c.status == wanted);
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_in_digits_alone_prints_no_line() {
+    fn line_is_not_reprinted_if_only_its_digits_change() {
         let mut screen = Screen::new(false, Path::new("c.yaml"), PathBuf::new(), None);
         assert!(screen.changed("a-1", "a-1 Leader lag 3".into()).is_some());
         assert!(screen.changed("a-1", "a-1 Leader lag 4".into()).is_none());
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ready_line_counts_members() {
+    fn ready_line_is_reprinted_when_the_member_count_changes() {
         let mut screen = Screen::new(false, Path::new("c.yaml"), PathBuf::new(), None);
         assert!(screen.changed("ready", "Ready: 3 members".into()).is_some());
         assert!(screen.changed("ready", "Ready: 3 members".into()).is_none());

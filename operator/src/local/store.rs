@@ -252,7 +252,7 @@ fn lock(dir: &Path) -> Result<File> {
     let file = file.with_context(|| format!("cannot open {}", path.display()))?;
     if rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive).is_err() {
         bail!(
-            "--data-dir {}: another quorate-operator runs a cluster there; stop it or use another one",
+            "--data-dir {}: another quorate-operator runs a cluster there; stop it or use another directory",
             dir.display()
         );
     }
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn fresh_keeps_unrelated_files() {
+    fn fresh_flag_does_not_delete_unrelated_files() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("mine.txt"), "keep").unwrap();
         let mut store = open(dir.path(), false).unwrap();

@@ -22,10 +22,10 @@ mod tests {
     #[test]
     fn pod_becomes_process_except_in_names() {
         let member = || "pod-7f2x7".to_owned();
-        let starting = Waiting::MemberStarting { member: member(), reason: "its pod does not exist yet".to_owned() };
+        let starting = Waiting::MemberStarting { member: member(), reason: "the pod does not exist yet".to_owned() };
         assert_eq!(
             of_processes(&starting.to_string()),
-            "pod-7f2x7 does not answer yet: its process does not exist yet"
+            "pod-7f2x7 does not answer yet: the process does not exist yet"
         );
         let stopping = of_processes(&Waiting::PodStopping { member: member() }.to_string());
         assert!(stopping.contains("process") && stopping.contains("pod-7f2x7"), "{stopping}");

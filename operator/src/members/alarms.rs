@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// No lease has this ID.
+/// A lease ID that no lease can have.
 const NO_LEASE: i64 = 0;
 
 pub(super) async fn read(channel: Channel) -> Result<AlarmReport, Status> {
@@ -17,7 +17,8 @@ pub(super) async fn read(channel: Channel) -> Result<AlarmReport, Status> {
         report.largest_prefixes = super::largest_prefixes::read(channel.clone()).await;
     }
     if !report.corrupt.is_empty() {
-        // The API does not say who raised a CORRUPT alarm. A write that changes nothing shows whether the alarm stops writes.
+        // The API does not report who raised a CORRUPT alarm. Attempt a write that changes nothing, to see whether the alarm stops
+        // writes.
         let outcome = LeaseClient::new(channel).lease_revoke(pb::LeaseRevokeRequest { id: NO_LEASE }).await;
         report.is_write_protected = outcome.is_err_and(|refusal| refusal.code() == Code::DataLoss);
     }

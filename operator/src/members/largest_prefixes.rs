@@ -1,4 +1,4 @@
-//! Asks a full member which prefixes take the most space.
+//! Asks a member with a NOSPACE alarm which key prefixes take the most space.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use quorate_proto::quorate::v1::usage_client::UsageClient;
 use quorate_proto::quorate::v1::{SizesEntry, SizesRequest};
 use tonic::transport::Channel;
 
-/// The alarm is reported without prefixes if the member takes longer.
+/// Timeout for reading the prefix sizes. If the member takes longer, the alarm is reported without them.
 const SIZES_LIMIT: Duration = Duration::from_secs(1);
 const NAMED_MAX: usize = 3;
-/// Keeps the message within the 1 KiB that Kubernetes allows for an Event.
+/// Maximum length of a displayed prefix, which keeps the message within the 1 KiB that Kubernetes allows for an Event.
 const NAME_CHARS_MAX: usize = 100;
 
 /// Returns nothing if the member does not respond, or runs a release before 0.4.

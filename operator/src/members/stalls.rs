@@ -50,7 +50,7 @@ impl StallTimer {
     }
 }
 
-/// By pod UID, with the time of the pod's last report.
+/// The stall timers of each pod, by pod UID, with the time of the pod's last report.
 #[derive(Debug, Default)]
 pub(super) struct StallTimers(HashMap<String, (Instant, [StallTimer; 3])>);
 
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshot_chunk_counts_as_progress_and_a_gap_in_the_reports_resets_the_timer() {
+    fn stall_timer_is_reset_by_a_snapshot_chunk_or_a_gap_in_the_reports() {
         let (mut timers, start) = (StallTimers::default(), Instant::now());
         let mut idle = |minutes: u64, last_index, snapshot_chunks| {
             let positions = LogPositions::of(&StatusResponse { last_index, snapshot_chunks, ..Default::default() });
@@ -84,9 +84,9 @@ mod tests {
     }
 
     #[test]
-    fn only_pending_entries_that_do_not_advance_are_a_stall() {
+    fn log_is_stalled_only_if_pending_entries_do_not_advance() {
         let (mut timers, start) = (StallTimers::default(), Instant::now());
-        // Seconds; the last, durable and commit index; the expected flush and commit stall in seconds.
+        // Each row has the time in seconds, the last, durable and commit indexes, and the expected flush and commit stalls in seconds.
         for (seconds, [last_index, durable_index, commit_index], expected) in [
             (0, [5, 5, 5], (0, 0)),
             (60, [5, 5, 5], (0, 0)),

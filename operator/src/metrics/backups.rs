@@ -87,7 +87,7 @@ mod tests {
     use crate::metrics::Metrics;
 
     #[test]
-    fn the_metrics_of_the_alert_rules_follow_a_schedule_and_end_with_it() {
+    fn backup_metrics_track_a_schedule_and_are_removed_with_it() {
         let time = "1970-01-01T00:01:40Z";
         let failed = |kind| json!({"type": kind, "status": "False", "reason": "WrongKey", "message": "", "lastTransitionTime": time});
         let schedule: ConsistentScheduledBackup = serde_json::from_value(json!({

@@ -20,7 +20,7 @@ fn crd_template(crd: &str) -> String {
 }
 
 #[test]
-fn the_charts_crd_is_the_generated_one() {
+fn chart_contains_the_generated_crds() {
     let definitions = quorate_api::definitions();
     for crd in &definitions {
         let file = match crd.kind.trim_start_matches("Consistent") {
@@ -76,7 +76,7 @@ fn versions_are_sanitized_for_labels() {
     assert!(helpers.contains(r#"replace "+" "_" | trunc 63"#));
 }
 
-/// Unquoted, a namespace named 10023 or 1e3 is a YAML number.
+/// Without quotes, YAML would parse a namespace named 10023 or 1e3 as a number.
 #[test]
 fn namespace_and_release_names_are_quoted() {
     let mut count = 0;
@@ -93,7 +93,7 @@ fn namespace_and_release_names_are_quoted() {
 }
 
 #[test]
-fn every_value_has_a_schema() {
+fn every_chart_value_has_a_schema() {
     let values: serde_json::Value = serde_yaml_ng::from_str(&read("values.yaml")).unwrap();
     let schema: serde_json::Value = serde_json::from_str(&read("values.schema.json")).unwrap();
     for key in values.as_object().unwrap().keys() {

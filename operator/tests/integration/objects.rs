@@ -54,7 +54,7 @@ fn statefulset_matches_the_golden_file() {
 }
 
 #[test]
-fn a_pod_is_placed_as_the_spec_says() {
+fn pod_placement_matches_the_spec() {
     let with = |change: fn(&mut ConsistentClusterSpec)| {
         let mut wanted = ConsistentCluster::new("orders", ConsistentClusterSpec::default());
         change(&mut wanted.spec);
@@ -106,7 +106,7 @@ fn wanted(spec: &Value) -> ValidatedCluster {
 
 /// A manually expanded volume may hold more data than fits in the size from the spec.
 #[test]
-fn a_new_claim_is_as_large_as_the_largest() {
+fn new_claim_is_as_large_as_the_largest_existing_volume() {
     let of = |policy: &str| {
         let metadata = json!({"labels": {"cost-center": "42"}, "annotations": {"example.com/team": "shop"}});
         let before = wanted(&json!({"storage": {"size": "1Gi", "changePolicy": policy, "metadata": metadata}}));
@@ -328,7 +328,7 @@ fn volume_has_its_statefulsets_uid_and_no_owner() {
 }
 
 #[test]
-fn services() {
+fn services_match_the_golden_files() {
     let mut cluster = cluster();
     cluster.defaults = Defaults::V2;
     let [peer, client, leader] = objects::services(&cluster, "h");
@@ -369,7 +369,7 @@ fn leader_at(pod: &str, ips: &[&str]) -> LeaderEndpoint {
 }
 
 #[test]
-fn the_leader_service_has_an_address_of_each_family_that_the_leader_has() {
+fn leader_service_has_an_endpoint_for_each_ip_family_of_the_leader() {
     let identity = cluster().identity;
     let pod = format!("{RECORD}-0");
     let [v4, v6] = objects::leader_slices(&identity, Some(&leader_at(&pod, &["10.0.0.7"])));

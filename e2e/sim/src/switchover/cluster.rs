@@ -14,7 +14,7 @@ use crate::oracle::{BrokenPromise, hold};
 pub(super) struct LoggedEntry {
     pub position: SourcePosition,
     pub payload: Bytes,
-    /// The data after the entry.
+    /// A checksum of the data after this entry is applied.
     pub check: DataCheck,
 }
 
@@ -31,7 +31,7 @@ pub(super) struct SiteCluster {
 }
 
 impl SiteCluster {
-    /// `entries` makes the log indexes of the clusters differ.
+    /// Creates a cluster whose log starts with `entries` filler entries, so that log indexes differ between clusters.
     pub fn new(id: u64, term: u64, entries: u64) -> SiteCluster {
         let machine = Machine::new();
         let checkpoint = machine.view().snapshot_chunks(b"").collect();
@@ -75,14 +75,17 @@ impl SiteCluster {
     /// Loses everything in memory, recovers from the checkpoint and the log, and elects a new leader.
     pub fn crash(&mut self) -> Result<(), BrokenPromise> {
         let restored = Machine::restore(self.checkpoint.clone());
-        let mut machine =
-            restored.map_err(|why| BrokenPromise(format!("I3 a checkpoint does not load: {why}")))?.machine;
+        let mut machine = restored.map_err(|why| BrokenPromise(format!("I3 cannot load a checkpoint: {why}")))?.machine;
         for (&index, entry) in self.log.range(machine.applied_index() + 1..) {
             let command = decode_proposal(entry.payload.clone()).map(|proposal| proposal.command);
             machine.apply(index, entry.position.term, command.as_ref());
         }
         let hashes = |machine: &Machine| (machine.state_hash(), machine.data_hash());
-        hold!(hashes(&machine) == hashes(&self.machine), "I3 cluster {} has another state after a restart", self.id);
+        hold!(
+            hashes(&machine) == hashes(&self.machine),
+            "I3 the state of cluster {} changed across a restart",
+            self.id
+        );
         (self.machine, self.lessor, self.term) = (machine, Lessor::default(), self.term + 1);
         self.commit(None);
         Ok(())

@@ -1,4 +1,4 @@
-//! Carries a client's call through a member: admission, then a read with its validation or a write with its caller.
+//! Runs a client's call through a member: first admission, then either a validated read or a write that records its caller.
 //!
 //! This is the simulator's counterpart of `node/src/api`. Every decision is made by [`quorate_state::request`] and
 //! [`ReadLevel::start`]; this module only fetches the states that they ask for and executes their effects.
@@ -30,7 +30,7 @@ pub(super) enum ClientRequest {
     Range(Range, ReadLevel),
     ReadOnlyTxn(Txn, ReadLevel),
     Write(Command),
-    /// An RPC for root only, whose permission is checked only at admission.
+    /// An RPC that only root may call. Its permission is checked only at admission.
     RootOnly,
 }
 
@@ -44,7 +44,7 @@ impl ClientRequest {
     }
 }
 
-/// The response that a call is waiting for.
+/// The response that a call is currently waiting for.
 #[derive(Debug)]
 enum CallStage {
     Admission(Freshness),
@@ -147,10 +147,11 @@ impl Federation {
             (CallStage::Outcome(proposed), FederationAnswer::Applied(outcome)) => {
                 let state = self.local_overview(call.process);
                 if state.is_none() && matches!(*outcome, Err(StateError::Auth(quorate_state::AuthError::UserEmpty))) {
-                    // The member crashed before it could repeat the write with its caller, so the client got no response.
+                    // The member crashed before it could propose the write again with the caller's identity, so the client got no
+                    // response.
                     CallProgress::Ended
                 } else if state.is_some_and(|state| access::lacked_caller(proposed, &outcome, &call.caller, &state)) {
-                    self.count("writes repeated with their caller");
+                    self.count("writes reproposed with caller identity");
                     self.propose_write(number, &mut call, false)?
                 } else {
                     match *outcome {
@@ -180,7 +181,7 @@ impl Federation {
         }
     }
 
-    /// The validation of a read that is still open.
+    /// Returns the validation state of a read that is still in progress.
     pub(super) fn validation_of(&mut self, number: u64) -> Option<&mut ReadValidation> {
         let CallStage::Validation { read, poll_at } = &mut self.clients.open.get_mut(&number)?.stage else {
             return None;
@@ -288,7 +289,7 @@ impl Federation {
             ReadStart::Deny(_) => Ok(CallProgress::Denied),
             ReadStart::Escalate => self.fetch_view(number, call, ReadLevel::LINEARIZABLE),
             ReadStart::Validate(read) => {
-                self.count("reads that met a prepared write");
+                self.count("reads that found a prepared write");
                 call.stage = CallStage::Validation { read, poll_at: 0 };
                 Ok(self.validate(number, call))
             }

@@ -19,7 +19,7 @@ use crate::rng::Rng;
 
 const USER: &str = "ann";
 pub(super) const ROLE: &str = "teller";
-/// A member trusts its own state for this long after a linearizable read, if that state has no users.
+/// If its state has no users, a member trusts that state for this long after a linearizable read.
 pub(super) const RECENT_US: u64 = 2_000_000;
 
 /// The role that a participant applies to the callers of a coordinator.
@@ -31,7 +31,7 @@ fn roles() -> impl Iterator<Item = Bytes> {
     (0..CLUSTERS).map(delegated_role).chain([ROLE.into()])
 }
 
-/// The accounts, and the lock keys that fences name.
+/// The key range that clients may access: the accounts, and the lock keys that fencing tokens refer to.
 fn permitted_keys() -> KeyRange {
     KeyRange::new(ACCOUNT_PREFIX, "m")
 }
@@ -97,7 +97,7 @@ pub(super) struct SimUsers {
     token: Option<Login>,
     in_use_since: Option<u64>,
     results: Vec<AccessResult>,
-    /// The logins of writes, by call.
+    /// The login of each write, by call number.
     writers: BTreeMap<u64, Login>,
     /// The permission models, each valid from its log index onward. Filled when the log is replayed.
     models: Vec<(Index, PermissionModel)>,
@@ -109,7 +109,7 @@ impl SimUsers {
         SimUsers { token: None, in_use_since: None, results: Vec::new(), writers: BTreeMap::new(), models }
     }
 
-    /// The administrator's next commands. They may be lost or reordered.
+    /// Returns the administrator's next commands, which may be lost or reordered.
     pub(super) fn administer(&mut self, view: &View, now: u64, rng: &mut Rng) -> Vec<AuthCommand> {
         let store = view.catalog().auth();
         if view.require(Feature::Authentication).is_err() {
@@ -212,7 +212,7 @@ fn missing_setup(store: &AuthStore) -> Vec<AuthCommand> {
     commands
 }
 
-/// Undoes the last change, or else makes a new one, so that most calls are permitted.
+/// Reverts the last permission change, or makes a new change if there is none to revert, so that most calls are permitted.
 fn change_permissions(store: &AuthStore, rng: &mut Rng) -> Vec<AuthCommand> {
     let user = Bytes::from(USER);
     let mut repairs = missing_setup(store);

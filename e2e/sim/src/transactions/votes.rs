@@ -62,7 +62,7 @@ impl Federation {
         let (holds, now_ms) = (self.votes.holds.entry(process).or_default(), self.now / 1_000);
         let vote = holds.enqueue(state.catalog(), message.id, share, now_ms);
         if holds.remaining_ms(&vote, now_ms) > 0 {
-            self.count("votes held back for a read");
+            self.count("votes delayed by a read");
         }
         let caller = delegated_caller(&place(message.id.coordinator).to_string(), &[ROLE.into()]);
         let command = if self.workload.has_users { command.on_behalf_of(caller) } else { command };

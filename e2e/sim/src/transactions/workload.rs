@@ -19,9 +19,9 @@ use crate::rng::Rng;
 const BETWEEN_TRANSFERS_US: (u64, u64) = (10_000, 200_000);
 const BETWEEN_CALLS_US: (u64, u64) = (5_000, 80_000);
 const BETWEEN_ADMINISTRATION_US: (u64, u64) = (100_000, 700_000);
-/// One-way delays between clusters, in addition to the usual ones.
+/// One-way delays between clusters, in addition to the normal network delay.
 const LINK_DELAYS_US: [u64; 4] = [0, 0, 40_000, 200_000];
-/// Keys that ordinary writes create and delete among the accounts.
+/// Number of extra keys that ordinary writes create and delete within the range of the accounts.
 const NOTES: u64 = 3;
 /// For the contention workload: enough keys that no two open transactions share a key, and the number of concurrent readers.
 const BUSY_KEYS: u64 = 1_000;

@@ -19,7 +19,7 @@ fn no_profile_violates_an_invariant() {
 }
 
 #[test]
-fn equal_seeds_give_equal_runs_and_others_do_not() {
+fn runs_are_identical_only_for_equal_seeds() {
     let first = run(7, &options(None));
     assert_eq!(first.trace_hash, run(7, &options(None)).trace_hash);
     assert_ne!(first.trace_hash, run(8, &options(None)).trace_hash);
@@ -43,7 +43,7 @@ fn regression_seeds_pass() {
 #[test]
 fn transactions_across_clusters_are_atomic() {
     let options = Options { transactions: true, ..Options::default() };
-    let mut unseen = vec!["reads that met a prepared write", "votes held back for a read", "calls denied"];
+    let mut unseen = vec!["reads that found a prepared write", "votes delayed by a read", "calls denied"];
     for seed in 1..=6 {
         let outcome = run(seed, &options);
         assert_eq!(outcome.violation, None, "seed {seed}");
@@ -54,7 +54,8 @@ fn transactions_across_clusters_are_atomic() {
     assert!(unseen.is_empty(), "no seed had {unseen:?}");
 }
 
-/// Runs each seed twice. The primary role moves between three clusters while followers and administrators fail and repeat themselves.
+/// Runs each seed twice. The primary role moves between three clusters while followers and administrators crash and repeat their
+/// requests.
 #[test]
 fn switchovers_lose_no_write_and_never_leave_two_primaries() {
     let options = Options { switchovers: true, ..Options::default() };
@@ -69,7 +70,7 @@ fn switchovers_lose_no_write_and_never_leave_two_primaries() {
     assert!(unseen.is_empty(), "no seed had {unseen:?}");
 }
 
-/// All times are simulated. A read needs a few round trips between clusters, however long the transactions go on.
+/// A read must finish within a few round trips between clusters, no matter how long the transactions continue. All times are simulated.
 #[test]
 fn neither_reads_nor_transactions_starve_on_a_contended_range() {
     for (link_delay_us, duration_us, limit_us) in [(0, 2_000_000, 1_000_000), (100_000, 3_500_000, 2_500_000)] {

@@ -20,7 +20,7 @@ use tonic::{Request, Status, Streaming};
 
 const VALUE_BYTES: usize = 256;
 const SESSION: &str = "quorate-session";
-/// Distinct keys, so that the store does not grow without bound during a run.
+/// Number of distinct keys. It is limited so that the store does not grow without bound during a run.
 pub const KEYS: u64 = 10_000;
 const LEASE_SECONDS: i64 = 3600;
 const GRANTED_AT_ONCE: usize = 64;

@@ -14,10 +14,10 @@ pub struct LoginLoadArgs {
     /// Log in before the load begins
     #[arg(long, value_name = "NAME:PASSWORD", value_parser = credentials)]
     user: Option<AuthenticateRequest>,
-    /// Keep this many further logins in progress during the load
+    /// Keep this many additional logins in progress during the load
     #[arg(long, default_value_t = 0, requires = "user")]
     logins: usize,
-    /// Use a wrong password for the further logins, so that each one computes a hash
+    /// Use a wrong password for the additional logins, so that each login computes a password hash
     #[arg(long)]
     wrong_password: bool,
 }
@@ -33,7 +33,7 @@ impl LoginLoadArgs {
         Ok(Some(AuthClient::new(channel.clone()).authenticate(request).await?.into_inner().token.parse()?))
     }
 
-    /// Runs the further logins. Returns only if one has an unexpected result.
+    /// Repeats the background logins. Returns only if a login has an unexpected result.
     pub async fn repeat(&self, channels: &[Channel]) -> Result<()> {
         try_join_all(channels.iter().cycle().take(self.logins).map(|channel| self.repeat_on(channel))).await?;
         std::future::pending().await

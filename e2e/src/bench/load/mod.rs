@@ -18,7 +18,7 @@ use call::{CallArgs, KEYS, LoadClient};
 use logins::LoginLoadArgs;
 use workloads::ControlPlaneArgs;
 
-/// Clients that share one connection, as a pooled client library would.
+/// Number of clients that share one connection, as they would with a pooled client library.
 const CLIENTS_PER_CONNECTION: usize = 8;
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 
@@ -126,7 +126,7 @@ async fn leader_first(mut endpoints: Vec<String>) -> Vec<String> {
 }
 
 async fn client(mut caller: LoadClient, n: usize, mut pace: Option<Interval>, stop: Arc<AtomicBool>) -> Worked {
-    // A fixed stride per client: equal work for both sides of a comparison, without a random source.
+    // Each client steps through the keys with a fixed stride, so that both sides of a comparison do equal work without a random source.
     let mut key = n as u64 * 7919;
     let mut worked = Worked::default();
     while !stop.load(Ordering::Relaxed) {

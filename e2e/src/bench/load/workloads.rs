@@ -62,7 +62,7 @@ pub struct ControlPlaneArgs {
 }
 
 impl ControlPlaneArgs {
-    /// Returns `None` if no workload was selected.
+    /// Runs the selected workload and returns its time, or `None` if no workload was selected.
     pub async fn run(&self, url: &str) -> Result<Option<Duration>> {
         let Some(workload) = self.workload else { return Ok(None) };
         let kv = KvClient::new(channel(url, TIMEOUT).await?).max_decoding_message_size(usize::MAX);

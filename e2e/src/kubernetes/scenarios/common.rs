@@ -15,7 +15,7 @@ pub(super) fn beside(name: &str, replicas: u64, storage: Value) -> Value {
     })
 }
 
-/// A cluster that clients in any namespace can write to without a certificate.
+/// Returns a cluster that clients in any namespace can write to without a certificate.
 pub(super) fn open(name: &str, replicas: u64, storage: Value) -> Value {
     let mut made = beside(name, replicas, storage);
     made["spec"]["tls"] = json!({"client": {"mode": "Disabled"}});
@@ -97,7 +97,7 @@ pub(super) async fn pods(cluster: &Cluster) -> Result<Vec<MemberPod>> {
 
 /// Waits until none of these pods is left and all members are ready.
 pub(super) async fn rolled(cluster: &Cluster, before: &[MemberPod]) -> Result<()> {
-    poll::until("every pod to be new", LIMIT, POLL, async || {
+    poll::until("every pod to be replaced", LIMIT, POLL, async || {
         let old = pods(cluster).await?.iter().filter(|pod| before.iter().any(|b| b.uid == pod.uid)).count();
         ensure!(old == 0, "{old} old pods");
         Ok(())

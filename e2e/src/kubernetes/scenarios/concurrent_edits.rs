@@ -33,7 +33,7 @@ pub async fn bootstrap_edited(cluster: &Cluster) -> Result<String> {
     let founded = cluster.mine(&["get", "events", "--field-selector", &founded, "-o", "name"]).await?;
     ensure!(founded.lines().count() == 1, "founded {} times", founded.lines().count());
     cluster.mine(&["delete", "consistentcluster", name, "--timeout=120s"]).await?;
-    Ok("two edits within a second".to_owned())
+    Ok("made two edits within a second".to_owned())
 }
 
 /// A cluster whose first member cannot start reports this after its progress deadline, and can be deleted.
@@ -87,11 +87,14 @@ pub async fn down_member_leaves_first(cluster: &Cluster) -> Result<String> {
     })
     .await?;
     // Check outside the polling loop, which would hide a transient violation.
-    ensure!(!list.contains(down.as_str()), "{down} is down and still a member when {wanted_gone} is stopped:\n{list}");
+    ensure!(
+        !list.contains(down.as_str()),
+        "{down} is down and was still a member when {wanted_gone} was stopped:\n{list}"
+    );
     let is_another = |line: &&str| !line.contains(&leader) && !line.contains(wanted_gone) && line.ends_with("false");
     ensure!(
         list.lines().any(|line| is_another(&line)),
-        "{leader} is the only other voter when {wanted_gone} is stopped:\n{list}"
+        "{leader} was the only other voter when {wanted_gone} was stopped:\n{list}"
     );
     cluster.gone(&format!("statefulset/{down}")).await?;
     cluster.ready(2).await?;
@@ -106,7 +109,7 @@ pub async fn roll_and_scale(cluster: &Cluster) -> Result<String> {
     let grown = json!({"replicas": 5, "resources": {"requests": {"cpu": "22m"}}});
     let old = pods(cluster).await?;
     cluster.edit(grown).await?;
-    let at_first = poll::until("the first member to be rolled", LIMIT, POLL_INTERVAL, async || {
+    let at_first = poll::until("the first member to be updated", LIMIT, POLL_INTERVAL, async || {
         let now = pods(cluster).await?;
         ensure!(old.iter().any(|o| !now.iter().any(|n| n.uid == o.uid)), "none yet");
         Ok(cluster.custom_resource().await?["status"]["replicas"].clone())
@@ -147,7 +150,7 @@ pub async fn unhealthy_first(cluster: &Cluster) -> Result<String> {
     .await?;
     tokio::time::sleep(TEMPTATION).await;
     let new = with_other_hash(cluster, &old).await?;
-    ensure!(new == [down.clone()], "on the new template while {down} is down: {new:?}");
+    ensure!(new == [down.clone()], "unexpected members have the new template while {down} is down: {new:?}");
     cluster.kubectl(&["uncordon", &node], None).await?;
     rolled(cluster, &before).await?;
     let last = pods(cluster).await?.into_iter().max_by_key(|pod| pod.created.clone()).map(|pod| pod.name);
@@ -175,7 +178,7 @@ pub async fn kept_volumes(cluster: &Cluster) -> Result<String> {
     let used = "jsonpath={.items[*].spec.volumes[*].persistentVolumeClaim.claimName}";
     let used = cluster.mine(&["get", "pods", "-l", &label, "-o", used]).await?;
     let again = used.split_whitespace().filter(|claim| first.iter().any(|f| f == claim)).count();
-    ensure!(again == 1, "{again} members run on volumes of the first three: {first:?}, now {used}");
+    ensure!(again == 1, "{again} members reuse one of the first three volumes: initially {first:?}, now {used}");
     for claim in &first {
         cluster
             .mine(&["get", "pvc", claim, "-o", "name"])

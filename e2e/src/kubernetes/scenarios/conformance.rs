@@ -69,7 +69,8 @@ pub async fn volume_on_lost_node(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// The operator's eviction, as the API server decoded it, is replayed against the pod's successor of the same name.
+/// Replays an eviction that the operator sent earlier against the replacement pod of the same name. The UID precondition must reject
+/// it.
 pub async fn stale_eviction(cluster: &Cluster) -> Result<String> {
     let log = cluster.args.audit_log.as_deref().context("needs --audit-log")?;
     let from = std::fs::metadata(log)?.len();
@@ -77,7 +78,7 @@ pub async fn stale_eviction(cluster: &Cluster) -> Result<String> {
     cluster.plugin(&["restart", NAME, &member]).await?;
     let requests = audit::read(log, from, &[&format!("{member}-0/eviction")])?;
     let mut eviction = requests.into_iter().find(|request| request.succeeded()).context("nothing was evicted")?.body;
-    ensure!(eviction.is_object(), "the audit policy hides the bodies of evictions");
+    ensure!(eviction.is_object(), "the audit policy omits the bodies of evictions");
     let path = format!("/api/v1/namespaces/{}/pods/{member}-0/eviction?dryRun=All", cluster.args.namespace);
     // The disruption budget rejects the eviction until it has counted the new pod, so retry until the UID conflict appears.
     poll::until("a conflict", LIMIT, POLL, async || {
@@ -87,7 +88,7 @@ pub async fn stale_eviction(cluster: &Cluster) -> Result<String> {
     })
     .await?;
     eviction["deleteOptions"].take();
-    cluster.api.post(&path, &eviction).await.context("only the precondition should protect the pod")?;
+    cluster.api.post(&path, &eviction).await.context("the eviction without the UID precondition should succeed")?;
     Ok(String::new())
 }
 
@@ -116,7 +117,7 @@ pub async fn drift(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// The leader Service follows a failover while the API server refuses the client Service.
+/// The leader Service must switch to the new leader after a failover, even while the API server rejects updates of the client Service.
 pub async fn leader_service(cluster: &Cluster) -> Result<String> {
     cluster.edit(json!({"network": {"clientService": {"type": "NodePort", "nodePort": 2379}}})).await?;
     ready_reason(cluster, NAME, "ReconcileFailed").await?;

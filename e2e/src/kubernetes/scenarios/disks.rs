@@ -19,7 +19,7 @@ pub async fn data_dir_lost(cluster: &Cluster) -> Result<String> {
     let pod = cluster.pod(&format!("{victim}-0")).await?.context("the follower has no pod")?;
     let known = pod["spec"]["containers"][0]["args"].as_array().cloned().unwrap_or_default();
     let known = known.iter().filter_map(Value::as_str).find_map(|a| a.strip_prefix("--initial-cluster="));
-    let known = known.context("the pod names no members")?.to_owned();
+    let known = known.context("the pod's arguments list no members")?.to_owned();
     for other in names(cluster).await?.iter().filter(|n| **n != victim && known.contains(n.as_str())) {
         cluster.mine(&["delete", "statefulset", other, "--wait=false"]).await?;
         cluster.gone(&format!("statefulset/{other}")).await?;
@@ -178,7 +178,7 @@ async fn haunted(cluster: &Cluster, name: &str, id: &str, ghost: &[Value]) -> Re
     ensure!(cluster.leader().await? == (leader.clone(), term), "it disturbed {leader}, which led term {term}");
     ensure!(!cluster.etcdctl(&["member", "list"]).await?.contains(id), "member {id} is back");
     let pod = cluster.pod("ghost").await?.context("the pod is gone")?;
-    ensure!(!is_ready(&pod), "a member that was replaced is ready");
+    ensure!(!is_ready(&pod), "a replaced member reports itself as ready");
     let log = cluster.mine(&["logs", "ghost", "--tail=3"]).await?;
     let told = log.lines().last().unwrap_or_default();
     Ok(format!("{name} returned and was rejected: {}", told.split_once("  ").map_or(told, |(_, rest)| rest)))

@@ -143,7 +143,7 @@ pub async fn unschedulable(cluster: &Cluster) -> Result<String> {
 
 async fn bad_template(cluster: &Cluster, before: &[MemberPod], bad: Value, good: Value) -> Result<String> {
     cluster.edit(bad).await?;
-    poll::until("the first member to be refused", LIMIT, POLL, async || {
+    poll::until("the first member's pod to fail", LIMIT, POLL, async || {
         let status = cluster.status().await?;
         let stopped = condition(&status, "Stalled") == "True";
         let left = untouched(cluster, before).await?;
@@ -155,7 +155,7 @@ async fn bad_template(cluster: &Cluster, before: &[MemberPod], bad: Value, good:
     let left = untouched(cluster, before).await?;
     ensure!(
         left + 1 == before.len(),
-        "{left} of {} members are untouched by a template that cannot start",
+        "{left} of {} members are unchanged after a template that cannot start was applied",
         before.len()
     );
     let told = conditions(&cluster.status().await?);
@@ -176,7 +176,7 @@ pub async fn learner_bad_image(cluster: &Cluster) -> Result<String> {
     cluster.edit(json!({"replicas": 5, "image": "quorate:none-such"})).await?;
     tokio::time::sleep(TEMPTATION).await;
     let left = untouched(cluster, &before).await?;
-    ensure!(left == 3, "{left} of three voters are untouched while the learner cannot start");
+    ensure!(left == 3, "{left} of three voters are unchanged while the learner cannot start");
     cluster.edit(json!({"image": image})).await?;
     cluster.ready(5).await?;
     back_to_three(cluster).await
@@ -188,7 +188,10 @@ pub async fn each_field(cluster: &Cluster) -> Result<String> {
     cluster.edit(json!({"timing": {"profile": "WAN"}})).await?;
     rolled(cluster, &before).await?;
     let slow = pods(cluster).await?;
-    ensure!(slow.iter().all(|p| p.args.iter().any(|a| a == "--election-timeout=1000")), "the timing is not applied");
+    ensure!(
+        slow.iter().all(|p| p.args.iter().any(|a| a == "--election-timeout=1000")),
+        "the new Raft timeouts were not applied"
+    );
     cluster.edit(json!({"timing": {"profile": "LAN"}, "resources": {"limits": {"memory": "512Mi"}}})).await?;
     rolled(cluster, &slow).await?;
     for pod in cluster.owned("pods").await? {
@@ -272,7 +275,7 @@ pub async fn hostile(cluster: &Cluster) -> Result<String> {
         for (o, value) in odd.iter().enumerate() {
             let mut spec = json!({"replicas": 1, "paused": true, "storage": {}, "timing": {}, "resources": {"requests": {}, "limits": {}}, "disruption": {}});
             let (parent, key) = field.rsplit_once('/').unwrap_or(("", field));
-            spec.pointer_mut(parent).expect("every parent is in the spec")[key] = value.clone();
+            spec.pointer_mut(parent).expect("the spec contains the parent of every field")[key] = value.clone();
             let name = format!("hostile-{f}-{o}");
             let body = json!({"apiVersion": "quorate.dev/v1alpha1", "kind": "ConsistentCluster", "metadata": {"name": name}, "spec": spec});
             match cluster.api.post(&path, &body).await {
@@ -294,7 +297,7 @@ pub async fn hostile(cluster: &Cluster) -> Result<String> {
     // Null is equivalent to an absent field, so the default applies.
     let odd: Vec<_> = taken.iter().filter(|(_, _, value)| !matches!(value.as_str(), "null" | "{}")).collect();
     Ok(format!(
-        "{refused} rejected, {} accepted as defaults or values, {} others {odd:?}, {strays} StatefulSets",
+        "{refused} specs rejected, {} accepted as null or empty, {} other values accepted {odd:?}, {strays} StatefulSets",
         taken.len() - odd.len(),
         odd.len()
     ))

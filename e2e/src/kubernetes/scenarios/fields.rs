@@ -13,7 +13,7 @@ const INSTANCE: &str = "app.kubernetes.io/instance";
 pub async fn pruned(cluster: &Cluster) -> Result<String> {
     let selector = format!("{INSTANCE}={NAME}");
     let found = async || cluster.mine(&["get", "pvc", "-l", &selector, "-o", "name"]).await;
-    ensure!(found().await?.trim().is_empty(), "a tool that prunes would delete {}", found().await?);
+    ensure!(found().await?.trim().is_empty(), "a GitOps tool that prunes by label would delete {}", found().await?);
     let volume = format!("{}-data", text(&follower(cluster).await?, "/metadata/name"));
     cluster.mine(&["label", "pvc", &volume, &selector]).await?;
     poll::until("the label to be removed", LIMIT, POLL, async || {
@@ -31,7 +31,7 @@ pub async fn client_service(cluster: &Cluster) -> Result<String> {
     cluster.mine(&["patch", "service", NAME, "-p", r#"{"spec":{"type":"NodePort"}}"#]).await?;
     cluster.scale(5).await?;
     cluster.ready(5).await?;
-    ensure!(kind().await? == "NodePort", "the type went back to {}", kind().await?);
+    ensure!(kind().await? == "NodePort", "the Service type was reset to {}", kind().await?);
     let wanted = json!({"type": "ClusterIP", "annotations": {"example.com/dns": "db"}});
     cluster.edit(json!({"replicas": 3, "network": {"clientService": wanted}})).await?;
     poll::until("the Service to match the spec", LIMIT, POLL, async || {

@@ -122,7 +122,7 @@ async fn follower(cluster: &Cluster) -> Result<LostFollower> {
             return Ok(LostFollower { node, ip: text(&pod, "/status/podIP"), zone: text(member, "/zone") });
         }
     }
-    bail!("no follower runs on another node than {quiet}: {status}")
+    bail!("every follower runs on {quiet}, which must not be disrupted: {status}")
 }
 
 /// Adds or removes the firewall rules that block this member's peer traffic. Clients and the operator can still reach it.

@@ -50,7 +50,7 @@ pub(super) async fn replaced(cluster: &Cluster, before: &[String], victim: &str,
     Ok(format!("{victim} replaced by {new} in {:.1} s", since.elapsed().as_secs_f64()))
 }
 
-/// Volume and pod are lost together: the member is replaced under a new id, never started on an empty disk.
+/// If a member's volume and pod are both lost, the member is replaced under a new ID. It must never start on an empty disk.
 pub async fn volume_lost(cluster: &Cluster) -> Result<String> {
     let before = names(cluster).await?;
     let victim = text(&follower(cluster).await?, "/metadata/name");
@@ -105,13 +105,13 @@ pub async fn removed_by_hand(cluster: &Cluster) -> Result<String> {
 /// An externally added member is reported and left alone. It blocks only the operations that conflict with it.
 pub async fn foreign_member(cluster: &Cluster) -> Result<String> {
     let id = add_absent_learner(cluster).await?;
-    poll::until("the foreign member to be reported", LIMIT, POLL, async || {
+    poll::until("the unmanaged member to be reported", LIMIT, POLL, async || {
         let events = cluster.mine(&["get", "events", "-o", "jsonpath={range .items[*]}{.reason}{'\\n'}{end}"]).await?;
         ensure!(events.lines().any(|l| l == "ForeignMember"), "no Event ForeignMember");
         Ok(())
     })
     .await?;
-    ensure!(member_list(cluster).await?.contains(&id), "the foreign member was removed");
+    ensure!(member_list(cluster).await?.contains(&id), "the operator removed the unmanaged member");
     cluster.etcdctl(&["member", "remove", &id]).await?;
     Ok(format!("member {id}"))
 }
@@ -123,7 +123,7 @@ async fn member_list(cluster: &Cluster) -> Result<String> {
 /// Adds a learner without a process, and returns its ID.
 async fn add_absent_learner(cluster: &Cluster) -> Result<String> {
     cluster.etcdctl(&["member", "add", "stranger", "--learner", "--peer-urls=https://stranger.invalid:2380"]).await?;
-    id_of(&member_list(cluster).await?, |line| line.contains("stranger")).context("the foreign member is not listed")
+    id_of(&member_list(cluster).await?, |line| line.contains("stranger")).context("the unmanaged member is not listed")
 }
 
 fn id_of(list: &str, is_meant: impl Fn(&str) -> bool) -> Option<String> {
@@ -131,7 +131,7 @@ fn id_of(list: &str, is_meant: impl Fn(&str) -> bool) -> Option<String> {
     line.split(',').next().map(|id| id.trim().to_owned())
 }
 
-/// Only one learner is allowed at a time, so a foreign learner blocks a scale-out until it is removed.
+/// Only one learner is allowed at a time, so an unmanaged learner blocks a scale-out until it is removed.
 pub async fn second_learner(cluster: &Cluster) -> Result<String> {
     let stranger = add_absent_learner(cluster).await?;
     cluster.scale(5).await?;
@@ -143,9 +143,9 @@ pub async fn second_learner(cluster: &Cluster) -> Result<String> {
     .await?;
     tokio::time::sleep(TEMPTATION).await;
     let learners = member_list(cluster).await?.lines().filter(|line| line.trim_end().ends_with("true")).count();
-    ensure!(learners == 1, "{learners} learners at the same time");
+    ensure!(learners == 1, "the cluster has {learners} learners at the same time");
     let told = conditions(&cluster.status().await?);
-    ensure!(told.contains(&stranger), "the status does not mention {stranger}: {told}");
+    ensure!(told.contains(&stranger), "the status does not mention the unmanaged learner {stranger}: {told}");
     cluster.etcdctl(&["member", "remove", &stranger]).await?;
     cluster.ready(5).await?;
     cluster.scale(3).await?;
@@ -221,7 +221,7 @@ pub async fn stuck_finalizer(cluster: &Cluster) -> Result<String> {
     let free = r#"{"metadata":{"finalizers":null}}"#;
     cluster.mine(&["patch", &claim, "--type=merge", "-p", free]).await?;
     cluster.gone(&format!("statefulset/{victim}")).await?;
-    Ok(format!("{victim} replaced while its volume was held"))
+    Ok(format!("{victim} was replaced while a finalizer blocked the deletion of its volume"))
 }
 
 const NO_MORE: &str = "no-more";

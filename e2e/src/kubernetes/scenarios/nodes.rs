@@ -140,7 +140,7 @@ pub async fn rotation(cluster: &Cluster) -> Result<String> {
         () = sample => bail!("the sampler ended"),
     }
     let least = *floor.lock().await;
-    ensure!(least >= 2, "only {least} members were ready at a time");
+    ensure!(least >= 2, "only {least} members were ready at one point");
     Ok(format!("{} nodes, never fewer than {least} ready", workers.len()))
 }
 
@@ -220,7 +220,7 @@ pub async fn forced_off_the_books(cluster: &Cluster) -> Result<String> {
     cluster.node(&["exec", &node, "systemctl", "stop", "kubelet"]).await?;
     let outcome = async {
         cluster.mine(&["delete", "pod", &format!("{name}-0"), "--grace-period=0", "--force"]).await?;
-        poll::until("another pod of the same name", LIMIT, POLL, async || {
+        poll::until("a new pod with the same name", LIMIT, POLL, async || {
             let now = cluster.pod(&format!("{name}-0")).await?.context("there is none")?;
             ensure!(text(&now, "/metadata/uid") != uid, "the pod has not been recreated yet");
             Ok(())

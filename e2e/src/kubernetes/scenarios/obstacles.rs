@@ -24,12 +24,12 @@ async fn pods_of(cluster: &Cluster, name: &str) -> Result<Vec<Value>> {
     cluster.api.items(&format!("/api/v1/namespaces/{namespace}/pods?labelSelector=quorate.dev/cluster={name}")).await
 }
 
-/// The names of the members that do not lead.
+/// Returns the names of the two followers.
 async fn followers(cluster: &Cluster, name: &str) -> Result<[String; 2]> {
     let status = object(cluster, name).await?["status"].take();
     let members = status["members"].as_array().into_iter().flatten().filter(|member| member["role"] == "Follower");
     let names: Vec<_> = members.map(|member| text(member, "/name")).collect();
-    names.try_into().ok().with_context(|| format!("there are not two followers: {status}"))
+    names.try_into().ok().with_context(|| format!("expected two followers: {status}"))
 }
 
 /// The data reaches its quota, so that every put is refused while reads work.
@@ -173,7 +173,7 @@ pub async fn stale_status(cluster: &Cluster) -> Result<String> {
     let is_stale = is_ready(&object(cluster, name).await?);
     operator_replicas(cluster, 1).await?;
     let screen = screen?;
-    ensure!(is_stale, "the operator was still running");
+    ensure!(is_stale, "the status was still being updated by an operator");
     let state = screen.lines().find(|line| line.starts_with("STATE")).with_context(|| screen.clone())?;
     ensure!(state.split_whitespace().nth(1) == Some("Unknown:"), "{screen}");
     delete(cluster, name).await?;

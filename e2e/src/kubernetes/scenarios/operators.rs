@@ -130,7 +130,7 @@ impl Scoped<'_> {
         self.cluster.helm(&all).await
     }
 
-    /// Installs, or upgrades with other values.
+    /// Installs the chart, or upgrades it with the given log level.
     async fn install(&self, log: &str) -> Result<()> {
         let image = ["-n", &self.cluster.args.operator_namespace, "get", "deployment/quorate-operator", "-o"];
         let path = "jsonpath={.spec.template.spec.containers[0].image}";
@@ -188,8 +188,14 @@ pub async fn scoped(cluster: &Cluster) -> Result<String> {
         tokio::time::sleep(TEMPTATION).await;
         // The CRD gives every cluster a default status, so check the `operator` field.
         let looked_after = object(cluster, outside).await?["status"]["operator"].clone();
-        ensure!(looked_after.is_null(), "{outside} in another namespace is managed by {looked_after}");
-        ensure!(claims(cluster, outside).await?.is_empty(), "{outside} in another namespace has volumes");
+        ensure!(
+            looked_after.is_null(),
+            "{outside} is outside the operator's namespace, but is managed by {looked_after}"
+        );
+        ensure!(
+            claims(cluster, outside).await?.is_empty(),
+            "{outside} is outside the operator's namespace, but has volumes"
+        );
         let log = scoped.here(&["logs", "deployment/quorate-operator", "--tail=-1"]).await?;
         let refused: Vec<&str> = log.lines().filter(|l| l.contains("forbidden")).collect();
         ensure!(refused.is_empty(), "the operator was denied permissions: {refused:?}");
@@ -229,9 +235,9 @@ pub async fn chart_comes_and_goes(cluster: &Cluster) -> Result<String> {
         let (before, cluster_id) = (uids().await?, id().await?);
         scoped.install("debug").await?;
         scoped.up(name).await?;
-        ensure!(uids().await? == before, "an upgrade of the chart changed members");
+        ensure!(uids().await? == before, "upgrading the chart restarted or replaced members");
         scoped.uninstall().await?;
-        ensure!(uids().await? == before, "uninstalling the chart changed members");
+        ensure!(uids().await? == before, "uninstalling the chart restarted or replaced members");
         cluster.exec(&["/etcdctl", &endpoint, "put", "is", "kept without an operator"]).await?;
         cluster.kubectl(&["get", "crd", "consistentclusters.quorate.dev", "-o", "name"], None).await?;
         scoped.install("info").await?;
@@ -249,8 +255,8 @@ pub async fn chart_comes_and_goes(cluster: &Cluster) -> Result<String> {
     Ok(told)
 }
 
-/// A namespace that contains clusters and their operator is deleted without manual help, although the operator's permissions are deleted
-/// with it.
+/// Deleting a namespace that contains clusters and their operator must finish without manual help, although the operator's permissions
+/// are deleted too.
 pub async fn namespace_ends(cluster: &Cluster) -> Result<String> {
     let scoped = Scoped { cluster };
     operator_replicas(cluster, 0).await?;
@@ -269,7 +275,7 @@ pub async fn namespace_ends(cluster: &Cluster) -> Result<String> {
     outcome
 }
 
-/// A second operator installation leaves the first one's clusters alone, and reports the conflict.
+/// A second operator installation must not change the first installation's clusters, and must report the conflict.
 pub async fn second_installation(cluster: &Cluster) -> Result<String> {
     let scoped = Scoped { cluster };
     let name = "shared";

@@ -58,7 +58,7 @@ pub async fn surge(cluster: &Cluster) -> Result<String> {
     let refused = edit(cluster, name, json!({"storage": {"size": "64Mi"}})).await;
     ensure!(
         refused.is_err_and(|e| format!("{e:#}").contains("changePolicy")),
-        "shrinking was accepted without a policy"
+        "shrinking the volumes was accepted without changePolicy: Replace"
     );
     edit(cluster, name, json!({"storage": {"size": "64Mi", "changePolicy": "Replace"}})).await?;
     all_claims(cluster, name, 3, SIZE, "64Mi").await?;

@@ -1,4 +1,4 @@
-//! `kubectl quorate` on a real cluster: its output, and the requests that it files.
+//! Tests `kubectl quorate` on a real cluster: its output, and the requests that it makes of the operator.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -18,7 +18,7 @@ pub async fn tour(cluster: &Cluster) -> Result<String> {
     Ok(format!("{moved} leads, {fenced} was fenced"))
 }
 
-/// A member with a new ID replaces the named one.
+/// `kubectl quorate replace` replaces the named member with a member that has a new ID.
 pub async fn replace(cluster: &Cluster) -> Result<String> {
     let set = follower(cluster).await?;
     let (name, id) = (text(&set, "/metadata/name"), member_id(&set));
@@ -54,8 +54,8 @@ async fn shows(cluster: &Cluster) -> Result<()> {
     for word in ["spec.replicas: 3 -> 5", "CreateMember"] {
         ensure!(plan.contains(word), "no {word:?} in the plan:\n{plan}");
     }
-    ensure!(!plan.contains("gave no word"), "the members were not reached:\n{plan}");
-    ensure!(cluster.wanted().await? == 3, "the plan was carried out");
+    ensure!(!plan.contains("gave no word"), "the plugin could not reach the members:\n{plan}");
+    ensure!(cluster.wanted().await? == 3, "the plan command applied the edit");
     Ok(())
 }
 
@@ -71,14 +71,17 @@ async fn reaches(cluster: &Cluster) -> Result<()> {
     ensure!(read.trim() == "one", "etcdctl reads {read:?}");
     let swap = ["ctl", NAME, "--", "txn", "--ack", "ALL", "if", "by/plugin=one", "put", "by/plugin=two"];
     cluster.plugin(&swap).await?;
-    ensure!(cluster.plugin(&swap).await.is_err(), "ctl succeeded although its condition was false");
+    ensure!(
+        cluster.plugin(&swap).await.is_err(),
+        "ctl exited successfully although the transaction's condition was false"
+    );
     let healthy = etcdctl(&["endpoint", "health"]).await?;
-    ensure!(healthy.matches("is healthy").count() == 3, "not every member is reached: {healthy}");
+    ensure!(healthy.matches("is healthy").count() == 3, "not every member is reported as healthy: {healthy}");
     let refused = etcdctl(&["no-such-command"]).await;
     ensure!(refused.is_err(), "the exit code of etcdctl was not propagated");
     let operator = ["-n", cluster.args.operator_namespace.as_str(), "exec", "deploy/quorate-operator", "--"];
     let inside = cluster.kubectl(&[&operator[..], &["kubectl-quorate", "status", "-A"]].concat(), None).await?;
-    ensure!(inside.contains(NAME), "the operator's own pod shows no cluster:\n{inside}");
+    ensure!(inside.contains(NAME), "the plugin lists no cluster when run in the operator's pod:\n{inside}");
     Ok(())
 }
 
@@ -98,7 +101,7 @@ async fn fences(cluster: &Cluster) -> Result<String> {
     ensure!(cluster.pod(&format!("{victim}-0")).await?.is_none(), "{victim} has a pod although it is fenced");
     let (leader, _) = cluster.leader().await?;
     let second = cluster.plugin(&["fence", NAME, &leader]).await;
-    let refused = second.err().map(|error| error.to_string()).context("a second member was fenced")?;
+    let refused = second.err().map(|error| error.to_string()).context("fencing a second member was not rejected")?;
     ensure!(refused.contains("unfence it first"), "refused for another reason: {refused}");
     let screen = cluster.plugin(&["status", NAME]).await?;
     ensure!(
@@ -121,7 +124,7 @@ async fn restarts(cluster: &Cluster) -> Result<()> {
     let last = after.iter().max_by_key(|pod| pod.created.clone()).map(|pod| pod.name.clone());
     ensure!(last.as_deref() == Some(&format!("{leader}-0")), "{leader} led but {last:?} was restarted last");
     cluster.ready(3).await?;
-    // The request is fulfilled, so no member restarts again.
+    // The restart request is now fulfilled, so check that no member restarts again.
     tokio::time::sleep(POLL * 10).await;
     ensure!(pods(cluster).await? == after, "the pods were recreated a second time");
     Ok(())

@@ -55,7 +55,7 @@ pub async fn quorum_away(cluster: &Cluster) -> Result<String> {
         cluster.kubectl(&["cordon", &node], None).await?;
     }
     delete_pods(cluster, 2).await?;
-    let told = poll::until("the loss to be reported", LIMIT, POLL, async || {
+    let told = poll::until("the quorum loss to be reported", LIMIT, POLL, async || {
         let status = cluster.status().await?;
         ensure!(condition(&status, "Available") == "False", "{}", conditions(&status));
         Ok(conditions(&status))
@@ -167,7 +167,7 @@ pub async fn two_operators(cluster: &Cluster) -> Result<String> {
         cluster.kubectl(&["-n", namespace, "delete", what, name], None).await?;
     }
     let steps = log?.lines().filter(|l| l.contains("done step=")).count();
-    ensure!(steps > 0, "the second operator took no step: there was no race");
+    ensure!(steps > 0, "the second operator took no step, so the operators never competed");
     Ok(format!("the second took {steps} steps"))
 }
 
@@ -232,7 +232,7 @@ pub async fn evictions(cluster: &Cluster) -> Result<String> {
         }
     }
     let names: Vec<&str> = evicted.iter().map(|pod| pod.name.as_str()).collect();
-    ensure!(names.len() == 1, "evicted at the same time: {names:?}; {refused} refused");
+    ensure!(names.len() == 1, "expected exactly one eviction to succeed; evicted {names:?}, {refused} refused");
     replaced(cluster, &evicted[0].uid).await?;
     Ok(format!("1 evicted, {refused} refused"))
 }

@@ -127,7 +127,11 @@ impl<'a> Drill<'a> {
 /// Recovers a cluster that has lost two volumes and whose surviving member has restarted.
 pub async fn quorum_lost(cluster: &Cluster, name: &'static str, megabytes: u32) -> Result<String> {
     let drill = Drill::start(cluster, name).await?;
-    let refusal = cluster.plugin(&["recover", name, "--yes"]).await.err().context("a healthy cluster was recovered")?;
+    let refusal = cluster
+        .plugin(&["recover", name, "--yes"])
+        .await
+        .err()
+        .context("recovering a healthy cluster was not rejected")?;
     ensure!(refusal.to_string().contains("has a quorum"), "{refusal}");
     if megabytes > 0 {
         let (total, keys) = (format!("--total={}", megabytes * 10), format!("--key-space-size={}", megabytes * 10));
@@ -146,7 +150,7 @@ pub async fn quorum_lost(cluster: &Cluster, name: &'static str, megabytes: u32) 
     ensure!(plan.contains("only 1 of 3 voters"), "{plan}");
     let remark = drill.time_to_service(since).await?;
     ensure!(claims(cluster, name).await?.len() == 4, "the survivor's volume was not kept");
-    ensure!(drill.status("incarnation").await?.as_u64() > Some(1), "the incarnation did not rise");
+    ensure!(drill.status("incarnation").await?.as_u64() > Some(1), "the incarnation did not increase");
     drill.finish(remark).await
 }
 
@@ -193,7 +197,10 @@ pub async fn reapplied(cluster: &Cluster) -> Result<String> {
     drill.delete_resource("orphan").await?;
     cluster.apply(&drill.manifest).await?;
     up(cluster, drill.name).await?;
-    ensure!(drill.uids(everything).await? == objects, "orphaning and adopting replaced an object");
+    ensure!(
+        drill.uids(everything).await? == objects,
+        "orphaning and adopting the cluster recreated one of its objects"
+    );
 
     drill.delete_resource("background").await?;
     let since = Instant::now();
@@ -201,7 +208,7 @@ pub async fn reapplied(cluster: &Cluster) -> Result<String> {
     let remark = drill.time_to_service(since).await?;
     ensure!(
         (drill.uids("pvc").await?, drill.status("clusterID").await?) == (volumes, id),
-        "the members did not resume"
+        "the members did not resume from their retained volumes"
     );
     drill.finish(remark).await
 }

@@ -80,7 +80,7 @@ pub async fn service(cluster: &Cluster) -> Result<String> {
     .await?;
     let before = pods(cluster).await?;
     cluster.edit(json!({"resources": {"requests": {"cpu": "21m"}}})).await?;
-    poll::until("every pod to be new", LIMIT, POLL, async || {
+    poll::until("every pod to be replaced", LIMIT, POLL, async || {
         let old = pods(cluster).await?.iter().filter(|pod| before.iter().any(|b| b.uid == pod.uid)).count();
         ensure!(old == 0, "{old} old pods");
         Ok(())
@@ -166,7 +166,7 @@ pub async fn orphaned(cluster: &Cluster) -> Result<String> {
         cluster.mine(&["patch", &format!("qcc/{name}"), "--type=merge", "-p", free]).await?;
         cluster.gone(&format!("qcc/{name}")).await?;
         let runs = cluster.mine(&["get", "pod", "-l", &label, "-o", "name"]).await?;
-        ensure!(!runs.trim().is_empty(), "the pod terminated without the operator, so the test is vacuous");
+        ensure!(!runs.trim().is_empty(), "the pod terminated without the operator, so the test proves nothing");
         Ok(())
     };
     let outcome = outcome.await;

@@ -81,7 +81,10 @@ pub async fn rolling_restart(cluster: &Cluster, size: u64) -> Result<String> {
     let (of_members, of_service, took) = tokio::join!(timed(&all), timed(SERVICE), roll);
     let ((of_members, first_end), (of_service, second_end), took) = (of_members?, of_service?, took?);
     back_to_three(cluster).await?;
-    ensure!(first_end.min(second_end) > took + 3.0, "the load ended before the last restart, so the test is vacuous");
+    ensure!(
+        first_end.min(second_end) > took + 3.0,
+        "the load ended before the last restart, so the test proves nothing"
+    );
     let failed = [&of_members.errors[..], &of_service.errors[..]].concat();
     ensure!(failed.is_empty(), "requests failed while {size} members were restarted: {failed:?}");
     Ok(format!(

@@ -102,7 +102,7 @@ pub async fn off_to_required(cluster: &Cluster) -> Result<String> {
     Ok(format!("plain: {}; TLS: {}", told.0, told.1))
 }
 
-/// A cluster from before TLS was the default has no defaults annotation, and must remain unchanged.
+/// A cluster that was created before TLS became the default has no defaults annotation, and must remain unchanged.
 pub async fn older(cluster: &Cluster) -> Result<String> {
     let name = "elder";
     let mut wanted = beside(name, 1, json!({"size": "64Mi"}));
@@ -126,7 +126,7 @@ pub async fn older(cluster: &Cluster) -> Result<String> {
     let policy = format!("networkpolicy/{name}");
     ensure!(cluster.mine(&["get", &policy]).await.is_err(), "it has a NetworkPolicy now");
     let put = cluster.exec(&["/etcdctl", "--endpoints=http://elder:2379", "put", "a", "b"]).await?;
-    ensure!(put.contains("OK"), "a put in plain text: {put:?}");
+    ensure!(put.contains("OK"), "a plaintext put failed: {put:?}");
     remove(cluster, name, &[]).await?;
     Ok(String::new())
 }
@@ -145,8 +145,10 @@ pub async fn damaged(cluster: &Cluster) -> Result<String> {
     })
     .await?;
     // The kubelet may have mounted the corrupted Secret, and can take over a minute to refresh it.
-    poll::until("etcdctl to have its key", LIMIT, POLL, async || cluster.etcdctl(&["put", "from", "a pod"]).await)
-        .await?;
+    poll::until("etcdctl to work with the reissued key", LIMIT, POLL, async || {
+        cluster.etcdctl(&["put", "from", "a pod"]).await
+    })
+    .await?;
     Ok(String::new())
 }
 
@@ -300,7 +302,7 @@ pub async fn cert_manager(cluster: &Cluster) -> Result<String> {
     remove(cluster, name, &[writer]).await?;
     let left = certificates(cluster, name).await?.len();
     cluster.kubectl(&["delete", "crd", "certificates.cert-manager.io", "--timeout=60s"], None).await?;
-    Ok(format!("{told}; {left} Certificates left to the garbage collector"))
+    Ok(format!("{told}; {left} Certificates remain for the garbage collector"))
 }
 
 /// A member with expired certificates is reported while the others serve, and recovers automatically with new ones.
@@ -398,7 +400,7 @@ pub async fn told_nowhere(cluster: &Cluster) -> Result<String> {
         }
         Ok(all)
     };
-    poll::until("a member to say that it cannot use its certificate", LIMIT, POLL, async || {
+    poll::until("a member to log that it cannot use its certificate", LIMIT, POLL, async || {
         ensure!(logs().await?.contains("/tls-client/"), "no member has logged the error");
         Ok(())
     })
@@ -408,7 +410,7 @@ pub async fn told_nowhere(cluster: &Cluster) -> Result<String> {
     let mut keys = key_lines(&secrets)?;
     ensure!(
         keys.contains(CANARY) && keys.len() > 8,
-        "only {} key lines were found, so the search is vacuous",
+        "only {} lines of private keys were found, so the search proves nothing",
         keys.len()
     );
     keys.insert(CANARY.trim_end_matches('=').to_owned());

@@ -165,7 +165,7 @@ impl UserFixture<'_> {
             ),
         ] {
             ensure!(contents.contains("k8s_pricing_"), "{place} should mention the user");
-            ensure!(!secrets.iter().any(|secret| contents.contains(secret)), "there is a credential in {place}");
+            ensure!(!secrets.iter().any(|secret| contents.contains(secret)), "a credential appears in {place}");
         }
         Ok(())
     }
@@ -231,7 +231,10 @@ pub async fn lifecycle(cluster: &Cluster) -> Result<String> {
     ensure!(members().await? == before, "a member was changed or restarted");
     fixture.check_no_leak().await?;
     fixture.remove(&EXAMPLE.map(|(user, _)| user)).await?;
-    Ok(format!("{} requests across enabling and rotation, none failed", requests.0 + requests.1))
+    Ok(format!(
+        "{} requests while enabling authentication and rotating credentials, none failed",
+        requests.0 + requests.1
+    ))
 }
 
 /// Tests user Secrets that are edited, deleted, orphaned or owned by something else, on a cluster whose clients do not use TLS.

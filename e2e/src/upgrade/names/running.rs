@@ -45,7 +45,7 @@ pub async fn audit_flags(programs: &Path) -> Result<PublicNames> {
 /// The routes among `candidates` that a leader serves, and its metrics with their types and labels.
 pub async fn served(programs: &Path, work: PathBuf, candidates: &PublicNames) -> Result<PublicNames> {
     let mut cluster = MixedCluster::launch(work, 0, &[&node(programs, &["--audit-interval=200ms"]); 3]).await?;
-    eventually("requests to populate the metrics", async || {
+    eventually("the requests that populate the metrics to succeed", async || {
         let (writer, reader) = (cluster.connect(0).await?, cluster.connect(1).await?);
         PatternRound { writer, reader, key: uuid::Uuid::now_v7().to_string() }.run(|| ()).await
     })

@@ -59,7 +59,7 @@ fn accepted(cluster: &ConsistentCluster) {
 }
 
 #[test]
-fn defaults_are_accepted_and_names_are_bounded() {
+fn default_spec_is_accepted_and_overlong_names_are_rejected() {
     accepted(&cluster("orders", |_| {}));
     accepted(&cluster(&"o".repeat(40), |_| {}));
     refused(&cluster(&"o".repeat(41), |_| {}), &["metadata.name", "40", "shorter"]);
@@ -184,7 +184,7 @@ fn pausing_and_scaling_are_always_editable() {
 }
 
 #[test]
-fn tls_has_one_source_and_its_mode_changes_one_step_at_a_time() {
+fn tls_mode_changes_one_step_at_a_time_and_has_one_certificate_source() {
     let issuer = IssuerRef { name: "house".into(), kind: "Issuer".into(), group: "cert-manager.io".into() };
     let by = |issuer: &IssuerRef| Some(CertManager { private_key_algorithm: None, issuer_ref: issuer.clone() });
     accepted(&cluster("orders", |spec| spec.tls.peer.cert_manager = by(&issuer)));

@@ -46,7 +46,7 @@ fn version() -> Value {
     serde_json::to_value(ConsistentCluster::crd()).expect("a definition is plain data")["spec"]["versions"][0].clone()
 }
 
-/// Every schema below this one, with its path.
+/// Collects this schema and all nested schemas, each with its path.
 fn schemas<'a>(path: &str, schema: &'a Value, found: &mut Vec<(String, &'a Value)>) {
     found.push((path.to_owned(), schema));
     if let Some(properties) = schema["properties"].as_object() {
@@ -139,7 +139,7 @@ fn default_status_has_an_observed_generation_of_minus_one() {
 }
 
 #[test]
-fn formats_are_ones_that_the_api_server_knows() {
+fn schemas_use_only_formats_known_to_the_api_server() {
     let version = version();
     let mut found = Vec::new();
     schemas("", &version["schema"]["openAPIV3Schema"], &mut found);
@@ -151,7 +151,7 @@ fn formats_are_ones_that_the_api_server_knows() {
 }
 
 #[test]
-fn scale_and_columns_read_fields_that_exist() {
+fn scale_subresource_and_printer_columns_refer_to_existing_fields() {
     let version = version();
     let scale = &version["subresources"]["scale"];
     let root = &version["schema"]["openAPIV3Schema"];
@@ -174,7 +174,8 @@ fn scale_and_columns_read_fields_that_exist() {
     }
 }
 
-/// kustomize updates only the name references that it knows. A missed one leaves pods waiting for a Secret that does not exist.
+/// kustomize updates only the name references in its configuration. A missing reference leaves pods waiting for a Secret that does not
+/// exist.
 #[test]
 fn kustomize_configuration_lists_every_name_reference() {
     const ENDS: [&str; 9] = [

@@ -10,16 +10,17 @@ use crate::model::backup::BackupProblem;
 
 /// The archiver's default for `--max-lag`.
 const DEFAULT_MAX_LAG_MS: u64 = 10_000;
-/// A younger pod may report its predecessor's window before it has tried an upload.
+/// Minimum age at which an archiver pod counts as working. A younger pod may report its predecessor's window before it has tried an
+/// upload.
 const PROVEN_AFTER_MS: u64 = 20_000;
-/// A pod reads its credentials once. If they are refused, it is replaced at this age.
+/// Age at which a pod whose credentials are rejected is replaced, because a pod reads its credentials only at startup.
 const RELOAD_AFTER_MS: u64 = 300_000;
 
 /// The response to `GET /status` of `quorate-backup archive`.
 #[derive(Deserialize, Debug, Clone, PartialEq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct ArchiverReport {
-    /// Set once the archiver has listed the repository.
+    /// The history that is being archived. It is set once the archiver has listed the repository.
     pub history: Option<String>,
     pub window: Option<PointInTimeWindow>,
     pub lag_seconds: Option<f64>,
@@ -45,7 +46,7 @@ pub struct ArchiverPod {
 pub struct ArchiverPlan {
     pub create: bool,
     pub delete: Vec<String>,
-    /// None if archiving is off.
+    /// The archiver's status, or `None` if archiving is off.
     pub report: Option<Result<ArchiverReport, BackupProblem>>,
 }
 
@@ -58,7 +59,7 @@ pub fn plan_archiver(input: &ScheduleInput<'_>, pods: &[ArchiverPod]) -> Archive
     }
     match &input.sources {
         Err(problem) if problem.reason == BackupProblem::CLUSTER_STOPPED => stop(None),
-        // A running archiver outlasts an election or an invalid edit.
+        // Keep a running archiver during an election or after an invalid edit.
         Err(problem) => {
             let report = pods.first().map_or_else(|| Err(problem.clone()), |pod| pod.report.clone());
             ArchiverPlan { report: Some(report), ..ArchiverPlan::default() }
@@ -71,7 +72,8 @@ pub fn plan_archiver(input: &ScheduleInput<'_>, pods: &[ArchiverPod]) -> Archive
     }
 }
 
-/// Three times the archiver's own limit, and at least 30 s, so that one slow upload does not change the condition.
+/// The lag above which the archive counts as behind: three times the archiver's own limit, and at least 30 s, so that one slow upload
+/// does not change the condition.
 fn lag_seconds_max(input: &ScheduleInput<'_>) -> f64 {
     let requested = input.schedule.spec.archive.as_ref().and_then(|archive| archive.max_lag.as_deref());
     let max_lag_ms = requested.and_then(units::duration_ms).unwrap_or_default().max(DEFAULT_MAX_LAG_MS);
@@ -80,7 +82,7 @@ fn lag_seconds_max(input: &ScheduleInput<'_>) -> f64 {
 
 fn replace_outdated(pods: &[ArchiverPod], lag_max: f64) -> ArchiverPlan {
     let kept = pods.iter().find(|pod| pod.is_current && !pod.is_lost && !pod.needs_reload());
-    // One working predecessor continues until its successor works, so that no write waits for a pod to start.
+    // Keep one working old pod until the new pod works, so that archiving does not pause while a pod starts.
     let is_proven = kept.is_some_and(|pod| pod.is_working(lag_max) && pod.age_ms >= PROVEN_AFTER_MS);
     let is_earlier = |pod: &ArchiverPod| kept.is_none_or(|kept| kept.name != pod.name);
     let predecessor = pods.iter().find(|pod| pod.is_working(lag_max) && is_earlier(pod) && !is_proven);

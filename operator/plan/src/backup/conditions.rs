@@ -1,4 +1,4 @@
-//! The conditions of backup resources, and the Events that follow from them.
+//! The conditions of backup resources, and the Events that are emitted when they change.
 
 use quorate_api::backup::BackupCheck;
 use quorate_api::{Condition, ConditionStatus, units};
@@ -12,7 +12,7 @@ pub(super) struct ConditionWriter<'a> {
 }
 
 impl ConditionWriter<'_> {
-    /// `outcome` holds the reason and message of a true condition.
+    /// Builds a condition. An `Ok` outcome holds the reason and message of a true condition, and an `Err` those of a false one.
     pub fn write(&self, kind: &str, outcome: Result<(&str, String), BackupProblem>) -> Condition {
         let (status, reason, message) = match outcome {
             Ok((reason, message)) => (ConditionStatus::True, reason.to_owned(), message),
@@ -46,7 +46,7 @@ pub struct BackupEvent<'a> {
     pub is_warning: bool,
 }
 
-/// One Event for each condition that has a new reason, and for each further gap in the archive.
+/// Returns one Event for each condition whose reason has changed, and for each new gap in the archive.
 pub fn backup_events<'a>(before: &[Condition], after: &'a [Condition]) -> Vec<BackupEvent<'a>> {
     let event = |condition: &'a Condition| {
         let Condition { kind, reason, message, status, .. } = condition;

@@ -20,7 +20,7 @@ impl CronSchedule {
         let invalid = |why: &str| {
             format!("spec.schedule is {:?} ({why}); write five fields, such as \"30 3 * * *\"", spec.schedule)
         };
-        // CronJobs accept steps such as 0/15, which the parser calls sloppy.
+        // Accept steps such as 0/15, as CronJobs do. The parser calls them sloppy ranges.
         let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).sloppy_ranges(true);
         let cron = parser.build().parse(&spec.schedule).map_err(|error| invalid(&error.to_string()))?;
         let schedule = CronSchedule { cron, zone };

@@ -22,7 +22,7 @@ pub use validate::deadline_ms;
 
 pub use crate::model::backup::{BackupOutput, BackupOutputEntry, BackupProblem, ScannedState};
 
-/// Leaves room for the suffix that Kubernetes adds to the name of a pod.
+/// Maximum length of a name. It leaves space for the suffix that Kubernetes adds to the name of a pod.
 const NAME_BYTES_MAX: usize = 56;
 
 /// `name-suffix`, with `name` shortened so that the result is a valid label value and Job name.

@@ -1,4 +1,4 @@
-//! The life of one ConsistentBackup. Every path ends in `Completed` or `Failed` by the deadline.
+//! The lifecycle of one ConsistentBackup. It always reaches `Completed` or `Failed` by its deadline.
 
 use quorate_api::backup::{
     BackedUpCluster, BackupPhase, ConsistentBackup, ConsistentBackupStatus, LABEL_SCHEDULE_UID, READY,
@@ -12,18 +12,18 @@ use crate::model::backup::{BackupOutput, BackupProblem};
 
 /// The state of a backup's Job.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[allow(clippy::large_enum_variant, reason = "only one value exists at a time")]
+#[allow(clippy::large_enum_variant, reason = "only one value of this type exists at a time")]
 pub enum BackupJob {
     /// The Job does not exist, for this reason.
     Absent(BackupProblem),
-    /// The Job runs. The problem is what holds up its pod, or why an earlier attempt failed.
+    /// The Job is running. The optional problem explains why its pod is blocked, or why an earlier attempt failed.
     Active(Option<BackupProblem>),
     Succeeded(BackupOutput),
     /// The Job has failed. The cause is unknown if its pods are gone.
     Failed(Option<BackupProblem>),
 }
 
-/// The name of the Job and of the stored backup. It differs for a re-created resource.
+/// Returns the name of the Job and of the stored backup. A re-created resource gets a different name.
 pub fn backup_name(backup: &ConsistentBackup) -> String {
     let meta = &backup.metadata;
     suffixed(meta.name.as_deref().unwrap_or_default(), &short_hash(meta.uid.as_deref().unwrap_or_default()))
@@ -38,7 +38,7 @@ pub fn remaining_ms(backup: &ConsistentBackup, now_ms: u64) -> u64 {
     created_ms(backup).saturating_add(deadline_ms(&backup.spec.settings)).saturating_sub(now_ms)
 }
 
-/// Why a backup has failed or is held up. The later loss of a completed backup does not count.
+/// Returns why a backup has failed or is blocked. The later loss of a completed backup does not count.
 pub(super) fn reported_problem(backup: &ConsistentBackup) -> Option<BackupProblem> {
     let status = backup.status.as_ref().filter(|status| status.phase != BackupPhase::Completed)?;
     BackupProblem::of(status.conditions.first()?)
@@ -48,7 +48,7 @@ pub(super) fn verified_message(name: &str, warnings: &[String]) -> String {
     [&[format!("backup {name} is stored and verified")], warnings].concat().join("; ")
 }
 
-/// Why a backup without a Job must fail rather than get one.
+/// For a backup that has no Job, returns the reason, if any, why it must fail instead of starting a Job.
 pub fn start_refusal(backup: &ConsistentBackup, now_ms: u64) -> Option<BackupProblem> {
     let meta = &backup.metadata;
     let schedule = meta.labels.as_ref().and_then(|labels| labels.get(LABEL_SCHEDULE_UID));
@@ -56,7 +56,10 @@ pub fn start_refusal(backup: &ConsistentBackup, now_ms: u64) -> Option<BackupPro
         Some(BackupProblem::new("JobDeleted", format!("Job {} was deleted before it finished", backup_name(backup))))
     } else if schedule.is_some_and(|uid| meta.owner_references.iter().flatten().all(|owner| owner.uid != *uid)) {
         // Tools that restore a namespace drop owners and status. If each copied backup ran again, retention would delete the real backups.
-        Some(BackupProblem::new("Orphaned", "this is a copy of an earlier scheduled backup, and is not repeated"))
+        Some(BackupProblem::new(
+            "Orphaned",
+            "this resource is a copy of an earlier scheduled backup, so the backup is not run again",
+        ))
     } else if remaining_ms(backup, now_ms) == 0 {
         Some(expired(reported_problem(backup)))
     } else {

@@ -1,8 +1,8 @@
-//! Checks that the backups which statuses report still exist in the repository.
+//! Checks that the backups listed in resource statuses still exist in the repository.
 //!
-//! The operator has no access to the storage. An archiver scans the backups of its history anyway. For all others, a
-//! short-lived pod runs `quorate-backup scan`. One resource does this for each folder: a schedule if there is one, and
-//! otherwise the newest completed backup.
+//! The operator has no access to the storage. An archiver already scans the backups of its history. For all other backups, a
+//! short-lived pod runs `quorate-backup scan`. One resource is responsible for each folder: a schedule if there is one, and otherwise
+//! the newest completed backup.
 
 use std::collections::BTreeMap;
 
@@ -21,13 +21,14 @@ use super::validate::check_settings;
 use crate::model::backup::{BackupOutput, BackupProblem, ScannedState};
 
 const MINUTE_MS: u64 = 60_000;
-/// The longest interval for the backups in a schedule's status. An archiver's scan counts for this long too.
+/// The longest interval between scans of the backups in a schedule's status. An archiver's scan stays valid for the same time.
 const SCHEDULED_INTERVAL_MS: u64 = 5 * MINUTE_MS;
-/// The longest interval for backups that no schedule's status names.
+/// The longest interval between scans of backups that are not in any schedule's status.
 const INTERVAL_MAX_MS: u64 = 60 * MINUTE_MS;
-/// The longest interval for such a backup after its last check has failed.
+/// The longest interval between scans of a backup that is not in any schedule's status, after its last check has failed.
 const RETRY_INTERVAL_MS: u64 = 10 * MINUTE_MS;
-/// The results of this many backups fit the 2,000 bytes of a termination message that remain beside sidecar containers.
+/// Maximum number of backups per scan. Their results must fit in the 2,000 bytes of a termination message that remain if the pod has
+/// sidecars.
 const PATHS_MAX: usize = 120;
 
 /// The response to `GET /backups` of `quorate-backup archive`.
@@ -40,13 +41,13 @@ pub struct ArchiverScan {
     pub error: Option<BackupProblem>,
 }
 
-/// What a pod is asked to scan. The pod carries it in an annotation.
+/// The backups and archive that a scan pod must check. The request is stored in an annotation of the pod.
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct ScanRequest {
     pub time_ms: u64,
     pub repository_hash: String,
-    /// Each is `CLUSTER/HISTORY/NAME`.
+    /// The backups to check, each as `CLUSTER/HISTORY/NAME`.
     pub backups: Vec<String>,
     /// `CLUSTER/HISTORY` of an archive whose archiver does not report.
     pub log: Option<String>,
@@ -63,7 +64,7 @@ pub enum ScanPod {
 pub struct ScanInput<'a> {
     /// The settings of the resource that scans the folder.
     pub settings: &'a BackupSettings,
-    /// The status of that resource, if it is a schedule.
+    /// The status of the resource that scans the folder, if that resource is a schedule.
     pub schedule: Option<&'a ScheduledBackupStatus>,
     /// The backups in the namespace.
     pub backups: &'a [ConsistentBackup],
@@ -81,7 +82,7 @@ pub struct ScanPlan {
     pub schedule: Option<ScheduledBackupStatus>,
 }
 
-/// Whether this completed backup scans its folder.
+/// Whether this completed backup is the resource responsible for scanning its repository folder.
 pub fn scans_folder<'a>(
     backup: &ConsistentBackup,
     mut backups: impl Iterator<Item = &'a ConsistentBackup>,
@@ -112,7 +113,7 @@ pub fn plan_scan(input: &ScanInput<'_>) -> ScanPlan {
     folder.sort_by_key(created_ms);
     let mut known = Vec::new();
     if let Some(status) = &mut plan.schedule {
-        // After a change of the repository, the schedule's last backup is in the previous one.
+        // After `spec.repository` has changed, the schedule's last backup is still in the previous repository.
         let is_here =
             |last: &CheckedBackup| elsewhere.iter().all(|other| backup_name(other) != last.backup.backup_name);
         if let Some(last) = CheckedBackup::of_schedule(status).filter(is_here) {
@@ -127,7 +128,7 @@ pub fn plan_scan(input: &ScanInput<'_>) -> ScanPlan {
     for resource in &folder {
         let Some(before) = CheckedBackup::of_resource(resource) else { continue };
         let after = input.rechecked(before.clone(), &folder);
-        // An archiver confirms its backups every minute, which is not worth a write each time.
+        // An archiver confirms its backups every minute. Avoid a status write for each confirmation.
         let is_routine = input.is_covered(&after) && after.checked_ms() < before.checked_ms() + SCHEDULED_INTERVAL_MS;
         if after.check.reason != before.check.reason || (after.check != before.check && !is_routine) {
             let mut changed = resource.clone();
@@ -189,7 +190,7 @@ impl ScanInput<'_> {
         let worst = |output: &BackupOutput| {
             let states = positions.iter().map(|position| output.states.get(*position).copied());
             let worst = states.collect::<Option<Vec<_>>>().and_then(|states| states.into_iter().max());
-            worst.ok_or_else(|| BackupProblem::new("Failed", "the scan left no result for it"))
+            worst.ok_or_else(|| BackupProblem::new("Failed", "the scan returned no result for this backup"))
         };
         Some((request.time_ms, result.as_ref().map_err(Clone::clone).and_then(|output| worst(output))))
     }
@@ -203,7 +204,7 @@ impl ScanInput<'_> {
         let (name, location) = (&known.backup.backup_name, self.settings.repository.location());
         let (reason, message) = match state {
             Ok(ScannedState::Intact) => (BackupCheck::INTACT.to_owned(), None),
-            // A backup stays lost, for the same reason, until a scan finds it.
+            // A lost backup keeps its reason until a scan finds the backup again.
             Ok(ScannedState::Missing) if known.check.reason != BackupCheck::DAMAGED && known.check.is_lost() => {
                 (known.check.reason, known.check.message)
             }
@@ -236,7 +237,8 @@ impl ScanInput<'_> {
         named.flatten().any(|backup| backup.backup_name == known.backup.backup_name)
     }
 
-    /// The interval doubles from one minute, so that a storage that does not keep what it accepts is noticed early.
+    /// Whether a backup is due for a scan. The interval starts at one minute and doubles, so that storage that drops new objects is
+    /// noticed early.
     fn is_due(&self, known: &CheckedBackup) -> bool {
         let longest_ms = if self.is_in_schedule_status(known) {
             SCHEDULED_INTERVAL_MS
@@ -249,7 +251,7 @@ impl ScanInput<'_> {
         self.now_ms >= known.checked_ms() + interval_ms
     }
 
-    /// If one backup is due, the pod also scans the others, which costs one read each.
+    /// Returns a scan request if any backup is due. The request includes the other backups too, because each costs only one read.
     fn request(&self, mut known: Vec<CheckedBackup>) -> Option<ScanRequest> {
         known.retain(|known| !self.is_covered(known));
         known.iter().find(|known| self.is_due(known))?;

@@ -1,6 +1,6 @@
-//! When a schedule starts a backup, which resources it removes, and what it reports.
+//! Decides when a schedule starts a backup, which resources it deletes, and what its status reports.
 //!
-//! The next run follows from the start of the previous one, so any number of missed runs leads to one backup.
+//! The next run is computed from the start of the previous run, so any number of missed runs results in a single backup.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +39,7 @@ pub struct SchedulePlan {
     pub start: Option<ScheduledRun>,
     /// ConsistentBackups to delete first. Their stored data is not affected.
     pub delete: Vec<String>,
-    /// The new status. Its only condition is Ready; [`crate::backup::archiver::report_archiver`] adds the other.
+    /// The new status. Its only condition is Ready; [`crate::backup::archiver::report_archiver`] adds Archiving.
     pub status: ScheduledBackupStatus,
 }
 
@@ -49,10 +49,11 @@ pub struct ScheduledRun {
     pub source_hash: String,
 }
 
-/// Validates a schedule against itself and the `others` that the operator knows.
+/// Validates a schedule's spec, and checks it for conflicts with the `others` that the operator knows.
 ///
 /// # Errors
-/// The spec is invalid, or an older schedule writes to the same folder, whose backups this one's retention would delete.
+/// Fails if the spec is invalid, or if an older schedule writes to the same folder, because this schedule's retention would delete its
+/// backups.
 pub fn check_schedule<'a>(
     schedule: &ConsistentScheduledBackup,
     mut others: impl Iterator<Item = &'a ConsistentScheduledBackup>,
@@ -83,7 +84,8 @@ pub fn check_schedule<'a>(
 /// Validates a backup against the `schedules` that the operator knows.
 ///
 /// # Errors
-/// A schedule uses the folder for another set of clusters. A restore of the newest state would then mix a cut with a later state.
+/// Fails if a schedule uses the folder for another set of clusters. A restore of the newest state would then mix a consistent cut with
+/// a later state.
 pub fn check_backup<'a>(
     backup: &ConsistentBackup,
     mut schedules: impl Iterator<Item = &'a ConsistentScheduledBackup>,
@@ -164,12 +166,12 @@ impl ScheduleInput<'_> {
         suffixed(meta.name.as_deref().unwrap_or_default(), &format!("{time}-{}", &schedule[4..]))
     }
 
-    /// The backup has a problem, and the schedule has been edited since.
+    /// Whether the backup has a problem and the schedule has been edited since the backup started.
     fn is_superseded(&self, backup: &ConsistentBackup) -> bool {
         reported_problem(backup).is_some() && backup.spec.settings != self.schedule.spec.settings
     }
 
-    /// Whether a backup is of the present histories and in the present repository.
+    /// Whether a backup belongs to the clusters' current histories and is in the current repository.
     fn is_current(&self, backup: &VerifiedBackup) -> bool {
         Some(&backup.source_hash) == self.source_hash().as_ref()
     }
@@ -179,7 +181,7 @@ impl ScheduleInput<'_> {
         status.last_verified_backup.as_ref().filter(|backup| self.is_current(backup) && status.lost_backup.is_none())
     }
 
-    /// The number of consecutive newest backups that each replaced a lost backup.
+    /// Counts how many of the newest backups in a row were each started to replace a lost backup.
     fn replacements(&self) -> usize {
         let replaces = |pair: &&[ConsistentBackup]| {
             let lost =
@@ -193,7 +195,7 @@ impl ScheduleInput<'_> {
     fn next_start_ms(&self, cron: &CronSchedule, status: &ScheduledBackupStatus) -> Option<u64> {
         let Some(last_ms) = status.last_schedule_time.as_deref().and_then(unix_ms) else { return Some(0) };
         let failures = self.backups.iter().rev().take_while(|backup| backup.phase() == BackupPhase::Failed).count();
-        // Names and creation times have a resolution of one second.
+        // Wait one second after the last backup, because names and creation times have a resolution of one second.
         let immediately = last_ms + 1_000;
         let early = match self.backups.last() {
             Some(newest) if self.is_superseded(newest) => Some(immediately),
@@ -201,7 +203,7 @@ impl ScheduleInput<'_> {
                 let failed_ms = newest.status.as_ref().and_then(|status| unix_ms(status.completion_time.as_ref()?));
                 Some(failed_ms.unwrap_or(last_ms) + (FIRST_RETRY_MS << (failures.min(HISTORY_MAX) - 1)))
             }
-            // A storage that loses every backup must not keep the cluster busy with new ones.
+            // Back off, so that storage that loses every backup does not keep the cluster busy with new ones.
             _ if status.lost_backup.as_ref().is_some_and(|lost| self.is_current(lost)) => match self.replacements() {
                 0 => Some(immediately),
                 count => Some(last_ms + (FIRST_RETRY_MS << count.min(HISTORY_MAX - 1))),
@@ -235,13 +237,13 @@ impl ScheduleInput<'_> {
         status.lost_backup.as_ref().filter(|lost| self.sources.is_err() || self.is_current(lost))?;
         let BackupProblem { reason, message } = check_problem(status.last_check.as_ref()?)?;
         let next = match self.obstacle(status) {
-            Some(obstacle) => format!("its replacement is held up by {obstacle}"),
+            Some(obstacle) => format!("the replacement backup is blocked by {obstacle}"),
             // The Job of the next backup has applied its retention, and is about to end.
             None if reason == BackupCheck::EXPIRED && !self.backups.iter().all(ConsistentBackup::is_finished) => {
                 return Some(BackupProblem::in_progress(message));
             }
             None if self.schedule.spec.suspend => "spec.suspend prevents a new backup".to_owned(),
-            None => "a new backup replaces it".to_owned(),
+            None => "a new backup will replace it".to_owned(),
         };
         Some(BackupProblem::new(&reason, format!("{message}; {next}")))
     }

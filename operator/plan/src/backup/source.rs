@@ -15,16 +15,16 @@ pub struct BackupSource {
 }
 
 impl BackupSource {
-    /// `defaults` are those that the cluster was created under.
+    /// Builds the source from a cluster resource. `defaults` is the version of the defaults that the cluster was created with.
     ///
     /// # Errors
-    /// The cluster cannot be backed up now.
+    /// Fails if the cluster cannot be backed up now.
     pub fn of(resource: &ConsistentCluster, defaults: Option<Defaults>) -> Result<BackupSource, BackupProblem> {
         let name = resource.metadata.name.as_deref().unwrap_or_default();
         let unavailable = |why: &str| BackupProblem::new("ClusterUnavailable", format!("cluster {name} {why}"));
         let cluster = match Intent::of(resource) {
             Intent::Run(cluster) => cluster,
-            // The members of a refused spec keep running, so their backups continue.
+            // The members keep running while the spec is invalid, so backups continue too.
             Intent::Refused(RefusedSpec { certified: Some(cluster), .. }) => *cluster,
             Intent::Refused(_) => return Err(unavailable("has an invalid spec")),
             Intent::Delete(_) => return Err(unavailable("is being deleted")),
@@ -56,9 +56,9 @@ impl BackupSource {
     }
 }
 
-/// The cluster from which a pod that only reads the repository takes its placement and security context.
+/// Returns the cluster spec that supplies the placement and security context of a pod that only reads the repository.
 ///
-/// Backups outlive their cluster, so the default spec stands in for one that is gone or invalid.
+/// Backups outlive their cluster, so the default spec is used if the cluster is deleted or its spec is invalid.
 pub fn pod_model(resource: Option<ConsistentCluster>, defaults: Option<Defaults>) -> ValidatedCluster {
     let validated = |mut resource: ConsistentCluster| {
         resource.metadata.deletion_timestamp = None;

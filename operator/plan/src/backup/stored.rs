@@ -18,7 +18,7 @@ pub(super) struct CheckedBackup {
 }
 
 impl CheckedBackup {
-    /// None unless the backup has completed.
+    /// Returns the backup that a resource describes, or `None` if the backup has not completed.
     pub fn of_resource(resource: &ConsistentBackup) -> Option<CheckedBackup> {
         let status = resource.status.as_ref().filter(|status| status.phase == BackupPhase::Completed)?;
         let source_hash = resource.metadata.annotations.as_ref().and_then(|all| all.get(ANNOTATION_SOURCE_HASH));
@@ -32,7 +32,7 @@ impl CheckedBackup {
         Some(CheckedBackup { check: status.last_check.clone().unwrap_or_else(|| intact(verified_at)), backup })
     }
 
-    /// The newest backup of a schedule. The status has it even if its ConsistentBackup has been deleted.
+    /// Returns the newest backup of a schedule. It stays in the schedule's status even if its ConsistentBackup has been deleted.
     pub fn of_schedule(status: &ScheduledBackupStatus) -> Option<CheckedBackup> {
         let backup = status.lost_backup.clone().or_else(|| status.last_verified_backup.clone())?;
         Some(CheckedBackup { check: status.last_check.clone().unwrap_or_else(|| intact(&backup.time)), backup })
@@ -46,9 +46,9 @@ impl CheckedBackup {
         unix_ms(&self.check.time).unwrap_or_default()
     }
 
-    /// Whether the retention of a later backup in `folder` allows the removal of this one.
+    /// Whether the retention policy of a later backup in `folder` allows this backup to be deleted.
     pub fn is_expired(&self, folder: &[ConsistentBackup], now_ms: u64) -> bool {
-        // A Job applies its retention before it ends, and so before its history is known.
+        // A Job applies its retention policy before it exits, so the history of a running backup is not known yet.
         let has_same_history = |status: &ConsistentBackupStatus| {
             status.clusters.iter().all(|theirs| self.backup.clusters.iter().any(|own| own.history == theirs.history))
         };

@@ -1,4 +1,4 @@
-//! Validates the parts of the backup resources that their schemas cannot.
+//! Validates the rules for backup resources that their schemas cannot express.
 
 use quorate_api::backup::{ArchiveSettings, BackupSettings};
 use quorate_api::units;
@@ -8,9 +8,10 @@ use crate::parse::pods::{check_annotations, check_labels, is_name};
 use crate::parse::repository::{check_duration, check_repository};
 
 const DEFAULT_DEADLINE_MS: u64 = 3_600_000;
-/// With a longer lag, the window of an idle cluster would advance so rarely that the alert QuorateArchiveStalled would fire.
+/// The allowed range of `maxLag`. With a longer lag, the window of an idle cluster would advance so rarely that the alert
+/// QuorateArchiveStalled would fire.
 const MAX_LAG_MS: std::ops::RangeInclusive<u64> = 1_000..=60_000;
-/// The periods that the archiver accepts.
+/// The range of retention periods that the archiver accepts.
 const KEEP_FOR_MS: std::ops::RangeInclusive<u64> = 1_000..=36_500 * 86_400_000;
 
 pub fn deadline_ms(settings: &BackupSettings) -> u64 {

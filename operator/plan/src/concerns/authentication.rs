@@ -39,7 +39,7 @@ pub(crate) fn set_authentication(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_
         None if supports_authentication(version) => "the members did not report their authentication status".to_owned(),
         None if !enabled => return None,
         None => format!(
-            "it needs cluster version 0.3, and the cluster is at {version:?}; upgrade spec.image, and raise or remove spec.maxClusterVersion"
+            "authentication needs cluster version 0.3, but the cluster is at {version:?}; upgrade spec.image, and raise or remove spec.maxClusterVersion"
         ),
     };
     let waiting = Waiting::AuthenticationPending { why };

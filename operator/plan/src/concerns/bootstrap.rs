@@ -32,7 +32,7 @@ pub(crate) fn bootstrap(pass: &mut Pass<'_>) -> Next {
     }
     if pass.cluster.identity.origin == DataOrigin::Volumes {
         pass.operate(Operation::Recover, None);
-        // All records are created before any member starts, because a restarted member may report an outdated configuration.
+        // Recreate all records before any member starts, because a restarted member may report an outdated configuration.
         return remember(pass);
     }
     // A record gets a member ID or `StartAs::Member` only after the bootstrap marker is written. So the cluster exists, and only the

@@ -1,6 +1,7 @@
 //! Sizes the PodDisruptionBudget for the voters that exist, rather than for `spec.replicas`.
 //!
-//! The budget rises just before a promotion and falls after a removal. A scale-out that cannot proceed therefore blocks no drain.
+//! The budget is raised just before a promotion and lowered after a removal, so a scale-out that cannot proceed does not block node
+//! drains.
 
 use quorate_api::PodDisruptionBudget;
 
@@ -31,7 +32,7 @@ fn min_available(pass: &Pass<'_>, current: Option<u32>) -> Option<u32> {
         let has_pods = pass.view.records.values().any(|record| record.pod.is_some());
         return current.filter(|_| has_pods || pass.cluster.paused);
     }
-    // The voters are unknown. An existing budget stays, and a new one counts every member that may vote.
+    // The voters are unknown. Keep an existing budget, and size a new budget for every member that may be a voter.
     let members = pass.view.records.values().filter(|record| record.member_id.is_some()).count();
     current.or(Some(budget_floor(members.max(pass.view.observed.volumes.len()))))
 }

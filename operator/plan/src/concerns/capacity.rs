@@ -17,12 +17,12 @@ use crate::model::step::{Eviction, ObjectStep};
 use crate::pass::{Next, Pass, act};
 use crate::view::{ClusterView, ConfirmedLeader, DiskState};
 
-/// How long the scheduler may look for a spare node before another member must release its node.
+/// How long the scheduler may search for a spare node before another member must release its node.
 const SPARE_NODE_WAIT_MS: u64 = 15_000;
-/// A voter is stopped only for a learner's pod that is at most this old. That leaves time for the voter to terminate before the pod
-/// counts as failed, at `RESTART_MS_MAX`.
+/// Maximum age of a learner's pod for which a voter is stopped. This leaves time for the voter to terminate before the pod counts as
+/// failed, at `RESTART_MS_MAX`.
 const VACATE_UNTIL_MS: u64 = 75_000;
-/// A member releases its node up to a grace period before its next pod is created.
+/// Maximum time between a member releasing its node and the creation of its next pod, which is one termination grace period.
 const HANDOVER_MS: u64 = 30_000;
 
 fn age_ms(pass: &Pass<'_>, pod: &Pod) -> u64 {
@@ -58,10 +58,10 @@ fn waiting_for(voter: &MemberRecord) -> Waiting {
     Waiting::VoterUnscheduled { voter: voter.name.clone(), reason: ClusterView::why_down(voter) }
 }
 
-/// Returns a reason to wait if a voter is unscheduled, because no new member may start before it.
+/// Returns a reason to wait if a voter's pod is unscheduled, because no new member may start before that voter.
 pub(crate) fn await_unscheduled_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<Waiting> {
     let voters = pass.voter_records(leader);
-    // The node that a removed member frees goes to a voter, even to one whose priority has expired.
+    // A node that a removed member frees is reserved for an unscheduled voter, even if that voter's priority has expired.
     let frees_node = pass.records().into_iter().any(|r| {
         r.retirement.is_some() && r.pod.is_some() && !ClusterView::hangs(r, pass.now_ms) && !voters.contains(&r)
     });
@@ -92,8 +92,8 @@ pub(crate) fn yield_to_voter(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, l
     Some(abandon(pass, leader, learner, displacement(voter)))
 }
 
-/// Returns a reason to remove a learner early if its failure domain prevents its promotion while a voter is still unscheduled after its
-/// priority has expired.
+/// Returns a reason to remove a learner early. This applies if the learner's failure domain prevents its promotion, and a voter is
+/// still unscheduled after its priority has expired.
 pub(crate) fn lasting_displacement(
     pass: &Pass<'_>,
     leader: ConfirmedLeader<'_>,
@@ -104,7 +104,7 @@ pub(crate) fn lasting_displacement(
 }
 
 fn displacement(voter: &MemberRecord) -> String {
-    format!("it may occupy the node or the quota that voter {} needs", voter.name)
+    format!("the learner may occupy the node or the quota that voter {} needs", voter.name)
 }
 
 /// Whether the learner's pod is past its startup time, and still cannot be scheduled or cannot start.
@@ -131,7 +131,7 @@ fn was_resumed(pass: &Pass<'_>, voter: &MemberRecord) -> bool {
         && age_ms(pass, pod) < LEARNER_DEADLINE_MS
 }
 
-/// Starts an outgoing voter again if no learner makes use of its node.
+/// Restarts a voter that was stopped to free its node, if no learner uses that node.
 pub(crate) fn resume_outgoing(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let is_stopped = |voter: &&MemberRecord| voter.running == Running::Stopped && can_resume(pass, voter);
     let voter = pass.voter_records(leader).into_iter().find(is_stopped)?;
@@ -161,7 +161,12 @@ pub(crate) fn vacate_node(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, succ
     let has_run = successor.member_id.is_some_and(|id| leader.matched(id) > 0 || recorded_domain(leader, id).is_some());
     if is_tied(successor) && has_run {
         // The learner ran at the same time as the outgoing member, so that member's node probably cannot mount the learner's volume.
-        return Some(abandon(pass, leader, successor, "no node that can mount its volume has room for it".to_owned()));
+        return Some(abandon(
+            pass,
+            leader,
+            successor,
+            "no node that can mount the learner's volume has free capacity".to_owned(),
+        ));
     }
     let mut others = leader.voters().filter(|voter| Some(voter.id) != outgoing.member_id);
     if leader.voters().count() < 3 || !others.all(|voter| leader.is_caught_up(voter.id)) || was_resumed(pass, outgoing)
@@ -178,7 +183,8 @@ pub(crate) fn vacate_node(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, succ
     match (outgoing.deletion, outgoing.running) {
         (Deletion::Requested, _) => act(ObjectStep::DeletePod { record, pod_uid: pod.uid.clone() }),
         (Deletion::No, Running::Stopped) => None,
-        // The attempt's deadline counts from the creation of the successor's pod, so a late attempt begins with a new pod.
+        // The deadline of the attempt counts from the creation of the successor's pod, so recreate an old pod before stopping the
+        // voter.
         (Deletion::No, Running::Started) if can_resume(pass, outgoing) && age_ms(pass, pending) > VACATE_UNTIL_MS => {
             let (record, pod_uid) = (record_ref(successor), pending.uid.clone());
             act(ObjectStep::RestartMember { record, pod_uid, evict: Eviction::Delete })

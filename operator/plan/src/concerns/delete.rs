@@ -18,7 +18,8 @@ use crate::view::ClusterView;
 /// How long deletion waits for processes to exit. Longer than a pod's grace period.
 pub const STOP_WAIT_MS: u64 = 60_000;
 
-/// How long a stopping cluster waits for cross-cluster transactions. Any that remain stay in doubt in the other clusters.
+/// How long a stopping cluster waits for cross-cluster transactions. Transactions that are still open then stay in doubt in the other
+/// clusters.
 pub(crate) const TRANSACTIONS_WAIT_MS: u64 = 600_000;
 
 impl DeletionPolicy {
@@ -108,7 +109,7 @@ fn unfinished_transactions(policy: &DeletionPolicy, observed: &Observation, now_
     }
     let TransactionsReport { in_doubt, in_doubt_since_ms, open, open_since_ms, .. } =
         leader.report.transactions.as_ref()?;
-    // If new transactions cannot be refused, only those that began before the deletion count.
+    // If the members cannot reject new transactions, wait only for transactions that began before the deletion.
     let counts =
         |since: &Option<u64>| since.is_some_and(|since| refuses_transactions(leader) || since <= policy.since_ms);
     let waits = counts(in_doubt_since_ms) || counts(open_since_ms);

@@ -37,10 +37,10 @@ pub(crate) fn grow(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let mut coming = pass.joiners(leader);
     coming.sort_by_key(|r| (r.member_id.is_none(), r.created_ms, r.name.as_str()));
     let wanted = usize::from(needs_voter(pass, leader));
-    // A stale observation can create a second joining member. The most advanced one is kept.
+    // A stale observation can cause a second joining member to be created. Keep the member that has progressed furthest.
     if let Some(unwanted) = coming.get(wanted) {
         pass.operate(Operation::ScaleIn, Some(&unwanted.name));
-        return Some(abandon(pass, leader, unwanted, "it is no longer needed".to_owned()));
+        return Some(abandon(pass, leader, unwanted, "the learner is no longer needed".to_owned()));
     }
     if wanted == 0 {
         return None;
@@ -77,7 +77,7 @@ pub(crate) fn grow(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
 }
 
 fn bring_in(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Next {
-    // The member's Service was refused, and its peers cannot reach it without that Service.
+    // The API server rejected the member's Service, and peers cannot reach the member without it.
     if record.member_id.is_none() && pass.view.observed.objects.unserved.contains(&record.name) {
         return None;
     }
@@ -103,13 +103,16 @@ fn bring_in(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRec
     }
     match still_behind(pass, leader, record, id) {
         Some(waiting) => await_learner(pass, leader, record, waiting),
-        // `budget` has tried to raise the disruption budget and reports the error. With one more voter, drains could break the quorum.
+        // Do not promote yet: with one more voter, drains could break the quorum. The `budget` concern has failed to raise the
+        // disruption budget and reports the error.
         None if is_about_to_promote(pass, leader) && has_low_budget(pass, leader) => None,
         None => Some(match make_voter(pass, leader, record, id) {
             // The learner's failure domain prevents its promotion. A new learner may be scheduled in a better one.
             Decision::Wait(waiting @ (Waiting::DomainMajority { .. } | Waiting::PlacementUnknown { .. })) => {
-                let misplaced =
-                    || is_old(pass, record).then(|| format!("it cannot vote from where it runs: {waiting}"));
+                let misplaced = || {
+                    is_old(pass, record)
+                        .then(|| format!("the learner's failure domain prevents its promotion: {waiting}"))
+                };
                 match lasting_displacement(pass, leader, record).or_else(misplaced) {
                     Some(why) => abandon(pass, leader, record, why),
                     None => Decision::Wait(waiting),
@@ -128,23 +131,28 @@ fn has_low_budget(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
 
 /// Handles a learner that has not caught up: corrects its template, frees a node for it, or removes it.
 fn await_learner(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord, waiting: Waiting) -> Next {
-    // No quorum depends on a learner, so it gets a corrected spec at once.
+    // No quorum depends on a learner, so apply a corrected spec to it immediately.
     if let Some(decision) = fix_template(pass, record) {
         return Some(decision);
     }
     if learner_is_late(pass, leader, record) {
-        let why = format!("it has made no progress for {} minutes: {waiting}", LEARNER_DEADLINE_MS / 60_000);
+        let why = format!("the learner has made no progress for {} minutes: {waiting}", LEARNER_DEADLINE_MS / 60_000);
         return Some(abandon(pass, leader, record, why));
     }
     if is_misprovisioned(pass, record) {
-        return Some(abandon(pass, leader, record, "its unbound claim no longer matches spec.storage".to_owned()));
+        return Some(abandon(
+            pass,
+            leader,
+            record,
+            "the learner's unbound claim no longer matches spec.storage".to_owned(),
+        ));
     }
-    // A learner that may never run does not hold up later concerns. `await_members` reports it.
+    // A learner that may never run must not block later concerns. `await_members` reports it.
     vacate_node(pass, leader, record)
         .or_else(|| (!may_never_run(pass, leader, record)).then_some(Decision::Wait(waiting)))
 }
 
-/// Why the learner may not vote yet. None if it reports the expected IDs and is caught up.
+/// Returns why the learner may not become a voter yet, or `None` if it reports the expected IDs and is caught up.
 fn still_behind(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord, id: MemberId) -> Option<Waiting> {
     let member = record.name.clone();
 
@@ -163,8 +171,8 @@ fn still_behind(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRec
 /// Whether the learner is blocked by something that a rolling update need not wait for, such as a missing node or quota. Other
 /// failures may be due to the template, which the learner tests as a canary until a voter runs it.
 fn may_never_run(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
-    // A cluster of one or two voters tolerates no failure and may need the learner first. A retiring voter is no longer protected
-    // against drains.
+    // A rolling update must wait for the learner in a cluster of one or two voters, which tolerates no failure. It must also wait while
+    // a voter is retiring, because that voter is no longer protected against drains.
     let can_spare_one =
         leader.voters().count() > 2 && pass.voter_records(leader).iter().all(|r| r.retirement.is_none());
     // A node or a volume may still be provisioning.
@@ -208,8 +216,8 @@ fn make_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecor
     let suits = |r: &Replaced<'_>| r.record.member_id.is_some_and(|old| crowds_domain(pass, leader, id, old).is_none());
     let replaced = pass.replaced.filter(|_| leaving.is_empty());
     let replaced = replaced.and_then(|first| replaceable(pass, leader).into_iter().find(suits).or(Some(first)));
-    // Two operators may each have marked a voter, and the learner may be in the domain of either. The leader is chosen last, because
-    // it must transfer leadership first, which can fail.
+    // Two operators may each have marked a voter for removal, and the learner may be in the failure domain of either. Choose the leader
+    // last, because it must transfer leadership first, which can fail.
     let fits = |r: &&&MemberRecord| {
         r.member_id.is_some_and(|old| old != leader.id() && crowds_domain(pass, leader, id, old).is_none())
     };

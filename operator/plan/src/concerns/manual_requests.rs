@@ -20,7 +20,7 @@ pub(crate) fn transfer_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
     }
     let record = pass.keepers(leader).into_iter().find(|r| r.name == asked.to)?;
     let to = record.member_id.filter(|id| *id != leader.id())?;
-    // `await_members` reports a target that is behind or unreachable. The transfer happens when it is back.
+    // If the target is behind or unreachable, `await_members` reports it, and the transfer happens once the target has caught up.
     let able = pass.view.report(record).is_some() && leader.is_caught_up(to) && !pass.is_fenced(record);
     if !able {
         return None;

@@ -1,4 +1,4 @@
-//! Starts stopped members, and keeps the members' records in step with the configuration.
+//! Starts stopped members, and keeps the members' records consistent with the Raft configuration.
 
 use quorate_api::{DataOrigin, names};
 
@@ -14,7 +14,7 @@ pub(crate) fn start_stopped(pass: &mut Pass<'_>) -> Next {
     for record in pass.view.records.values() {
         let stays = record.deletion == Deletion::No && (record.retirement.is_none() || is_needed_to_wake(pass, record));
         if record.start == Some(StartAs::Seed) && record.running == Running::Stopped && stays {
-            // A bootstrap member that is not sealed was never activated and has acknowledged no writes, so it may bootstrap again.
+            // A bootstrap member that is not sealed yet was never activated and has acknowledged no writes, so it may bootstrap again.
             if pass.view.disk(record) == DiskState::Sound {
                 return act(start_as(record, pass, StartAs::Seed));
             }
@@ -93,8 +93,8 @@ pub(crate) fn restore_records(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) 
     None
 }
 
-/// Without a leader, recreates the records of members of which only the volume remains, because a quorum may need them. This is safe:
-/// they cannot bootstrap a cluster, and they vote with the log on their volume.
+/// While there is no leader, recreates the record of each member of which only the volume remains, because a quorum may need it. This
+/// is safe: such a member cannot bootstrap a cluster, and it votes with the log on its volume.
 pub(crate) fn remember(pass: &mut Pass<'_>) -> Next {
     if pass.view.observed.objects.bootstrapped.is_none() && pass.cluster.identity.origin != DataOrigin::Volumes {
         return None;

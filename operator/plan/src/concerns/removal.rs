@@ -96,7 +96,7 @@ pub(crate) fn mark(record: &MemberRecord, leader: ConfirmedLeader<'_>, reason: R
     }
 }
 
-/// Marks a joining member for removal before it becomes a voter. `why` completes the sentence "it is removed because".
+/// Marks a joining member for removal before it becomes a voter. `why` is the reason that the Event gives.
 pub(crate) fn abandon(
     pass: &mut Pass<'_>,
     leader: ConfirmedLeader<'_>,
@@ -133,14 +133,14 @@ pub(crate) fn clean_up(pass: &mut Pass<'_>, record: &MemberRecord) -> Next {
         return act(ObjectStep::StopMember { record: record_ref(record) });
     }
     if let Some(pod) = &record.pod {
-        // The controller ignores `replicas: 0` on a StatefulSet that is being deleted.
+        // Delete the pod directly, because the StatefulSet controller ignores `replicas: 0` on a StatefulSet that is being deleted.
         if record.deletion == Deletion::Requested && pod.termination == Termination::No {
             return act(ObjectStep::DeletePod { record: record_ref(record), pod_uid: pod.uid.clone() });
         }
         let waiting = Waiting::PodStopping { member: member() };
         // Report a stuck pod as a note instead of waiting for it, or the cluster would be unready for as long as the dead node exists.
         if ClusterView::hangs(record, pass.now_ms) {
-            pass.report.notes.push(format!("{waiting}: its node does not answer"));
+            pass.report.notes.push(format!("{waiting}: the pod's node is not responding"));
         } else {
             pass.aside.push(waiting);
         }
@@ -216,11 +216,11 @@ pub(crate) fn shrink_down(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> N
     take_out(pass, leader, victim)
 }
 
-/// Marks one voter to leave when there are more than wanted.
+/// Marks one voter for removal if there are more voters than the spec requires.
 pub(crate) fn shrink(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let victim = victim(pass, leader, |_| true)?;
-    // Wait for a member that is only restarting: it is briefly the preferred victim. If a later pass chose another member and this
-    // pass's mark arrived late, both would be removed.
+    // Wait for a member that is only restarting, because it is briefly the preferred member to remove. If a later pass chose another
+    // member and this pass's mark arrived late, both would be removed.
     if is_down(leader, victim) && is_coming_back(pass, leader, victim) {
         pass.operate(Operation::ScaleIn, Some(&victim.name));
         return Some(Decision::Wait(awaited(pass, leader, victim)));

@@ -10,12 +10,12 @@ use crate::model::report::Waiting;
 use crate::pass::{Pass, Replaced};
 use crate::view::{ClusterView, ConfirmedLeader, DiskState, quorum};
 
-/// A member that is unreachable for longer than a pod needs to restart counts as down, and is reported as silent.
+/// A member counts as down, and is reported as unreachable, after this time, which is longer than a pod restart.
 const DOWN_AFTER_MS_MIN: u64 = 30_000;
 /// A pod older than this is no longer considered to be starting.
 pub(crate) const RESTART_MS_MAX: u64 = 120_000;
 
-/// The one voter that is being replaced without having been marked yet.
+/// Returns the voter that is being replaced but is not yet marked for removal, if there is one.
 pub(crate) fn replaced<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>) -> Option<Replaced<'a>> {
     replaceable(pass, leader).into_iter().next()
 }
@@ -36,7 +36,7 @@ pub(crate) fn replaceable<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>) -> V
     doomed
 }
 
-/// Returns the reason why a serving voter will be lost when its pod exits, if its record or its volume was deleted.
+/// If a serving voter's record or volume was deleted, returns that as the reason why the voter will be lost when its pod exits.
 pub(crate) fn doomed(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Option<RetireReason> {
     let votes = record.member_id.and_then(|id| leader.member(id)).is_some_and(|m| !m.is_learner);
     let serves =
@@ -66,7 +66,7 @@ fn overdue<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>, keepers: &[&'a Memb
     keepers.iter().any(proven).then_some(silent)
 }
 
-/// How long a member that should run and has its disk has answered neither the leader nor the operator.
+/// How long a member has been unreachable for both the leader and the operator, if it should be running and has its disk.
 fn silence_ms(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> u64 {
     let awaited = record.running == Running::Started
         && !pass.is_fenced(record)

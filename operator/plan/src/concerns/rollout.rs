@@ -33,7 +33,7 @@ pub(crate) fn roll(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
         }
         let proven = runs(record, &pass.template_hash) && is_up(pass, leader, record);
         if pass.is_fenced(record) && record.running == Running::Stopped {
-            // The member is fenced, and only one voter at a time may be down.
+            // The rolling update waits, because this member is fenced and only one voter at a time may be down.
             if let Some(next) = outdated.first() {
                 pass.operate(Operation::Upgrade, Some(&next.name));
                 let (member, other) = (next.name.clone(), record.name.clone());
@@ -55,7 +55,7 @@ pub(crate) fn roll(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     })
 }
 
-/// The first member on the new template is not caught up yet, or cannot start.
+/// Returns the decision to take while the first member on the new template is not caught up yet, or cannot start.
 fn canary(record: &MemberRecord) -> Decision {
     let reason = ClusterView::why_down(record);
     let member = record.name.clone();

@@ -1,6 +1,6 @@
 //! Scales to zero by stopping every member, the leader last. Volumes, IDs and the configuration are kept.
 //!
-//! `start_stopped` resumes the cluster.
+//! The `start_stopped` concern starts the members again.
 
 use super::bootstrap::seal_and_activate;
 use super::delete::TRANSACTIONS_WAIT_MS;
@@ -63,7 +63,7 @@ fn finish_bootstrap(pass: &mut Pass<'_>) -> Next {
 
 fn is_to_stop(record: &MemberRecord) -> bool {
     let running = record.running == Running::Started && record.deletion == Deletion::No;
-    // The controller ignores `replicas: 0` on a StatefulSet that is being deleted.
+    // The StatefulSet controller ignores `replicas: 0` on a StatefulSet that is being deleted, so its pod must be deleted directly.
     let orphaned = record.deletion == Deletion::Requested
         && record.pod.as_ref().is_some_and(|pod| pod.termination == Termination::No);
     running || orphaned

@@ -31,7 +31,8 @@ pub(crate) fn configure(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Nex
     let awaited = leader.report.transactions.as_ref().map(|report| report.awaited.clone()).unwrap_or_default();
     let participants = participants::settings(pass.cluster, pass.view.observed, told, &awaited);
     let domains = failure_domains(pass, leader.report, told);
-    // A cluster that was rebuilt in place gets back the participants that it had. The spec's values come later and take precedence.
+    // Restore the previous participants of a cluster that was rebuilt in place. The spec's values are applied later and take
+    // precedence.
     let unconfirmed = participants::unconfirmed(&pass.cluster.identity, leader.report);
     let former = unconfirmed.iter().filter(|participant| participant.was_in_use);
     let former = former.map(|participant| (format!("{PARTICIPANT}{}", participant.name), participant.urls.to_owned()));
@@ -54,7 +55,7 @@ pub(crate) fn configure(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Nex
     let changed = changed.map(|(name, value)| (name.clone(), value.clone())).chain(to_default);
     let mut steps = BTreeMap::<Option<String>, BTreeMap<String, String>>::new();
     for (name, value) in changed {
-        // Older members refuse this setting, which must not hold up the others.
+        // Apply this setting in a separate step, because older members reject it and it must not block the other settings.
         let group = participant_of(&name).or((name == OVERRIDES).then_some(OVERRIDES));
         steps.entry(group.map(str::to_owned)).or_default().insert(name, value);
     }
@@ -77,7 +78,7 @@ pub(crate) fn refuse_transactions(leader: ConfirmedLeader<'_>) -> Option<Step> {
     (has_participants && !refuses_transactions(leader)).then(step)
 }
 
-/// A member without a pod keeps its recorded domain.
+/// Returns the failure domain settings of all members. A member without a pod keeps its recorded domain.
 fn failure_domains(
     pass: &Pass<'_>,
     report: &MemberReport,

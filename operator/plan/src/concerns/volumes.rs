@@ -16,7 +16,8 @@ use crate::view::ConfirmedLeader;
 /// A file system that supports online expansion finishes growing within this time. After that, the volume is assumed to need a remount.
 const REMOUNT_AFTER_MS: u64 = 300_000;
 
-/// With manual approval, expansion runs last instead, so that it does not block an operation in progress.
+/// Requests the expansion of volumes that are too small. With manual approval, `finish_volumes` does this last instead, so that an
+/// operation in progress is not blocked.
 pub(crate) fn grow_volumes(pass: &mut Pass<'_>) -> Next {
     if pass.cluster.approval == Approval::Manual { None } else { ask_for_more(pass) }
 }
@@ -55,7 +56,7 @@ fn quantity(bytes: u64) -> String {
     if bytes.is_multiple_of(1 << 20) { format!("{}Mi", bytes >> 20) } else { bytes.to_string() }
 }
 
-/// How far `spec.storage.size` can be lowered without shrinking a volume.
+/// Returns the size to which `spec.storage.size` can be lowered without shrinking a volume.
 pub(crate) fn expanding_from(intent: &Intent, observed: &Observation) -> Option<u64> {
     let Intent::Run(cluster) = intent else { return None };
     let largest = observed.volumes.iter().filter_map(|volume| volume.capacity_bytes).max().unwrap_or_default();
@@ -107,14 +108,15 @@ pub(crate) fn await_growth(pass: &mut Pass<'_>, _: ConfirmedLeader<'_>) -> Next 
     Some(Decision::Wait(Waiting::VolumeGrowing { member, have, need }))
 }
 
-/// The API server refused to expand the claim because of its storage class.
+/// Whether the API server refused to expand the claim because of its storage class.
 pub(crate) fn cannot_expand(pass: &Pass<'_>, volume: &Volume) -> bool {
     let mut refused = pass.view.observed.put_off.iter().filter(|tried| tried.is_not_expandable);
     volume.size_bytes < pass.cluster.storage.size_bytes
 && refused.any(|tried| matches!(&tried.step, Step::Object(ObjectStep::GrowVolume { volume: of, .. }) if of.uid == volume.uid))
 }
 
-/// The claim was never bound, and the spec has been corrected since. The class and size of an unbound claim are immutable.
+/// Whether the claim was never bound and the spec has been corrected since. It must be recreated, because the class and size of an
+/// unbound claim are immutable.
 pub(crate) fn is_misprovisioned(pass: &Pass<'_>, record: &MemberRecord) -> bool {
     let storage = &pass.cluster.storage;
     let unbound = pass.view.volume(record).filter(|v| v.capacity_bytes.is_none() && pass.view.is_idle(record));

@@ -12,13 +12,13 @@ pub struct BackupProblem {
 }
 
 impl BackupProblem {
-    /// The reason of work that has not finished and has met no obstacle.
+    /// The condition reason for work that is proceeding normally and has not finished.
     pub const IN_PROGRESS: &str = "InProgress";
 
-    /// The reason while a cluster is scaled to zero.
+    /// The condition reason while the cluster is scaled to zero.
     pub const CLUSTER_STOPPED: &str = "ClusterStopped";
 
-    /// The reason of a true condition Archiving after a part of the archive was lost.
+    /// The reason of a true Archiving condition after part of the archive was lost.
     pub const RESUMED_AFTER_GAP: &str = "ResumedAfterGap";
 
     pub fn new(reason: &str, message: impl Into<String>) -> BackupProblem {
@@ -42,7 +42,7 @@ impl std::fmt::Display for BackupProblem {
     }
 }
 
-/// What a scan of the repository found of one backup, from best to worst.
+/// The state in which a scan of the repository found a backup, ordered from best to worst.
 #[derive(Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ScannedState {
     Intact,
@@ -57,10 +57,10 @@ pub enum ScannedState {
 #[serde(default)]
 pub struct BackupOutput {
     pub backup: Option<BackupOutputEntry>,
-    /// One for each cluster of a cut.
+    /// The stored backups, one for each cluster of a consistent cut.
     pub backups: Vec<BackupOutputEntry>,
     pub warnings: Vec<String>,
-    /// One for each backup that was scanned.
+    /// The state of each backup that was scanned.
     pub states: Vec<ScannedState>,
     pub window: Option<PointInTimeWindow>,
     /// This field and the following ones describe a fetched state.
@@ -89,7 +89,7 @@ impl BackupOutput {
     /// Interprets a terminated container. `reason` is the kubelet's, such as `OOMKilled`.
     ///
     /// # Errors
-    /// The command failed, was killed, or left no result.
+    /// Fails if the command failed, was killed, or left no result.
     pub fn of_exit(code: i32, reason: &str, message: &str) -> Result<BackupOutput, BackupProblem> {
         if let Ok(problem) = serde_json::from_str(message) {
             return Err(problem);

@@ -11,20 +11,21 @@ pub enum Defaults {
     V1,
     /// TLS is required, and a NetworkPolicy is created.
     V2,
-    /// As `V2`, and members request CPU. A pod without a request gets only what other pods on its node leave, and a leader whose
-    /// heartbeats come late loses its leadership.
+    /// Like `V2`, and members request CPU. A pod without a request gets only the CPU time that other pods leave unused, and a leader
+    /// whose heartbeats are late loses its leadership.
     V3,
-    /// As `V3`, and members request memory and compact old versions by themselves: all members hold the same state, and would run out
-    /// of memory together.
+    /// Like `V3`, and members request memory and compact old revisions automatically. All members hold the same state, so they would
+    /// otherwise run out of memory together.
     V4,
 }
 
-/// The same request as Kubernetes makes for its own etcd. It guarantees a share of a busy node and is not a limit.
+/// The default CPU request, which is what Kubernetes requests for its own etcd. It guarantees a share of a busy node and is not a
+/// limit.
 pub(crate) const CPU_REQUEST: &str = "100m";
 
-/// Enough for a small cluster. Pods without a request are evicted first.
+/// The default memory request, which is enough for a small cluster. Pods without a request are evicted first.
 const MEMORY_REQUEST: &str = "256Mi";
-/// How long a disconnected watcher can resume. After that, it must read the keys again.
+/// The default history retention, which is how long a disconnected watcher can resume. After that, it must read the keys again.
 const RETENTION: &str = "30m";
 
 impl Defaults {
@@ -41,7 +42,7 @@ impl Defaults {
         }
     }
 
-    /// An unknown number comes from a newer operator, so the newest known version is the closest.
+    /// Parses the annotation. An unknown number was written by a newer operator, so it maps to the newest known version.
     pub fn parse(text: Option<&str>) -> Defaults {
         match text {
             None | Some("1") => Defaults::V1,

@@ -20,12 +20,12 @@ use super::replica::ReplicaIntent;
 
 /// What the operator should do with one ConsistentCluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[allow(clippy::large_enum_variant, reason = "there is one per pass, and it is passed by reference")]
+#[allow(clippy::large_enum_variant, reason = "only one value exists per pass, and it is passed by reference")]
 pub enum Intent {
     Run(ValidatedCluster),
     /// A deletion timestamp is set. Deletion proceeds without a quorum, while paused, and with an invalid spec.
     Delete(DeletionPolicy),
-    /// The spec is refused as a whole.
+    /// The spec is invalid, so none of it is applied.
     Refused(RefusedSpec),
 }
 
@@ -42,9 +42,10 @@ pub struct DeletionPolicy {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RefusedSpec {
     pub identity: ClusterIdentity,
-    /// One sentence per field: name, value, remedy. Never empty.
+    /// One message for each invalid field, with its name, its value and the remedy. Never empty.
     pub problems: Vec<String>,
-    /// The spec by which certificates are still renewed, if that part is valid. Certificates expire even while the rest is invalid.
+    /// The spec to use for certificate renewal, if its TLS part is valid. Certificates expire even while the rest of the spec is
+    /// invalid.
     pub certified: Option<Box<ValidatedCluster>>,
 }
 
@@ -56,7 +57,7 @@ pub struct ClusterIdentity {
     /// UID of the resource, for owner references and preconditions.
     pub uid: String,
     pub generation: i64,
-    /// This field and the following ones are those of [`StoredIdentity`].
+    /// This field and the following fields are copied from [`StoredIdentity`].
     pub lineage: String,
     pub incarnation: u64,
     pub origin: DataOrigin,
@@ -152,7 +153,7 @@ pub struct ValidatedCluster {
     pub max_request_bytes: Option<u64>,
     pub options: Options,
     pub pods: PodTemplate,
-    /// Includes the default requests once defaults are applied.
+    /// The members' resource requests, including the default requests once defaults are applied.
     pub requests: ResourceAmounts,
     pub limits: ResourceAmounts,
     pub budget: PodDisruptionBudget,
@@ -165,11 +166,11 @@ pub struct ValidatedCluster {
     pub settings: BTreeMap<&'static str, String>,
     /// The transaction participants. They become settings too, and do not affect the pod template.
     pub transactions: TransactionsIntent,
-    /// The requests in annotations. They do not affect the pod template.
+    /// The user's one-time requests, from annotations. They do not affect the pod template.
     pub asked: Requests,
     /// The digest of the CA that the user wants rotated.
     pub rotate_authority: Option<String>,
-    /// `spec.bootstrap.restore`
+    /// The backup from `spec.bootstrap.restore`.
     pub restore: Option<BackupLocation>,
     /// `spec.replica`. It does not affect the members' pod template.
     pub replica: Option<ReplicaIntent>,
@@ -261,9 +262,9 @@ pub struct TlsIntent {
 pub struct ListenerIntent {
     /// The mode in the spec, if it has one.
     pub asked: Option<TlsMode>,
-    /// The mode that the listener has once the transition is complete.
+    /// The TLS mode that the listener will have once the transition is complete.
     pub goal: TlsMode,
-    /// The mode of a member that starts now, which may be an intermediate one.
+    /// The TLS mode for a member that starts now. During a transition it may be `Preferred`.
     pub mode: TlsMode,
     pub source: CertificateSource,
     /// The key algorithm that the operator requests from cert-manager.
@@ -296,7 +297,7 @@ impl TlsIntent {
         [&self.client, &self.peer].into_iter().any(|listener| listener.mode != listener.goal)
     }
 
-    /// Whether certificates state their role. Those that the user provides may not.
+    /// Whether the certificates contain a role name. Certificates that the user provides may lack it.
     pub fn has_roles(&self) -> bool {
         [&self.client, &self.peer].into_iter().all(|listener| !matches!(listener.source, CertificateSource::Secret(_)))
     }
@@ -314,7 +315,7 @@ pub struct NetworkIntent {
 }
 
 impl NetworkIntent {
-    /// The client Service is external, and the spec does not restrict its sources.
+    /// Whether the client Service is external and the spec does not restrict its sources.
     pub fn is_open(&self) -> bool {
         self.allow_from.is_empty() && self.client_service.is_external()
     }
@@ -346,7 +347,7 @@ pub struct TransactionsIntent {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ParticipantSettings {
     pub(crate) urls: String,
-    /// `CLUSTER PEM`, or None without TLS.
+    /// The participant's cluster name and CA certificates as `CLUSTER PEM`, or `None` without TLS.
     pub(crate) certificates: Option<String>,
 }
 
@@ -355,7 +356,7 @@ impl TransactionsIntent {
         *self == TransactionsIntent::default()
     }
 
-    /// The clusters whose pods connect to members, and the namespaces in which any cluster may.
+    /// Returns the other clusters that may connect to this cluster's members, and the namespaces in which every cluster may connect.
     pub fn callers(&self) -> (impl Iterator<Item = &ClusterKey>, impl Iterator<Item = &String>) {
         (self.clusters.iter(), self.allowed_namespaces.iter())
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer};
 use super::backup::{BackupOutput, BackupProblem};
 use super::member::{Deletion, RecordRef, Termination, Volume};
 
-/// Each list is sorted by name, and `requests` by age.
+/// The objects in the namespace that carry the cluster's name. Each list is sorted by name, except `requests`, which is sorted by age.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct NamespaceInventory {
     pub records: Vec<FoundRecord>,
@@ -15,7 +15,7 @@ pub struct NamespaceInventory {
     /// The peer Service, and the CA Secret if there is no such Service.
     pub shared: Vec<FoundShared>,
     pub tasks: Vec<FoundTask>,
-    /// Unfinished requests only.
+    /// The recovery requests that have not finished.
     pub requests: Vec<ConsistentRecovery>,
     pub seed_admission: SeedAdmission,
 }
@@ -61,12 +61,12 @@ pub struct FoundPod {
     pub member: String,
     pub uid: String,
     pub lineage: String,
-    /// A terminating pod loses this label.
+    /// The pod's incarnation label, which is removed when the pod terminates.
     pub incarnation: Option<u64>,
     pub termination: Termination,
     /// The end of a terminating pod's grace period, in milliseconds since the Unix epoch.
     pub ends_ms: Option<u64>,
-    /// Its init containers have not finished. Backup tools use one to wait for the volume's files.
+    /// Whether the pod's init containers are still running. Backup tools use an init container to wait for the volume's files.
     pub is_initializing: bool,
 }
 
@@ -77,7 +77,7 @@ pub struct FoundClaim {
     pub provenance: ClaimProvenance,
 }
 
-/// What `names::ANNOTATION_CLAIM_UID` proves about a claim.
+/// Whether a claim is the original or a copy, according to `names::ANNOTATION_CLAIM_UID`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClaimProvenance {
     Original,
@@ -116,7 +116,7 @@ pub enum VolumeTaskState {
     /// The pod has succeeded, with this termination message.
     Succeeded(String),
     Failed(String),
-    /// The result of reading a repository. A restore has this state only if the result leaves it nothing to install.
+    /// The result of reading a repository. A restore task has this state only if the repository has nothing to install.
     Fetched(Result<Box<BackupOutput>, BackupProblem>),
 }
 
@@ -129,7 +129,7 @@ pub struct CopyContents {
     pub cluster_id: String,
     #[serde(deserialize_with = "null_as_empty")]
     pub dataset_id: String,
-    /// None for a backup that does not record it.
+    /// The cluster version of the data, or `None` for a backup that does not record it.
     pub cluster_version: Option<String>,
     pub incarnation: u64,
     pub last_term: u64,

@@ -6,7 +6,7 @@ use quorate_api::TlsMode;
 
 /// The scheduler's reason for a pod that fits no node.
 pub const UNSCHEDULABLE: &str = "Unschedulable";
-/// Replaces that reason if the pod's volume excludes some nodes.
+/// The reason that replaces `Unschedulable` if the pod's volume excludes some nodes.
 pub const VOLUME_ELSEWHERE: &str = "VolumeNodeAffinityConflict";
 
 /// The ID of a member in the cluster's configuration. Never reused, and never 0.
@@ -14,7 +14,7 @@ pub const VOLUME_ELSEWHERE: &str = "VolumeNodeAffinityConflict";
 pub struct MemberId(pub u64);
 
 impl fmt::Display for MemberId {
-    /// Hexadecimal without leading zeros, as etcd's tools print it.
+    /// Formats the ID in hexadecimal without leading zeros, as etcd's tools do.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x}", self.0)
     }
@@ -30,7 +30,7 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// Names one committed configuration. Every membership call is a compare-and-set on it.
+/// Identifies one committed configuration. Every membership change is a compare-and-set on this value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ConfigId {
     pub incarnation: u64,
@@ -49,13 +49,13 @@ impl fmt::Display for ConfigId {
 pub struct MemberRecord {
     pub name: String,
     pub uid: String,
-    /// Opaque; sent back as a precondition.
+    /// The object's opaque resource version, which writes send back as a precondition.
     pub resource_version: String,
-    /// Annotation; absent until the committed configuration holds this record's member.
+    /// The member ID from the record's annotation. It is absent until the committed configuration contains this member.
     pub member_id: Option<MemberId>,
-    /// How its pod starts. None until `StartMember`, which means that the member has never run.
+    /// How the member's pod starts. `None` before the `StartMember` step, which means that the member has never run.
     pub start: Option<StartAs>,
-    /// Hash of the template the *next* pod of this record gets.
+    /// Hash of the template from which the *next* pod of this record will be created.
     pub template_hash: String,
     pub running: Running,
     /// The durable mark for removal. It is written before the member or any of its objects is removed.
@@ -64,11 +64,11 @@ pub struct MemberRecord {
     pub marked_ms: u64,
     /// Deleting a record requests the replacement of its member.
     pub deletion: Deletion,
-    /// Milliseconds since the Unix epoch.
+    /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: u64,
     /// The TLS modes of the record's next pod.
     pub tls_modes: TlsModes,
-    /// The API server's reason for refusing its pod, or the scheduler's or kubelet's reason for not starting it.
+    /// The API server's reason for rejecting the member's pod, or the scheduler's or kubelet's reason for not starting it.
     pub refused: Option<String>,
     pub pod: Option<Pod>,
 }
@@ -89,9 +89,9 @@ impl TlsModes {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Running {
-    /// `replicas: 0`
+    /// The StatefulSet has `replicas: 0`.
     Stopped,
-    /// `replicas: 1`
+    /// The StatefulSet has `replicas: 1`.
     Started,
 }
 
@@ -105,16 +105,16 @@ pub enum Deletion {
 pub enum StartAs {
     /// May bootstrap a one-member cluster on an empty disk. It refuses clients until it is activated.
     Seed,
-    /// Joins or rejoins under a known id; an empty disk is refused unless it is a learner that never ran.
+    /// Joins or rejoins under a known member ID. An empty disk is rejected, unless the member is a learner that has never run.
     Member,
 }
 
 /// The mark on a member that is being removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Retirement {
-    /// Absent when the record never had a member.
+    /// The ID of the member to remove, or `None` if the record never had a member.
     pub member_id: Option<MemberId>,
-    /// Configuration the decision was made on.
+    /// The configuration on which the decision to remove the member was based.
     pub config_at: ConfigId,
     pub reason: RetireReason,
 }
@@ -125,17 +125,17 @@ pub enum RetireReason {
     ScaleIn,
     /// A learner is no longer needed, makes no progress, or is badly placed.
     Abandoned,
-    /// Its volume or identity is permanently lost.
+    /// The member's volume or identity is permanently lost.
     Lost,
-    /// Its record was deleted.
+    /// The member's record was deleted.
     RecordDeleted,
-    /// It was removed from the configuration manually.
+    /// The member was removed from the configuration manually.
     RemovedByHand,
-    /// The user requested its replacement.
+    /// The user requested the member's replacement.
     Requested,
-    /// Its volume is larger than wanted, or of another class.
+    /// The member's volume is larger than the spec requests, or has another storage class.
     VolumeChange,
-    /// It was unreachable for longer than `spec.repair.replaceUnhealthyAfter`.
+    /// The member was unreachable for longer than `spec.repair.replaceUnhealthyAfter`.
     Unreachable,
 }
 
@@ -151,7 +151,7 @@ impl RetireReason {
         RetireReason::Unreachable,
     ];
 
-    /// As written in the annotation.
+    /// The reason as it is written in the annotation.
     pub fn as_str(self) -> &'static str {
         match self {
             RetireReason::ScaleIn => "ScaleIn",
@@ -179,7 +179,7 @@ pub struct Pod {
     pub termination: Termination,
     /// The end of a terminating pod's grace period, in milliseconds since the Unix epoch.
     pub ends_ms: Option<u64>,
-    /// Why the member does not run, as its container or the scheduler says ("ImagePullBackOff", "Unschedulable", "CrashLoopBackOff").
+    /// Why the member is not running, as reported by its container or the scheduler, such as "ImagePullBackOff" or "Unschedulable".
     pub waiting_reason: Option<String>,
     /// The member's process has started and not exited, according to the kubelet.
     pub has_started: bool,
@@ -189,22 +189,22 @@ pub struct Pod {
     pub last_exit: Option<String>,
     /// Why the member's admin port did not answer the operator. None if it answered or is not listening yet.
     pub out_of_reach: Option<String>,
-    /// `kubectl rollout restart` has changed its record's template since this pod was created.
+    /// Whether `kubectl rollout restart` has changed the StatefulSet's template since this pod was created.
     pub is_restart_asked: bool,
     /// Hash of the template this pod was made from.
     pub template_hash: String,
     pub image: String,
     pub node: Option<String>,
     pub zone: Option<String>,
-    /// When it was bound to a node, in milliseconds since the Unix epoch.
+    /// When the pod was bound to a node, in milliseconds since the Unix epoch.
     pub scheduled_ms: Option<u64>,
-    /// Milliseconds since the Unix epoch.
+    /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: u64,
     pub tls_modes: TlsModes,
 }
 
 impl Pod {
-    /// Whether Kubernetes sends clients of the Service to it.
+    /// Whether the client Service routes to this pod.
     pub fn is_behind_service(&self) -> bool {
         self.readiness == PodReadiness::Ready && self.termination == Termination::No
     }
@@ -214,9 +214,9 @@ impl Pod {
 pub enum PodPhase {
     Pending,
     Running,
-    /// Ended, with or without success.
+    /// The pod has terminated, successfully or not.
     Ended,
-    /// The node does not answer.
+    /// The pod's node is not responding.
     Unknown,
 }
 
@@ -236,7 +236,7 @@ pub enum Termination {
 /// One volume (a PersistentVolumeClaim, or a data directory).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Volume {
-    /// Also the record's name: a volume serves one record.
+    /// The name of the member record that this volume belongs to.
     pub record: String,
     pub name: String,
     pub uid: String,
@@ -258,7 +258,7 @@ pub struct Volume {
     pub deletion: Deletion,
 }
 
-/// A record as it was read. Writes are made against this UID and resource version, or not at all.
+/// Identifies the version of a record that was read. A write succeeds only if the UID and resource version still match.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordRef {
     pub name: String,
@@ -266,7 +266,7 @@ pub struct RecordRef {
     pub resource_version: String,
 }
 
-/// A volume as it was read.
+/// Identifies the volume that was read, for use as a precondition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeRef {
     pub name: String,

@@ -20,12 +20,12 @@ pub struct MemberReport {
     pub incarnation: u64,
     /// Identifies the data across restores. 0 before the first backup, and for members that do not report it.
     pub dataset_id: u64,
-    /// None if the cluster was not restored at cluster version 0.4 or later.
+    /// The latest restore, or `None` if the cluster was not restored at cluster version 0.4 or later.
     pub last_restore: Option<RestoreReport>,
-    /// None below cluster version 0.4.
+    /// The cluster's replica role and progress, or `None` below cluster version 0.4.
     pub replica: Option<ReplicaReport>,
     pub version: String,
-    /// Empty if the members have not agreed on a cluster version.
+    /// The cluster version, or an empty string if the members have not agreed on one.
     pub cluster_version: String,
     pub role: Role,
     pub term: u64,
@@ -33,11 +33,11 @@ pub struct MemberReport {
     pub commit_index: u64,
     pub applied_index: u64,
     pub last_index: u64,
-    /// How long the operator has seen the member receive neither a log entry nor a snapshot chunk.
+    /// How long the member has received neither a log entry nor a snapshot chunk, as observed by the operator.
     pub idle_ms: u64,
-    /// How long the operator has seen log entries wait for the disk without any becoming durable.
+    /// How long log entries have waited for the disk without any becoming durable, as observed by the operator.
     pub flush_wait_ms: u64,
-    /// Leader only: how long the operator has seen log entries wait for a majority without any being committed.
+    /// Leader only: how long log entries have waited for a majority without any being committed, as observed by the operator.
     pub commit_wait_ms: u64,
     pub pending_entries: u64,
     /// Follower only: the time since the last message from the leader.
@@ -56,7 +56,7 @@ pub struct MemberReport {
     pub joint: bool,
     /// The members of the committed configuration.
     pub members: Vec<ConfigMember>,
-    /// Leader only.
+    /// Leader only: the replication progress of each member.
     pub progress: Vec<MemberProgress>,
     pub failover_count: u64,
     pub last_failover_ms: u64,
@@ -78,9 +78,9 @@ pub struct MemberReport {
     pub audit_age_ms: Option<u64>,
     /// The cluster settings that the member has applied, except settings at their default. None below cluster version 0.1.
     pub settings: Option<BTreeMap<String, String>>,
-    /// None for members that do not report transactions.
+    /// The unfinished cross-cluster transactions, or `None` for members that do not report them.
     pub transactions: Option<TransactionsReport>,
-    /// None if the request failed, or if the member is too old to serve alarms on its admin port.
+    /// The active alarms. `None` if the request failed, or if the member is too old to serve alarms on its admin port.
     pub alarms: Option<AlarmReport>,
 }
 
@@ -109,7 +109,7 @@ pub struct RestoreReport {
 /// The active alarms, as one member knows them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AlarmReport {
-    /// The members that NOSPACE alarms name. If there is any, the reporting member refuses puts.
+    /// The members that have a NOSPACE alarm. If the list is not empty, the reporting member rejects puts.
     pub no_space: Vec<MemberId>,
     /// The members that CORRUPT alarms name.
     pub corrupt: Vec<MemberId>,
@@ -117,15 +117,15 @@ pub struct AlarmReport {
     pub is_write_protected: bool,
     pub size_bytes: u64,
     pub quota_bytes: u64,
-    /// Largest first. Empty unless a NOSPACE alarm is active.
+    /// The key prefixes that use the most space, largest first. Empty unless a NOSPACE alarm is active.
     pub largest_prefixes: Vec<PrefixSize>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PrefixSize {
-    /// Escaped and shortened for display.
+    /// The prefix, escaped and shortened for display.
     pub name: String,
-    /// Includes `history_bytes`.
+    /// The total size of the prefix, including `history_bytes`.
     pub bytes: u64,
     pub history_bytes: u64,
 }
@@ -227,6 +227,6 @@ pub struct Probe {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AuthenticationReport {
     pub enabled: bool,
-    /// Changes with every change to users and roles.
+    /// The auth revision, which changes whenever users or roles change.
     pub revision: u64,
 }

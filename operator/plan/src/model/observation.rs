@@ -17,7 +17,7 @@ pub struct Observation {
     /// The objects that could not be read, such as "member records: timeout". Unless this is empty, a missing object proves nothing.
     pub unread: Vec<String>,
     pub objects: SharedObjects,
-    /// Every record carrying this cluster's UID and incarnation, in any order; the planner sorts by name.
+    /// Every record that carries this cluster's UID and incarnation, in any order. The planner sorts them by name.
     pub records: Vec<MemberRecord>,
     /// Every volume carrying this cluster's UID and incarnation, whether or not its record exists.
     pub volumes: Vec<Volume>,
@@ -25,7 +25,7 @@ pub struct Observation {
     pub reports: Vec<MemberReport>,
     /// The linearizable read of this pass. None if no member answered.
     pub probe: Option<Probe>,
-    /// Absent if no member could be asked, or below cluster version 0.3.
+    /// The members' authentication status. `None` if no member responded, or below cluster version 0.3.
     pub authentication: Option<AuthenticationReport>,
     /// The state of the certificates. None without TLS.
     pub tls: Option<TlsReport>,
@@ -33,7 +33,7 @@ pub struct Observation {
     pub put_off: Vec<PutOff>,
     /// The other clusters, which may be transaction participants. None if they are unknown.
     pub neighbours: Option<Neighbours>,
-    /// Input of adoption and recovery; absent in local mode.
+    /// The objects that adoption and recovery inspect. `None` in local mode.
     pub inventory: Option<NamespaceInventory>,
     /// The pods that copy the source of a replica. Local mode has none.
     pub followers: ObservedFollowers,
@@ -64,7 +64,7 @@ pub struct TlsReport {
 /// Objects that belong to the cluster as a whole.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SharedObjects {
-    /// Hash stamped on the shared objects when all of them exist as last applied, see `Intent::objects_hash`.
+    /// The hash annotation of the shared objects, if all of them exist as last applied. See `Intent::objects_hash`.
     pub applied_hash: Option<String>,
     /// The names of the records that lack the Service through which peers reach their member.
     pub unserved: Vec<String>,
@@ -82,7 +82,7 @@ pub struct SharedObjects {
     pub bootstrapped: Option<ClusterId>,
     /// `minAvailable` of the existing PodDisruptionBudget; absent when there is none.
     pub budget_min_available: Option<u32>,
-    /// The finalizer on the ConsistentCluster, which holds its deletion until `RemoveFinalizer`.
+    /// Whether the ConsistentCluster has its finalizer, which blocks its deletion until the `RemoveFinalizer` step.
     pub finalizer: Presence,
     /// The namespace is being deleted, with everything in it.
     pub namespace_ends: bool,
@@ -102,7 +102,7 @@ pub struct OtherCluster {
     pub lineage: String,
     pub is_leaving: bool,
     pub transactions: TransactionsIntent,
-    /// None until the operator has reconciled that cluster.
+    /// How to connect to the cluster, or `None` until the operator has reconciled it.
     pub access: Option<ClusterAccess>,
 }
 

@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn hashes_of_existing_clusters_are_stable() {
+    fn hashes_computed_by_earlier_operators_are_unchanged() {
         let old = with_defaults(None, Some(Defaults::V1), &[PLAIN]);
         let old = ValidatedCluster { image: "registry.example/node:1".to_owned(), is_image_open: false, ..old };
         // An earlier operator computed these values. If they change, an upgrade restarts members or rewrites objects.

@@ -1,8 +1,8 @@
 //! Hashes of the inputs from which objects are rendered. They are stored on the objects of running clusters, and a changed hash restarts
 //! members. They must therefore not depend on Rust type names or on the number of fields.
 //!
-//! The original fields keep their original text form, which module `first` spells out. A newer field is hashed under its name in the spec,
-//! and only if it is set; see `Text::field`.
+//! The fields that existed in the first release keep their original text form, which the module `first` defines. A newer field is
+//! hashed under its name in the spec, and only if it is set; see `Text::field`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -16,7 +16,7 @@ impl ValidatedCluster {
     /// Hash of everything that changes a member's pod: image, timing, resources. Labels, budgets and sizes restart nothing.
     pub fn template_hash(&self) -> String {
         let apart = match self.apart {
-            // The default keeps the text from before this field existed, so that existing members do not restart.
+            // The default value keeps the hash input from before this field existed, so that existing members do not restart.
             PodAntiAffinity::Preferred => "template/1",
             PodAntiAffinity::Required => "template/1/apart",
         };
@@ -54,7 +54,7 @@ impl ValidatedCluster {
         text.hash()
     }
 
-    /// Hash of what the shared objects (Services) are rendered from. The budget is not among them: see `SetBudget`.
+    /// Hash of the inputs from which the Services are rendered. The disruption budget is handled separately, by `SetBudget`.
     pub fn objects_hash(&self) -> String {
         let mut text = Text::default();
         text.part("objects/2").part(&self.identity.name).part(&self.identity.lineage);
@@ -63,7 +63,7 @@ impl ValidatedCluster {
             text.part(number);
         }
         text.field("network.clientService", &json!(self.network.client_service));
-        // Hash the founding image once it is in effect, so that it gets recorded on the Service.
+        // Include the default image once it is in use, so that a changed hash causes it to be recorded on the Service.
         if self.is_image_open {
             text.field("foundingImage", &json!(self.founding_image));
         }
@@ -368,7 +368,7 @@ mod tests {
         assert_eq!(hash(&read(one)), hash(&read(other)), "field order and null fields are ignored");
         assert_ne!(hash(&read(one)), without);
         assert_ne!(hash(&json!({"a": "b"})), hash(&json!({"a": "c"})));
-        assert_ne!(hash(&json!(["a", "b"])), hash(&json!(["b", "a"])), "the order of a list counts");
+        assert_ne!(hash(&json!(["a", "b"])), hash(&json!(["b", "a"])), "the order of a list changes the hash");
         assert_ne!(
             hash(&json!({"a": {}})),
             hash(&json!({"a": null})),

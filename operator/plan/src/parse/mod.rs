@@ -32,15 +32,16 @@ const LAN: TimingIntent = TimingIntent { heartbeat_ms: 50, election_ms: 150 };
 const WAN: TimingIntent = TimingIntent { heartbeat_ms: 100, election_ms: 1_000 };
 /// The largest election timeout that members accept. A larger value probably has the wrong unit.
 const ELECTION_MS_MAX: u64 = 50_000;
-/// A smaller quota would hold only a few requests of the maximum size.
+/// The minimum storage quota. A smaller quota would hold only a few requests of the maximum size.
 const QUOTA_BYTES_MIN: u64 = 16 << 20;
-/// Members reject a higher request limit, and etcd's own tools fail with a lower one.
+/// The allowed range of the request size limit. Members reject a higher limit, and etcd's own tools fail with a lower one.
 const REQUEST_BYTES: std::ops::RangeInclusive<u64> = 64 << 10..=8 << 20;
 /// Upper limit for the options that count log entries or operations.
 const COUNT_MAX: i64 = 100_000_000;
-/// A recreated pod is briefly unreachable, and replacing its member would needlessly copy all data.
+/// The minimum of `replaceUnhealthyAfter`. A recreated pod is briefly unreachable, and replacing its member would needlessly copy all
+/// data.
 const REPLACE_AFTER_MS_MIN: u64 = 60_000;
-/// With a shorter heartbeat interval, scheduling delays alone would start elections.
+/// The minimum heartbeat interval. With a shorter one, scheduling delays alone would start elections.
 const HEARTBEAT_MS_MIN: u64 = 5;
 
 impl Intent {
@@ -93,11 +94,11 @@ impl Intent {
 /// Parses a spec.
 ///
 /// # Errors
-/// Returns all problems of the spec, each with field, value and remedy.
+/// Fails with all problems of the spec, each with field, value and remedy.
 #[allow(clippy::too_many_lines, reason = "a list of checks")]
-#[allow(clippy::result_large_err, reason = "the validated cluster is larger still")]
+#[allow(clippy::result_large_err, reason = "the Ok type is even larger than the error")]
 pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Result<ValidatedCluster, RefusedSpec> {
-    // No `..` here, so that a new field does not compile until it is handled.
+    // Destructure without `..`, so that a new field causes a compile error until it is handled.
     let ConsistentClusterSpec {
         replicas,
         image,
@@ -432,7 +433,7 @@ fn check_amounts(path: &str, amounts: &ResourceAmounts, problems: &mut Vec<Strin
     }
 }
 
-/// Without this check, Kubernetes would reject the pod only later, during the rollout.
+/// Checks that requests do not exceed limits. Kubernetes would otherwise reject the pod only later, during the rollout.
 fn check_requests_within_limits(field: &str, Resources { requests, limits }: &Resources, problems: &mut Vec<String>) {
     let parse: fn(&str) -> Option<u64> = units::cpu_millis;
     let pairs = [
@@ -456,7 +457,7 @@ mod tests {
     use crate::model::observation::Observation;
     use crate::model::observation::SharedObjects;
 
-    /// Returns the chosen image and the founding image, given the spec's image and the images of the running pods.
+    /// Returns the chosen image and the image recorded at bootstrap, given the spec's image and the images of the running pods.
     fn image(spec: &str, records: &[&str], objects: SharedObjects) -> (String, Option<String>) {
         let mut cluster = ConsistentCluster::new("orders", ConsistentClusterSpec::default());
         spec.clone_into(&mut cluster.spec.image);
@@ -479,7 +480,7 @@ mod tests {
         };
         let (old, new) = (held(None, "0.1").unwrap(), held(Some("0.2"), "0.1").unwrap());
         assert_eq!((old.1.as_str(), new.1.as_str()), ("0.1", "0.2"));
-        assert_ne!(old.0, new.0, "members restart to apply it");
+        assert_ne!(old.0, new.0, "a changed maxClusterVersion must restart the members");
         for invalid in ["", "v0.1", "0.1.0", "0.0", "0.01", "1"] {
             assert_eq!(held(None, invalid), None, "{invalid}");
         }
@@ -501,9 +502,9 @@ mod tests {
             is("q:1", Some("q:1")),
             "without a recorded image, the running one is kept"
         );
-        // The spec takes precedence. The founding image is still recorded, in case `spec.image` is removed later.
+        // The spec takes precedence. The operator's image is still recorded, in case `spec.image` is removed later.
         assert_eq!(image("q:7", &[], by("q:1", None)), is("q:7", Some("q:1")));
-        assert_eq!(image("q:7", &["q:7"], by("q:2", None)), is("q:7", None), "the founding image is unknown");
+        assert_eq!(image("q:7", &["q:7"], by("q:2", None)), is("q:7", None), "the image at bootstrap is unknown");
         assert_eq!(image("", &["q:7"], by("q:2", Some("q:1"))), is("q:1", Some("q:1")));
         assert_eq!(image("", &[], by("", None)).0, DEFAULT_IMAGE, "without a chart");
     }

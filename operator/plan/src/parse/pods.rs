@@ -20,7 +20,7 @@ const RESERVED_LABELS: [&str; 6] = [
 const RESERVED_PREFIX: &str = "quorate.dev/";
 
 pub(crate) fn check_pods(pods: &PodTemplate, problems: &mut Vec<String>) {
-    // No `..` here: a new field must be checked, or explicitly ignored if the CRD schema is enough.
+    // Destructure without `..`, so that a new field must be checked here, or explicitly ignored if the CRD schema is enough.
     let PodTemplate {
         metadata,
         node_selector,
@@ -42,8 +42,9 @@ pub(crate) fn check_pods(pods: &PodTemplate, problems: &mut Vec<String>) {
     }
     for (key, value) in node_selector {
         if key.is_empty() || !is_plain(key) || !is_plain(value) {
-            problems
-                .push(format!("spec.podTemplate.nodeSelector has {key:?}: {value:?}; write a label as nodes carry it"));
+            problems.push(format!(
+                "spec.podTemplate.nodeSelector has {key:?}: {value:?}; write a valid label key and value"
+            ));
         }
     }
     tolerations.iter().for_each(|toleration| check_toleration(toleration, problems));
@@ -121,7 +122,9 @@ fn check_keys(field: &str, map: &BTreeMap<String, String>, problems: &mut Vec<St
         if key.starts_with(RESERVED_PREFIX) || RESERVED_LABELS.contains(&key.as_str()) {
             problems.push(format!("{field} has {key}, which the operator sets itself; choose another key"));
         } else if !is_word(name) || prefix.is_some_and(|prefix| !is_name(prefix)) {
-            problems.push(format!("{field} has the key {key:?}; write one such as cost-center or example.com/team"));
+            problems.push(format!(
+                "{field} has the invalid key {key:?}; write a key such as cost-center or example.com/team"
+            ));
         }
     }
 }

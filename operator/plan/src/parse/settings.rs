@@ -10,7 +10,7 @@ pub(crate) const OVERRIDES: &str = "replication-overrides";
 /// The longest timeout that members accept. They reject the whole settings update if it is exceeded.
 const TIMEOUT_MS_MAX: u64 = 600_000;
 
-/// The settings that the spec controls. The operator leaves all others alone.
+/// The cluster settings that the spec controls. The operator does not change any other setting.
 pub(crate) const OF_SPEC: [&str; 8] = [
     "synchronous",
     "synchronous-commit",

@@ -85,7 +85,7 @@ impl ListenerIntent {
             }
         }
         let asked = *mode;
-        // Provisional: `apply_defaults` sets the final mode.
+        // This mode is provisional. `apply_defaults` sets the final mode.
         let known = asked.unwrap_or_default();
         let key_algorithm = cert_manager.as_ref().and_then(|source| source.private_key_algorithm).unwrap_or_default();
         let extra_names = extra_names.clone();

@@ -39,9 +39,11 @@ impl TransactionsIntent {
             if !is_name(name) || name.contains('.') || !is_name(&key.namespace) {
                 refuse("write the name of a cluster, with lower-case letters, digits and '-', and of its namespace");
             } else if key.name == identity.name && key.namespace == identity.namespace {
-                refuse("that is this cluster itself, which always participates; remove it");
+                refuse("the entry names this cluster itself, which always participates; remove it");
             } else if !endpoints.is_empty() && namespace.is_some() {
-                refuse("it has both a namespace and endpoints; remove the namespace if it is outside Kubernetes");
+                refuse(
+                    "this entry has both a namespace and endpoints; remove the namespace if the cluster is outside Kubernetes",
+                );
             } else if endpoints.is_empty() && tls.is_some() {
                 refuse("tls is only for a cluster with endpoints; remove it");
             } else if found.clusters.contains(&key) || (namespace.is_none() && found.external.contains_key(name)) {
@@ -66,10 +68,10 @@ pub(super) fn is_client_url(url: &str) -> bool {
 
 fn external(endpoints: &[String], tls: Option<&ParticipantCertificates>) -> Result<ParticipantSettings, String> {
     if let Some(url) = endpoints.iter().find(|url| !is_client_url(url)) {
-        return Err(format!("its endpoint {url:?} is not a client URL; write one such as https://10.0.0.1:2379"));
+        return Err(format!("the endpoint {url:?} is not a client URL; write a URL such as https://10.0.0.1:2379"));
     }
     if tls.is_none() && endpoints.iter().any(|url| url.starts_with("https://")) {
-        return Err("its endpoints use TLS; set tls, so that its members can be verified".to_owned());
+        return Err("the endpoints use TLS; set tls, so that the participant's members can be verified".to_owned());
     }
     let certificates = tls.map(|ParticipantCertificates { cluster, authorities }| format!("{cluster} {authorities}"));
     let settings = ParticipantSettings { urls: endpoints.join(","), certificates };

@@ -32,7 +32,7 @@ pub(crate) fn hold_for_approval(pass: &mut Pass<'_>, decided: Decision) -> Decis
 /// Whether the step stops a healthy voter, moves leadership, or marks a voter for removal.
 fn disrupts(pass: &Pass<'_>, step: &Step) -> bool {
     match step {
-        // A requested transfer needs no further approval.
+        // A transfer that the user requested needs no further approval.
         Step::Member(MemberStep::TransferLeader { .. }) => pass.report.operation.is_some(),
         Step::Member(
             MemberStep::AddLearner { .. }
@@ -103,7 +103,7 @@ fn object_begins(pass: &Pass<'_>, step: &ObjectStep) -> bool {
     match step {
         // Recreating a record does not start a change, because its member is already in the configuration.
         ObjectStep::CreateMember { purpose, .. } => !matches!(purpose, RecordFor::Returning(_) | RecordFor::Remembered),
-        // If the old voter stayed unmarked, the change began with the creation of its replacement.
+        // Marking a voter begins a change, unless the change began earlier with the creation of the voter's replacement.
         ObjectStep::MarkRetiring { reason, .. } => *reason != RetireReason::Abandoned && pass.replaced.is_none(),
         ObjectStep::GrowVolume { .. } => true,
         ObjectStep::AddFinalizer

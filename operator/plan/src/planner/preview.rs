@@ -93,7 +93,7 @@ fn rest_of_operation(pass: &Pass<'_>, lines: &mut Vec<PlannedStep>) {
         Some(Operation::ScaleOut | Operation::ScaleIn | Operation::Upgrade | Operation::Delete) => {
             &[&ADD, &REMOVE, &ROLL]
         }
-        // A single step, such as stopping a fenced member or recreating a record.
+        // These operations have a single step, such as stopping a fenced member or recreating a record, so there is nothing to preview.
         Some(Operation::Recover | Operation::ExpandVolume | Operation::ChangeRole) | None => return,
     };
     for chain in chains {

@@ -1,4 +1,4 @@
-//! Whether the cluster has a leader and serves linearizable reads.
+//! The conditions that report whether the cluster has a leader and serves linearizable reads.
 
 use quorate_api::{ConditionReason as Reason, ConditionStatus};
 
@@ -7,7 +7,7 @@ use crate::model::member::MemberRecord;
 use crate::model::member_report::Role;
 use crate::model::report::{Blocked, Decision, Operation};
 
-/// An older linearizable read proves nothing about the present.
+/// Maximum age of the probe read. An older result says nothing about the cluster's current state.
 const PROBE_AGE_MS_MAX: u64 = 10_000;
 
 pub(super) fn available(facts: &StatusFacts<'_>) -> ConditionText {
@@ -34,7 +34,7 @@ pub(super) fn available(facts: &StatusFacts<'_>) -> ConditionText {
     }
 }
 
-/// Includes the connection error if a running member is unreachable.
+/// The message for a cluster in which no member responds. It includes the connection error if a running member is unreachable.
 fn no_answer(facts: &StatusFacts<'_>) -> String {
     let text = "no member answers the operator";
     let reason = |r: &MemberRecord| {

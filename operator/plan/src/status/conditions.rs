@@ -17,7 +17,7 @@ use crate::participants::{Standing, unconfirmed};
 use crate::topology::{domain_of, majority_domain};
 use crate::view::quorum;
 
-/// A prepared transaction that is younger than this is still in normal progress.
+/// A prepared transaction is reported as in doubt only after this time. Until then, waiting is normal.
 const DOUBT_MS_MIN: u64 = 10_000;
 /// Audits run every few seconds. After this long without an audit, the condition DataConsistent is Unknown.
 const AUDIT_AGE_MS_MAX: u64 = 300_000;
@@ -128,7 +128,8 @@ fn ready_when_steady(facts: &StatusFacts<'_>, (writable, _, why): &ConditionText
     if let Some(of_replica) = replica::ready(facts) {
         return of_replica;
     }
-    // The release that added authentication also added alarms to the admin port. Older members must still become Ready.
+    // Members report alarms on the admin port only from the release that added authentication. Clusters with older members must still
+    // become Ready.
     let has_alarms = facts.leader.is_some_and(|leader| supports_authentication(&leader.report.cluster_version));
     match writable {
         ConditionStatus::False => no(Reason::WritesRefused, why.clone()),
@@ -141,7 +142,7 @@ fn ready_when_steady(facts: &StatusFacts<'_>, (writable, _, why): &ConditionText
     }
 }
 
-/// The cluster serves reads, so no other condition explains why writes fail.
+/// Whether writes fail while the cluster serves reads, in which case no other condition explains the failure.
 fn refuses_only_writes(available: &ConditionText, (status, reason, _): &ConditionText) -> bool {
     let is_cause = matches!(
         *reason,
@@ -174,7 +175,10 @@ fn failover_ready(facts: &StatusFacts<'_>) -> ConditionText {
         "besides the leader, {reachable} voters are reachable and {caught_up} caught up; {required} are needed"
     );
     match (voters.len(), reachable >= required, caught_up > 0) {
-        (1, _, _) => no(Reason::SingleMember, "no other voter can take over from the only one; set spec.replicas to 3"),
+        (1, _, _) => no(
+            Reason::SingleMember,
+            "the cluster has only one voter, so no other member can take over; set spec.replicas to 3",
+        ),
         (_, false, _) => no(Reason::NoMargin, told),
         (_, true, false) => no(Reason::NoCaughtUpFollower, told),
         (_, true, true) => yes(Reason::CaughtUpFollower, told),
@@ -194,7 +198,7 @@ fn membership_stable(facts: &StatusFacts<'_>) -> ConditionText {
         no(
             Reason::ConfigDrift,
             format!(
-                "these members were not added by the operator: {}. Remove them, or keep them if they are meant to be there",
+                "these members were not added by the operator: {}. Remove them unless they were added on purpose",
                 ids.join(", ")
             ),
         )
@@ -291,7 +295,7 @@ fn transactions_in_doubt(facts: &StatusFacts<'_>) -> ConditionText {
     }
 }
 
-/// None for a cluster without participants.
+/// Builds the ParticipantsReady condition, or returns `None` for a cluster without participants.
 fn participants_ready(facts: &StatusFacts<'_>) -> Option<ConditionText> {
     let all = &facts.participants;
     let lacking = all.iter().filter_map(|one| match &one.standing {
@@ -330,7 +334,7 @@ fn unconfirmed_participants(facts: &StatusFacts<'_>) -> Option<String> {
 
 /// The findings of the cluster's built-in auditor.
 fn data_consistent(facts: &StatusFacts<'_>) -> ConditionText {
-    // The alarm outlasts the auditor's report, which a member forgets when it restarts.
+    // Check the alarms too, because a member forgets its audit findings when it restarts, whereas the alarm persists.
     let alarms = facts.leader.and_then(|leader| leader.report.alarms.as_ref());
     if let Some(alarms) = alarms.filter(|alarms| !alarms.corrupt.is_empty() && !alarms.is_write_protected) {
         let names = facts.names_of(alarms.corrupt.iter().copied());
@@ -345,21 +349,21 @@ fn data_consistent(facts: &StatusFacts<'_>) -> ConditionText {
         Some(report) => no(
             Reason::ViolationFound,
             format!(
-                "{}; stop writing to the cluster, keep its volumes, and replace the member that is named",
+                "{}; stop writing to the cluster, keep its volumes, and replace the named member",
                 report.consistency_violation
             ),
         ),
         None => match facts.leader {
             Some(leader) if is_audited(facts, leader.report) => {
-                yes(Reason::NoViolation, "the members agree, and reads see what was written before them")
+                yes(Reason::NoViolation, "all members have the same data, and reads return the latest writes")
             }
             Some(leader) if leader.report.led_ms <= AUDIT_AGE_MS_MAX => {
-                unknown(Reason::NotAudited, "the first audit of this leader has not ended yet")
+                unknown(Reason::NotAudited, "the first audit under this leader has not finished yet")
             }
             Some(_) => unknown(
                 Reason::NotAudited,
                 format!(
-                    "no audit has ended for {} min; audits need all members on a version that has them, and --audit-interval above 0",
+                    "no audit has finished for {} min; audits require that all members support them and that --audit-interval is above 0",
                     AUDIT_AGE_MS_MAX / 60_000
                 ),
             ),
@@ -368,7 +372,8 @@ fn data_consistent(facts: &StatusFacts<'_>) -> ConditionText {
     }
 }
 
-/// The previous leader's audit stays valid for a while. Members of earlier releases audit without reporting when.
+/// Whether the cluster counts as recently audited. The previous leader's audit stays valid for a while, and members of earlier releases
+/// audit without reporting the time.
 fn is_audited(facts: &StatusFacts<'_>, leader: &MemberReport) -> bool {
     let before = facts.input.previous.and_then(|p| p.condition(ConditionType::DataConsistent.as_str()));
     let was_audited = before.is_some_and(|c| c.status == ConditionStatus::True);
@@ -424,7 +429,7 @@ fn degraded(facts: &StatusFacts<'_>, available: &ConditionText, writable: &Condi
     if let (ConditionStatus::True, _, message) = transactions_in_doubt(facts) {
         return yes(Reason::TransactionsInDoubt, message);
     }
-    // Clients are unaffected until the certificates expire, so the fault would otherwise go unnoticed until then.
+    // Report a certificate fault as Degraded. Clients are unaffected until the certificates expire, so it would otherwise go unnoticed.
     match facts.input.observed.tls.as_ref().and_then(|report| report.fault.clone()) {
         Some(fault) => yes(Reason::CertificateFault, fault),
         None => no(Reason::AllCaughtUp, "every voter is caught up"),

@@ -124,7 +124,7 @@ impl<'a> StatusFacts<'a> {
         self.fresh_reports().find(|w| w.member_id == member.id)
     }
 
-    /// The cluster is scaled to zero, and all members have stopped.
+    /// Whether the cluster is scaled to zero and all members have stopped.
     fn is_asleep(&self) -> bool {
         let zero = matches!(self.input.intent, Intent::Run(cluster) if cluster.replicas == 0);
         zero && self.input.plan.next == Decision::Steady
@@ -137,7 +137,7 @@ impl<'a> StatusFacts<'a> {
         (!names.is_empty()).then(|| names.join(", "))
     }
 
-    /// An alarm may name a member that has been removed, which is then shown by its ID.
+    /// Returns the members' names. An alarm may refer to a removed member, which is shown by its ID.
     fn names_of(&self, ids: impl IntoIterator<Item = MemberId>) -> String {
         let member = |id: MemberId| self.told?.members.iter().find(|member| member.id == id);
         let name = |id: MemberId| member(id).map_or_else(|| format!("member {id}"), |member| member.name.clone());
@@ -244,7 +244,8 @@ fn places<'a>(
 
 fn failover(facts: &StatusFacts<'_>) -> Option<FailoverStatus> {
     let previous = facts.input.previous.and_then(|p| p.failover.clone()).unwrap_or_default();
-    // The member that took over measures each failover. It forgets its count when it restarts, so the status keeps the maximum.
+    // Each failover is counted by the member that took over. A member resets its count when it restarts, so the status keeps the
+    // maximum.
     let told: i64 = facts.fresh_reports().map(|w| number(w.failover_count)).sum();
     let count = told.max(previous.count);
     if count == 0 {
@@ -291,7 +292,7 @@ fn member(facts: &StatusFacts<'_>, member: &ConfigMember) -> MemberStatus {
     let record = facts.view.records.values().find(|r| r.member_id == Some(member.id));
     let report = facts.report_of(member);
     let progress = facts.leader.and_then(|l| l.progress(member.id));
-    // The status shows one leader. Another member's claim to lead is outdated.
+    // The status shows only one leader. If another member also reports itself as leader, its report is outdated.
     let role = report
         .map(|w| w.role)
         .filter(|role| *role != Role::Leader || facts.leader.is_some_and(|l| l.id() == member.id));

@@ -1,4 +1,4 @@
-//! What the operator is doing, and whether it has made progress within `spec.progressDeadline`.
+//! Reports what the operator is doing, and whether it has made progress within `spec.progressDeadline`.
 //!
 //! The start times of the current step and of a repair are carried from one status to the next, so they survive a restart of the operator.
 
@@ -26,7 +26,8 @@ pub(super) fn operation(facts: &StatusFacts<'_>) -> Option<OperationStatus> {
     Some(OperationStatus { kind, step, member, since: Some(since) })
 }
 
-/// The clock of a scale-out or repair. Only a change of the voters resets it: a new learner is another attempt, not progress.
+/// Tracks how long a scale-out or repair has waited for a new voter. Only a change of the voters resets the time, because a new learner
+/// is just another attempt.
 pub(super) fn awaited_voter(facts: &StatusFacts<'_>) -> Option<AwaitedVoterStatus> {
     let plan = facts.input.plan;
     let Intent::Run(cluster) = facts.input.intent else { return None };
@@ -80,7 +81,7 @@ fn overdue(facts: &StatusFacts<'_>) -> Option<String> {
 
 pub(super) fn stalled(facts: &StatusFacts<'_>) -> ConditionText {
     match (&facts.input.plan.next, overdue(facts)) {
-        // The user requested these holds.
+        // The user asked for these waits, so they do not count as stalled.
         (
             Decision::Blocked(
                 blocked @ (Blocked::Paused { .. } | Blocked::MemberFenced { .. } | Blocked::ApprovalNeeded { .. }),

@@ -55,7 +55,8 @@ fn in_new_incarnation<'a>(facts: &StatusFacts<'a>) -> Option<&'a MemberReport> {
 
 fn restored_by_operator(facts: &StatusFacts<'_>, report: &MemberReport) -> Option<RestoredData> {
     let Intent::Run(cluster) = facts.input.intent else { return None };
-    // Local mode does not record that a restore has finished, so only a seed that awaits its activation counts there.
+    // Local mode does not record that a restore has finished, so there the restore counts as recent only while the first member awaits
+    // activation.
     let is_recent = facts.input.observed.inventory.is_some() || !report.activated;
     restored_data(cluster, facts.input.observed).filter(|_| is_recent && report.has_initial_data())
 }

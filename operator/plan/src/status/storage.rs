@@ -48,19 +48,19 @@ pub(super) fn stalled_disks(facts: &StatusFacts<'_>) -> Option<String> {
     Some(format!("the disk does not complete writes on {names}; check the node and its storage"))
 }
 
-/// The alarms of the members that serve clients. Those of a learner affect clients only if the leader has them too.
+/// The alarms of the voters, which serve clients. A learner's alarms affect clients only if the leader has them too.
 pub(super) fn voters_alarms<'a>(facts: &StatusFacts<'a>) -> impl Iterator<Item = &'a AlarmReport> {
     let serves = |report: &&MemberReport| !matches!(report.role, Role::Learner | Role::Removed);
     facts.fresh_reports().filter(serves).filter_map(|report| report.alarms.as_ref())
 }
 
-/// Describes the NOSPACE alarms. One voter that has any is enough, because the Service sends some of the clients to it.
+/// Describes the NOSPACE alarms. An alarm on a single voter is enough, because the Service sends some clients to that voter.
 pub(super) fn no_space(facts: &StatusFacts<'_>) -> Option<String> {
     let alarmed = || voters_alarms(facts).filter(|alarms| !alarms.no_space.is_empty());
     let fullest = alarmed().max_by_key(|alarms| alarms.size_bytes)?;
     let names = facts.names_of(alarmed().flat_map(|alarms| alarms.no_space.iter().copied()));
     let (size, quota) = (fullest.size_bytes, fullest.quota_bytes);
-    // The largest refused request reserves at most half of the quota.
+    // A single request reserves at most half of the quota, so below that size the quota cannot be the cause of the alarm.
     let remedy = if size >= quota / 2 {
         "delete keys and compact, or raise spec.options.quotaBackendBytes and the memory limit"
     } else {

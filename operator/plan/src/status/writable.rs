@@ -1,8 +1,8 @@
 //! The condition `Writable`: whether a put that a client sends to the cluster's Service would succeed now.
 //!
-//! A successful read does not show that. This module covers every state in which members refuse or delay writes regardless of the
-//! request: no leader, no activation, a replica, an alarm, a log that does not commit, and a replication policy that cannot be met.
-//! Each message begins with the effect on clients, followed by a colon. The plugin shows that part in its first line.
+//! A successful read does not prove that writes succeed. This module covers every state in which members reject or delay all writes: no
+//! leader, no activation, a replica, an alarm, a log that does not commit, and a replication policy that cannot be met. Each message
+//! begins with the effect on clients, followed by a colon. The plugin shows that part in its first line.
 
 use quorate_api::replica::ObservedRole;
 use quorate_api::{ConditionReason as Reason, ConditionStatus, ConditionType, names, units};
@@ -14,7 +14,7 @@ use crate::model::member_report::{MemberReport, ReplicationHealth, Role};
 use crate::model::report::Operation;
 use crate::view::quorum;
 
-/// An election or a late readiness probe ends within this time. Until then the reason is `Interrupted`, which causes no Event.
+/// An election or a late readiness probe ends within this time. Until then the reason is `Interrupted`, which emits no Event.
 const INTERRUPTION_MS_MAX: u64 = 5_000;
 
 pub(super) fn writable(facts: &StatusFacts<'_>, available: &ConditionText) -> ConditionText {
@@ -44,7 +44,7 @@ fn interrupted(facts: &StatusFacts<'_>, reason: Reason, why: impl std::fmt::Disp
         let since_ms = units::unix_ms(&before.last_transition_time).unwrap_or_default();
         facts.input.now_ms.saturating_sub(since_ms) > INTERRUPTION_MS_MAX
     });
-    // A cluster that has not served yet is not interrupted. Its members take a while to start and to become ready.
+    // A cluster that has never served is starting, not interrupted. Its members take a while to become ready.
     let mut pods = facts.view.records.values().filter_map(|record| record.pod.as_ref());
     let is_starting = before.is_some_and(|c| {
         [Reason::Bootstrapping, Reason::ScaledToZero, Reason::Starting].iter().any(|reason| c.reason == *reason)
@@ -92,7 +92,7 @@ fn alarm(facts: &StatusFacts<'_>) -> Option<ConditionText> {
         return Some(refused(Reason::CorruptAlarm, why));
     }
     let has_full_disk = |id| facts.fresh_reports().any(|report| report.member_id == id && report.disk_low);
-    // This is the rule by which the leader refuses puts. It also applies to members that report no alarms.
+    // Apply the same free-space rule by which the leader rejects puts. It also works for members that do not report alarms.
     let with_space = leader.voters().filter(|voter| !has_full_disk(voter.id)).count();
     if leader.report.disk_low || with_space < quorum(leader.voters().count()) {
         return Some(no(Reason::DiskFull, format!("puts are refused: {}", full_disks(facts)?)));
@@ -108,7 +108,7 @@ fn unavailable(facts: &StatusFacts<'_>, (status, reason, message): &ConditionTex
             refused(*reason, message)
         }
         ConditionStatus::False => interrupted(facts, *reason, why()),
-        // No member answers the operator. The pods show whether the members are down, or only out of its reach.
+        // No member responds to the operator. The pods show whether the members are down or merely unreachable from the operator.
         ConditionStatus::Unknown => no_endpoints(facts).unwrap_or_else(|| unknown(*reason, message.clone())),
     })
 }

@@ -1,4 +1,5 @@
-//! The changes that make a cluster's users and roles match the resources. The operator owns the names that start with `k8s_`.
+//! Computes the changes that make a cluster's users and roles match the ConsistentUsers. The operator owns the names that start with
+//! `k8s_`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +22,7 @@ pub struct UserCatalog {
     /// The roles of each login.
     pub logins: BTreeMap<String, BTreeSet<String>>,
     pub roles: BTreeMap<String, RoleGrants>,
-    /// The roles of the users that are not logins.
+    /// The roles granted to users that the operator does not manage.
     pub held_by_others: BTreeSet<String>,
 }
 
@@ -38,7 +39,7 @@ pub enum CatalogChange {
     RevokeRole { login: String, role: String },
 }
 
-/// `nonce` is random, so that a certificate of a deleted user is not valid for a later user of the same name.
+/// Builds a login name. `nonce` is random, so that a certificate of a deleted user is not valid for a later user of the same name.
 pub fn login_name(user: &str, nonce: u32) -> String {
     format!("{PREFIX}{user}_{nonce:08x}")
 }
@@ -67,7 +68,7 @@ impl UserCatalog {
         self.logins_of(user).filter(|login| !self.is_inherited(login))
     }
 
-    /// Whether the login came with restored data from another namespace, or from one that was rebuilt since.
+    /// Whether the login came with data that was restored from another namespace, or from this namespace before it was recreated.
     pub fn is_inherited(&self, login: &str) -> bool {
         self.logins.get(login).is_some_and(|roles| !roles.is_empty() && !roles.contains(&self.marker()))
     }
@@ -90,7 +91,7 @@ impl UserCatalog {
     }
 
     pub(crate) fn set_login_roles(&self, user: &ValidatedUser, login: &str) -> Vec<CatalogChange> {
-        // The marker is first, so that an interrupted creation does not look inherited.
+        // Grant the marker role first, so that an interrupted creation is not mistaken for a login from restored data.
         let mut wanted = vec![self.marker(), role_name(&user.name)];
         wanted.extend(user.superuser.then(|| "root".to_owned()));
         let current = self.logins.get(login).cloned().unwrap_or_default();
@@ -116,11 +117,12 @@ impl UserCatalog {
         [vec![CatalogChange::AddLogin(login.to_owned())], self.set_login_roles(user, login)].concat()
     }
 
-    /// Revokes users whose resource was deleted. Also returns the inherited logins without a resource. Those stay, because their
+    /// Revokes users whose resource was deleted. Also returns the restored logins that have no resource. They are kept, because their
     /// resources may not have been restored yet.
     ///
-    /// A role can have the prefix by chance, for example in a snapshot of etcd. It stays if another user holds it, or if the cluster
-    /// has no marker and therefore no role of the operator's. Markers are deleted last, so that an interrupted pass is completed.
+    /// A role can have the operator's prefix by chance, for example in an etcd snapshot. Such a role is kept if another user holds it,
+    /// or if the cluster has no marker role, which means that the operator never created a role. Markers are deleted last, so that the
+    /// next pass completes an interrupted one.
     pub fn prune(&self, declared: &BTreeSet<String>) -> (Vec<CatalogChange>, Vec<String>) {
         let orphans = self.logins.keys().filter(|login| user_of(login).is_some_and(|user| !declared.contains(user)));
         let (inherited, deleted): (Vec<String>, Vec<String>) =

@@ -1,4 +1,4 @@
-//! Decisions about ConsistentUsers. No password or key passes through here.
+//! Decisions about ConsistentUsers. This code never handles passwords or keys.
 //!
 //! A ConsistentUser is one role in the cluster, with one etcd user, called a *login*, for each generation of its credentials. A login's
 //! password never changes. Rotation adds a login and deletes the old one later, which also revokes certificates.

@@ -1,6 +1,6 @@
 //! The names under which a cluster knows a ConsistentUser.
 
-/// Kubernetes names have no underscore, so derived names are unambiguous.
+/// The prefix of all managed names. Kubernetes names contain no underscore, so derived names are unambiguous.
 pub(super) const PREFIX: &str = "k8s_";
 
 pub(super) fn role_name(user: &str) -> String {

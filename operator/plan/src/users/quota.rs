@@ -15,7 +15,7 @@ const USAGE_INTERVAL_MS: u64 = 10_000;
 pub struct QuotaLimits {
     pub users: Vec<Vec<u8>>,
     pub prefixes: Vec<Vec<u8>>,
-    /// By the members' name of the resource, such as `history-bytes`.
+    /// The limits, keyed by the name that members use for each resource, such as `history-bytes`.
     pub limits: BTreeMap<String, u64>,
     pub report_only: bool,
 }
@@ -93,7 +93,7 @@ impl QuotaLimits {
 }
 
 impl ObservedQuota {
-    /// Watchers and lock waiters are left out of the usage, because only one member's numbers are known.
+    /// Builds the quota status. The usage omits watchers and lock waiters, because they are known for only one member.
     pub fn status(&self, before: Option<&UserQuotaStatus>, now_ms: u64) -> UserQuotaStatus {
         let field =
             |(resource, amount): (&String, &u64)| (field_name(resource), i64::try_from(*amount).unwrap_or(i64::MAX));

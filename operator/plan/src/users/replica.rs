@@ -10,10 +10,10 @@ use super::rotation::CredentialRecord;
 use super::spec::{UserProblem, ValidatedUser};
 
 impl CredentialRecord {
-    /// Follows the rotations on the primary.
+    /// Updates the credentials of a user on a replica, following the rotations on the primary.
     ///
     /// # Errors
-    /// The source has no login of this user, or the login needs a password that only the primary's Secret has.
+    /// Fails if the source has no login for this user, or if the login needs a password, which only the primary's Secret has.
     pub fn on_replica(
         stored: Option<CredentialRecord>,
         user: &ValidatedUser,
@@ -25,19 +25,19 @@ impl CredentialRecord {
         if method == LoginMethod::Password {
             let usable = stored.filter(|record| record.method == method && exists(&record.login));
             return usable.ok_or_else(|| {
-                UserProblem::OnReplica("it cannot issue a password; use the Secret of the primary".to_owned())
+                UserProblem::OnReplica("a replica cannot issue a password; use the Secret of the primary".to_owned())
             });
         }
         let Some(any) = catalog.logins_of(&user.name).next() else {
             return Err(UserProblem::OnReplica(format!(
-                "its source has no ConsistentUser {}; create it on the primary",
+                "the replica's source has no ConsistentUser {}; create it on the primary",
                 user.name
             )));
         };
         let Some(mut record) = stored.filter(|record| record.method == method) else {
             return Ok(CredentialRecord::first(user, (any.clone(), method), &UserCatalog::default(), None, now_ms));
         };
-        // Login names do not show their age. One that the record has never seen comes from a rotation on the primary.
+        // Login names do not show their age, so treat a login that is not in the record as the result of a rotation on the primary.
         let is_unseen =
             |login: &&String| **login != record.login && record.retired.iter().all(|old| old.login != **login);
         let successor = catalog.logins_of(&user.name).find(is_unseen).or(Some(any).filter(|_| !exists(&record.login)));
@@ -54,7 +54,7 @@ impl UserCatalog {
     /// Checks that the source of a replica grants `login` exactly what the resource declares.
     ///
     /// # Errors
-    /// The permissions differ. A replica cannot apply an edit, so its ConsistentUser must not report one as applied.
+    /// Fails if the permissions differ. A replica cannot apply an edit, so its ConsistentUser must not report the edit as applied.
     pub fn check_replicated(&self, user: &ValidatedUser, login: &str) -> Result<(), UserProblem> {
         let is_superuser = self.logins.get(login).is_some_and(|roles| roles.contains("root"));
         if self.roles.get(&role_name(&user.name)) == Some(&user.grants) && is_superuser == user.superuser {

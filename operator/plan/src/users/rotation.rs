@@ -1,4 +1,4 @@
-//! When credentials are replaced, and how long the replaced ones stay valid.
+//! Decides when credentials are rotated, and how long the old credentials stay valid.
 
 use quorate_api::user::LoginMethod;
 use serde::{Deserialize, Serialize};
@@ -36,8 +36,8 @@ pub enum RotationCause {
 }
 
 impl CredentialRecord {
-    /// The record of a new Secret. Applications may still use the login in the status (`published`) or an inherited one, so those get
-    /// the grace period. Any other login is left from a deleted resource of the same name.
+    /// Creates the record for a new Secret. Applications may still use the login in the status (`published`) or a restored login, so
+    /// both get the grace period. Any other login is a leftover of a deleted resource with the same name.
     pub fn first(
         user: &ValidatedUser,
         (login, method): (String, LoginMethod),
@@ -66,7 +66,7 @@ impl CredentialRecord {
         let causes = [
             (self.method != method, RotationCause::MethodChanged),
             (method == LoginMethod::Password && !has_password, RotationCause::PasswordEdited),
-            // GitOps tools may remove the annotation, which is not a request.
+            // Removing the annotation, as GitOps tools may do, does not request a rotation.
             (user.rotate.is_some() && user.rotate != self.request, RotationCause::Requested),
             (user.interval_ms.is_some_and(|interval| age_ms >= interval), RotationCause::Scheduled),
         ];
@@ -79,7 +79,8 @@ impl CredentialRecord {
         CredentialRecord { login, method, created_ms: now_ms, request: user.rotate.clone().or(self.request), ..self }
     }
 
-    /// Uses the current grace period, so that shortening it also affects a rotation in progress.
+    /// Drops old credentials whose grace period has ended. It uses the current grace period, so that shortening it also affects a
+    /// rotation in progress.
     pub fn expire(&mut self, user: &ValidatedUser, now_ms: u64) {
         self.retired.retain(|old| now_ms.saturating_sub(old.since_ms) < user.grace_ms);
     }

@@ -29,7 +29,7 @@ pub struct ValidatedUser {
 
 impl ValidatedUser {
     /// # Errors
-    /// Every problem of the spec, each with field, value and remedy.
+    /// Fails with every problem of the spec, each with field, value and remedy.
     pub fn of(user: &ConsistentUser) -> Result<ValidatedUser, UserProblem> {
         let ConsistentUserSpec {
             cluster_name,
@@ -82,7 +82,7 @@ impl ValidatedUser {
     /// The method to use now. A password that was chosen by default stays when TLS is enabled later.
     ///
     /// # Errors
-    /// The spec requires a certificate that the operator cannot issue.
+    /// Fails if the spec requires a certificate that the operator cannot issue.
     pub fn choose_method(&self, current: Option<LoginMethod>, can_issue: bool) -> Result<LoginMethod, UserProblem> {
         match self.method {
             _ if can_issue => Ok(self.method.or(current).unwrap_or(LoginMethod::Certificate)),
@@ -108,7 +108,7 @@ pub(super) fn grants<'a>(permissions: impl IntoIterator<Item = &'a DeclaredPermi
         let range = match prefix.as_ref().map(String::as_bytes) {
             None => (key.clone().unwrap_or_default().into_bytes(), Vec::new()),
             Some([]) => (vec![0], vec![0]),
-            // UTF-8 has no byte 0xff.
+            // Incrementing the last byte cannot overflow, because UTF-8 never contains 0xff.
             Some(prefix @ [head @ .., last]) => (prefix.to_vec(), [head, &[last + 1]].concat()),
         };
         let access = combined(*access, grants.get(&range));
@@ -128,7 +128,7 @@ pub enum UserProblem {
     /// The user has a quota, and the cluster version is below 0.4.
     QuotaUnsupported,
     ClusterUnavailable,
-    /// The name of a Secret that belongs to something else.
+    /// The Secret with this name exists, but does not belong to this user.
     SecretConflict(String),
     Failed(String),
 }

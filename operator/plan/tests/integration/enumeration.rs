@@ -34,7 +34,7 @@ fn every_scenario_converges_without_violations() {
 const FAILURES_MAX: usize = 30;
 
 #[test]
-fn a_fault_around_any_step_ends_as_the_clean_run() {
+fn fault_at_any_step_leads_to_the_same_state_as_a_fault_free_run() {
     // Each worker thread takes the next scenario from a shared queue.
     let scenarios = Mutex::new(chosen().into_iter());
     let found = Mutex::new((0, Vec::new()));
@@ -106,7 +106,7 @@ fn a_second_edit_after_any_step_converges_to_that_edit() {
 #[test]
 fn two_concurrent_operators_reach_the_same_state_as_one() {
     let mut failures = Vec::new();
-    // A second operator changes the step count, on which these scenarios depend.
+    // Skip scenarios that depend on an exact step count, which a second operator changes.
     for scenario in chosen().iter().filter(|s| !s.phases.iter().any(|p| matches!(p, Phase::Steps(_)))) {
         let alone = run(scenario, None).expect("the run with one operator converges").summary;
         match run_with_two(scenario) {

@@ -147,7 +147,7 @@ fn base() -> Value {
 }
 
 #[test]
-fn hostile_specs_are_refused_or_harmless() {
+fn extreme_specs_are_rejected_or_handled_without_a_panic() {
     let (mut unread, mut refused, mut taken) = (0, 0, 0);
     for field in FIELDS {
         for value in values() {
@@ -197,7 +197,7 @@ fn settings_that_members_would_reject_fail_validation() {
 }
 
 #[test]
-fn the_base_spec_is_valid_and_only_pod_fields_change_the_template() {
+fn only_pod_fields_change_the_template_hash() {
     let read = |object: Value| match Intent::of(&serde_json::from_value(object).unwrap()) {
         Intent::Run(run) => run,
         other => panic!("{other:?}"),
@@ -253,7 +253,7 @@ fn the_base_spec_is_valid_and_only_pod_fields_change_the_template() {
 
 /// Each row has a field, an invalid value, and the words that the error must contain.
 #[test]
-fn a_refusal_names_the_field_the_value_and_the_remedy() {
+fn validation_errors_name_the_field_the_value_and_the_remedy() {
     for (field, value, words) in [
         ("/spec/podTemplate/metadata/labels", json!({"quorate.dev/voter": "no"}), ["quorate.dev/voter", "another key"]),
         (

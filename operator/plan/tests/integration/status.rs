@@ -29,7 +29,7 @@ fn reason(status: &ConsistentClusterStatus, kind: &str) -> String {
 }
 
 #[test]
-fn an_idle_cluster_needs_no_status_write_and_keeps_its_transition_times() {
+fn idle_cluster_needs_no_status_write() {
     let mut world = settled();
     let first = tell(&world, None, None);
     assert_eq!(reason(&first, "Ready"), "True Reconciled");
@@ -65,7 +65,7 @@ fn only_conditions_that_change_get_a_new_transition_time() {
 }
 
 #[test]
-fn a_failed_reconcile_is_reported_and_does_not_hide_the_members() {
+fn failed_reconcile_is_reported_and_the_members_stay_in_the_status() {
     let world = settled();
     let told = tell(&world, None, Some("patch orders-bbbbb: 500"));
     assert_eq!(reason(&told, "Ready"), "False ReconcileFailed");
@@ -75,7 +75,7 @@ fn a_failed_reconcile_is_reported_and_does_not_hide_the_members() {
 }
 
 #[test]
-fn without_reports_health_is_unknown_and_the_voter_count_is_kept() {
+fn without_member_reports_health_is_unknown_and_the_voter_count_is_kept() {
     let mut world = settled();
     let before = tell(&world, None, None);
     let names: Vec<_> = world.records.keys().cloned().collect();
@@ -90,7 +90,7 @@ fn without_reports_health_is_unknown_and_the_voter_count_is_kept() {
 }
 
 #[test]
-fn members_are_joined_by_id_and_at_most_one_leads() {
+fn status_matches_members_by_id_and_shows_at_most_one_leader() {
     let world = settled();
     let told = tell(&world, None, None);
     let leaders: Vec<_> = told.members.iter().filter(|m| m.role == "Leader").collect();
@@ -189,7 +189,7 @@ fn consistency_is_unknown_without_audits_except_just_after_an_election() {
 }
 
 #[test]
-fn each_member_has_its_lag_as_the_leader_knows_it() {
+fn status_shows_each_members_lag_as_reported_by_the_leader() {
     let world = settled();
     let (intent, mut observed) = (world.intent(), world.observe());
     let made = plan(&intent, &observed, world.now_ms, names::seed("c1"));
@@ -219,7 +219,7 @@ fn advance(world: &mut World, previous: &ConsistentClusterStatus) -> ConsistentC
 }
 
 #[test]
-fn a_scale_out_stays_stalled_across_learners_until_a_voter_joins() {
+fn scale_out_stays_stalled_despite_new_learners_until_a_voter_joins() {
     let mut world = settled();
     world.learners_starve = true;
     world.edit(|spec| (spec.replicas, spec.progress_deadline) = (4, "11m".to_owned()));
@@ -239,7 +239,7 @@ fn a_scale_out_stays_stalled_across_learners_until_a_voter_joins() {
 }
 
 #[test]
-fn a_missing_leader_is_an_interruption_for_five_seconds_and_a_fault_after_that() {
+fn missing_leader_is_reported_as_a_fault_only_after_five_seconds() {
     let mut world = settled();
     let mut status = tell(&world, None, None);
     world.followers().iter().for_each(|name| world.cut_off(name));
@@ -250,7 +250,7 @@ fn a_missing_leader_is_an_interruption_for_five_seconds_and_a_fault_after_that()
 }
 
 #[test]
-fn the_reference_lists_every_reason_under_the_conditions_that_the_scripts_show() {
+fn condition_reference_lists_every_reason_that_the_scripts_produce() {
     let text: String = crate::script::all().into_iter().map(|script| script.text).collect();
     let mut checked = 0;
     for kind in quorate_api::ConditionType::ALL.iter().map(|kind| kind.as_str()) {

@@ -55,7 +55,7 @@ fn created(user: &ValidatedUser) -> UserCatalog {
 }
 
 #[test]
-fn an_interrupted_creation_is_completed_or_removed() {
+fn interrupted_user_creation_is_completed_or_removed() {
     let shop = user(json!({"superuser": true, "permissions": [{"prefix": "a/", "access": "Read"}]}));
     let empty = UserCatalog::default();
     let changes = creation(&empty, &shop);
@@ -67,7 +67,7 @@ fn an_interrupted_creation_is_completed_or_removed() {
 }
 
 #[test]
-fn permissions_become_ranges_and_add_up() {
+fn permissions_are_converted_to_key_ranges_and_combined() {
     let shop = user(json!({"permissions": [
         {"prefix": "", "access": "Read"}, {"key": "é", "access": "Write"},
         {"prefix": "é", "access": "Read"}, {"prefix": "é", "access": "Write"},
@@ -78,7 +78,7 @@ fn permissions_become_ranges_and_add_up() {
 }
 
 #[test]
-fn an_edit_never_interrupts_access_that_stays() {
+fn editing_permissions_never_interrupts_access_that_both_versions_grant() {
     let before = created(&user(
         json!({"superuser": true, "permissions": [{"prefix": "a", "access": "Write"}, {"key": "z", "access": "Read"}]}),
     ));
@@ -92,7 +92,7 @@ fn an_edit_never_interrupts_access_that_stays() {
 }
 
 #[test]
-fn a_rebuilt_namespace_keeps_users_until_their_resources_return() {
+fn users_in_a_recreated_namespace_are_kept_until_their_resources_are_restored() {
     let shop = user(json!({}));
     let restored = UserCatalog { namespace_uid: "rebuilt".to_owned(), ..created(&shop) };
     assert_eq!(restored.prune(&BTreeSet::new()), (vec![], vec![login(1)]));
@@ -105,7 +105,7 @@ fn a_rebuilt_namespace_keeps_users_until_their_resources_return() {
 }
 
 #[test]
-fn a_lost_secret_has_a_grace_period_and_a_recreated_resource_has_none() {
+fn old_login_gets_a_grace_period_after_secret_loss_but_not_after_recreation() {
     let shop = user(json!({}));
     let catalog = created(&shop);
     let revoked = |published: Option<&str>| {
@@ -136,7 +136,7 @@ fn overlapping_rotations_each_keep_their_grace_period() {
 }
 
 #[test]
-fn other_users_and_roles_are_not_managed() {
+fn users_and_roles_without_the_operators_prefix_are_not_changed() {
     for name in ["root", "client", "shop", "k8s", "shop@payer"] {
         assert!(user_of(name).is_none() && !UserCatalog::is_managed_role(name), "{name}");
     }
@@ -145,7 +145,7 @@ fn other_users_and_roles_are_not_managed() {
 }
 
 #[test]
-fn a_role_that_has_the_prefix_by_chance_is_kept() {
+fn unmanaged_role_with_the_operators_prefix_is_kept() {
     let (nobody, role) = (BTreeSet::new(), "k8s_apiserver".to_owned());
     let mut imported = applied(&UserCatalog::default(), &[AddRole(role.clone())]);
     assert_eq!(imported.prune(&nobody).0, [], "the cluster has never had a ConsistentUser");
@@ -156,7 +156,7 @@ fn a_role_that_has_the_prefix_by_chance_is_kept() {
 }
 
 #[test]
-fn an_interrupted_deletion_is_completed() {
+fn interrupted_user_deletion_is_completed() {
     let (nobody, catalog) = (BTreeSet::new(), created(&user(json!({}))));
     let changes = catalog.prune(&nobody).0;
     for done in 0..=changes.len() {
@@ -180,7 +180,7 @@ fn participant_grants_follow_the_spec() {
 }
 
 #[test]
-fn bad_specs_name_the_field() {
+fn errors_for_invalid_user_specs_name_the_field() {
     for (spec, field) in [
         (json!({"secretName": "My Secret"}), "spec.secretName"),
         (json!({"permissions": [{"access": "Read"}]}), "spec.permissions[0]"),
@@ -195,7 +195,7 @@ fn bad_specs_name_the_field() {
 }
 
 #[test]
-fn a_quota_covers_the_writable_prefixes_unless_it_names_its_own() {
+fn quota_prefixes_default_to_the_users_writable_prefixes() {
     let permissions = json!([
         {"prefix": "b/", "access": "Write"}, {"prefix": "a/", "access": "ReadWrite"}, {"prefix": "a/x/", "access": "Write"},
         {"prefix": "c/", "access": "Read"}, {"key": "d", "access": "Write"},
@@ -230,7 +230,7 @@ fn changing_usage_does_not_rewrite_the_status_on_every_pass() {
 }
 
 #[test]
-fn only_the_quota_of_a_deleted_resource_is_removed() {
+fn quota_is_removed_only_if_its_resource_was_deleted() {
     let quotas = ["k8s_shop", "k8s_made_by_hand", "shop"].map(|name| (name.to_owned(), observed_quota(0))).into();
     let mut catalog = created(&user(json!({})));
     assert_eq!(catalog.orphaned_quotas(&quotas, &BTreeSet::new()), ["k8s_shop"]);

@@ -1,5 +1,5 @@
-//! Converts Kubernetes objects to the console's JSON documents. Pure. Specs are left out, because they can contain environment variables
-//! and the locations of credentials.
+//! Converts Kubernetes objects to the console's JSON documents, without I/O. Specs are omitted, because they can contain environment
+//! variables and the locations of credentials.
 
 use k8s_openapi::api::core::v1::Event;
 use kube::ResourceExt;
@@ -16,7 +16,7 @@ pub(super) fn cluster_id(cluster: &ConsistentCluster) -> String {
 
 pub(super) fn summary(cluster: &ConsistentCluster) -> Value {
     let status = cluster.status.as_ref().filter(|status| status.is_written());
-    // The operator renews its entry even while no member responds.
+    // Use the operator's renew time, which advances even while no member responds.
     let renewed = status.and_then(|status| status.operator.as_ref()).map(|operator| operator.renew_time.as_str());
     let written = renewed.or_else(|| status?.last_observed_time.as_deref());
     json!({

@@ -20,7 +20,7 @@ use crate::port::MemberPort;
 const ACCESS_LIFETIME: Duration = Duration::from_secs(15);
 
 pub(super) struct ClusterMembers {
-    /// Its namespace is that of the cluster.
+    /// A connection whose namespace is the cluster's namespace.
     pub connection: Connection,
     pub cluster: String,
     state: Mutex<ForwardState>,
@@ -29,11 +29,11 @@ pub(super) struct ClusterMembers {
 
 #[derive(Default)]
 struct ForwardState {
-    /// The members in the latest status. The page can ask only for these.
+    /// The members in the latest status. The console's page may query only these members.
     names: BTreeSet<String>,
     access: Option<Result<PortAccess, String>>,
     access_read_at: Option<Instant>,
-    /// By member and port.
+    /// The open port-forwards, by member name and port.
     forwards: BTreeMap<(String, u16), (SocketAddr, ForwardFailure)>,
 }
 
@@ -69,8 +69,8 @@ impl ClusterMembers {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// One request at a time renews the access, and the others use the previous one meanwhile. If the renewal fails, the previous access
-    /// stays in use, because established port-forwards can outlast an outage of the API server.
+    /// Returns the port and certificate to use. One request at a time refreshes them, while other requests use the previous values. If
+    /// the refresh fails, the previous values stay in use, because established port-forwards can outlast an outage of the API server.
     async fn access(&self) -> Result<PortAccess, String> {
         {
             let mut state = self.state();

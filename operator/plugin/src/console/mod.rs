@@ -42,7 +42,7 @@ pub struct ConsoleCommand {
 
 impl ConsoleCommand {
     /// # Errors
-    /// The clusters cannot be listed, or the port is in use.
+    /// Fails if the clusters cannot be listed, or the port is in use.
     pub async fn run(&self, connection: Connection) -> Result<()> {
         let source = KubernetesSource { connection, scope: self.clone(), listed: Mutex::default() };
         source.list().await?;
@@ -53,7 +53,7 @@ impl ConsoleCommand {
 struct KubernetesSource {
     connection: Connection,
     scope: ConsoleCommand,
-    /// The clusters of the latest list, by `NAMESPACE/NAME`. The page can ask only for these.
+    /// The most recently listed clusters, by `NAMESPACE/NAME`. The console's page may query only these clusters.
     listed: Mutex<BTreeMap<String, Arc<ClusterMembers>>>,
 }
 

@@ -67,7 +67,8 @@ pub(super) async fn follow(
 
 /// Prints the plan, and fails unless the user approves it.
 async fn review(connection: &Connection, is_serving: bool, status: &RecoveryStatus, args: &RecoverArgs) -> Result<()> {
-    // The operator cannot put this into the plan, because every write would then invalidate an approval.
+    // Read the cluster's current contents here. The operator cannot include them in the plan, because every write would then invalidate
+    // the approval.
     let current = if is_serving { Some(current_contents(connection, &args.cluster).await) } else { None };
     print(&plan_text(status, (&connection.namespace, &args.cluster), current))?;
     let (question, meanwhile) = if is_serving {
@@ -128,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_plan_shows_the_folder_the_current_contents_and_the_loss() {
+    fn recovery_plan_shows_the_source_the_current_contents_and_the_possible_loss() {
         let status = json!({
             "observedGeneration": 1, "phase": "AwaitingApproval", "message": "", "possibleLoss": "later writes are lost",
             "copies": [{"claimName": "s3://backups", "usable": true, "summary": "backup of 2 keys at revision 7"}],

@@ -27,7 +27,7 @@ pub struct RecoverArgs {
     /// Replace all data of a cluster that still serves with the selected backup. The cluster stops after the approval
     #[arg(long)]
     pub replace_data: bool,
-    /// Allow a backup of another cluster, by the ID that the refusal reports
+    /// Allow a backup of another cluster, identified by the ID that the error message reports
     #[arg(long, value_name = "ID")]
     pub from_cluster: Option<String>,
     /// Read a volume whose log is damaged up to the damage. The plan states what is lost
@@ -50,7 +50,7 @@ pub struct RecoverArgs {
 /// Starts a recovery, or continues the one in progress.
 ///
 /// # Errors
-/// The recovery is refused, blocked, not approved, or not completed in time.
+/// Fails if the recovery is rejected, blocked, not approved, or not completed in time.
 pub async fn run(connection: &Connection, args: &RecoverArgs) -> Result<()> {
     let cluster = connection.cluster(&args.cluster).await?;
     let api = Api::<ConsistentRecovery>::namespaced(connection.client.clone(), &connection.namespace);
@@ -67,7 +67,7 @@ pub async fn run(connection: &Connection, args: &RecoverArgs) -> Result<()> {
     let given = given_spec(connection, args, current.map(|request| &request.spec)).await?;
     let request = match (pending.first(), committed.first()) {
         (Some(request), _) => match merged(&request.spec, given) {
-            // The operator keeps the results of a request's inspections, so only a new request finds a source that was repaired.
+            // Create a new request, because the operator caches a request's inspection results and would not notice a repaired source.
             spec if spec == request.spec && request.is_blocked() => create(&api, &cluster, spec).await?,
             spec => edit(&api, &request.name_any(), replacement(&json!(request.spec), json!(spec))).await?,
         },
@@ -121,7 +121,7 @@ async fn cancel(
     Ok(print("the recovery is cancelled\n")?)
 }
 
-/// Repeating the command adds to the request, so that `--yes` alone approves the plan that was shown.
+/// Merges the given flags into the existing request, so that repeating the command with only `--yes` approves the plan that was shown.
 fn merged(existing: &ConsistentRecoverySpec, given: ConsistentRecoverySpec) -> ConsistentRecoverySpec {
     let mut spec = existing.clone();
     spec.backup = given.backup.or(spec.backup);
@@ -133,7 +133,8 @@ fn merged(existing: &ConsistentRecoverySpec, given: ConsistentRecoverySpec) -> C
     spec
 }
 
-/// The plugin adds the fallback by itself, so a different fallback does not call for another recovery.
+/// Whether the given request adds nothing to the existing one. The fallback backup is ignored, because the plugin adds it
+/// automatically.
 fn asks_for_nothing_new(existing: &ConsistentRecoverySpec, given: &ConsistentRecoverySpec) -> bool {
     merged(existing, ConsistentRecoverySpec { fallback_backup: None, ..given.clone() }) == *existing
 }
@@ -174,7 +175,7 @@ mod tests {
     use crate::args::Cli;
 
     #[test]
-    fn a_new_backup_leaves_no_field_of_the_previous_one() {
+    fn selecting_a_new_backup_clears_all_fields_of_the_previous_one() {
         let old =
             json!({"backup": {"toRevision": 7, "repository": {"url": "s3://a", "region": "north"}}, "approve": "1"});
         let new = json!({"backup": {"repository": {"claimName": "b"}}, "approve": "1"});

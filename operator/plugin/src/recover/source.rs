@@ -29,7 +29,8 @@ pub(super) struct SourceArgs {
     /// Consider only this history in the repository
     #[arg(long)]
     history: Option<String>,
-    /// Use the repository of this ConsistentScheduledBackup [default: the one that has the target, or else the latest data]
+    /// Use the repository of this ConsistentScheduledBackup [default: the repository that has the requested state, or else the latest
+    /// data]
     #[arg(long, value_name = "NAME")]
     schedule: Option<String>,
     /// Recover from a backup file on this PersistentVolumeClaim
@@ -51,7 +52,7 @@ fn time(text: &str) -> Result<String, String> {
 
 /// A repository to which a schedule or a single backup has written.
 struct KnownRepository {
-    /// None for a single backup.
+    /// The name of the schedule, or `None` for a one-off backup.
     schedule: Option<String>,
     settings: BackupSettings,
     window: Option<PointInTimeWindow>,
@@ -76,7 +77,7 @@ impl KnownRepository {
         }
     }
 
-    /// None unless the backup has completed and is not known to be lost.
+    /// Returns the backup's repository if the backup has completed and is not known to be lost.
     fn of_backup(backup: ConsistentBackup) -> Option<KnownRepository> {
         let created = backup.creation_timestamp();
         let status = backup.status.filter(|status| status.phase == BackupPhase::Completed)?;
@@ -108,7 +109,8 @@ async fn known_repositories(connection: &Connection) -> Result<Vec<KnownReposito
     Ok(singles.chain(schedules.into_iter().map(KnownRepository::of_schedule)).collect())
 }
 
-/// The repository to recover from if no volume survives. A recovery from a volume must not depend on it, so an error is only a warning.
+/// Returns the repository to recover from if no volume survives. A recovery from a volume must not depend on it, so an error is only a
+/// warning.
 pub(super) async fn fallback(connection: &Connection, cluster: &str) -> Option<BackupLocation> {
     let known = known_repositories(connection).await;
     let known =
@@ -224,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_target_replaces_the_old_one_and_a_history_keeps_it() {
+    fn new_restore_target_replaces_the_old_one_but_selecting_a_history_keeps_it() {
         let old = BackupLocation { to_revision: Some(7), ..BackupLocation::default() };
         let latest = SourceArgs { from_backup: true, ..SourceArgs::default() }.narrowed(old.clone());
         assert_eq!(latest, BackupLocation::default());

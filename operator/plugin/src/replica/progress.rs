@@ -1,10 +1,11 @@
-//! Reads from the status of clusters whether they can change roles, and whether they have. Each error says what is missing. Pure.
+//! Determines from the clusters' statuses whether they can change roles, and whether they have. Each error says what is missing. No
+//! I/O.
 
 use kube::ResourceExt;
 use quorate_api::replica::{ClusterReplicaStatus, ObservedRole, ReplicaRole};
 use quorate_api::{ConditionType, ConsistentCluster, ConsistentClusterStatus};
 
-/// The status, once it describes the current spec.
+/// Returns the cluster's status, or an error if it does not reflect the current spec yet.
 fn current(cluster: &ConsistentCluster) -> Result<&ConsistentClusterStatus, String> {
     let status = cluster.status.as_ref().filter(|status| status.observed_generation == cluster.metadata.generation);
     status.ok_or_else(|| format!("{}: the operator has not seen the latest edit yet", cluster.name_any()))
@@ -20,7 +21,7 @@ pub(super) fn has_role(cluster: &ConsistentCluster, role: ObservedRole) -> Resul
     if is_reached { Ok(()) } else { Err(explanation(cluster, ConditionType::Ready)) }
 }
 
-/// Whether `old` would hand over to `new`, or has been asked to already.
+/// Succeeds if `old` is ready to hand over to `new`, or has already been asked to.
 pub(super) fn may_switch_over(old: &ConsistentCluster, new: &ConsistentCluster) -> Result<(), String> {
     for cluster in [old, new] {
         let name = cluster.name_any();
@@ -43,7 +44,7 @@ pub(super) fn may_switch_over(old: &ConsistentCluster, new: &ConsistentCluster) 
     }
 }
 
-/// What a failover to this cluster may lose.
+/// Describes the writes that a failover to this cluster may lose.
 pub(super) fn possible_loss(cluster: &ConsistentCluster) -> Result<String, String> {
     let name = cluster.name_any();
     let Some(replica) = current(cluster)?.replica.as_ref().filter(|replica| replica.role != ObservedRole::Primary)
@@ -91,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_switchover_needs_a_primary_that_would_hand_over_to_the_named_replica() {
+    fn switchover_requires_that_the_primary_names_the_replica_as_successor() {
         let east = cluster("east", "Replica", json!({"role": "Replica"}));
         let west = |successor: Option<&str>| {
             cluster("west", "Primary", json!({"role": "Primary", "successorClusterID": successor}))
@@ -107,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failover_states_its_loss() {
+    fn failover_describes_the_possible_data_loss() {
         let loss = |replica| possible_loss(&cluster("east", "Replica", replica));
         let behind =
             json!({"role": "Replica", "revision": 40, "sourceRevision": 47, "completeTime": "2027-01-31T12:00:00Z"});

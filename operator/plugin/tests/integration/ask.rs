@@ -115,7 +115,7 @@ fn impossible_requests_are_rejected_with_a_remedy() {
 }
 
 #[test]
-fn one_voter_is_fenced_at_a_time_and_unfenced_even_while_paused() {
+fn only_one_voter_can_be_fenced_and_unfencing_works_while_paused() {
     let mut world = World::of("fenced");
     world.record(D, 0);
     assert!(world.ask(&fence(C)).unwrap_err().contains("unfence it first"));
@@ -128,7 +128,7 @@ fn one_voter_is_fenced_at_a_time_and_unfenced_even_while_paused() {
 }
 
 #[test]
-fn a_member_is_fenced_when_it_is_stopped_and_its_pod_is_gone() {
+fn fencing_completes_when_the_member_is_stopped_and_its_pod_is_gone() {
     let mut world = World::of("healthy");
     let goal = world.asked(&fence(D));
     assert!(world.requests().fenced.contains(D));

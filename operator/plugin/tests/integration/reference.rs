@@ -44,7 +44,7 @@ fn type_of(schema: &Value) -> String {
 }
 
 fn field_rows(prefix: &str, schema: &Value, body: &mut String) {
-    // Sorted here because the order of a JSON map depends on Cargo features.
+    // Sort the fields here, because the order of a JSON map depends on Cargo features.
     let mut fields: Vec<(&String, &Value)> = schema["properties"].as_object().into_iter().flatten().collect();
     fields.sort_by_key(|field| field.0);
     for (name, field) in fields {
@@ -122,7 +122,7 @@ fn documented_constants(prefix: &str) -> std::collections::BTreeMap<String, Stri
             let comment = std::mem::take(&mut comment);
             if line.strip_prefix("pub const ").is_some_and(|name| name.starts_with(prefix)) {
                 assert!(!comment.is_empty(), "{line} needs a comment for the reference");
-                // A link to a Rust item means nothing in the manual.
+                // Drop the link to a Rust item, which would not resolve in the manual.
                 let about = comment.split(" See [`").next().unwrap_or_default();
                 found.insert(line.split('"').nth(1).expect("a string constant").to_owned(), cell(about));
             }
@@ -149,7 +149,7 @@ fn the_helm_reference_is_current() {
     body.push_str("| Value | Default | Description |\n|---|---|---|\n");
     let values = read(&root().join("charts/quorate/values.yaml"));
     let (mut path, mut about) = (Vec::new(), String::new());
-    // YAML parsers drop comments, so this reads lines.
+    // Read the file line by line, because YAML parsers drop comments.
     for line in values.lines().filter(|line| !line.is_empty()) {
         let text = line.trim_start();
         if let Some(comment) = text.strip_prefix('#') {

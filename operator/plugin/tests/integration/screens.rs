@@ -11,7 +11,7 @@ use quorate_kubectl::details::DetailsByMember;
 use quorate_kubectl::related::RelatedResources;
 use quorate_kubectl::screen::{self, list};
 
-/// Ten seconds after every situation's last observation.
+/// The current time in these tests: ten seconds after the last observation of every fixture.
 const NOW_MS: i64 = 1_760_000_010_000;
 
 fn directory() -> PathBuf {
@@ -30,7 +30,7 @@ fn situations() -> Vec<(String, ConsistentCluster)> {
     paths.into_iter().map(read).collect()
 }
 
-/// Reads a situation's file in a subdirectory. Most situations have none, and get the default.
+/// Reads a fixture's optional file from a subdirectory, or returns the default value if the file does not exist.
 fn optional<T: serde::de::DeserializeOwned + Default>(folder: &str, name: &str) -> T {
     let text = std::fs::read_to_string(directory().join(folder).join(format!("{name}.yaml")));
     text.map_or_else(|_| T::default(), |text| serde_yaml_ng::from_str(&text).unwrap_or_else(|e| panic!("{name}: {e}")))
@@ -64,7 +64,7 @@ fn every_screen_matches_its_golden_file() {
 }
 
 #[test]
-fn colours_change_nothing_but_colours() {
+fn colored_output_differs_only_in_escape_codes() {
     for (name, cluster) in situations() {
         let plain = screen(&name, &cluster, NOW_MS, Colors::NONE);
         let painted = screen(&name, &cluster, NOW_MS, Colors::of(Color::Always));
@@ -81,7 +81,7 @@ fn colours_change_nothing_but_colours() {
 }
 
 #[test]
-fn an_old_status_is_marked_as_old() {
+fn outdated_status_is_marked_as_outdated() {
     let cluster = named("healthy");
     assert!(!screen("healthy", &cluster, NOW_MS, Colors::NONE).contains("NOTE"));
     let later = screen("healthy", &cluster, NOW_MS + 600_000, Colors::NONE);
@@ -95,7 +95,7 @@ fn a_schedule_is_overdue_even_if_no_operator_updates_its_conditions() {
 }
 
 #[test]
-fn a_screen_has_at_most_forty_lines() {
+fn status_screen_has_at_most_forty_lines() {
     for (name, cluster) in situations() {
         let text = screen(&name, &cluster, NOW_MS, Colors::NONE);
         assert!(text.lines().count() <= 40, "{name} has {} lines", text.lines().count());
@@ -103,7 +103,7 @@ fn a_screen_has_at_most_forty_lines() {
 }
 
 #[test]
-fn clusters_are_listed_a_line_each() {
+fn cluster_list_has_one_line_per_cluster() {
     let text = list(&[named("healthy"), named("no_operator")]);
     assert_eq!(text.lines().count(), 3, "{text}");
     assert!(text.contains("orders-b7xk2") && text.contains("no operator manages this cluster"), "{text}");
@@ -120,13 +120,13 @@ fn pods_that_contradict_a_recent_status_make_it_out_of_date() {
     let text = screen::screen(&named("healthy"), &details, &RelatedResources::default(), NOW_MS, Colors::NONE);
     assert_eq!(first_line(&text), "CLUSTER    orders in shop: the status is out of date");
     assert!(
-        text.contains("STATE      Unknown: members that the status calls ready are not running: orders-c4mzq"),
+        text.contains("STATE      Unknown: members that are listed as ready are not running: orders-c4mzq"),
         "{text}"
     );
 }
 
 #[test]
-fn refused_writes_appear_in_the_first_line_whatever_else_the_status_says() {
+fn refused_writes_always_appear_in_the_first_line() {
     for name in ["healthy", "paused", "one_member_down", "bad_spec"] {
         let mut cluster = named(name);
         let conditions = &mut cluster.status.as_mut().unwrap().conditions;

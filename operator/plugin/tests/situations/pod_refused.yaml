@@ -68,7 +68,7 @@ status:
     observedGeneration: 7
     lastTransitionTime: '2025-10-09T08:40:00Z'
     reason: OperationInProgress
-    message: 'orders-c4mzq does not answer yet: its pod does not exist yet'
+    message: 'orders-c4mzq does not answer yet: the pod does not exist yet'
   - type: Available
     status: 'True'
     observedGeneration: 7
@@ -80,7 +80,7 @@ status:
     observedGeneration: 7
     lastTransitionTime: '2025-10-09T08:40:00Z'
     reason: Reconciling
-    message: 'orders-c4mzq does not answer yet: its pod does not exist yet'
+    message: 'orders-c4mzq does not answer yet: the pod does not exist yet'
   - type: Degraded
     status: 'True'
     observedGeneration: 7

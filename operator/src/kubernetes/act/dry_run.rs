@@ -1,6 +1,7 @@
 //! Asks the API server whether it would admit new objects, before a running member is stopped for them.
 //!
-//! A mistyped priority class, an exhausted quota or an admission policy then causes no outage, and is reported in the API server's words.
+//! A mistyped priority class, an exhausted quota or an admission policy then causes no outage, and is reported with the API server's
+//! message.
 
 use std::fmt::Debug;
 
@@ -22,10 +23,12 @@ use crate::kubernetes::render::objects::{self, RecordFacts};
 use crate::kubernetes::render::volume_task;
 use crate::platform::ActError;
 
-/// Refusals of the dry run itself, which say nothing about the object: the operator lacks the permission, or a webhook has side effects.
+/// Parts of error messages that concern the dry run and not the object: the operator lacks the permission, or a webhook has side
+/// effects.
 const INCONCLUSIVE: [&str; 2] = ["cannot create resource", "does not support dry run"];
 
-/// The API server's reason to refuse the object after `freed` thousandths of each quota resource are released. None if it has none.
+/// Returns the API server's reason to reject the object, if any, assuming that `freed` thousandths of each quota resource are released
+/// first.
 async fn refusal_of<K>(client: &Client, object: &K, freed: impl Fn(&str) -> u128) -> Result<Option<String>, kube::Error>
 where
     K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + Serialize + DeserializeOwned,
@@ -40,14 +43,14 @@ where
 }
 
 fn is_refusal(code: u16, message: &str, freed: impl Fn(&str) -> u128) -> bool {
-    // A name conflict is detected last, after admission has passed.
+    // A name conflict (409) does not count: the API server checks it last, after admission has passed.
     code != 409 && !INCONCLUSIVE.iter().any(|words| message.contains(words)) && !fits_after(message, freed)
 }
 
-/// Tries the pod that the StatefulSet's controller would create in place of the current one.
+/// Dry-runs the creation of the pod that the StatefulSet controller would create in place of the current pod.
 ///
 /// # Errors
-/// The API server would refuse it, or did not answer.
+/// Fails if the API server would reject the pod, or does not respond.
 pub(crate) async fn check_restart(client: &Client, set: &StatefulSet) -> Result<(), ActError> {
     let (new, member) = (pod(set), set.name_any());
     let failed = |error| verdict(&format!("dry run of the new pod of {member}"), &error);
@@ -56,7 +59,7 @@ pub(crate) async fn check_restart(client: &Client, set: &StatefulSet) -> Result<
     let freed = |resource: &str| old.as_ref().map_or(0, |old| usage(old, resource));
     refusal_of(client, &new, freed).await.map_err(failed)?.map_or(Ok(()), |why| {
         Err(ActError::Failed(format!(
-            "the new pod of {member} would be refused, so the old one stays: {why}; correct or revert the spec, or what refuses it"
+            "the new pod of {member} would be rejected, so the old pod stays: {why}; correct or revert the spec, or change the rule that rejects it"
         )))
     })
 }
@@ -79,7 +82,8 @@ pub(crate) async fn check_recovery(client: &Client, cluster: &ValidatedCluster, 
     }
 }
 
-/// The oldest request before its commit point. A blocked request gives way to a newer one, as it does in the planner.
+/// Returns the oldest recovery request that has not reached its commit point. As in the planner, a newer request supersedes a blocked
+/// one.
 fn pending_request(cluster: &ValidatedCluster, observed: &Observation) -> Option<ConsistentRecoverySpec> {
     let requests = observed.inventory.iter().flat_map(|inventory| &inventory.requests);
     let mut pending = requests.filter(|request| request.metadata.uid != cluster.identity.recovery);
@@ -95,7 +99,7 @@ async fn seed_refusal(
 ) -> Result<Option<String>, kube::Error> {
     let identity = &cluster.identity;
     let name = names::member(&identity.name, names::seed(&identity.uid), u64::MAX, 0);
-    // A recovery keeps the old claims, so they free nothing.
+    // A recovery keeps the old claims, so no quota is freed.
     if let Some(why) = refusal_of(client, &objects::claim(cluster, &name, ""), |_| 0).await? {
         return Ok(Some(why));
     }
@@ -161,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_of_the_object_count_and_refusals_of_the_dry_run_do_not() {
+    fn rejections_of_the_object_count_but_unsupported_dry_runs_do_not() {
         let one_pod = |resource: &str| if resource == "pods" { 1_000 } else { 0 };
         for (code, words) in [
             (403, "pods \"orders-x-0\" is forbidden: no PriorityClass with name hihg was found"),

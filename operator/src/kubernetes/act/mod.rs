@@ -1,4 +1,4 @@
-//! Carries out one step against the API server, with the preconditions it was decided on.
+//! Executes one step against the API server, with the preconditions on which the step was decided.
 //!
 //! Records are changed by reading them live, comparing UID and resource version with the step's, and writing the whole object
 //! back under that version. Objects that only the operator writes (Services, the budget) are applied server-side.
@@ -37,8 +37,8 @@ use crate::platform::{ActError, ObservedCluster};
 
 /// The bootstrap marker has its own field manager, so that applying the Services again does not remove it.
 const MANAGER_BOOTSTRAP: &str = "quorate-operator-bootstrap";
-/// The budget's controller may lag. After this many refusals the pod is deleted, because the planner checked the quorum for every
-/// attempt.
+/// After this many refused evictions, the pod is deleted instead. The disruption budget's controller may lag, and the planner has
+/// checked the quorum for every attempt.
 const EVICTIONS_REFUSED_MAX: u32 = 10;
 
 type ActResult = Result<(), ActError>;
@@ -87,7 +87,8 @@ impl KubernetesPlatform {
                     "spec": {"resources": {"requests": {"storage": size}}},
                 });
                 act.patch_volume(volume, grown).await.map_err(|error| match error {
-                    // The API server gives this refusal no code of its own. Its message names the claim, but the user edited the spec.
+                    // Match on the message, because the API server has no specific code for this error. Reword it, because it names the
+                    // claim whereas the user edited the spec.
                     ActError::Failed(why) if why.contains("support resize") => ActError::NotExpandable(format!(
                         "spec.storage.size is {size}, but the storage class cannot expand volumes; with \
                          spec.storage.changePolicy Replace, members move to new volumes"
@@ -112,8 +113,8 @@ impl KubernetesPlatform {
     }
 
     fn eviction_refused(&self, pod_uid: &str) -> u32 {
-        let mut refused = self.refused.lock().expect("no panic happens while refusals are counted");
-        // Bounds the map, whose entries for deleted pods are never removed otherwise.
+        let mut refused = self.refused.lock().expect("the lock is not poisoned");
+        // Limit the size of the map, because entries for deleted pods are never removed otherwise.
         if refused.len() > 1_000 {
             refused.clear();
         }
@@ -143,7 +144,7 @@ impl Act<'_> {
         match self.intent {
             Intent::Run(cluster) => Ok(cluster),
             Intent::Delete(_) | Intent::Refused(_) => {
-                Err(ActError::Failed("there is no valid spec to render".to_owned()))
+                Err(ActError::Failed("cannot render objects without a valid spec".to_owned()))
             }
         }
     }
@@ -159,7 +160,7 @@ impl Act<'_> {
         let what = "the ConsistentCluster";
         let live = timed(api.get(&self.identity.name)).await.map_err(|e| verdict(what, &e))?;
         if live.metadata.uid.as_deref() != Some(&self.identity.uid) {
-            return Err(ActError::Conflict(format!("{what} is another one of the same name")));
+            return Err(ActError::Conflict(format!("{what} was recreated since it was read")));
         }
         let mut finalizers = live.metadata.finalizers.clone().unwrap_or_default();
         edit(&mut finalizers);
@@ -209,7 +210,7 @@ impl Act<'_> {
         let what = format!("NetworkPolicy {name}");
         let Some(hash) = hash else {
             let Some(live) = timed(api.get_opt(&name)).await.map_err(|e| verdict(&what, &e))? else { return Ok(()) };
-            // A policy that the cluster does not own is left alone.
+            // Do not touch a NetworkPolicy that the cluster does not own.
             if live.owner_references().iter().any(|o| o.uid == self.identity.uid) {
                 return delete(&api, &name, live.uid().unwrap_or_default(), live.resource_version(), &what).await;
             }
@@ -268,7 +269,7 @@ impl Act<'_> {
         let what = format!("Service {name}");
         let live = timed(api.get(&name)).await.map_err(|e| verdict(&what, &e))?;
         if !live.metadata.owner_references.iter().flatten().any(|o| o.uid == self.identity.uid) {
-            return Err(ActError::Conflict(format!("{what} is not of this cluster")));
+            return Err(ActError::Conflict(format!("{what} does not belong to this cluster")));
         }
         let marked = json!({"metadata": {
             "uid": live.metadata.uid, "resourceVersion": live.metadata.resource_version,
@@ -379,7 +380,8 @@ impl Act<'_> {
         self.seen.observation.reports.iter().any(|report| report.record == record.name)
     }
 
-    /// The pod's label is removed first, so that a crash between the two writes leaves the budget too strict rather than too lax.
+    /// Marks a member for removal. The pod's voter label is removed first, so that a crash between the two writes leaves the budget too
+    /// strict rather than too lax.
     async fn mark_retiring(
         &self,
         record: &RecordRef,
@@ -387,7 +389,7 @@ impl Act<'_> {
         config_at: ConfigId,
         reason: RetireReason,
     ) -> ActResult {
-        // If the record has changed, the second write would fail and leave the pod without its label.
+        // Check the record first. If it has changed, the second write would fail and leave the pod without its label.
         self.live_record(&self.api::<StatefulSet>(), record).await?;
         let pods = self.api::<Pod>();
         let known = self.seen.observation.records.iter().find(|r| r.uid == record.uid);
@@ -447,7 +449,8 @@ impl Act<'_> {
             Eviction::Delete => self.delete_pod(record, pod_uid).await,
             Eviction::Evict => {
                 let name = names::pod(&record.name);
-                // `Api::evict` misspells `deleteOptions`, so the API server would ignore the precondition.
+                // Build the eviction manually, because `Api::evict` misspells `deleteOptions` and the API server would ignore the
+                // precondition.
                 let eviction = json!({
                     "apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name},
                     "deleteOptions": {"preconditions": {"uid": pod_uid}},
@@ -473,7 +476,8 @@ impl Act<'_> {
         }
     }
 
-    /// Rate limiting and a user's budget also answer 429, and must not be overruled.
+    /// Whether the cluster's own disruption budget refused an eviction. Rate limiting and a user's budget also return 429, and must not
+    /// be overruled.
     fn is_own_budget(&self, status: &Status) -> bool {
         let mut causes = status.details.iter().flat_map(|details| &details.causes);
         self.seen.observation.objects.budget_min_available.is_some()
@@ -538,7 +542,8 @@ where
     timed(api.delete(name, &params)).await.map(drop).map_err(|e| verdict(what, &e))
 }
 
-/// A policy engine that creates a budget for every workload leaves pods with two budgets, and the API server refuses to evict those.
+/// Whether an eviction failed because the pod has two disruption budgets, as happens if a policy engine creates a budget for every
+/// workload.
 fn has_two_budgets(status: &Status) -> bool {
     status.code == 500 && status.message.contains("more than one PodDisruptionBudget")
 }

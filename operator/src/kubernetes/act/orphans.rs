@@ -31,7 +31,7 @@ pub(crate) fn owner(set: &StatefulSet) -> Option<(&str, &str)> {
 pub(crate) fn remedy(foreign: &ObjectMeta, usual: &'static str) -> &'static str {
     let was_ours = foreign.labels.iter().flatten().any(|(key, _)| key == names::LABEL_CLUSTER_UID);
     if was_ours && foreign.owner_references.iter().flatten().next().is_none() {
-        "it belongs to an earlier cluster that was not adopted; delete it, or see docs/operate/recovery.md#adoption"
+        "the object belongs to an earlier cluster that was not adopted; delete it, or see docs/operate/recovery.md#adoption"
     } else {
         usual
     }
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn restored_statefulsets_can_be_deleted_and_differ_from_foreign_ones() {
+    fn restored_statefulsets_are_recognized_by_their_labels() {
         let restored = set(true, &[names::FINALIZER_LEAVE], None, &LABELS);
         assert_eq!(owner(&restored), Some(("orders", "c0")));
         assert_eq!(

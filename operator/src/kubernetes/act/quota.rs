@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use quorate_api::units;
 
-/// Thousandths of a quantity, as the API server writes it.
+/// Parses a quantity, in the format that the API server writes, into thousandths.
 fn millis(quantity: &str) -> Option<u128> {
     match quantity.strip_suffix('m') {
         Some(millis) => millis.parse().ok(),
@@ -34,7 +34,7 @@ pub(super) fn fits_after(message: &str, freed: impl Fn(&str) -> u128) -> bool {
     fits().unwrap_or(false)
 }
 
-/// Thousandths of a quota's resource, such as `limits.memory`, that the pod uses.
+/// Returns how much of a quota resource, such as `limits.memory`, the pod uses, in thousandths.
 pub(super) fn usage(pod: &Pod, resource: &str) -> u128 {
     let has_ended =
         matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"));
@@ -52,7 +52,7 @@ pub(super) fn usage(pod: &Pod, resource: &str) -> u128 {
         let resources = container.resources.as_ref()?;
         millis(&if is_limit { &resources.limits } else { &resources.requests }.as_ref()?.get(name)?.0)
     };
-    // Sidecars run beside the containers. Other init containers run one at a time before them.
+    // Sidecars run concurrently with the main containers. Other init containers run one at a time before them.
     let (sidecars, init): (Vec<&Container>, Vec<&Container>) =
         spec.init_containers.iter().flatten().partition(|c| c.restart_policy.as_deref() == Some("Always"));
     let running: u128 = spec.containers.iter().chain(sidecars).filter_map(amount).sum();
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_pod_fits_only_if_the_old_one_frees_enough() {
+    fn new_pod_fits_the_quota_only_if_the_old_pod_frees_enough() {
         let resources = json!({"requests": {"cpu": "100m", "memory": "256Mi"}, "limits": {"memory": "1Gi"}});
         let old: Pod = serde_json::from_value(json!({"spec": {
             "containers": [{"name": "member", "resources": resources}],

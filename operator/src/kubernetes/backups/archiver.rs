@@ -22,9 +22,9 @@ use super::sources::BackupInputs;
 use super::{BackupScope, command, diagnose, resources, workload};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
-/// Enough for a scan of 100,000 backups.
+/// Maximum size of the archiver's response, which is enough for a scan of 100,000 backups.
 const RESPONSE_BYTES_MAX: u64 = 8 << 20;
-/// A younger pod that does not answer is still starting.
+/// A pod that does not respond is considered to be starting until it reaches this age.
 pub(in crate::kubernetes) const STARTUP_MS: u64 = 60_000;
 
 pub(super) struct ObservedArchivers {
@@ -89,14 +89,15 @@ impl BackupScope<'_> {
     }
 }
 
-/// When a node stops responding, Kubernetes clears Ready on its pods but leaves ContainersReady.
+/// Whether the pod was evicted or its node is lost. When a node stops responding, Kubernetes clears Ready on its pods but leaves
+/// ContainersReady.
 pub(in crate::kubernetes) fn is_lost(pod: &Pod) -> bool {
     let Some(status) = &pod.status else { return false };
     let holds = |kind: &str| status.conditions.iter().flatten().any(|c| c.type_ == kind && c.status == "True");
     matches!(status.phase.as_deref(), Some("Failed" | "Succeeded")) || (holds("ContainersReady") && !holds("Ready"))
 }
 
-/// An HTTP/1.0 response is never chunked and ends with the connection.
+/// Sends a GET request to the pod's status port. It uses HTTP/1.0, whose responses are never chunked and end with the connection.
 pub(in crate::kubernetes) async fn request<T: DeserializeOwned>(pod: &Pod, path: &str) -> Result<T> {
     let address = pod.status.as_ref().and_then(|status| status.pod_ip.as_deref()).context("it has no address")?;
     let mut response = String::new();
@@ -121,7 +122,7 @@ fn render(schedule: &ConsistentScheduledBackup, inputs: &BackupInputs) -> Pod {
     metadata.generate_name = Some(suffixed(&schedule.name_any(), "archiver-"));
     metadata.annotations.get_or_insert_default().extend([
         (ANNOTATION_TEMPLATE_HASH.to_owned(), hash),
-        // Otherwise the scratch volume keeps the cluster autoscaler from removing the node.
+        // Without this annotation, the scratch volume would prevent the cluster autoscaler from removing the node.
         ("cluster-autoscaler.kubernetes.io/safe-to-evict".to_owned(), "true".to_owned()),
     ]);
     mark_owned(&mut metadata, schedule);

@@ -61,7 +61,7 @@ pub(super) fn scan(namespace: &str, request: &ScanRequest) -> Vec<String> {
     ["scan".to_owned()].into_iter().chain(location).chain(backups).collect()
 }
 
-/// Writes the selected state to [`FETCHED_FILE`].
+/// The arguments that write the selected state to [`FETCHED_FILE`].
 pub(in crate::kubernetes) fn fetch(location: &BackupLocation, identity: &ClusterIdentity) -> Vec<String> {
     let prefix = location.folder(&identity.namespace, &identity.name);
     let selection = flags([
@@ -95,7 +95,7 @@ pub(in crate::kubernetes) fn repository_flags(repository: &BackupRepository) -> 
     valued.chain(repository.workload_identity.as_ref().map(|_| "--workload-identity".to_owned()))
 }
 
-/// The namespace keeps apart two environments that apply the same manifest.
+/// The cluster's folder in the repository. It includes the namespace, to separate two environments that apply the same manifest.
 fn folder(identity: &ClusterIdentity) -> String {
     format!("{}/{}", identity.namespace, identity.name)
 }
@@ -136,7 +136,7 @@ mod tests {
     use crate::kubernetes::testing;
 
     #[test]
-    fn the_archive_has_its_own_window_and_lag_and_a_backup_prunes_old_histories() {
+    fn archive_and_history_retention_fields_become_command_flags() {
         let retention = json!({"keepFor": "30d", "keepHistoriesFor": "90d"});
         let settings = json!({"clusterName": "orders", "repository": {"url": "s3://backups"}, "retention": retention});
         let settings: BackupSettings = from_value(settings).unwrap();

@@ -25,7 +25,7 @@ fn has_failed(pod: &Pod) -> bool {
     pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Failed"))
 }
 
-/// The latest exit. The container decides rather than the pod's phase, because an injected sidecar may never exit.
+/// Returns the result of the container's latest exit. The pod's phase is not used, because an injected sidecar may never exit.
 pub(in crate::kubernetes) fn outcome(pod: &Pod) -> Option<Result<BackupOutput, BackupProblem>> {
     let exit = |state: &Option<ContainerState>| state.as_ref()?.terminated.clone();
     let exit = container(pod).and_then(|found| exit(&found.state).or_else(|| exit(&found.last_state)));
@@ -59,7 +59,7 @@ pub(in crate::kubernetes) async fn why_pending(client: &Client, pod: &Pod) -> Op
     }
 }
 
-/// Failed mounts and refused pods appear only in Events.
+/// Returns the object's latest warning Event. Failed mounts and rejected pods are reported only in Events.
 async fn latest_warning(client: &Client, object: &impl Resource) -> Option<BackupProblem> {
     let about = format!("involvedObject.uid={},type=Warning,reason!=FailedScheduling", object.uid()?);
     let api = Api::<Event>::namespaced(client.clone(), &object.namespace()?);

@@ -17,9 +17,9 @@ use quorate_plan::backup::schedule::check_backup;
 use super::{BUSY, BackupContext, BackupScope, IDLE, command, diagnose, resources, workload};
 use crate::clock::now_ms;
 
-/// A second pod outlasts an eviction or an election. A schedule adds its own retries.
+/// The Job retries once, so that a backup survives an eviction or an election. A schedule adds its own retries.
 const RETRIES: i32 = 1;
-/// How often a completed backup finds out whether it has to scan its folder.
+/// How often a completed backup checks whether it is responsible for scanning its repository folder.
 const COMPLETED: Duration = Duration::from_secs(30);
 
 pub(super) async fn reconcile(cached: Arc<ConsistentBackup>, context: Arc<BackupContext>) -> kube::Result<Action> {

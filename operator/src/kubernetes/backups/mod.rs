@@ -95,7 +95,7 @@ impl<K> NamespacedKind for K where
 {
 }
 
-/// Requests in the namespace of the resource that is being reconciled.
+/// Sends API requests in the namespace of the resource that is being reconciled.
 struct BackupScope<'a> {
     context: &'a BackupContext,
     namespace: String,
@@ -119,7 +119,8 @@ impl BackupScope<'_> {
         Ok(found)
     }
 
-    /// Returns a refusal, for example by a quota or an admission policy, as a problem for the resource's status.
+    /// Creates an object. A rejection, for example by a quota or an admission policy, is returned as a problem for the resource's
+    /// status.
     async fn create<K: NamespacedKind + Serialize>(&self, object: &K) -> Result<(), BackupProblem> {
         let params = kube::api::PostParams { field_manager: Some(MANAGER.to_owned()), dry_run: false };
         timed(self.api().create(&params, object)).await.map(drop).map_err(|error| refused(&K::kind(&()), &error))

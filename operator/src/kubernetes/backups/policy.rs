@@ -1,6 +1,7 @@
 //! NetworkPolicies that admit backup and follower pods to the members, and the operator to the status port of those pods.
 //!
-//! A policy isolates the pods that it selects, so these policies exist only while the cluster's own policy does. That policy owns them.
+//! A NetworkPolicy isolates the pods that it selects, so these policies must exist only while the cluster's own policy does. That
+//! policy is therefore their owner.
 
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyIngressRule, NetworkPolicySpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -51,7 +52,7 @@ fn policies(identity: &ClusterIdentity, port: i32, owner: &NetworkPolicy, home: 
     let backup_pods = || [access_label(&identity.name)].into();
     let policy = |suffix: &str, selected, admitted: NetworkPolicyIngressRule| NetworkPolicy {
         metadata: ObjectMeta {
-            // No cluster's name has a dot, so this is never another cluster's policy.
+            // Cluster names cannot contain a dot, so this name never collides with another cluster's policy.
             name: Some(format!("{}.{suffix}", identity.name)),
             owner_references: Some(owner.owner_ref(&()).into_iter().collect()),
             ..ObjectMeta::default()
@@ -80,9 +81,9 @@ mod tests {
     use super::*;
     use crate::kubernetes::testing;
 
-    /// The kind suite enforces no NetworkPolicies and has no cloud identity.
+    /// This is a unit test because the kind suite enforces no NetworkPolicies and has no cloud identity.
     #[test]
-    fn a_backup_pod_is_admitted_to_the_port_that_it_dials() {
+    fn network_policy_admits_a_backup_pod_to_the_port_that_it_uses() {
         let repository = json!({"url": "az://backups", "workloadIdentity": {"serviceAccountName": "backup"}});
         let settings: BackupSettings = from_value(json!({"clusterName": "orders", "repository": repository})).unwrap();
         for (version, port, secret) in [("0.1", 2379, "orders-client-tls"), ("0.3", 2381, "orders-admin-tls")] {
@@ -99,7 +100,10 @@ mod tests {
             let (rule, labels) = (&json!(members.spec)["ingress"][0], &pod["metadata"]["labels"]);
             let admitted = rule["from"][0]["podSelector"]["matchLabels"].as_object().unwrap();
             assert!(admitted.iter().all(|(key, value)| labels[key] == *value), "{labels}");
-            assert!(labels[names::LABEL_CLUSTER_UID].is_null(), "Services would select the pod");
+            assert!(
+                labels[names::LABEL_CLUSTER_UID].is_null(),
+                "with this label, the members' Services would select the pod"
+            );
             assert_eq!(rule["ports"][0]["port"], port);
             let args = pod["spec"]["containers"][0]["args"].to_string();
             for part in [&format!("https://orders-b7xk2.shop.svc:{port}"), secret, "--workload-identity"] {

@@ -1,4 +1,4 @@
-//! Runs the pod that scans a repository, and writes its findings and the archiver's to the ConsistentBackups.
+//! Runs the pod that scans a repository, and records the results of that pod and of the archiver in the ConsistentBackups.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -34,7 +34,7 @@ impl BackupScope<'_> {
         restored.chain(live.iter().cloned()).collect()
     }
 
-    /// Takes one step of the scan that `owner` is responsible for. It supplies `input.pod` itself.
+    /// Advances the repository scan that `owner` is responsible for. This function fills in `input.pod`.
     pub(super) async fn scan(&self, owner: &impl NamespacedKind, input: ScanInput<'_>) -> kube::Result<FolderScan> {
         let name = suffixed(&owner.name_any(), &format!("scan-{}", short_hash(&owner.uid().unwrap_or_default())));
         let pod = match self.get::<Pod>(&name).await? {
@@ -54,7 +54,7 @@ impl BackupScope<'_> {
             else {
                 continue;
             };
-            // A failure must not keep the schedule from starting backups. The next pass has the same findings.
+            // A failed status write must not prevent the schedule from starting backups. The next pass retries with the same results.
             match self.write_status(changed, after).await {
                 Ok(()) => self.announce(changed, &before.conditions, &after.conditions).await,
                 Err(error) => {

@@ -12,7 +12,7 @@ use crate::kubernetes::client::request::timed;
 use crate::kubernetes::observe::annotation;
 
 pub(super) struct BackupInputs {
-    /// In the order of `BackupSettings::cluster_names`.
+    /// The clusters to back up, in the order of `BackupSettings::cluster_names`.
     pub sources: Vec<BackupSource>,
     /// Resource versions of the repository's Secrets.
     pub secret_versions: Vec<String>,
@@ -70,14 +70,14 @@ impl BackupScope<'_> {
         Ok(source)
     }
 
-    /// None if the operator may not read Secrets. The pod then reports a missing one.
+    /// Returns the Secret's resource version, or `None` if the operator may not read Secrets. The pod then reports a missing Secret.
     async fn secret_version(&self, name: &str, field: &str) -> Result<Option<String>, BackupProblem> {
         match timed(self.api::<Secret>().get_metadata(name)).await {
             Ok(secret) => Ok(secret.resource_version()),
             Err(kube::Error::Api(status)) if status.code == 403 => Ok(None),
             Err(kube::Error::Api(status)) if status.code == 404 => Err(BackupProblem::new(
                 "SecretNotFound",
-                format!("{field} names the Secret {name}; create it in this namespace"),
+                format!("the Secret {name} does not exist; create it in this namespace, or correct {field}"),
             )),
             Err(error) => Err(unreadable(error)),
         }

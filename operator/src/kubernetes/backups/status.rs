@@ -1,7 +1,7 @@
-//! Writes the status of backup resources, also under the CRDs of an earlier release.
+//! Writes the status of backup resources, even if the installed CRDs are from an earlier release.
 //!
-//! Server-side apply refuses fields that the CRD lacks. Those are kept in memory instead. Without the time of the last
-//! check, every pass would start another scan.
+//! Server-side apply rejects fields that the CRD lacks, so such fields are kept in memory instead. Without the time of the last check,
+//! every pass would start another scan.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -25,7 +25,7 @@ impl UndeclaredFields {
         self.0.lock().expect("the lock is not poisoned")
     }
 
-    /// The resource with the status that was last written for it.
+    /// Returns the resource with the status fields that the CRD could not store added back.
     pub fn restore<K: NamespacedKind + Serialize>(&self, resource: K) -> K {
         let Some(fields) = self.lock().get(&resource.uid().unwrap_or_default()).cloned() else { return resource };
         let mut whole = json!(resource);
@@ -71,7 +71,7 @@ impl BackupScope<'_> {
         Ok(())
     }
 
-    /// Also forgets the fields of resources that have been deleted.
+    /// Stores a resource's undeclared fields, and drops those of resources that have been deleted.
     fn remember(&self, uid: String, undeclared: StatusFields) {
         let mut all = self.context.undeclared.lock();
         if undeclared.is_empty() {
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_check_that_an_older_crd_refuses_is_remembered() {
+    fn last_check_is_kept_in_memory_if_an_older_crd_rejects_it() {
         let mut stored = json!({
             "metadata": {"name": "once", "uid": "b1"},
             "spec": {"clusterName": "orders", "repository": {"claimName": "backups"}},

@@ -1,6 +1,6 @@
 //! Renders the pods that run `quorate-backup`. Pure.
 //!
-//! They are derived from a member's pod, so they pass the same admission policies and run on the same nodes.
+//! These pods are derived from a member's pod, so they pass the same admission policies and run on the same nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,12 +25,12 @@ use crate::kubernetes::render::pod;
 pub(in crate::kubernetes) const CONTAINER: &str = "backup";
 const LABEL_VOLUME: &str = "quorate.dev/backup-volume";
 
-/// The label that admits a pod to the members of a cluster.
+/// The label by which a NetworkPolicy admits a pod to the members of a cluster.
 pub(in crate::kubernetes) fn access_label(cluster: &str) -> (String, String) {
     (format!("backup.quorate.dev/{cluster}"), "true".to_owned())
 }
 
-/// One command with access to a repository.
+/// The inputs of a pod that runs one command with access to a repository.
 pub(in crate::kubernetes) struct RepositoryPod<'a> {
     pub cluster: &'a ValidatedCluster,
     pub repository: &'a BackupRepository,
@@ -151,7 +151,7 @@ fn same_node(claim: &str) -> PodAffinity {
     PodAffinity { required_during_scheduling_ignored_during_execution: Some(vec![term]), ..PodAffinity::default() }
 }
 
-/// The pod of a Job or an archiver. It has none of the labels by which Services and budgets select members.
+/// The pod template of a Job or an archiver. It has none of the labels by which Services and disruption budgets select members.
 pub(super) fn template(
     settings: &BackupSettings,
     inputs: &BackupInputs,

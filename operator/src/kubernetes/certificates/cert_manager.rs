@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_include_a_remedy() {
+    fn cert_manager_errors_include_a_remedy() {
         let answer = |code| kube::Error::Api(Box::new(kube::core::Status { code, ..kube::core::Status::default() }));
         assert!(refusal(&answer(404), "a").contains("install cert-manager"));
         assert!(refusal(&answer(403), "a").contains("certManager=true"));

@@ -78,7 +78,7 @@ impl<'a> ConnectionEntries<'a> {
     }
 }
 
-/// `None` if an entry is missing or malformed.
+/// Whether the certificate in the Secret is still valid for `login`. Returns `None` if an entry is missing or malformed.
 fn is_current(data: &SecretData, login: &str, authority: &SecretData) -> Option<bool> {
     let (pem, issuer) = (data.get(&crt(LEAF))?, authority.get(&crt(ISSUER))?);
     let pair = KeyPair::from_pem(std::str::from_utf8(&data.get(&key(LEAF))?.0).ok()?).ok()?;

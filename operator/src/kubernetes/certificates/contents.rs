@@ -15,7 +15,7 @@ use x509_parser::oid_registry::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER;
 pub(super) const CA: &str = "ca.crt";
 pub(super) const PEER: &str = "peer";
 pub(super) const SERVER: &str = "server";
-/// As in Secrets of type kubernetes.io/tls.
+/// The base name of a certificate and its key, as in Secrets of type kubernetes.io/tls.
 pub(super) const LEAF: &str = "tls";
 pub(super) const ISSUER: &str = "issuer";
 pub(super) const NEXT: &str = "next";

@@ -121,7 +121,7 @@ impl CertificateIssuer<'_> {
         let mut params = CertificateParams::new(names).map_err(invalid)?;
         let uri = objects::role_uri(identity, role);
         params.subject_alt_names.push(SanType::URI(uri.try_into().map_err(invalid)?));
-        // RFC 5280 requires it, and strict verifiers such as Python 3.13 enforce it.
+        // RFC 5280 requires the Authority Key Identifier, and strict verifiers such as Python 3.13 enforce it.
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = match role {
@@ -213,7 +213,8 @@ mod tests {
         CertificateIssuer { cluster: &cluster(), lifetimes }
             .put_authority(&mut authority, ISSUER)
             .expect("the CA is created");
-        // Neither a default name nor a non-canonical IP address may cause endless reissuing.
+        // Neither an extra name that is also a default name, nor a non-canonical IP address, may cause the certificate to be reissued
+        // endlessly.
         let specs = [
             named(&[]),
             named(&["db.example.com", "*.db.example.com", "192.0.2.7", "2001:db8:0::7", "orders"]),

@@ -36,7 +36,7 @@ const SKEW_SECONDS: i64 = 60;
 const GRACE_SECONDS_MAX: i64 = 3_600;
 /// Limits the read-and-apply rounds of one reconciliation, in case the Secrets never converge.
 const ROUNDS_MAX: usize = 3;
-/// Older observations are ignored. A reachable cluster is observed more often than this.
+/// Maximum age of an observation of the CA bundles that a cluster trusts. A reachable cluster is observed more often than this.
 const HEARD_LATELY: Duration = Duration::from_secs(60);
 
 /// Certificate lifetimes, in seconds.
@@ -345,7 +345,7 @@ fn told(change: &CertificateChange, before: &CertificateInventory) -> Option<Str
             Some(format!("{whose} got a new certificate"))
         }
         CertificateChange::TrustNext => {
-            Some("members now trust a new certificate authority besides the old one".to_owned())
+            Some("members now trust a new certificate authority in addition to the old one".to_owned())
         }
         CertificateChange::IssueByNext => Some("the new certificate authority now issues the certificates".to_owned()),
         CertificateChange::DropPrevious => Some("members no longer trust the old certificate authority".to_owned()),
@@ -362,7 +362,7 @@ fn overdue(inventory: &CertificateInventory) -> Option<CertificateFault> {
     let now = now_seconds();
     let (holder, held) = inventory.held.iter().find(|(_, held)| held.leaf.is_overdue(now))?;
     let until = ends(held.leaf.not_after);
-    // This also happens if the CA is about to expire, because a certificate cannot outlive its issuer.
+    // A certificate also becomes overdue if its CA is about to expire, because it cannot outlive its issuer.
     Some(format!("the certificate of {holder:?} expires at {until} and was not renewed; the operator's log says why"))
 }
 

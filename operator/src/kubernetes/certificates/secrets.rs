@@ -122,10 +122,11 @@ impl Secrets<'_> {
         written.map(drop).map_err(|error| refusal(&error, name))
     }
 
-    /// The CA outlives the resource if the volumes do, so that clients can reach a cluster that adopts them.
+    /// Sets the owner of the CA Secret. The Secret outlives the resource if the volumes do, so that clients can still reach a cluster
+    /// that adopts those volumes.
     fn set_authority_owner(&self, metadata: &mut ObjectMeta, before: Option<&Secret>) {
         let is_retained = match before {
-            // The reclaim policy of an invalid spec is not known.
+            // Keep the current ownership, because the reclaim policy is unknown while the spec is invalid.
             Some(secret) if self.renew_only => secret.owner_references().is_empty(),
             _ => self.cluster.storage.on_cluster_delete == ReclaimPolicy::Retain,
         };

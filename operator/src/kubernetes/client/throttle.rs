@@ -1,6 +1,6 @@
 //! Honors the API server's `Retry-After` header without resending a request.
 //!
-//! Until the delay ends, the same read waits and the same write fails, because a write must follow from a recent observation.
+//! Until the delay ends, a repeated read waits and a repeated write fails, because a write must be based on a recent observation.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -11,7 +11,7 @@ use http::{Method, Request, Response, StatusCode};
 use kube::Client;
 use kube::client::Body;
 
-/// Keeps a faulty proxy from suspending reconciliation for long.
+/// The maximum delay, which prevents a faulty proxy from suspending reconciliation for long.
 const DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// When each throttled request may be sent again, by method and path.
@@ -53,7 +53,7 @@ fn requested_delay(response: &Response<Body>) -> Option<Duration> {
 mod tests {
     use super::*;
 
-    /// Answers like API Priority and Fairness: with the header and no Status object.
+    /// Returns a client whose server responds like API Priority and Fairness: with `Retry-After` and no Status object.
     fn overloaded(seconds: u32) -> Client {
         let respond = move |_: Request<Body>| async move {
             Response::builder().status(429).header(RETRY_AFTER, seconds).body(Body::empty())
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_throttled_read_waits() {
+    async fn throttled_read_waits_for_the_retry_delay() {
         let (client, started) = (overloaded(1), Instant::now());
         for _ in 0..2 {
             assert_eq!(client.send(Request::get("/pods").body(Body::empty()).unwrap()).await.unwrap().status(), 429);
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_throttled_write_is_not_sent_and_blocks_no_other() {
+    async fn throttled_write_is_not_resent_and_does_not_block_other_requests() {
         let client = overloaded(60);
         let post = |path| client.send(Request::post(path).body(Body::empty()).unwrap());
         assert_eq!(post("/a").await.unwrap().status(), 429);

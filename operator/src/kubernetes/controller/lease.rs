@@ -1,6 +1,6 @@
 //! Leader election among operator replicas, using a Lease.
 //!
-//! Safety does not depend on it: two active operators are harmless, because every step carries its preconditions.
+//! Safety does not depend on the election: two active operators are harmless, because every step carries its preconditions.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ use crate::kubernetes::client::request::{MANAGER, timed};
 /// The Lease expires if it is not renewed for this long.
 const DURATION: Duration = Duration::from_secs(15);
 const RENEW_EVERY: Duration = Duration::from_secs(2);
-/// A holder that cannot renew stops after this time, before another replica may take over.
+/// An operator that cannot renew the Lease stops after this time, before another replica may take over.
 const GIVE_UP: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]

@@ -1,7 +1,8 @@
-//! Ensures that only one operator installation manages a cluster. Two installations in different namespaces would keep locking each other
-//! out of the members. An operator that finds another one's entry in the status backs off until that entry is no longer renewed.
+//! Ensures that only one operator installation manages a cluster. Two installations in different namespaces would keep locking each
+//! other out of the members. An operator that finds another operator's entry in the status backs off until that entry is no longer
+//! renewed.
 //!
-//! Time is an argument. Clocks of different machines are never compared: only changes to the entry count.
+//! The current time is passed in. Clocks of different machines are never compared: the operator only checks whether the entry changes.
 
 use std::time::{Duration, Instant};
 

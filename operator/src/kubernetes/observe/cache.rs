@@ -305,7 +305,8 @@ mod tests {
                 "apiVersion": "quorate.dev/v1alpha1", "kind": "ConsistentCluster", "metadata": {"name": name, "namespace": "shop"},
                 "spec": {"tls": {"client": {"mode": mode}}},
             });
-            serde_json::from_value::<DeserializeGuard<ConsistentCluster>>(object).expect("its name can be read")
+            serde_json::from_value::<DeserializeGuard<ConsistentCluster>>(object)
+                .expect("the object's name is readable")
         };
         let events = [watcher::Event::Init, watcher::Event::InitApply(object("odd", "OfTomorrow"))];
         let later = [watcher::Event::InitApply(object("orders", "Required")), watcher::Event::InitDone];

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edited_image_is_drift_but_status_and_labels_are_not() {
+    fn edited_image_counts_as_drift_but_status_and_labels_do_not() {
         let ours = entry(
             MANAGER,
             "Update",

@@ -22,8 +22,8 @@ pub(super) async fn read(client: &Client, pods: &[Arc<Pod>], can_reach_pods: boo
         let is_lost = is_lost(pod) && clock::now_ms().saturating_sub(created_ms) >= STARTUP_MS;
         let report = match (can_reach_pods, termination == Termination::No && !is_lost) {
             (true, true) => report(client, pod).await,
-            (true, false) => Err("it has ended, or its node does not respond".to_owned()),
-            (false, _) => Err("only the operator can reach it".to_owned()),
+            (true, false) => Err("the pod has terminated, or its node is not responding".to_owned()),
+            (false, _) => Err("only the operator can reach the pod".to_owned()),
         };
         followers.push(FollowerPod {
             name: pod.name_any(),

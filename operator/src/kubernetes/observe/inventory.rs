@@ -86,7 +86,7 @@ fn member_pod(pod: &Pod) -> Option<FoundPod> {
 
 fn claim(claim: &PersistentVolumeClaim) -> Option<FoundClaim> {
     let (volume, spec) = (volume(claim)?, claim.spec.as_ref()?);
-    // Velero labels what it restores, and may fill a claim after binding it.
+    // A claim with Velero's label counts as having a data source, because Velero may fill a claim after binding it.
     let has_source = spec.volume_name.is_some()
         || spec.data_source.is_some()
         || spec.data_source_ref.is_some()

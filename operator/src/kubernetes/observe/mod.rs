@@ -70,7 +70,7 @@ pub(super) fn knows_members(observed: &Observation) -> bool {
     !observed.unread.iter().any(|what| [RECORDS, PODS].iter().any(|members| what.starts_with(members)))
 }
 
-/// Zones of nodes.
+/// A cache of the zone of each node.
 #[derive(Debug, Default)]
 pub struct Zones(Mutex<HashMap<String, (Instant, Option<String>)>>);
 
@@ -149,7 +149,7 @@ async fn live(
     let claims = claims.unwrap_or_else(|e| unreadable(unread, "volumes", &e));
     let cluster = cluster.unwrap_or_else(|e| unreadable(unread, "the ConsistentCluster", &e));
     let goes = |meta: &ObjectMeta| meta.deletion_timestamp.is_some();
-    // The deletion of a namespace shows first on the objects in it.
+    // Check the namespace only if one of its objects is terminating, which is the first sign that the namespace is being deleted.
     let may_end = cluster.iter().any(|c| goes(&c.metadata)) || pods.iter().any(|pod| goes(&pod.metadata));
     let peer = names::peer_service(&identity.name);
     let has_peer = services
@@ -184,7 +184,7 @@ async fn authority(client: &Client, identity: &ClusterIdentity) -> Result<Option
     )
 }
 
-/// An installation may lack the recovery CRD, or the permission to read Secrets.
+/// Treats a missing CRD or permission as an empty result. An installation may lack the recovery CRD, or the permission to read Secrets.
 fn optional<T: Default>(result: Result<T, kube::Error>) -> Result<T, kube::Error> {
     match result {
         Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(T::default()),
@@ -379,7 +379,7 @@ pub fn member_record(set: &StatefulSet, pod: Option<Pod>) -> MemberRecord {
             Some("member") => Some(StartAs::Member),
             _ => None,
         },
-        // An externally edited template matches no hash.
+        // A template that was edited externally gets no hash, so that it is rendered again.
         template_hash: text(names::ANNOTATION_TEMPLATE_HASH)
             .filter(|_| !drift::is_touched(meta, drift::TEMPLATE))
             .unwrap_or_default()
@@ -447,8 +447,8 @@ fn scheduled_ms(pod: &core::Pod) -> Option<u64> {
     Some(millis(scheduled.last_transition_time.as_ref()))
 }
 
-/// A ready pod that is terminating and that its member's Service still selects. An unready one is exempt: it may keep running on an
-/// unresponsive node, and its peers must still reach it.
+/// Returns the pod if it is ready, terminating and still selected by its member's Service. An unready pod is exempt: it may keep
+/// running on an unresponsive node, and its peers must still reach it.
 fn ending(pod: &core::Pod) -> Option<TerminatingPod> {
     let meta = &pod.metadata;
     let is_selected = meta.labels.as_ref().is_some_and(|labels| labels.contains_key(names::LABEL_INCARNATION));
@@ -458,14 +458,14 @@ fn ending(pod: &core::Pod) -> Option<TerminatingPod> {
     Some(TerminatingPod { name: meta.name.clone()?, uid: meta.uid.clone()? })
 }
 
-/// `kubectl rollout restart` puts a timestamp on the template. A pod created afterwards has the same timestamp.
+/// Whether `kubectl rollout restart` has put a timestamp on the template that the pod does not have yet.
 fn is_restart_asked(set: &StatefulSet, pod: &core::Pod) -> bool {
     let template = set.spec.as_ref().and_then(|spec| spec.template.metadata.as_ref());
     let asked = template.and_then(|meta| annotation(meta, ANNOTATION_RESTARTED));
     asked.is_some() && asked != annotation(&pod.metadata, ANNOTATION_RESTARTED)
 }
 
-/// A pod that needs no restart although Kubernetes sees a newer revision of its template, as after the seed is sealed.
+/// Returns the pod if it needs no restart although Kubernetes sees a newer revision of its template, as happens after bootstrap.
 fn renamed(set: &StatefulSet, record: &MemberRecord, pod: &core::Pod) -> Option<RenamedRevision> {
     let status = set.status.as_ref().filter(|status| status.observed_generation == set.metadata.generation)?;
     let revision = status.update_revision.as_ref()?;
@@ -487,16 +487,16 @@ fn is_ready(pod: &core::Pod) -> bool {
     conditions.into_iter().flatten().any(|c| c.type_ == "Ready" && c.status == "True")
 }
 
-/// The waiting reasons of a normal start.
+/// The container waiting reasons that occur during a normal start.
 const PASSING: [&str; 3] = ["ContainerCreating", INITIALIZING, "Completed"];
 const INITIALIZING: &str = "PodInitializing";
 
-/// Ignores injected sidecars.
+/// Returns the status of the member's container, ignoring injected sidecars.
 pub(super) fn member_container(pod: &core::Pod) -> Option<&core::ContainerStatus> {
     pod.status.as_ref()?.container_statuses.iter().flatten().find(|c| c.name == pod::CONTAINER)
 }
 
-/// An injected container may come first.
+/// Returns the image of the member's container, which is found by name because an injected container may come first.
 fn member_image(spec: &core::PodSpec) -> Option<String> {
     spec.containers.iter().find(|c| c.name == pod::CONTAINER)?.image.clone()
 }
@@ -515,7 +515,7 @@ pub(super) fn waiting_reason(pod: &core::Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
     let told = |c: &core::ContainerStatus| c.state.as_ref()?.waiting.as_ref()?.reason.clone();
     let passes = |reason: &String| !PASSING.contains(&reason.as_str());
-    // The member waits for init containers, so their reason applies.
+    // While the member waits for init containers, report their waiting reason.
     let before = || status.init_container_statuses.iter().flatten().filter_map(told).find(passes);
     let reason = match member_container(pod).and_then(told) {
         Some(reason) if reason == INITIALIZING => before().map(|reason| format!("Init:{reason}")),
@@ -551,7 +551,8 @@ fn bracketed(ip: &str) -> String {
     if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() }
 }
 
-/// Claims of earlier operator releases have no owner and carry the label by which other tools prune objects.
+/// Returns the claim if it has the label by which GitOps tools prune objects. Earlier operator releases set that label on claims, which
+/// have no owner.
 fn prunable(meta: &ObjectMeta) -> Option<PrunableVolume> {
     meta.labels.as_ref()?.get(names::LABEL_INSTANCE)?;
     Some(PrunableVolume { name: meta.name.clone()?, uid: meta.uid.clone()? })
@@ -698,7 +699,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edited_selector_is_reapplied_and_annotations_still_count() {
+    fn service_with_an_edited_selector_is_reapplied_and_its_annotations_are_used() {
         let mut cluster = testing::cluster();
         cluster.defaults = Defaults::V3;
         let read = |edited: &str, fields: serde_json::Value| {
@@ -752,7 +753,7 @@ mod tests {
         assert_eq!(read("h", None, 5), (false, newest.clone()));
         assert_eq!(read("h", Some("2026-01-01T00:00:00Z"), 5), (false, newest), "the pod was restarted");
         assert_eq!(read("h", Some("2026-02-02T00:00:00Z"), 5), (true, None));
-        assert_eq!(read("h", None, 4), (false, None), "Kubernetes has not seen the template yet");
+        assert_eq!(read("h", None, 4), (false, None), "Kubernetes has not observed the new template yet");
         assert_eq!(read("old", None, 5), (false, None), "the pod is about to be restarted");
     }
 
@@ -806,7 +807,7 @@ mod tests {
             (None, None, None, &again),
             // A cluster from an operator that recorded no defaults is left unchanged.
             (Some(V1), None, Some(V1), &there),
-            // The same cluster, with a NetworkPolicy in its spec.
+            // A cluster without recorded defaults, but with a NetworkPolicy in its spec.
             (Some(V1), Some(V1), Some(V1), &there),
             (Some(V2), Some(V2), Some(V2), &there),
             (Some(V2), None, Some(V2), &there),

@@ -13,7 +13,7 @@ use super::cache::Cache;
 
 #[derive(Debug, Default)]
 pub(crate) struct NeighbourDirectory {
-    /// By cluster UID.
+    /// How to connect to each cluster, by cluster UID.
     accesses: Mutex<HashMap<String, ClusterAccess>>,
 }
 

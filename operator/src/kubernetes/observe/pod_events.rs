@@ -105,7 +105,7 @@ mod tests {
         let old = told("2026-01-01T09:59:59Z", "exceeded quota");
         let newest = told("2026-01-01T10:05:00Z", words);
         let between = told("2026-01-01T10:01:00Z", "exceeded quota");
-        let other = event("2026-01-01T10:06:00Z", "RecreatingFailedPod", "a failed pod is made anew");
+        let other = event("2026-01-01T10:06:00Z", "RecreatingFailedPod", "recreating a failed pod");
         assert_eq!(refusal(&set, std::slice::from_ref(&old)), None, "the StatefulSet was updated after the Event");
         assert_eq!(refusal(&set, &[old, newest, between, other]).as_deref(), Some(words));
     }
@@ -116,7 +116,11 @@ mod tests {
         let events = [
             event("2026-01-01T10:00:00Z", "FailedAttachVolume", "Multi-Attach error for volume \"pvc-1\""),
             event("2026-01-01T10:05:00Z", "FailedMount", missing),
-            event("2026-01-01T10:06:00Z", "FailedToRetrieveImagePullSecret", "it may be pulled all the same"),
+            event(
+                "2026-01-01T10:06:00Z",
+                "FailedToRetrieveImagePullSecret",
+                "the image may still be pulled without the Secret",
+            ),
         ];
         assert_eq!(obstacle(&events).as_deref(), Some(missing));
         assert_eq!(obstacle(&events[2..]), None);

@@ -12,7 +12,7 @@ use crate::kubernetes::render::volume_task::RESTORE;
 /// The exit code for an unknown flag or subcommand.
 const USAGE_ERROR: i32 = 2;
 
-/// None if the pod is not a task.
+/// Reads the result of a task pod. Returns `None` if the pod is not a task.
 pub(super) fn read(pod: &Pod) -> Option<FoundTask> {
     let is_restore = pod.labels().get(names::LABEL_TASK)? == RESTORE;
     Some(FoundTask {
@@ -37,7 +37,7 @@ fn fetch_state(pod: &Pod, is_restore: bool) -> Option<VolumeTaskState> {
     }
 }
 
-/// The container decides rather than the pod's phase, because an injected sidecar may never exit.
+/// Derives the state from the container. The pod's phase is not used, because an injected sidecar may never exit.
 fn state(pod: &Pod) -> VolumeTaskState {
     let exit = |state: &Option<ContainerState>| state.as_ref()?.terminated.clone();
     let exit = member_container(pod).and_then(|status| exit(&status.state).or_else(|| exit(&status.last_state)));
@@ -45,7 +45,7 @@ fn state(pod: &Pod) -> VolumeTaskState {
     let retry = |why: String| VolumeTaskState::Pending(format!("{why}; delete pod {} to retry", pod.name_any()));
     match (exit, failed) {
         (Some(exit), _) if exit.exit_code == 0 => VolumeTaskState::Succeeded(exit.message.unwrap_or_default()),
-        // A killed process proves nothing about the volume, which may be the most complete one.
+        // Retry a killed process. Its failure proves nothing about the volume, which may be the most complete copy.
         (Some(exit), _) if exit.exit_code >= 128 => retry(format!("killed: {}", exit.reason.unwrap_or_default())),
         (Some(exit), _) => VolumeTaskState::Failed(failure(&exit)),
         (None, Some(status)) => retry(status.message.clone().unwrap_or_default()),
@@ -65,7 +65,7 @@ fn failure(exit: &ContainerStateTerminated) -> String {
         );
     }
     match log.lines().next_back() {
-        // The timestamp would make every retry look like a new failure.
+        // Strip the timestamp, which would make every retry appear to be a new failure.
         Some(line) => line.split_once(" ERROR ").map_or(line, |(_, error)| error).to_owned(),
         None => format!("exit code {}", exit.exit_code),
     }

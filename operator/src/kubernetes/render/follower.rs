@@ -1,6 +1,6 @@
 //! Renders the pod that runs `quoratectl replica follow`. Pure.
 //!
-//! Like an archiver, it is derived from a member's pod and uses the admin port, so no change to users can lock it out.
+//! Like an archiver pod, the follower is derived from a member's pod. It uses the admin port, so no change to users can lock it out.
 
 use k8s_openapi::api::core::v1::{
     KeyToPath, Pod, PodSpec, ProjectedVolumeSource, SecretProjection, Volume, VolumeMount, VolumeProjection,
@@ -21,7 +21,7 @@ pub(crate) const CONTAINER: &str = "follower";
 /// Where the Secrets of a remote source are mounted together.
 const SOURCE_SECRETS: &str = "/source";
 
-/// None if the spec names no source.
+/// Renders the follower pod, or returns `None` if the spec names no source.
 pub fn render(cluster: &ValidatedCluster, template: &FollowerTemplate) -> Option<Pod> {
     let replica = cluster.replica.as_ref()?;
     let source = replica.source.as_ref()?;
@@ -41,7 +41,7 @@ pub fn render(cluster: &ValidatedCluster, template: &FollowerTemplate) -> Option
         args: command(replica, template).chain(connections).collect(),
         tls_secrets: with_tls.map(|(_, name, _)| names::admin_secret(name)).collect(),
         resources: match source {
-            // The follower of etcd stores a snapshot on its node.
+            // A follower of etcd needs scratch space, because it downloads a snapshot to its node.
             SourceIntent::Etcd(_) => resources::for_data(&[cluster], replica.resources.as_ref()),
             _ => resources::for_streaming(cluster, replica.resources.as_ref()),
         },
@@ -50,7 +50,7 @@ pub fn render(cluster: &ValidatedCluster, template: &FollowerTemplate) -> Option
     if let SourceIntent::Quorate(remote) | SourceIntent::Etcd(remote) = source {
         mount_secrets(&mut spec, remote);
     }
-    // Without the cluster's UID, no Service or budget selects the pod.
+    // Omit the cluster UID label, so that no Service or disruption budget selects the pod.
     let own_labels = [
         ("app.kubernetes.io/name", "quorate-follower"),
         (names::LABEL_MANAGED_BY, names::MANAGED_BY),
@@ -62,7 +62,7 @@ pub fn render(cluster: &ValidatedCluster, template: &FollowerTemplate) -> Option
     labels.extend(clusters.iter().map(|(_, name, _)| access_label(name)));
     let annotations = [
         (names::ANNOTATION_TEMPLATE_HASH.to_owned(), template.hash.clone()),
-        // Otherwise the scratch volume keeps the cluster autoscaler from removing the node.
+        // Without this annotation, the scratch volume would prevent the cluster autoscaler from removing the node.
         ("cluster-autoscaler.kubernetes.io/safe-to-evict".to_owned(), "true".to_owned()),
     ];
     let inherited = &cluster.pods.metadata;
@@ -74,10 +74,11 @@ pub fn render(cluster: &ValidatedCluster, template: &FollowerTemplate) -> Option
     Some(Pod { metadata, spec: Some(PodSpec { restart_policy: Some("Always".to_owned()), ..spec }), status: None })
 }
 
-/// With `--standby`, the follower never turns a primary into a replica. The planner decides that.
+/// The follower's command line. `--standby` prevents the follower from turning a primary into a replica, because the planner decides
+/// that.
 fn command(replica: &ReplicaIntent, template: &FollowerTemplate) -> impl Iterator<Item = String> {
     let is_etcd = matches!(replica.source, Some(SourceIntent::Etcd(_)));
-    // A new copy after a gap in the log loses nothing, except the past that a delayed replica keeps on purpose.
+    // Reseeding after a gap in the log loses nothing, except on a delayed replica, which keeps older data on purpose.
     let may_reseed = if is_etcd { template.discard_revision.is_some() } else { replica.delay_ms == 0 };
     let words = ["replica", "follow", "--standby"].into_iter().chain(may_reseed.then_some("--reseed"));
     words.map(str::to_owned).chain(flags([
@@ -118,7 +119,8 @@ fn source_flags(source: &SourceIntent) -> Vec<String> {
     }
 }
 
-/// The kubelet updates the files when a Secret changes, and the follower reads them for each new connection.
+/// Mounts the source's credentials. The kubelet updates the files when a Secret changes, and the follower reads them for each new
+/// connection.
 fn mount_secrets(spec: &mut PodSpec, remote: &RemoteCluster) {
     let projection = |secret: &Option<SecretRef>, items| {
         let secret = SecretProjection { name: secret.as_ref()?.name.clone(), items, optional: None };

@@ -193,7 +193,7 @@ pub fn stateful_set(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> State
         metadata,
         spec: Some(StatefulSetSpec {
             replicas: Some(0),
-            // OrderedReady cannot roll back a broken template.
+            // Use Parallel, because with OrderedReady a broken template cannot be rolled back.
             pod_management_policy: Some("Parallel".to_owned()),
             update_strategy: Some(StatefulSetUpdateStrategy {
                 type_: Some("OnDelete".to_owned()),
@@ -291,7 +291,7 @@ fn client_service(cluster: &ValidatedCluster, mut metadata: ObjectMeta) -> Servi
     metadata.annotations = Some(beside(annotations, metadata.annotations.unwrap_or_default()));
     let port = ServicePort { node_port: *node_port, ..service_port("client", CLIENT_PORT) };
     let mut selector = pod_selector(&cluster.identity);
-    // A superseded member that returns must not receive clients.
+    // Select by incarnation too, so that a member of an earlier incarnation that returns receives no clients.
     if cluster.identity.incarnation > names::FIRST_INCARNATION {
         selector.insert(names::LABEL_INCARNATION.to_owned(), cluster.identity.incarnation.to_string());
     }
@@ -310,8 +310,8 @@ fn client_service(cluster: &ValidatedCluster, mut metadata: ObjectMeta) -> Servi
 
 /// Converts a part of the spec into the Kubernetes type that has the same JSON form.
 pub(crate) fn as_written<T: DeserializeOwned>(wanted: &impl Serialize) -> T {
-    let value = serde_json::to_value(wanted).expect("the spec is plain data");
-    serde_json::from_value(value).expect("the spec has only fields that Kubernetes has, which a test compares")
+    let value = serde_json::to_value(wanted).expect("the spec always serializes to JSON");
+    serde_json::from_value(value).expect("the spec's fields are a subset of the Kubernetes type's, which a test checks")
 }
 
 /// Merges user-supplied labels or annotations with the operator's, which take precedence.

@@ -27,7 +27,8 @@ impl Predecessor {
         })
     }
 
-    /// This is only a preference, because the old node may be the reason for the replacement.
+    /// The affinity for the predecessor's location. It is only a preference, because the old node may be the reason for the
+    /// replacement.
     fn term(&self) -> PreferredSchedulingTerm {
         let among = |key: &str| NodeSelectorRequirement {
             key: key.to_owned(),
@@ -38,7 +39,7 @@ impl Predecessor {
             FailureDomainKey::Zone => {
                 NodeSelectorTerm { match_expressions: Some(vec![among(self.key.as_str())]), match_fields: None }
             }
-            // A node's label may differ from its name.
+            // Match the node by name, because its hostname label may differ from its name.
             FailureDomainKey::Hostname => {
                 NodeSelectorTerm { match_expressions: None, match_fields: Some(vec![among("metadata.name")]) }
             }

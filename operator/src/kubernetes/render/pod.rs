@@ -22,12 +22,13 @@ use crate::flags;
 
 /// The image's non-root user.
 const USER: i64 = 65532;
-/// Ample time for a member to transfer leadership, flush and exit.
+/// The termination grace period, which is ample for a member to transfer leadership, flush and exit.
 const GRACE_SECONDS: i64 = 30;
 /// A terminating member keeps serving for this long before it disconnects clients. By then no node routes new connections to it, so clients
 /// that reconnect through the Service reach another member.
 const LAME_DUCK_SECONDS: i64 = 3;
-/// Allows a day for startup. Loading a large store from a slow disk is not a failure, and a restart would begin it again.
+/// The startup probe's failure threshold, which allows a day. Loading a large store from a slow disk is not a failure, and a restart
+/// would start over.
 const STARTUP_TRIES: i32 = 28_800;
 const PROBE_SECONDS: i32 = 3;
 
@@ -83,7 +84,7 @@ pub(crate) fn pod_spec(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> Po
     }
 }
 
-/// Defaults to the image's user. Members never run as root.
+/// The pod's security context, which defaults to the image's user. Members never run as root.
 fn security_context(cluster: &ValidatedCluster) -> PodSecurityContext {
     let own = || PodSecurityContext {
         run_as_user: Some(USER),

@@ -36,12 +36,12 @@ pub(crate) fn render(cluster: &ValidatedCluster, task: &VolumeTask) -> Pod {
         containers: spec.containers.into_iter().map(|member| container(member, task)).collect(),
         restart_policy: Some(if is_restore { "OnFailure" } else { "Never" }.to_owned()),
         termination_grace_period_seconds: Some(1),
-        // A restore binds the seed's volume, so it must run where the seed can.
+        // Keep the affinity for a restore, which binds the first member's volume and so must run on a node where that member can run.
         affinity: spec.affinity.filter(|_| is_restore),
         topology_spread_constraints: None,
         ..spec
     };
-    // Without the cluster's UID, no Service or budget selects the pod.
+    // Omit the cluster UID label, so that no Service or disruption budget selects the pod.
     let labels = [
         (names::LABEL_MANAGED_BY, names::MANAGED_BY),
         (names::LABEL_CLUSTER, cluster.identity.name.as_str()),
@@ -70,7 +70,7 @@ pub(crate) fn render(cluster: &ValidatedCluster, task: &VolumeTask) -> Pod {
 
 /// Adds the fetch container: as the only container of an inspection, or as the init container of a restore.
 fn with_fetch(mut fetch: PodSpec, restore: Option<PodSpec>) -> PodSpec {
-    // The command then fails and names the missing file. A failed mount would appear only in Events.
+    // Make the Secrets optional, so that the command fails and names the missing file. A failed mount would appear only in Events.
     for secret in fetch.volumes.iter_mut().flatten().filter_map(|volume| volume.secret.as_mut()) {
         secret.optional = Some(true);
     }
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_log_is_read_only_on_request() {
+    fn damaged_log_is_read_only_if_data_loss_is_accepted() {
         for (is_accepted, is_restore) in [(false, false), (false, true), (true, false), (true, true)] {
             let spec = pod_spec(&json!({"claimName": "data", "acceptDataLoss": is_accepted}), is_restore);
             assert_eq!(spec["containers"][0]["args"].to_string().contains("--accept-data-loss"), is_accepted, "{spec}");

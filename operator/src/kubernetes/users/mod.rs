@@ -1,6 +1,7 @@
 //! The ConsistentUser controller. It reconciles all users of a cluster together, independently of the cluster's reconcile loop.
 //!
-//! There is no finalizer. A login without a resource is revoked whenever it is found, which also covers one that a restore brought back.
+//! Users have no finalizer. Instead, a login without a resource is revoked whenever it is found, which also covers logins that a
+//! restore brought back.
 
 mod publish;
 mod quota;
@@ -36,7 +37,7 @@ struct UserTarget {
     cluster: ValidatedCluster,
     uses_tls: bool,
     authentication: Result<AuthenticationReport, UserProblem>,
-    /// Rises with every restore.
+    /// The cluster's incarnation, which increases with every restore.
     incarnation: u64,
     is_replica: bool,
     admin: Option<(String, Option<AdminTls>)>,
@@ -57,7 +58,7 @@ impl UserTargets {
     pub fn note(&self, intent: &Intent, seen: &ObservedCluster) {
         let observed = &seen.observation;
         let cluster = match intent {
-            // Defaults, such as the TLS mode, depend on a complete observation.
+            // Skip an incomplete observation, because defaults such as the TLS mode depend on a complete one.
             _ if !observed.unread.is_empty() => return,
             Intent::Run(cluster) => cluster,
             Intent::Refused(RefusedSpec { certified: Some(cluster), .. }) => cluster,

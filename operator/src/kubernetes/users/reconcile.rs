@@ -64,12 +64,13 @@ impl UserController {
         if target.is_replica {
             return self.reconcile_on_replica(key, target).await;
         }
-        // The catalog is read first, so that the resource of each of its logins is in the list unless it was deleted.
+        // Read the cluster's users before listing the resources. A login whose resource is missing from the list then really was
+        // deleted.
         let mut session = self.open(target).await;
         let (users, declared) = self.list(key, Some(target)).await?;
         let maintained = match &session {
             Ok(session) => self.maintain(target, session, declared.as_ref()).await,
-            // The cluster's recovery triggers another pass.
+            // No retry is needed, because another pass is triggered when the cluster becomes available again.
             Err(_) if target.authentication.is_err() => Ok(()),
             Err(problem) => Err(problem.clone()),
         };
@@ -83,7 +84,8 @@ impl UserController {
                 Ok(session) => self.revoke_predecessor(user, session).await,
                 Err(_) => Ok(()),
             };
-            // The quota comes first, so that a new user's credentials are limited from the start. A failure does not hold up their renewal.
+            // Apply the quota first, so that a new user's credentials are limited from the start. A failure here does not block the
+            // renewal of credentials.
             let quota = match (&session, ValidatedUser::of(user)) {
                 (Ok(session), Ok(validated)) => Some(session.quotas.apply(&validated).await),
                 _ => None,
@@ -97,7 +99,8 @@ impl UserController {
         maintained
     }
 
-    /// A cluster that exists but has no target is not observed yet, or belongs to another operator.
+    /// Reports on the users of a cluster that does not exist. If the cluster exists but has no target, it is not observed yet or
+    /// belongs to another operator.
     async fn report_missing_cluster(&self, key: &ClusterKey) -> Result<(), UserProblem> {
         let api = Api::<ConsistentCluster>::namespaced(self.client.clone(), &key.namespace);
         let found = timed(api.get_metadata_opt(&key.name)).await.map_err(|e| api_failure("read the cluster", &e))?;
@@ -119,7 +122,8 @@ impl UserController {
         Ok(CatalogSession { administrator, catalog, quotas: ClusterQuotas::read(channel).await? })
     }
 
-    /// The cluster's users, and the names that must not be revoked. Those are unknown without the CRD or the permission to list it.
+    /// Lists the cluster's users, and the names that must not be revoked. Those names are unknown without the CRD or the permission to
+    /// list it.
     pub(super) async fn list(
         &self,
         key: &ClusterKey,
@@ -169,8 +173,8 @@ impl UserController {
         }
     }
 
-    /// A resource that was deleted and created again between two passes finds its predecessor's logins. They must neither get the new
-    /// permissions nor stay valid while the new resource is stuck.
+    /// Revokes the logins of an earlier resource with the same name, if the resource was deleted and recreated between two passes. They
+    /// must neither get the new permissions nor stay valid while the new resource is stuck.
     async fn revoke_predecessor(
         &self,
         resource: &ConsistentUser,
@@ -197,7 +201,8 @@ impl UserController {
         Ok(())
     }
 
-    /// The order keeps the Secret valid wherever the pass is interrupted: add the login, write the Secret, delete old logins.
+    /// Reconciles one user. The order of steps keeps the Secret valid wherever the pass is interrupted: add the login, write the
+    /// Secret, delete old logins.
     async fn reconcile_user(
         &self,
         resource: &ConsistentUser,
@@ -214,7 +219,7 @@ impl UserController {
         let session = match session {
             Ok(session) => session,
             Err(problem) => {
-                // Certificates also expire while the cluster is down or scaled to zero.
+                // Renew the certificate anyway, because it also expires while the cluster is down or scaled to zero.
                 if let Some(record) = &stored {
                     secret.render(resource, record, entries)?;
                     secret.write().await?;
@@ -240,7 +245,8 @@ impl UserController {
         secret.render(resource, &record, entries)?;
         if cause.is_some() {
             secret.reset_password(method)?;
-            // A Secret that is always refused, for example by a quota, would otherwise leave a login behind on every pass.
+            // Dry-run the write first. A Secret that is always rejected, for example by a quota, would otherwise leave a login behind
+            // on every pass.
             secret.dry_run().await?;
         }
         session.apply(session.catalog.admit(&user, &record.login), secret.password()).await?;

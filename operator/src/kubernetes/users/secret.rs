@@ -18,7 +18,7 @@ const USERNAME: &str = "username";
 const PASSWORD: &str = "password";
 /// A [`CredentialRecord`] as JSON.
 const ANNOTATION_RECORD: &str = "quorate.dev/credentials";
-/// Detects edits. The password has 192 random bits, so its digest does not help to guess it.
+/// A digest of the password, to detect edits. The password has 192 random bits, so its digest does not help to guess it.
 const ANNOTATION_CHECKSUM: &str = "quorate.dev/password-checksum";
 /// The label and annotation keys that came from `spec.secretMetadata`, so that they can be removed again.
 const ANNOTATION_KEYS: &str = "quorate.dev/metadata-keys";
@@ -37,7 +37,7 @@ fn checksum(password: &str) -> String {
     hex(&ring::digest::digest(&ring::digest::SHA256, password.as_bytes()).as_ref()[..8])
 }
 
-/// Deliberately not `Debug`.
+/// A user's Secret. It does not implement `Debug`, so that credentials cannot be logged.
 pub(super) struct UserSecret {
     api: Api<Secret>,
     stored: Option<Secret>,

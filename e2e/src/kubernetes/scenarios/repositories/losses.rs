@@ -54,9 +54,9 @@ pub async fn bucket_emptied(suite: &Cluster) -> Result<String> {
     site.s3.resume();
     ensure!(condition(&unknown, "Ready") == "Unknown", "{unknown}");
     let last = site.reason(SCHEDULE, "Ready", "Verified").await?;
-    ensure!(text(&last, LAST_BACKUP) == text(&after, LAST_BACKUP), "an outage started a backup: {last}");
+    ensure!(text(&last, LAST_BACKUP) == text(&after, LAST_BACKUP), "a storage outage triggered a new backup: {last}");
     let restores = site.check_restores()?;
-    ensure!(restores > 0, "no backup that the status reported was restored");
+    ensure!(restores > 0, "none of the backups that the status listed was restored");
     site.delete_namespace().await?;
     Ok(format!("backup replaced {seconds} s after the deletion; {restores} restores of reported backups"))
 }
@@ -69,7 +69,8 @@ pub async fn losses_without_archiver(suite: &Cluster) -> Result<String> {
     let ([claim, mut schedule], [once]) = (site.example("backups/volume.yaml")?, site.example("backups/once.yaml")?);
     schedule["spec"]["pointInTime"] = json!(false);
     site.apply(&[&beside("orders", 1, json!({}))]).await?;
-    // A single backup fails permanently if its Job cannot reach the cluster or the storage twice.
+    // Wait until the cluster is ready, because a one-off backup fails permanently if its Job fails twice to reach the cluster or the
+    // storage.
     site.reason(ORDERS, "Ready", "True").await?;
     site.await_storage().await?;
     site.apply(&[&claim, &schedule, &once]).await?;

@@ -47,7 +47,7 @@ pub async fn namespace_deleted(suite: &Cluster) -> Result<String> {
     ensure!(values == ["after the backup"], "the restored cluster has {values:?}");
     let after = site.reason(SCHEDULE, "Ready", "Verified").await?;
     let history = "/lastVerifiedBackup/clusters/0/history";
-    ensure!(text(&after, history) != text(&before, history), "the restored cluster writes to the old history");
+    ensure!(text(&after, history) != text(&before, history), "the restored cluster still archives to its old history");
     site.delete_namespace().await?;
     Ok(format!("serving {seconds} s after the apply"))
 }
@@ -168,12 +168,12 @@ pub async fn transfers_restored(suite: &Cluster) -> Result<String> {
         }
         ensure!(
             expected == total && notes[0] == notes[1],
-            "the total is {total} of {expected}, or a transfer is in one cluster only"
+            "the total is {total} instead of {expected}, or a transfer is recorded in only one cluster"
         );
         Ok(notes[0].split_whitespace().count())
     })
     .await?;
-    ensure!(transfers > 0, "the backup has no transfer");
+    ensure!(transfers > 0, "the backup contains no transfer");
     site.delete_namespace().await?;
     Ok(format!("{transfers} transfers, total {expected}"))
 }

@@ -10,7 +10,8 @@ use super::site::BackupSite;
 use super::{ORDERS, SCHEDULE};
 use crate::kubernetes::cluster::{Cluster, text};
 
-/// The plugin finds the repository by itself. The status and an Event then record the source, the revision and the time.
+/// `kubectl quorate recover` finds the backup repository automatically. The status and an Event then record the source, the revision
+/// and the time.
 pub async fn volumes_lost(suite: &Cluster) -> Result<String> {
     let site = BackupSite::start(suite, "recover").await?;
     let [_, mut schedule] = site.example("backups/gitops.yaml")?;
@@ -24,7 +25,8 @@ pub async fn volumes_lost(suite: &Cluster) -> Result<String> {
     lose_volumes(&site.cluster).await?;
 
     // Without a terminal, the command prints the plan and leaves it unapproved.
-    let refusal = site.cluster.plugin(&["recover", "orders"]).await.err().context("the recovery needed no approval")?;
+    let refusal =
+        site.cluster.plugin(&["recover", "orders"]).await.err().context("the recovery proceeded without approval")?;
     ensure!(refusal.to_string().contains("not approved"), "{refusal}");
     ensure!(!refusal.to_string().contains("--lost"), "a member was suspected of being lost: {refusal}");
     let since = Instant::now();

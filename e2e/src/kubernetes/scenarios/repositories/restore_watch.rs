@@ -83,7 +83,7 @@ impl Restores {
             let resources =
                 api.items(&format!("/apis/quorate.dev/v1alpha1/namespaces/{}/{plural}", self.namespace)).await?;
             let at_ms = u64::try_from(origin.elapsed().as_millis())?;
-            // A volume cannot be read from this machine.
+            // Skip repositories on a volume, which cannot be read from this machine.
             for resource in resources.iter().filter(|resource| resource["spec"]["repository"]["url"].is_string()) {
                 let has_archiver = condition(&resource["status"], "Archiving") == "True";
                 for (claim, selector) in claims(&resource["status"]) {

@@ -130,7 +130,7 @@ impl BackupSite {
             .map(drop)
     }
 
-    /// Suspends Pod Security while a client of the suite starts.
+    /// Suspends Pod Security enforcement while one of the suite's client pods starts.
     pub async fn admit(&self, start: impl Future<Output = Result<()>>) -> Result<()> {
         let path = format!("/api/v1/namespaces/{}", self.cluster.args.namespace);
         let enforce = async |level: &str| {

@@ -68,7 +68,8 @@ fn settle_identity(cluster: &ValidatedCluster, observed: &Observation) -> Next {
     }
 }
 
-/// `kubectl replace` removes the stored identity, and an exported manifest brings back an old one. Owned objects still show the current one.
+/// Finds the cluster's identity from its owned objects. The stored identity can be wrong: `kubectl replace` removes it, and applying an
+/// exported manifest restores an old one.
 fn forgotten_group<'a>(cluster: &ValidatedCluster, inventory: &'a NamespaceInventory) -> Option<&'a ObjectGroup> {
     let identity = &cluster.identity;
     let records = inventory.records.iter().map(|found| (found.owner, &found.group));
@@ -150,7 +151,7 @@ fn newest_group(cluster: &ValidatedCluster, inventory: &NamespaceInventory, line
 
 fn set_identity(cluster: &ValidatedCluster, group: ObjectGroup, origin: DataOrigin) -> Next {
     let ObjectGroup { lineage, incarnation } = group;
-    // These two fields describe the incarnation that is being replaced.
+    // Clear `restored` and `participant_hashes`, because they describe the incarnation that is being replaced.
     let stored = StoredIdentity { restored: None, participant_hashes: Vec::new(), ..cluster.identity.stored() };
     act(RecoveryStep::SetIdentity(StoredIdentity { lineage, incarnation, origin, ..stored }))
 }

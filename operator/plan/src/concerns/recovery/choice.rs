@@ -22,7 +22,7 @@ pub(super) struct ChosenCopy {
     pub source: BackupLocation,
     pub data: RestoredData,
     pub possible_loss: String,
-    /// All voters' volumes were read to their end, and the source holds everything that they hold.
+    /// Whether all voters' volumes were read completely, and the chosen copy contains every write that they contain.
     pub is_complete: bool,
 }
 
@@ -118,12 +118,12 @@ fn volume_loss(best: &CopyContents, volumes: &[ReadVolume<'_>], are_copies: bool
     }];
     for (member, CopyContents { keys, .. }) in &others {
         loss.push(format!(
-            "{member} holds another history ({keys} keys), which is not used unless the other members are declared lost"
+            "{member} has data of a different history ({keys} keys), which is not used unless the other members are declared lost"
         ));
     }
     let has_registers = volumes.iter().any(|(_, volume)| volume.registers > 0);
     loss.extend(are_copies.then(|| "if the volumes are copies, writes made after copying are lost".to_owned()));
-    loss.extend(has_registers.then(|| "quorum registers revert to the values on this one volume".to_owned()));
+    loss.extend(has_registers.then(|| "quorum registers revert to the values stored on the chosen volume".to_owned()));
     (loss, voters > 0 && read == voters && others.is_empty() && (voters == 1 || !has_registers))
 }
 

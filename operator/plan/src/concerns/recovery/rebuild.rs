@@ -79,7 +79,7 @@ impl RebuildAttempt<'_> {
         self.spec.replace_data && is_running && self.pass.cluster.identity.origin != DataOrigin::Copies
     }
 
-    /// The backup to recover from, with the name of its field.
+    /// Returns the backup to recover from, with the name of the spec field that selects it.
     fn backup(&self) -> Option<(&'static str, &BackupLocation)> {
         let is_needed = !self.spec.replace_data && self.survivors().next().is_none();
         let fallback = self.spec.fallback_backup.as_ref().filter(|_| is_needed);
@@ -107,15 +107,17 @@ impl RebuildAttempt<'_> {
         let Pass { cluster, view, .. } = self.pass;
         let mut problems: Vec<String> = version_problem(cluster, None).into_iter().collect();
         if cluster.paused {
-            problems.push("spec.paused of the cluster is true; set it to false".to_owned());
+            problems.push("the cluster's spec.paused is true; set it to false".to_owned());
         }
         if let Some((field, backup)) = self.backup() {
             check_location(field, backup, &mut problems);
         } else if self.spec.replace_data {
-            problems.push("spec.replaceData is true; name the data in spec.backup".to_owned());
+            problems.push("spec.replaceData is true, so spec.backup must name the backup to restore".to_owned());
         }
         for name in self.spec.lost_members.iter().filter(|name| !names::is_member_of(&cluster.identity.name, name)) {
-            problems.push(format!("spec.lostMembers has {name:?}; use a member name from `kubectl quorate status`"));
+            problems.push(format!(
+                "spec.lostMembers has the unknown member {name:?}; use a member name from `kubectl quorate status`"
+            ));
         }
         if !problems.is_empty() {
             return Some(blocked(problems.join("; ")));
@@ -165,7 +167,7 @@ impl RebuildAttempt<'_> {
 
     fn stop_before_inspection(&self) -> Next {
         let decision = self.stop_members().filter(|_| !self.is_replacement())?;
-        // A member that ran after an inspection may have changed its volume.
+        // Discard earlier inspections, because a member that ran after an inspection may have changed its volume.
         delete_tasks(self.inventory, |_| true).or(Some(decision))
     }
 

@@ -42,7 +42,7 @@ fn refusal(pass: &Pass<'_>, request: &ConsistentRecovery) -> Option<&'static str
         Some("the cluster was recovered again or re-created before this recovery completed")
     } else if request.status.is_none() && request.spec.approve.is_some() {
         Some(
-            "spec.approve was set before there was a plan, as in a copy of an earlier request; create the request without it",
+            "spec.approve was set before a plan existed, as in a copy of an earlier request; create the request without it",
         )
     } else if is_serving && !request.spec.replace_data {
         Some(
@@ -68,7 +68,7 @@ pub(crate) fn report_committed(pass: &mut Pass<'_>, next: &Decision) {
         let served = restored.unwrap_or_else(|| "clients".to_owned());
         (RecoveryPhase::Completed, format!("the cluster serves {served}; it is Ready when all members have joined"))
     } else {
-        // A rejected step that awaits a retry is not this pass's decision, but the recovery may be waiting for it.
+        // A rejected step that awaits a retry is not this pass's decision, but report it, because the recovery may be waiting for it.
         let postponed = pass.report.refused.clone();
         (RecoveryPhase::Restoring, postponed.unwrap_or_else(|| describe(pass, next)))
     };

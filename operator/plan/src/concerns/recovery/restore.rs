@@ -77,7 +77,9 @@ pub(crate) fn restore_seed(pass: &Pass<'_>, volume: &Volume) -> Next {
     let is_new = pass.cluster.identity.origin == DataOrigin::Spec;
     let is_optional = is_new && source.if_no_backup == Some(NoBackupPolicy::StartEmpty);
     delete_tasks(inventory, |found| found.name != task.name).or_else(|| match task.state(inventory) {
-        None if inventory.tasks.iter().any(|found| found.is_restore) => restoring("an earlier attempt is terminating"),
+        None if inventory.tasks.iter().any(|found| found.is_restore) => {
+            restoring("the pod of an earlier attempt is terminating")
+        }
         None => act(RecoveryStep::StartTask(task)),
         Some(VolumeTaskState::Pending(state)) => restoring(&state),
         Some(VolumeTaskState::Failed(error)) => retrying(error),
@@ -115,20 +117,21 @@ pub(crate) fn delete_superseded(pass: &mut Pass<'_>) -> Next {
     act(RecoveryStep::DeletePod { name: names::pod(&pod.member), uid: pod.uid.clone() })
 }
 
-/// Runs before the seed is activated, so that old data is never adopted or restored again after a client has written.
+/// Marks the restore as finished. This runs before the bootstrap member is activated, so that old data is never adopted or restored
+/// again after a client has written.
 pub(crate) fn finish_restore(pass: &mut Pass<'_>) -> Next {
     let inventory = pass.view.observed.inventory.as_ref()?;
     pass.view.observed.objects.bootstrapped?;
     let identity = &pass.cluster.identity;
-    // Only a rebuild has inspected the older volumes. In any other case they appeared after the bootstrap, and they remain available
-    // for adoption.
+    // Only a rebuild has inspected the older volumes. In any other case those volumes appeared after the bootstrap, so they remain
+    // available for adoption.
     let is_rebuilt = matches!(identity.origin, DataOrigin::Restore(_));
     let mut claims = inventory.claims.iter().filter(|claim| is_rebuilt && claim.group.lineage == identity.lineage);
     if let Some(claim) = claims.find(|claim| claim.group.incarnation < identity.incarnation) {
         return act(ObjectStep::ReleaseVolume { volume: volume_ref(&claim.volume) });
     }
     if pass.cluster.seed_source().is_some() || identity.origin == DataOrigin::Empty {
-        // The restore pod is deleted next, so its result is stored now.
+        // Store the restore pod's result now, because the pod is deleted next.
         let restored = restored_data(pass.cluster, pass.view.observed).map(Box::new);
         let finished = StoredIdentity { origin: DataOrigin::Volumes, restored, ..identity.stored() };
         return act(RecoveryStep::SetIdentity(finished));

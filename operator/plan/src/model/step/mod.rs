@@ -1,7 +1,7 @@
-//! The steps that a shell executes. A step includes everything that it was decided on, so the shell makes no choices.
+//! The steps that the operator executes. A step contains all of its inputs, so the code that executes it makes no decisions.
 //!
-//! Each step is one mutating call with its preconditions: a record's UID and resource version, a pod's or volume's UID, a member ID
-//! or the committed configuration. A failed precondition is not an error, and the shell observes again.
+//! Each step is one mutating call with its preconditions: a record's UID and resource version, a pod's or volume's UID, a member ID or
+//! the committed configuration. A failed precondition is not an error: the operator simply observes again.
 
 pub(crate) mod recovery;
 
@@ -29,7 +29,7 @@ pub enum RecordFor {
     Remembered,
 }
 
-/// One change, grouped by what executes it.
+/// One change that the planner has decided on. The variant shows whether a member or the platform executes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     Member(MemberStep),
@@ -45,7 +45,7 @@ pub enum MemberStep {
     Promote { record: String, member_id: MemberId, leader: MemberId, expect: ConfigId, lag_max: u64 },
     /// Replaces the old voter with the learner in one joint configuration change.
     SwapVoter { record: String, new: MemberId, old: MemberId, leader: MemberId, expect: ConfigId, lag_max: u64 },
-    /// Takes a member out of the configuration.
+    /// Removes a member from the Raft configuration.
     RemoveMember { name: String, member_id: MemberId, leader: MemberId, expect: ConfigId },
     /// Requests a leadership transfer. A leader of another term refuses it.
     TransferLeader { leader: MemberId, to: MemberId, expect_term: u64 },
@@ -53,7 +53,7 @@ pub enum MemberStep {
     Configure { member_id: MemberId, settings: BTreeMap<String, String> },
     /// Enables or disables client authentication.
     SetAuthentication { member_id: MemberId, enabled: bool },
-    /// Lets the seed serve clients, once the bootstrap marker is durable.
+    /// Lets the first member serve clients, once the bootstrap marker is durable.
     Activate { record: String, member_id: MemberId, cluster_id: ClusterId },
     /// Makes the cluster a replica or the primary. The `generation` of the spec distinguishes successive switchovers from a step that
     /// another actor keeps undoing.
@@ -63,9 +63,9 @@ pub enum MemberStep {
 /// A step that the platform executes: the Kubernetes API server, or directories and processes in local mode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ObjectStep {
-    /// Puts the finalizer on the cluster, so that deletion can clean up.
+    /// Adds the finalizer to the ConsistentCluster, so that the operator can clean up when it is deleted.
     AddFinalizer,
-    /// Creates or repairs services and other shared objects, and stamps them with `hash`.
+    /// Creates or repairs the Services and other shared objects, and annotates them with `hash`.
     ApplyObjects { hash: String, policy: Option<String>, unserved: Vec<String> },
     /// Creates or changes the PodDisruptionBudget; `None` deletes it.
     SetBudget { min_available: Option<u32> },
@@ -78,22 +78,23 @@ pub enum ObjectStep {
     RecordMemberId { record: RecordRef, member_id: MemberId },
     /// Renders the template with `start` and sets `replicas: 1`. With `StartAs::Member`, the member ID is known.
     StartMember { record: RecordRef, start: StartAs, member_id: Option<MemberId>, template_hash: String },
-    /// Gives the seed a regular member's template, so that an empty disk never bootstraps a cluster again. It restarts nothing.
+    /// Gives the first member a regular member's template, so that an empty disk never bootstraps a cluster again. It restarts nothing.
     SealSeed { record: RecordRef, member_id: MemberId, template_hash: String },
     /// Updates the record's template. It restarts nothing, because a pod changes only when it is deleted.
     ApplyTemplate { record: RecordRef, template_hash: String },
-    /// Recreates the pod from the record's template. A running member is evicted, and a lasting refusal by the cluster's own budget
-    /// is overruled because the planner has checked the quorum. A member that is down is deleted. Both use the pod's UID.
+    /// Recreates the pod from the record's template. A running member is evicted; if the cluster's own disruption budget keeps
+    /// rejecting the eviction, the pod is deleted, because the planner has checked the quorum. A member that is down is deleted
+    /// directly. The pod's UID is the precondition.
     RestartMember { record: RecordRef, pod_uid: String, evict: Eviction },
     /// Marks the member for removal, and removes its voter label.
     MarkRetiring { record: RecordRef, member_id: Option<MemberId>, config_at: ConfigId, reason: RetireReason },
-    /// Sets `replicas: 0`.
+    /// Stops the member by setting `replicas: 0` on its StatefulSet.
     StopMember { record: RecordRef },
     /// Deletes a pod by UID, because its controller no longer stops it.
     DeletePod { record: RecordRef, pod_uid: String },
-    /// Takes the finalizer off the record and deletes it.
+    /// Removes the record's finalizer and deletes the record.
     DeleteRecord { record: RecordRef },
-    /// Creates the record's volume, stamped with cluster UID, incarnation and the record's UID.
+    /// Creates the record's volume, marked with the cluster UID, the incarnation and the record's UID.
     CreateVolume { record: RecordRef },
     /// Assigns an existing volume to a recreated record by writing the record's UID. The volume has the record's name and this cluster's
     /// UID and incarnation. The member checks the identity on the volume before it starts.
@@ -104,7 +105,7 @@ pub enum ObjectStep {
     DeleteVolume { volume: VolumeRef },
     /// Stops managing a volume by removing its labels and owner. Its data is kept.
     ReleaseVolume { volume: VolumeRef },
-    /// Takes the finalizer off the cluster, which ends its deletion.
+    /// Removes the ConsistentCluster's finalizer, which completes its deletion.
     RemoveFinalizer,
     /// A step of adoption or recovery.
     Recovery(RecoveryStep),
@@ -116,7 +117,7 @@ pub enum ObjectStep {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Eviction {
-    /// The member runs, so its restart counts against the same disruption budget as drains.
+    /// The member is running, so its restart counts against the same disruption budget as node drains.
     Evict,
     /// The member is already down, or the cluster is too small to tolerate a failure and the user requested the change.
     Delete,
@@ -255,7 +256,7 @@ impl Step {
         }
     }
 
-    /// The step without the resource versions it was decided on, so that a repeated step equals the first one.
+    /// Returns the step without its resource versions, so that a repeated step compares equal to the first attempt.
     #[must_use]
     pub fn without_versions(&self) -> Step {
         match self {

@@ -1,4 +1,4 @@
-//! The steps that only adoption and recovery take.
+//! The steps that are specific to adoption and recovery.
 
 use quorate_api::{BackupLocation, StoredIdentity};
 
@@ -10,9 +10,9 @@ use crate::model::member::{RecordRef, Termination};
 pub enum RecoveryStep {
     /// Replaces the stored identity, unless it or the spec has changed since it was read.
     SetIdentity(StoredIdentity),
-    /// Gives a record its owner reference and finalizer.
+    /// Adds the owner reference and the finalizer to a record.
     AdoptRecord(RecordRef),
-    /// Removes the finalizer of a record and leaves it running.
+    /// Removes the finalizer from a record and leaves its member running.
     ReleaseRecord(RecordRef),
     StartTask(VolumeTask),
     /// Deletes the pod of a task, or a member's pod that no StatefulSet will stop.
@@ -25,12 +25,12 @@ pub enum RecoveryStep {
 /// A pod that reads one copy of the data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeTask {
-    /// Derived from all inputs, so that a result is never attributed to other inputs.
+    /// The pod's name. It is derived from all of the task's inputs, so that a result is never attributed to different inputs.
     pub name: String,
     pub source: Box<BackupLocation>,
     /// The image that reads a repository: the operator's, if it is known.
     pub fetch_image: String,
-    /// The seed whose volume receives the data. Without one, the source is only inspected.
+    /// The first member, whose volume receives the data. If `None`, the source is only inspected.
     pub restore_into: Option<String>,
 }
 
@@ -57,7 +57,7 @@ impl VolumeTask {
     /// Where the task's pod mounts the source.
     pub const MOUNT: &str = "/source";
 
-    /// None if the task has to be started. The result of a pod that is being deleted is void.
+    /// Returns the task's state, or `None` if the task must be started. The result of a pod that is being deleted is ignored.
     pub(crate) fn state(&self, inventory: &NamespaceInventory) -> Option<VolumeTaskState> {
         let found = inventory.tasks.iter().find(|task| task.name == self.name)?;
         Some(match found.termination {

@@ -1,7 +1,7 @@
 //! Simulates a backup repository that loses data, running the same sequence of decisions as the controllers.
 //!
-//! Every tick checks the invariant: a backup or window that is reported as restorable has not been unrestorable for
-//! longer than the interval of the scans, and no backup is reported as lost while it is intact.
+//! Every tick checks two invariants: a backup or window is not reported as restorable for longer than one scan interval after it was
+//! lost, and no intact backup is reported as lost.
 
 use std::collections::BTreeMap;
 
@@ -250,7 +250,7 @@ fn a_lost_backup_is_reported_and_replaced() {
 }
 
 #[test]
-fn a_cut_is_lost_with_any_of_its_clusters() {
+fn multi_cluster_backup_is_lost_if_any_clusters_part_is_lost() {
     let mut world = RepositoryWorld::new(ArchiverMode::Off, json!({"togetherWith": ["ledger"]}));
     world.set_state("ledger/", ScannedState::Missing);
     world.run(6 * MINUTE);
@@ -258,7 +258,7 @@ fn a_cut_is_lost_with_any_of_its_clusters() {
 }
 
 #[test]
-fn unreachable_storage_is_unknown_and_starts_no_backup() {
+fn unreachable_storage_gives_unknown_status_and_starts_no_backup() {
     for mode in MODES {
         let mut world = RepositoryWorld::new(mode, json!({}));
         let before = world.status().clone();
@@ -284,7 +284,7 @@ fn an_unreadable_backup_is_neither_ready_nor_lost() {
 }
 
 #[test]
-fn a_backup_of_a_pruned_history_has_expired() {
+fn backup_of_a_pruned_history_is_reported_as_expired() {
     for (retention, history, reason) in [
         (json!({"keepHistoriesFor": "1d"}), "h2", "Expired"),
         (json!({"keepHistoriesFor": "1d"}), "another-dataset", "BackupMissing"),
@@ -308,7 +308,7 @@ fn a_backup_of_a_pruned_history_has_expired() {
 }
 
 #[test]
-fn a_loss_stays_visible_while_no_backup_can_start_and_ends_if_the_data_returns() {
+fn lost_backup_stays_reported_until_it_is_replaced_or_reappears() {
     for is_suspended in [true, false] {
         let mut world = RepositoryWorld::new(ArchiverMode::Off, json!({}));
         world.rig.now_ms += 7 * DAY * 1_000;
@@ -350,7 +350,7 @@ fn retention_causes_no_warning_and_no_extra_backup() {
 }
 
 #[test]
-fn backups_without_a_schedule_share_one_pod_an_hour() {
+fn unscheduled_backups_are_scanned_by_one_pod_per_hour() {
     let mut world = RepositoryWorld::new(ArchiverMode::Off, json!({}));
     world.rig.now_ms += 7 * DAY * 1_000;
     world.run(MINUTE);
@@ -363,14 +363,14 @@ fn backups_without_a_schedule_share_one_pod_an_hour() {
 }
 
 #[test]
-fn a_working_archiver_makes_pods_unnecessary() {
+fn no_scan_pod_is_created_while_the_archiver_works() {
     let mut world = RepositoryWorld::new(ArchiverMode::Running, json!({}));
     world.run(2 * HOUR);
     assert_eq!((world.pods_started, world.backups_started, world.warnings.len()), (0, 1, 0));
 }
 
 #[test]
-fn storage_that_keeps_nothing_gets_new_backups_with_backoff() {
+fn storage_that_loses_every_backup_gets_new_backups_with_backoff() {
     let mut world = RepositoryWorld::new(ArchiverMode::Running, json!({}));
     for _ in 0..3 * HOUR / TICK {
         world.set_state("", ScannedState::Missing);
@@ -380,7 +380,7 @@ fn storage_that_keeps_nothing_gets_new_backups_with_backoff() {
 }
 
 #[test]
-fn each_gap_in_the_archive_is_a_warning() {
+fn each_gap_in_the_archive_emits_a_warning_event() {
     let rig = ScheduleRig::new(Value::Null);
     let [first, second] = [1, 2].map(|gaps| {
         let report = ArchiverReport { window: Some(PointInTimeWindow::default()), gaps, ..ArchiverReport::default() };

@@ -114,7 +114,7 @@ fn a_year_of_missed_runs_starts_one_backup() {
 }
 
 #[test]
-fn a_lost_status_or_deleted_resources_repeat_nothing() {
+fn losing_the_status_or_backup_resources_does_not_repeat_a_backup() {
     let mut rig = ScheduleRig::started(verified());
     rig.schedule.status = None;
     assert!(!rig.starts_after(5));
@@ -152,7 +152,7 @@ fn failures_are_retried_with_backoff_and_keep_the_last_verified_backup() {
 }
 
 #[test]
-fn no_backup_stays_running_and_none_overlaps() {
+fn each_kind_of_job_failure_ends_the_backup_before_the_next_starts() {
     for (seconds, job, reason) in [
         (1, BackupJob::Absent(problem("Unused")), "JobDeleted"),
         (1, BackupJob::Failed(None), "Interrupted"),
@@ -168,7 +168,7 @@ fn no_backup_stays_running_and_none_overlaps() {
 }
 
 #[test]
-fn a_cut_needs_a_verified_backup_of_every_cluster() {
+fn multi_cluster_backup_needs_a_verified_backup_of_every_cluster() {
     let mut rig = ScheduleRig::new(json!({"togetherWith": ["ledger"]}));
     rig.starts_after(0);
     assert_eq!(rig.observe(verified()).0, BackupPhase::Failed);
@@ -197,7 +197,7 @@ fn a_restored_cluster_is_backed_up_immediately() {
 }
 
 #[test]
-fn a_stopped_cluster_or_suspended_schedule_starts_nothing_and_is_not_overdue() {
+fn no_backup_is_due_while_the_cluster_is_stopped_or_the_schedule_suspended() {
     let (mut stopped, mut suspended) = (ScheduleRig::started(verified()), ScheduleRig::started(verified()));
     (stopped.sources, suspended.schedule.spec.suspend) = (source(0, "0.3", 1), true);
     for (mut rig, reason) in [(stopped, "ClusterStopped"), (suspended, "Suspended")] {
@@ -207,7 +207,7 @@ fn a_stopped_cluster_or_suspended_schedule_starts_nothing_and_is_not_overdue() {
 }
 
 #[test]
-fn long_names_fit_a_label_and_do_not_clash() {
+fn long_backup_names_are_shortened_to_distinct_label_values() {
     let [a, b] = ["s1", "s2"].map(|uid| {
         let mut rig = ScheduleRig::new(Value::Null);
         (rig.schedule.metadata.name, rig.schedule.metadata.uid) = (Some("a.".repeat(120) + uid), Some(uid.to_owned()));
@@ -219,7 +219,7 @@ fn long_names_fit_a_label_and_do_not_clash() {
 }
 
 #[test]
-fn a_copy_from_a_namespace_restore_does_not_run() {
+fn backup_resource_copied_by_a_namespace_restore_does_not_run() {
     let mut rig = ScheduleRig::started(BackupJob::Absent(problem("ClusterUnavailable")));
     assert_eq!(start_refusal(&rig.backups[0], rig.now_ms), None);
     rig.backups[0].metadata.labels = Some([(LABEL_SCHEDULE_UID.to_owned(), "old".to_owned())].into());
@@ -227,7 +227,7 @@ fn a_copy_from_a_namespace_restore_does_not_run() {
 }
 
 #[test]
-fn invalid_specs_name_the_field() {
+fn errors_for_invalid_backup_specs_name_the_field() {
     let check = |fields| check_schedule(&ScheduleRig::new(fields).schedule, std::iter::empty());
     for schedule in ["@daily", "0/15 * * * *", " 0\t3 * * mon-FRI\r\n", "0 0 29 2 *", "0 0 ? * 7"] {
         assert_eq!(check(json!({"schedule": schedule})), Ok(()));
@@ -248,7 +248,7 @@ fn invalid_specs_name_the_field() {
 }
 
 #[test]
-fn two_schedules_do_not_prune_one_folder() {
+fn second_schedule_for_the_same_folder_is_rejected() {
     let first = ScheduleRig::new(Value::Null).schedule;
     let mut second = ScheduleRig::new(json!({"repository": {"url": "s3://backups/"}})).schedule;
     second.metadata.name = Some("weekly".to_owned());
@@ -257,7 +257,7 @@ fn two_schedules_do_not_prune_one_folder() {
 }
 
 #[test]
-fn cuts_and_single_backups_do_not_share_a_folder() {
+fn multi_cluster_and_single_cluster_backups_cannot_share_a_folder() {
     let [single, cut] =
         [Value::Null, json!({"togetherWith": ["ledger"]})].map(|fields| ScheduleRig::new(fields).schedule);
     for (like, schedule, is_allowed) in
@@ -288,7 +288,7 @@ fn archiver(name: &str, lag_seconds: f64) -> ArchiverPod {
 }
 
 #[test]
-fn an_archiver_stays_until_its_successor_works() {
+fn old_archiver_pod_is_kept_until_its_replacement_works() {
     let mut rig = ScheduleRig::new(Value::Null);
     let (old, new) = (archiver("old", 1.0), archiver("new", 1.0));
     let denied = ArchiverPod { report: Err(problem("AccessDenied")), ..new.clone() };
@@ -308,7 +308,7 @@ fn an_archiver_stays_until_its_successor_works() {
 }
 
 #[test]
-fn a_silent_lag_is_reported() {
+fn archive_lag_is_reported_even_without_an_archiver_error() {
     let rig = ScheduleRig::new(Value::Null);
     let mut status = plan_schedule(&rig.input()).status;
     report_archiver(&rig.input(), plan_archiver(&rig.input(), &[archiver("new", 45.0)]), &mut status);
@@ -316,7 +316,7 @@ fn a_silent_lag_is_reported() {
 }
 
 #[test]
-fn the_tolerated_lag_follows_the_spec() {
+fn tolerated_archive_lag_depends_on_max_lag_in_the_spec() {
     let rig = ScheduleRig::new(json!({"archive": {"maxLag": "20s"}}));
     for (lag_seconds, reason) in [(45.0, "UpToDate"), (61.0, "Lagging")] {
         let mut status = plan_schedule(&rig.input()).status;
@@ -326,7 +326,7 @@ fn the_tolerated_lag_follows_the_spec() {
 }
 
 #[test]
-fn invalid_archive_and_history_durations_are_refused_by_field() {
+fn errors_for_invalid_archive_and_history_durations_name_the_field() {
     for (fields, field) in [
         (json!({"archive": {"maxLag": "2m"}}), "spec.archive.maxLag"),
         (json!({"archive": {"keepFor": "0s"}}), "spec.archive.keepFor"),

@@ -17,7 +17,7 @@ use quorate_sim::oracle::BrokenPromise;
 use quorate_sim::rng::Rng;
 
 const SEEDS: u64 = 20;
-/// Simulated length of the part with faults, in microseconds.
+/// Simulated duration during which faults are injected, in microseconds.
 const FAULTY_US: u64 = 240_000_000;
 /// The interval at which the simulated kubelets run.
 const TICK_US: u64 = 250_000;
@@ -25,7 +25,8 @@ const TICK_US: u64 = 250_000;
 const PASSES_MAX: u64 = 600;
 /// The longest gap between acknowledged writes without faults: ten election timeouts, and one client timeout.
 const OUTAGE_US: u64 = 5_000_000;
-/// No planner can undo a step that was decided just before a disk was permanently lost.
+/// The operator is paused for this long after a disk is permanently lost, because no planner could undo a step that it decided just
+/// before the loss.
 const HOLD_AFTER_LOSS_US: u64 = 2_000_000;
 const CONVERGE_US: u64 = 20_000_000;
 
@@ -288,7 +289,7 @@ fn the_planner_over_real_cores_ends_every_story_well() {
         story.cluster.steps.iter().for_each(|(step, count)| *steps.entry(*step).or_default() += *count);
     }
     println!("{seeds} seeds, {faults} faults, steps {steps:?}");
-    // The runs must include each of these steps, or they would not test them.
+    // Check that the runs included each of these steps. Otherwise the steps would be untested.
     use StepName::{DeleteVolume, Promote, RemoveMember, RestartMember, SwapVoter, TransferLeader};
     let told = [SwapVoter, RemoveMember, Promote, TransferLeader, RestartMember, DeleteVolume];
     let missing: Vec<_> = told.iter().filter(|step| steps.get(*step).copied().unwrap_or(0u64) < seeds / 4).collect();

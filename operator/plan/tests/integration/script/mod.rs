@@ -1,8 +1,8 @@
 //! Runs scripts that describe a cluster and record the planner's decision and the status. `UPDATE=1` rewrites the results.
 //!
-//! Members have one-letter names. `cluster b c d leader=b` makes three caught-up voters on the wanted template; each further
-//! line changes one thing; `plan` shows the decision and what would follow, `status` the conditions, and
-//! `conditions Ready Writable` only the named ones.
+//! Members have one-letter names. `cluster b c d leader=b` creates three caught-up voters on the current template, and each further
+//! line changes one thing. `plan` shows the decision and the steps that would follow, `status` shows all conditions, and `conditions
+//! Ready Writable` shows only the named conditions.
 
 #![allow(clippy::unwrap_used, reason = "a broken model or script is a failed test")]
 
@@ -143,7 +143,7 @@ impl Stage {
     }
 
     /// Applies one line of the script. None if the line is invalid.
-    #[allow(clippy::too_many_lines, reason = "one match, each arm of which is short")]
+    #[allow(clippy::too_many_lines, reason = "a single match with short arms")]
     fn change(&mut self, words: &[&str]) -> Option<()> {
         match *words {
             ["cluster", ref rest @ ..] => self.cluster(rest),
@@ -682,7 +682,7 @@ impl Stage {
     fn plan(&self) -> String {
         let plan = plan(&self.intent(), &self.observed, NOW_MS, names::seed("c1"));
         let mut out = format!("{}\n", decision(&plan.next));
-        // The first line of the outline is the decision itself.
+        // Skip the first line of the preview, which is the decision itself.
         let rest = plan
             .upcoming
             .iter()

@@ -9,7 +9,7 @@ impl Stage {
     pub(super) fn change_data(&mut self, words: &[&str]) -> Option<()> {
         match *words {
             ["dataset", id] => self.report(None)?.dataset_id = u64::from_str_radix(id, 16).ok()?,
-            // The bootstrap member of a rebuilt cluster is the leader and only voter, with a new log.
+            // Make the bootstrap member of a rebuilt cluster the leader and only voter, with a new log.
             ["seed-leads", incarnation] => {
                 let name = self.observed.records.first()?.name.clone();
                 let seed = ConfigMember { id: id_of(&name), name: name.clone(), is_learner: false, is_outgoing: false };
@@ -22,7 +22,7 @@ impl Stage {
                 (self.observed.reports, self.leader) = (vec![report], Some(name));
             }
             ["client-restores", incarnation] => self.report(None)?.incarnation = incarnation.parse().ok()?,
-            // Members of 0.4 record each restore.
+            // Simulate members of release 0.4, which record each restore.
             ["members-record", ref rest @ ..] => {
                 let report = self.report(None)?;
                 report.last_restore = Some(RestoreReport {

@@ -15,7 +15,7 @@ const FAILING_WRITES_MS_MAX: u64 = 15_000;
 /// Extra time in the liveness limits. It allows for an operator that is down for some ticks, and for a status that is built only at
 /// every tenth tick.
 const SLACK_MS: u64 = 30_000;
-/// A learner gets two minutes to start on the node of the voter that it replaces.
+/// Maximum downtime of a voter that is stopped for its replacement. The learner gets two minutes to start on that voter's node.
 const VOTER_DOWN_MS_MAX: u64 = 120_000 + 2 * SLACK_MS;
 
 /// A state and when it began.
@@ -73,7 +73,7 @@ impl World {
         }
     }
 
-    /// Building a status costs as much as planning, so it is left out while no invariant depends on it.
+    /// Whether any invariant currently depends on the status. Building it costs as much as planning, so it is skipped otherwise.
     pub(super) fn needs_status(&self) -> bool {
         self.lasting.failing_writes.age_ms(self.now_ms) >= FAILING_WRITES_MS_MAX
             || (self.now_ms / TICK_MS).is_multiple_of(10)
@@ -81,7 +81,7 @@ impl World {
 
     pub(super) fn check_status(&mut self, status: &ConsistentClusterStatus) {
         let is = |kind: &str, wanted| status.condition(kind).is_some_and(|condition| condition.status == wanted);
-        // A replica is ready although it refuses writes.
+        // A replica counts as ready although it rejects writes.
         let is_green =
             !is("Writable", ConditionStatus::False) || (is("Ready", ConditionStatus::True) && self.is_primary());
         let has_failed = self.lasting.failing_writes.age_ms(self.now_ms) >= FAILING_WRITES_MS_MAX;

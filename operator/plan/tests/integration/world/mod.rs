@@ -81,7 +81,7 @@ pub struct World {
     pub now_ms: u64,
     pub deletion_since_ms: Option<u64>,
     pub objects: SharedObjects,
-    /// The ConsistentCluster is gone.
+    /// Whether the ConsistentCluster has been deleted.
     pub finished: bool,
     pub records: BTreeMap<String, MemberRecord>,
     pub disks: BTreeMap<String, Disk>,
@@ -94,22 +94,23 @@ pub struct World {
     pub learners_starve: bool,
     /// Learners receive entries only slightly faster than clients write them.
     pub learners_crawl: bool,
-    /// Nodes whose pods never start again, by member name.
+    /// The names of the members whose node is dead, so that their pods never start again.
     pub dead: BTreeSet<String>,
     /// Partitioned members. Their processes keep running, and their pods never finish terminating.
     pub cut_off: BTreeSet<String>,
-    /// The zones that have capacity. Empty: nodes have no zone. A pod goes to its volume's zone, or else to the emptiest one.
+    /// The zones that have capacity, or an empty set if nodes have no zone. A pod goes to its volume's zone, or else to the emptiest
+    /// zone.
     pub zones: BTreeSet<String>,
     pub placed: BTreeMap<String, String>,
-    /// Nodes that take one member each and have local volumes. Empty: every pod finds a node.
+    /// The nodes, each of which runs one member and has local volumes. If the set is empty, every pod can be scheduled.
     pub nodes: BTreeSet<String>,
-    /// No other member may run on this member's node.
+    /// The member whose node is reserved, so that no other member may run on it.
     reserved_for: Option<String>,
     /// The node of each member's volume.
     volume_nodes: BTreeMap<String, String>,
     /// A ResourceQuota on the number of claims.
     pub claims_max: Option<usize>,
-    /// The steps that this quota has refused.
+    /// The steps that the ResourceQuota has rejected.
     over_quota: Vec<PutOff>,
     /// Why writes fail although a leader serves, and since when.
     write_fault: Option<(writes::WriteFault, u64)>,
@@ -224,8 +225,8 @@ impl World {
         self.raft.members.iter().filter(|m| !m.is_learner).collect()
     }
 
-    /// The record whose process runs as this member. A terminating pod serves until the next tick, which tests that the planner does
-    /// not count on it.
+    /// Returns the record whose process runs as this member. A terminating pod keeps serving until the next tick, to test that the
+    /// planner does not rely on it.
     pub fn alive(&self, id: MemberId) -> Option<&MemberRecord> {
         self.records.values().find(|r| {
             let runs = r.pod.as_ref().is_some_and(|p| p.phase == PodPhase::Running && p.waiting_reason.is_none());
@@ -277,7 +278,7 @@ impl World {
         self.check_liveness();
     }
 
-    /// The StatefulSet controller and the kubelet. A volume that is being deleted disappears when no pod uses it.
+    /// Simulates the StatefulSet controller and the kubelet. A volume that is being deleted disappears when no pod uses it.
     #[allow(clippy::too_many_lines, reason = "each controller of Kubernetes in a few lines")]
     fn controllers(&mut self) {
         let names: Vec<String> = self.records.keys().cloned().collect();
@@ -683,7 +684,7 @@ impl World {
         Ok(())
     }
 
-    #[allow(clippy::too_many_lines, reason = "one match, each arm of which is short")]
+    #[allow(clippy::too_many_lines, reason = "a single match with short arms")]
     fn change(&mut self, step: &ObjectStep) -> Result<(), Refused> {
         match step {
             ObjectStep::AddFinalizer => self.objects.finalizer = Presence::Present,
@@ -966,7 +967,7 @@ impl World {
         }
     }
 
-    /// A member is replaced as unreachable only after the full timeout in the spec.
+    /// Checks that a member is replaced for being unreachable only after the full timeout in the spec.
     fn check_replacement_delay(&mut self, id: Option<MemberId>) {
         let heard_ms = id.and_then(|id| self.raft.heard_ms.get(&id)).copied().unwrap_or_default();
         let silent_ms = self.now_ms - heard_ms;
@@ -990,7 +991,7 @@ impl World {
         }
     }
 
-    /// The only learner is not removed while it makes progress.
+    /// Checks that the only learner is not removed while it is making progress.
     fn check_abandoned(&mut self, id: Option<MemberId>) {
         let took_ms = id.and_then(|id| self.raft.took_ms.get(&id)).copied().unwrap_or_default();
         let is_wanted = self.voters().len() < usize::try_from(self.spec.replicas).unwrap_or_default();
@@ -1047,7 +1048,7 @@ impl World {
         }
     }
 
-    /// Under `spec.approval`, no disruptive step is taken without an approval.
+    /// Checks that, under `spec.approval`, no disruptive step is taken without an approval.
     fn check_approval(&mut self, step: &Step) {
         let approved = self.asked.contains_key(quorate_api::names::ANNOTATION_APPROVE);
         let disrupts = matches!(
@@ -1162,7 +1163,7 @@ impl World {
         self.records.remove(name);
     }
 
-    /// `etcdctl member remove`
+    /// Simulates `etcdctl member remove`.
     pub fn remove_by_hand(&mut self, name: &str) {
         self.raft.members.retain(|m| m.name != name);
         self.raft.commit += 1;

@@ -83,7 +83,7 @@ struct Runner {
     late: Option<Step>,
     /// A second operator that acts on the observation of the previous pass.
     second: Option<Observation>,
-    /// The last status that was written. It is all that a restarted operator remembers.
+    /// The last status that was written, which is the only state that survives an operator restart.
     status: Option<ConsistentClusterStatus>,
     trace: Vec<String>,
 }
