@@ -1,16 +1,21 @@
 //! Downloads a backup from a running cluster into a file.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use quorate_backup::partial::{PIECE_WITHIN, PartialFile, publish};
 use quorate_backup::{Contents, KeyHash};
 use quorate_client::Connection;
-use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::etcdserverpb::{SnapshotRequest, StatusRequest};
 use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
+
+/// A member hashes and sorts its keys before it responds. It is assumed to do so at this rate or faster.
+const PREPARED_BYTES_PER_SECOND: u64 = 16 << 20;
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Saves all keys to a temporary file, verifies it, and renames it to `path`. An existing file is replaced only after verification.
 ///
@@ -48,7 +53,10 @@ async fn fetch(
     let level = consistency.parse().context("--consistency: write linearizable or eventual")?;
     request.metadata_mut().insert("quorate-consistency", level);
     request.metadata_mut().insert(KeyHash::HEADER, MetadataValue::from_static("true"));
-    let asked = timeout(PIECE_WITHIN, client.snapshot(request)).await;
+    let status = timeout(STATUS_TIMEOUT, client.status(StatusRequest::default())).await.ok().and_then(Result::ok);
+    let store_bytes = status.map_or(0, |status| status.get_ref().db_size.unsigned_abs());
+    let preparation = Duration::from_secs(store_bytes / PREPARED_BYTES_PER_SECOND);
+    let asked = timeout(PIECE_WITHIN + preparation, client.snapshot(request)).await;
     let (headers, mut pieces, _) = asked.context("the member does not answer")?.map_err(SnapshotRefused)?.into_parts();
     let mut next = async || timeout(PIECE_WITHIN, pieces.message()).await.context("the member stopped sending data");
     let mut received = 0;

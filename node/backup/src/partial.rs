@@ -18,7 +18,7 @@ pub const PIECE_WITHIN: Duration = Duration::from_secs(60);
 pub(crate) const UNFINISHED: &str = ".part";
 const WRITE_BYTES: usize = 1 << 20;
 /// Bytes written between flushes. One large flush at the end would stall the log of a member on the same disk.
-const FLUSH_BYTES: usize = 2 << 20;
+const FLUSH_BYTES: usize = 512 << 10;
 
 /// Writes a backup that was made in this process. An existing file is replaced only after the new file is complete.
 ///

@@ -183,7 +183,10 @@ impl Member {
             MemberInput::WriteFailed => self.step_core(now, core::Input::WriteFailed, out),
             MemberInput::DiskStalled => self.step_core(now, core::Input::DiskStalled, out),
             MemberInput::Applied { overview, answered } => self.on_applied(now, overview, &answered, out),
-            MemberInput::Persisted { meta } => self.step_core(now, core::Input::Persisted { meta }, out),
+            MemberInput::Persisted { meta } => {
+                self.node.set_retain_bytes_max(retained_log_bytes(self.overview.size_bytes()));
+                self.step_core(now, core::Input::Persisted { meta }, out);
+            }
             MemberInput::SnapshotSent { to, index, ok } => {
                 self.step_core(now, core::Input::SnapshotSent { to, index, ok }, out);
             }
@@ -385,4 +388,11 @@ impl Member {
         self.tokens += 1;
         Token(self.tokens)
     }
+}
+
+/// How much log a leader keeps for a lagging member. A large state takes so long to load that a restarted member would otherwise
+/// always need a snapshot. A small state is cheap to send.
+fn retained_log_bytes(state_bytes: u64) -> usize {
+    const SMALL_STATE_BYTES: u64 = 256 << 20;
+    usize::try_from(state_bytes.saturating_sub(SMALL_STATE_BYTES) / 8).unwrap_or(usize::MAX)
 }

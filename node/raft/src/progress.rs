@@ -9,6 +9,7 @@
 
 use std::collections::VecDeque;
 
+use crate::settings::Settings;
 use crate::types::{Index, Time};
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -54,6 +55,8 @@ pub(crate) struct Progress {
     furthest: Index,
     /// The earliest time of the next snapshot.
     pub(crate) snapshot_due: Time,
+    /// The index of the last snapshot that the peer received, and the leader's last index at that time.
+    delivered: (Index, Index),
 }
 
 /// The delay between snapshots doubles with each one that brings no progress, up to `1 << 6` heartbeats. A peer that is
@@ -80,6 +83,7 @@ impl Progress {
             snapshots_without_progress: 0,
             furthest: 0,
             snapshot_due: Time(0),
+            delivered: (0, 0),
         }
     }
 
@@ -227,6 +231,27 @@ impl Progress {
         self.snapshots_without_progress = self.snapshots_without_progress.saturating_add(1);
     }
 
+    /// Records that the peer has received a snapshot at `index` and still needs the entries up to `last_index`.
+    pub(crate) fn note_delivered(&mut self, index: Index, last_index: Index) {
+        self.delivered = (index, last_index);
+    }
+
+    /// The index after which the leader keeps its entries for this peer, given the base and the size of its log.
+    ///
+    /// Except during a transfer, entries are kept only if the state is large, so that a snapshot would cost more than they do.
+    pub(crate) fn retained_after(&self, base: Index, log_bytes: usize, settings: &Settings) -> Option<Index> {
+        if log_bytes > settings.hold_bytes_max {
+            return None;
+        }
+        if let ReplicationState::Snapshot { floor } = self.state {
+            return Some(floor);
+        }
+        let (snapshot_index, backlog_end) = self.delivered;
+        let has_backlog = settings.retain_bytes_max > 0 && self.matched < backlog_end;
+        let reached = self.matched.max(snapshot_index);
+        (reached >= base && (has_backlog || log_bytes <= settings.retain_bytes_max)).then_some(reached)
+    }
+
     /// Records that the peer has reached `index`. Progress resets the delay between snapshots.
     pub(crate) fn note_progress(&mut self, index: Index) {
         if index > self.furthest {
@@ -247,5 +272,27 @@ impl Progress {
     /// Whether the peer has responded within the last `et_us`.
     pub(crate) fn is_active(&self, now: Time, et_us: u64) -> bool {
         self.last_ack.is_some_and(|ack| now.since(ack) <= et_us)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::MemberId;
+
+    #[test]
+    fn the_entries_after_a_large_snapshot_are_kept_until_the_peer_has_them() {
+        let settings = Settings { retain_bytes_max: 10, hold_bytes_max: 100, ..Settings::lan(MemberId(1)) };
+        let mut peer = Progress::new(1, Time(0));
+        peer.snapshot(5);
+        assert_eq!(peer.retained_after(5, 50, &settings), Some(5));
+        peer.probe(8);
+        peer.note_delivered(7, 20);
+        assert_eq!(peer.retained_after(5, 50, &settings), Some(7));
+        assert_eq!(peer.retained_after(5, 101, &settings), None, "the log stays bounded");
+        peer.note_matched(19);
+        assert_eq!(peer.retained_after(5, 50, &settings), Some(19));
+        peer.note_matched(20);
+        assert_eq!(peer.retained_after(5, 50, &settings), None);
     }
 }

@@ -1,4 +1,4 @@
-//! A member's settings, which are fixed at startup and checked by [`Settings::validate`].
+//! A member's settings, which are set at startup and checked by [`Settings::validate`].
 
 use crate::types::MemberId;
 
@@ -59,6 +59,11 @@ pub struct Settings {
     pub keep_bytes: usize,
     /// While a snapshot is being sent, the log also keeps the entries after it, up to this size.
     pub hold_bytes_max: usize,
+    /// While the log is at most this large, a leader keeps the entries that a lagging peer needs. The value follows the size of the
+    /// state: see [`crate::Node::set_retain_bytes_max`].
+    pub retain_bytes_max: usize,
+    /// The log is compacted in steps of about this size, because freeing gigabytes at once would delay heartbeats.
+    pub cut_bytes_max: usize,
     /// A voter that lags by more entries than this does not count as live for a membership change.
     pub live_lag_max: u64,
     /// Lets a follower campaign early when its replication connection to the leader breaks. Ignored if `leases` is set.
@@ -86,6 +91,8 @@ impl Settings {
             keep_entries: 10_000,
             keep_bytes: 64 << 20,
             hold_bytes_max: 512 << 20,
+            retain_bytes_max: 0,
+            cut_bytes_max: 64 << 20,
             live_lag_max: 10_000,
             hint_on_disconnect: true,
             leases: None,

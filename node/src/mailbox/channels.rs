@@ -59,7 +59,7 @@ pub enum DriverInput {
     Halt {
         why: String,
     },
-    /// The cluster version is newer than this binary supports. The process exits, and a newer binary can resume.
+    /// This process cannot continue, but its data is intact: it needs a newer release, or a restart to load a snapshot.
     TooOld {
         why: String,
     },

@@ -14,6 +14,7 @@ use quorate_datadir::checkpoints::{Checkpoint, CheckpointPace, Staged, beside};
 use quorate_datadir::versions;
 use quorate_member::{CallError, MemberInput, Proposal, decode_proposal};
 use quorate_proto::quorate::v1::LogMark;
+use quorate_raft::RoleName;
 use quorate_raft::types::{ConfigId, Entry, Index, Membership, Payload, SnapshotMeta, Term, Time, Token};
 use quorate_state::request::provenance::{ChangeAuthor, TimeMark};
 use quorate_state::{Applied, ClusterVersion, Command, KeyValue, Machine, StateTurn, StateWriter, View};
@@ -21,10 +22,10 @@ use tokio::sync::oneshot;
 
 use crate::mailbox::channels::{ApplyInput, DriverInput, EventBatch};
 use crate::mailbox::inbox::Inbox;
-use crate::replica::journal;
 use crate::replica::shared::Shared;
 use crate::replica::timeline::RevisionTimeline;
 use crate::replica::transaction_notices::TransactionNotice;
+use crate::replica::{checkpoint_policy, journal};
 use crate::system::clock;
 
 /// What an entry occupies in memory besides its command.
@@ -67,9 +68,13 @@ pub(crate) struct Applier {
     /// The changes since the last checkpoint.
     changes: Vec<KeyValue>,
     applied_bytes: u64,
+    /// No checkpoint is due while `applied_bytes` is below this, which grows with the state.
+    applied_bytes_min: u64,
     is_checkpointing: bool,
-    /// The throttle of the latest checkpoint, if idleness alone triggered it.
-    idle_pace: Option<CheckpointPace>,
+    /// The throttle of the latest checkpoint.
+    pace: CheckpointPace,
+    /// Idleness alone triggered the latest checkpoint.
+    is_idle_checkpoint: bool,
     /// A compaction has completed since the last checkpoint.
     has_compacted: bool,
     /// A restore or a seed replaced the keys since the last checkpoint, so a full one is due.
@@ -109,8 +114,10 @@ impl Applier {
             checkpointed: meta.index,
             changes: Vec::new(),
             applied_bytes: 0,
+            applied_bytes_min: 0,
             is_checkpointing: false,
-            idle_pace: None,
+            pace: CheckpointPace::default(),
+            is_idle_checkpoint: false,
             has_compacted: false,
             was_restored: false,
             is_too_old: false,
@@ -135,6 +142,7 @@ impl Applier {
                 }
                 Err(RecvTimeoutError::Disconnected) => return,
             };
+            let bytes_before = self.applied_bytes;
             let others = std::iter::from_fn(|| inputs.try_recv().ok());
             let mut coming = std::iter::once(first).chain(others).peekable();
             while let Some(next) = coming.peek() {
@@ -143,6 +151,9 @@ impl Applier {
                 } else if let Some(ApplyInput::Install(staged)) = coming.next() {
                     self.install(&mut state, *staged);
                 }
+            }
+            if self.is_checkpointing {
+                self.balance_checkpoint(&state, self.applied_bytes.saturating_sub(bytes_before));
             }
             self.maybe_checkpoint(&state, false);
         }
@@ -345,7 +356,7 @@ impl Applier {
         self.changes = Vec::new();
         self.applied_bytes = 0;
         // Stop throttling: a checkpoint in progress now keeps the replaced state in memory.
-        self.idle_pace = None;
+        (self.pace, self.is_idle_checkpoint) = (CheckpointPace::default(), false);
         // Sending fails only if there are no subscribers.
         let _ = self.shared.transactions.send(TransactionNotice::Jumped);
         self.inbox.tell(MemberInput::Installed { overview });
@@ -355,12 +366,26 @@ impl Applier {
 
     fn checkpoint_bytes(&self, is_idle: bool) -> u64 {
         let bytes_max = self.shared.memory.bounds().checkpoint_bytes();
-        if self.has_compacted {
+        let bytes = if self.has_compacted {
             bytes_max / 16
         } else if is_idle {
             bytes_max / 4
         } else {
             bytes_max
+        };
+        bytes.max(self.applied_bytes_min)
+    }
+
+    /// Divides the disk between the running checkpoint and the writes, of which `turn_bytes` were just applied.
+    fn balance_checkpoint(&self, state: &StateWriter, turn_bytes: u64) {
+        let (backlog, state_bytes) = (self.applied_bytes, state.reader().overview().size_bytes());
+        if checkpoint_policy::may_share_disk(backlog, state_bytes, self.shared.memory.bounds().checkpoint_bytes()) {
+            self.pace.share_disk();
+        } else if let Some(delay) = checkpoint_policy::write_delay(backlog, state_bytes, turn_bytes)
+            // A pause on a follower would not slow the writers.
+            && self.shared.status.load().raft.role == RoleName::Leader
+        {
+            std::thread::sleep(delay);
         }
     }
 
@@ -368,16 +393,18 @@ impl Applier {
     /// twice that amount. Checkpoints are incremental, so frequent small ones cost no more in total. The byte threshold is lower
     /// after a compaction, to release the compacted data, and when idle, to release the entries of a burst.
     fn maybe_checkpoint(&mut self, state: &StateWriter, is_idle: bool) {
-        let index = state.reader().overview().applied_index();
+        let overview = state.reader().overview();
+        let index = overview.applied_index();
+        self.applied_bytes_min = checkpoint_policy::backlog_bytes_min(overview.size_bytes());
         let is_due = |is_idle| {
-            index >= self.checkpointed + self.checkpoint_every
+            (index >= self.checkpointed + self.checkpoint_every && self.applied_bytes >= self.applied_bytes_min)
                 || self.applied_bytes >= self.checkpoint_bytes(is_idle)
                 || self.was_restored
         };
         if self.is_checkpointing {
             // Writes have resumed. Throttle the idle checkpoint until they add up to another burst.
-            if let Some(pace) = self.idle_pace.as_ref().filter(|_| !is_due(true)) {
-                pace.give_way();
+            if self.is_idle_checkpoint && !is_due(true) {
+                self.pace.give_way();
             }
             return;
         }
@@ -386,7 +413,11 @@ impl Applier {
             return;
         }
         let pace = CheckpointPace::default();
-        self.idle_pace = (!is_due(false)).then(|| pace.clone());
+        if !is_idle {
+            pace.share_disk();
+        }
+        self.is_idle_checkpoint = !is_due(false);
+        self.pace = pace.clone();
         self.is_checkpointing = true;
         self.has_compacted = false;
         self.applied_bytes = 0;

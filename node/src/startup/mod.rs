@@ -87,6 +87,7 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     snapshots.tidy();
     let has_checkpoint = found.loaded.is_some();
     let state = StateWriter::new(found.loaded.map_or_else(Machine::new, |(_, machine)| machine));
+    snapshots.share_memory_with(state.reader());
     options.authenticator.check_flags(state.reader().overview().catalog().auth())?;
 
     let origin = Origin { args: &args, opened: &opened, boot_nonce };
@@ -151,8 +152,8 @@ async fn load_checkpoint(args: &Args) -> Result<checkpoints::Opened> {
     let check =
         |agreed: Option<ClusterVersion>| agreed.and_then(versions::why_too_old).map_or(Ok(()), |why| bail!(why));
     check(versions::kept(&args.data_dir).context("cannot read the cluster version file")?)?;
-    let checkpoints = args.data_dir.join(layout::CHECKPOINTS);
-    let found = tokio::task::spawn_blocking(move || Snapshots::open(checkpoints)).await??;
+    let data_dir = args.data_dir.clone();
+    let found = tokio::task::spawn_blocking(move || Snapshots::open_for_member(&data_dir)).await??;
     check(found.loaded.as_ref().map(|(_, machine)| machine.cluster_version()))?;
     Ok(found)
 }

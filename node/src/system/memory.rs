@@ -1,6 +1,6 @@
 //! Tracks this process's memory use and the limit at which the kernel would kill it.
 //!
-//! The limit is the lowest of the machine's memory and the limits of all enclosing cgroups (v1 or v2). Other processes
+//! The limit is the lowest of the machine's memory, `ulimit -d`, `ulimit -v` and the limits of all enclosing cgroups (v1 or v2). Other processes
 //! in those cgroups count as usage; the reclaimable page cache does not. While memory is low, writes that add data are
 //! refused: see [`quorate_member::StorageQuota`].
 
@@ -19,13 +19,13 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use budget::ClientBudgets;
 
-/// The default quota is at most 1/`STATE_PART` of the memory: a snapshot from another member is loaded alongside the
-/// state, and deletions use memory before they free any.
+/// The default quota is at most 1/`STATE_PART` of the memory. The rest is for requests, the log, a received snapshot and a restore,
+/// and for deletions, which use memory before they free any.
 const STATE_PART: u64 = 3;
 /// The default quota is at most 1/`VOLUME_PART` of the volume, which must also hold the previous checkpoint and the log.
 const VOLUME_PART: u64 = 3;
-/// The upper limit of the default quota, as in etcd.
-const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
+/// The default quota if the size of the memory is unknown, as in etcd.
+const QUOTA_BYTES_FALLBACK: u64 = 2 << 30;
 /// Memory is low when less than the reserve is free. The reserve is 1/`RESERVE_PART` of the limit, up to `RESERVE_BYTES_MAX`.
 const RESERVE_PART: u64 = 8;
 const RESERVE_BYTES_MAX: u64 = 128 << 20;
@@ -46,7 +46,8 @@ impl Bounds {
     /// value disables it.
     pub fn quota_bytes(&self, asked: i64) -> u64 {
         match u64::try_from(asked) {
-            Ok(0) => (self.memory_bytes / STATE_PART).min(self.volume_bytes / VOLUME_PART).min(QUOTA_BYTES_DEFAULT),
+            Ok(0) if self.memory_bytes == u64::MAX => QUOTA_BYTES_FALLBACK.min(self.volume_bytes / VOLUME_PART),
+            Ok(0) => (self.memory_bytes / STATE_PART).min(self.volume_bytes / VOLUME_PART),
             Ok(asked) => asked,
             Err(_) => u64::MAX,
         }
@@ -62,7 +63,8 @@ impl Bounds {
         (self.memory_bytes / 32).min(64 << 20)
     }
 
-    /// Lowers the Raft core's buffer limits to fractions of the memory. With 2 GiB or more, the defaults are unchanged.
+    /// Limits the Raft core's buffers to fractions of the memory. Only the log that is held during a snapshot transfer grows beyond its
+    /// default, because the transfer of a larger state takes longer.
     pub(crate) fn lower(&self, cfg: &mut Settings) {
         let part = |of: u64| usize::try_from(self.memory_bytes / of).unwrap_or(usize::MAX);
         // Always leave space for a few entries of the maximum size.
@@ -73,7 +75,7 @@ impl Bounds {
         lower(&mut cfg.uncommitted_bytes_max, 16);
         lower(&mut cfg.unapplied_bytes_max, 16);
         lower(&mut cfg.held_bytes_max, 32);
-        lower(&mut cfg.hold_bytes_max, 8);
+        cfg.hold_bytes_max = part(8).max(least);
     }
 }
 
@@ -286,14 +288,15 @@ impl Memory {
     /// Reads all limits and their usage again.
     fn survey(&self) {
         self.weigh();
-        let readings: Vec<MemoryReading> = self.levels.iter().filter_map(MemoryBound::read).collect();
+        let rlimits = [Resource::Data, Resource::As].into_iter().filter_map(|resource| getrlimit(resource).current);
+        let of_process = rlimits.map(|limit| MemoryReading { limit, used: self.used_bytes() });
+        let readings: Vec<MemoryReading> = self.levels.iter().filter_map(MemoryBound::read).chain(of_process).collect();
         let volume = rustix::fs::statvfs(&self.volume).map(|volume| volume.f_blocks.saturating_mul(volume.f_frsize));
         self.bounds.store(Arc::new(Bounds {
             memory_bytes: readings.iter().map(|reading| reading.limit).min().unwrap_or(u64::MAX),
             volume_bytes: volume.unwrap_or(u64::MAX),
         }));
-        let rlimits = [Resource::Data, Resource::As].into_iter().filter_map(|resource| getrlimit(resource).current);
-        self.budgets.resize(rlimits.fold(self.bounds().memory_bytes, u64::min));
+        self.budgets.resize(self.bounds().memory_bytes);
         let free = readings.iter().map(|reading| reading.limit.saturating_sub(reading.used)).min();
         self.allowed.store(free.map_or(u64::MAX, |free| self.used_bytes().saturating_add(free)), Ordering::Relaxed);
         self.weigh();
@@ -305,6 +308,17 @@ fn is_low(was_low: bool, used: u64, allowed: u64, limit: u64) -> bool {
     let reserve = (limit / RESERVE_PART).min(RESERVE_BYTES_MAX);
     let wanted = if was_low { reserve + reserve / 2 } else { reserve };
     used.saturating_add(wanted) > allowed
+}
+
+/// Returns a function that measures whether memory is low, and freeing the given number of bytes would clearly help.
+pub(crate) fn shortage_probe() -> impl Fn(u64) -> bool + Sync {
+    let memory = Memory::open_at(Path::new("/"), Path::new("/"), 0);
+    move |freeable_bytes| {
+        freeable_bytes >= memory.bounds().memory_bytes / RESERVE_PART && {
+            memory.survey();
+            memory.is_low()
+        }
+    }
 }
 
 /// Refreshes the limits periodically until the member stops.
@@ -397,11 +411,13 @@ mod tests {
     }
 
     #[test]
-    fn the_default_quota_follows_memory_and_volume_size_up_to_2_gib() {
+    fn the_default_quota_follows_memory_and_volume_size() {
         let quota = |memory_bytes, volume_bytes, asked| Bounds { memory_bytes, volume_bytes }.quota_bytes(asked);
         assert_eq!(quota(300 * MIB, u64::MAX, 0), 100 * MIB);
         assert_eq!(quota(u64::MAX, 900 * MIB, 0), 300 * MIB);
-        assert_eq!(quota(u64::MAX, u64::MAX, 0), 2 << 30);
+        assert_eq!(quota(u64::MAX, u64::MAX, 0), 2 << 30, "the size of the memory is unknown");
+        assert_eq!(quota(36 << 30, 100 << 30, 0), 12 << 30);
+        assert_eq!(quota(36 << 30, 30 << 30, 0), 10 << 30);
         assert_eq!(quota(300 * MIB, 900 * MIB, 5 << 30), 5 << 30, "an explicit quota is not capped");
         assert_eq!(quota(300 * MIB, 900 * MIB, -1), u64::MAX);
     }
@@ -418,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn raft_buffer_limits_are_lowered_only_when_memory_is_small() {
+    fn raft_buffer_limits_follow_the_memory() {
         let lan = Settings::lan(quorate_raft::types::MemberId(1));
         let with = |memory_bytes| {
             let mut cfg = lan.clone();
@@ -426,6 +442,7 @@ mod tests {
             cfg
         };
         assert_eq!(with(4 << 30), lan);
+        assert_eq!(with(32 << 30), Settings { hold_bytes_max: 4 << 30, ..lan.clone() });
         let small = with(256 * MIB);
         let kept = small.keep_bytes + small.uncommitted_bytes_max + small.unapplied_bytes_max;
         assert!(kept as u64 <= 64 * MIB, "{small:?}");

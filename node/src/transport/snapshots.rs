@@ -12,11 +12,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use quorate_datadir::checkpoints::{Chain, IncomingSnapshot, PushError, RunFile, RunReader, Snapshots, is_undecodable};
+use quorate_datadir::checkpoints::{
+    Chain, IncomingSnapshot, NoMemoryToLoad, PushError, RunFile, RunReader, Snapshots, Staged, is_undecodable,
+};
 use quorate_datadir::versions::why_undecodable;
 use quorate_raft::types::{Index, MemberId, Term};
 use quorate_state::snapshot;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 
 use super::frame::{ConnectionPurpose, Frame, Hello};
@@ -24,10 +27,12 @@ use super::link::{connect, read_frame, write_frame};
 use super::{Local, NO_SNAPSHOT};
 use crate::mailbox::channels::DriverInput;
 use crate::mailbox::inbox::Inbox;
+use crate::system::memory;
 
-/// A transfer fails after this long without progress. The receiver needs several seconds to scan its files and to load the
-/// snapshot.
+/// A transfer fails after this long without progress.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// How often the receiver shows the sender that it is still loading the snapshot.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// After this many consecutive connections without progress, the failure is reported to the Raft core.
 const FRUITLESS_MAX: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(100);
@@ -220,19 +225,58 @@ pub(super) async fn receive(
             other => bail!("unexpected frame {other:?} within a snapshot"),
         }
     }
-    let staged = spawn_blocking(move || incoming.finish()).await?.inspect_err(|error| {
+    let chunks = incoming.have();
+    let loaded = keeping_alive(stream, chunks, KEEP_ALIVE_INTERVAL, load(incoming)).await;
+    let staged = loaded.inspect_err(|error| {
+        // In both cases the member exits and keeps its data.
         if is_undecodable(error) {
             let what = format!("the snapshot from member {from} ({})", error.root_cause());
             inbox.tell(DriverInput::TooOld { why: why_undecodable(&what) });
+        } else if error.is::<NoMemoryToLoad>() {
+            let why = format!("{error}: start this member again, and it will load only the snapshot; nothing is lost");
+            inbox.tell(DriverInput::TooOld { why });
         }
     })?;
     inbox.send(DriverInput::SnapshotReady { from, term, staged: Box::new(staged) })?;
     write_frame(stream, &Frame::SnapshotTaken).await
 }
 
+/// Loads a complete snapshot at a low CPU priority. The thread is not pooled, because it could not raise its priority again.
+async fn load(incoming: IncomingSnapshot) -> Result<Staged> {
+    let (sender, loaded) = oneshot::channel();
+    std::thread::Builder::new().name("snapshot-load".to_owned()).spawn(move || {
+        quorate_process::lower_thread_priority();
+        // If the receiver is gone, dropping the snapshot removes its files.
+        let _ = sender.send(incoming.finish(&memory::shortage_probe()));
+    })?;
+    loaded.await.context("the thread that loads the snapshot failed")?
+}
+
+/// Runs `work`, which may take longer than the sender's timeout. Meanwhile it keeps requesting the chunk after the last one, which
+/// a sender of any release answers with another end marker. `work` completes even if the connection breaks.
+async fn keeping_alive<T>(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    chunks: u64,
+    interval: Duration,
+    work: impl Future<Output = T>,
+) -> T {
+    let (mut work, request) = (pin!(work), Frame::SnapshotFrom { chunk: chunks });
+    loop {
+        if let Ok(done) = tokio::time::timeout(interval, &mut work).await {
+            return done;
+        }
+        let exchange = async {
+            write_frame(stream, &request).await?;
+            read_frame(stream).await
+        };
+        if timely("the sender did not respond", exchange).await.is_err() {
+            return work.await;
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use quorate_datadir::checkpoints::Staged;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
     use super::*;
@@ -317,6 +361,28 @@ mod tests {
             assert_eq!(arrived.hash(), staged.hash());
             assert!(first + second <= whole + begin + largest + frame, "cut at {cut}: {first} and {second} of {whole}");
         }
+    }
+
+    #[tokio::test]
+    async fn the_sender_keeps_waiting_while_the_receiver_loads() {
+        let from = small_member(2);
+        let (chain, chunks) = (from.snapshots.newest().expect("a checkpoint"), from.chunks().len() as u64);
+        let (mut near, mut far) = duplex(1 << 20);
+        let sending = tokio::spawn(async move {
+            let mut held = 0;
+            attempt(&mut near, 1, &chain, &mut held).await.map(|()| held)
+        });
+        assert!(matches!(read_frame(&mut far).await, Ok(Frame::SnapshotBegin { .. })));
+        write_frame(&mut far, &Frame::SnapshotFrom { chunk: 0 }).await.expect("requests the chunks");
+        while read_frame(&mut far).await.expect("a frame") != Frame::SnapshotEnd {}
+        let mut polls = 0;
+        let loading = futures::future::poll_fn(|_| {
+            polls += 1;
+            if polls > 6 { std::task::Poll::Ready(()) } else { std::task::Poll::Pending }
+        });
+        keeping_alive(&mut far, chunks, Duration::from_millis(1), loading).await;
+        write_frame(&mut far, &Frame::SnapshotTaken).await.expect("confirms the snapshot");
+        assert_eq!(sending.await.expect("no panic").expect("delivered"), chunks, "the sender saw a keep-alive");
     }
 
     #[tokio::test]

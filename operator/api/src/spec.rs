@@ -448,7 +448,7 @@ pub struct Options {
     #[schemars(length(max = 20), regex(pattern = format!("^[0-9]{{1,9}}$|{}", units::DURATION_PATTERN)))]
     pub auto_compaction_retention: Option<String>,
     /// How much data the cluster may hold. Members keep it in memory. When it is reached, writes that add data fail until data is deleted
-    /// and compacted. At least 16Mi. Defaults to a third of the memory limit or of the volume, whichever is less, and at most 2Gi.
+    /// and compacted. At least 16Mi. Defaults to a third of the memory limit or of the volume, whichever is less.
     #[serde(default, deserialize_with = "quantity::read_optional", skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "quantity::size")]
     pub quota_backend_bytes: Option<String>,

@@ -5,7 +5,6 @@
 //! in use is not changed before [`Staged::adopt`].
 
 use std::fs::{File, OpenOptions};
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
@@ -15,7 +14,13 @@ use quorate_raft::types::SnapshotMeta;
 use quorate_state::snapshot::{self, ChunkDamage, RunPosition};
 use quorate_state::{ClusterVersion, Machine};
 
+use super::files::FlushingFile;
+use super::load::{NoMemoryToLoad, ResidentState};
+use super::received::LOADING;
 use super::{RUNS_MAX, RunFile, RunKind, Snapshots, beside, crash_point, decode_meta, load, remove_dir, sync_dir};
+
+/// Bytes written between flushes. One flush of gigabytes at the end would stall every log on the same disk.
+const FLUSH_BYTES: usize = 512 << 10;
 
 /// Controls which stream may write to `incoming`.
 #[derive(Default, Debug)]
@@ -89,7 +94,7 @@ pub struct IncomingSnapshot {
     meta: SnapshotMeta,
     runs: Vec<RunFile>,
     progress: RunProgress,
-    file: Option<File>,
+    file: Option<FlushingFile>,
 }
 
 impl IncomingSnapshot {
@@ -148,7 +153,7 @@ impl IncomingSnapshot {
         let file = self.file.as_mut().expect("a run that is not complete has a file");
         // A failed write may leave a partial chunk, so force a rescan of the disk in that case.
         slot.kept = None;
-        file.write_all(chunk).context("cannot write a snapshot")?;
+        file.append(chunk, FLUSH_BYTES).context("cannot write a snapshot")?;
         (*place, *bytes) = (after, size);
         if after.is_over {
             crash_point()?;
@@ -184,24 +189,28 @@ impl IncomingSnapshot {
             let file = OpenOptions::new().create(true).append(true).open(&path);
             let file = file.with_context(|| format!("cannot open {}", path.display()))?;
             file.set_len(*bytes)?;
-            self.file = Some(file);
+            self.file = Some(FlushingFile::new(file));
         }
         Ok(())
     }
 
     /// Loads the snapshot from disk to verify it. If that fails, the snapshot is removed and the old state stays in use.
-    pub fn finish(self) -> Result<Staged> {
+    ///
+    /// `is_memory_short` receives the size of the old state. If it returns true, loading fails with [`NoMemoryToLoad`] and the
+    /// snapshot stays on disk. The member must then exit, and its next start loads the snapshot instead of the old state.
+    pub fn finish(self, is_memory_short: &(dyn Fn(u64) -> bool + Sync)) -> Result<Staged> {
         ensure!(self.is_complete(), "the snapshot is not complete");
         {
             let mut slot = self.snapshots.slot();
             ensure!(slot.ticket == self.ticket, "another stream took over");
             (slot.is_staged, slot.kept) = (true, None);
         }
-        match self.read_back() {
+        match self.read_back(is_memory_short) {
             Ok(machine) => {
                 let IncomingSnapshot { meta, runs, snapshots, .. } = self;
                 Ok(Staged { meta, machine: Some(machine), runs, snapshots })
             }
+            Err(error) if error.is::<NoMemoryToLoad>() => Err(NoMemoryToLoad.into()),
             Err(error) => {
                 let removed = remove_dir(&self.snapshots.incoming_dir());
                 self.snapshots.free_slot();
@@ -210,11 +219,15 @@ impl IncomingSnapshot {
         }
     }
 
-    fn read_back(&self) -> Result<Machine> {
+    fn read_back(&self, is_memory_short: &(dyn Fn(u64) -> bool + Sync)) -> Result<Machine> {
         let dir = self.snapshots.incoming_dir();
         crash_point()?;
+        File::create(dir.join(LOADING)).context("cannot mark a snapshot as complete")?;
         sync_dir(&dir)?;
-        let restored = load::exactly(&dir, &self.runs).context("the snapshot received is damaged")?;
+        let view = self.snapshots.live.get().map(|live| live.view());
+        let resident = view.as_deref().map(|view| ResidentState { view, is_memory_short });
+        let restored = load::exactly(&dir, &self.runs, resident).context("the snapshot received is damaged")?;
+        std::fs::remove_file(dir.join(LOADING)).context("cannot mark a snapshot as loaded")?;
         if decode_meta(restored.meta)? != self.meta || restored.machine.applied_index() != self.meta.index {
             bail!("the snapshot received is not the one announced");
         }
@@ -284,7 +297,8 @@ impl Staged {
     pub fn adopt(mut self) -> Result<Machine> {
         let incoming: PathBuf = self.snapshots.incoming_dir();
         let runs = std::mem::take(&mut self.runs);
-        if !self.snapshots.put_in_place(&incoming, self.meta.clone(), runs)? {
+        let state_bytes = self.machine.as_ref().map_or(0, Machine::size_bytes);
+        if !self.snapshots.put_in_place(&incoming, self.meta.clone(), runs, state_bytes)? {
             bail!("a checkpoint at or after the snapshot's index {} already exists", self.meta.index);
         }
         Ok(self.machine.take().expect("a staged snapshot has a machine"))

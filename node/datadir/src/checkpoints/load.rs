@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use quorate_state::snapshot::{self, CHUNK_HEADER_BYTES, ChunkHeader, DecodedChunk, RunPosition};
-use quorate_state::{Machine, RestoreError, RestoredMachine, Restorer, RunEnd};
+use quorate_state::{Machine, RestoreError, RestoredMachine, Restorer, RunEnd, View};
 
 use super::{Chain, RunFile, RunKind, decode_meta, parse_name};
 use crate::versions::why_undecodable;
@@ -32,6 +32,8 @@ impl RunReader {
         #[cfg(test)]
         super::testing::read_point(path).with_context(|| format!("cannot read {}", path.display()))?;
         let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
+        // The lock defers the gradual removal of the file. If it cannot be taken, the removal may end this read with an error.
+        let _ = file.try_lock_shared();
         Ok(RunReader { file, place: RunPosition::default() })
     }
 
@@ -152,15 +154,15 @@ impl Claimed {
         self.runs.last().map(|(end, _)| end.index)
     }
 
-    fn load(&self) -> Result<(Chain, Machine)> {
+    pub(super) fn load(&self) -> Result<(Chain, Machine)> {
         let (whole, changes) = self.runs.split_first().context("no run is left")?;
-        let (restored, runs) = load(whole, changes)?;
+        let (restored, runs) = load(whole, changes, None)?;
         let meta = decode_meta(restored.meta)?;
         let index = restored.machine.applied_index();
         if index != meta.index {
             bail!("the state is at index {index}, but its metadata specifies {}", meta.index);
         }
-        Ok((Chain { dir: self.dir.clone(), meta, runs }, restored.machine))
+        Ok((Chain::new(self.dir.clone(), meta, runs, restored.machine.size_bytes()), restored.machine))
     }
 
     /// Returns the first unreadable run and its error. If each run is readable alone, attributes `error` to the last one.
@@ -259,18 +261,35 @@ pub(super) fn newest(mut chains: Vec<Claimed>, mut patience: ReadRetries) -> Res
     }
 }
 
+/// A state that stays in memory while a newer state is loaded.
+#[derive(Clone, Copy)]
+pub(super) struct ResidentState<'a> {
+    pub view: &'a View,
+    /// Receives the size of the resident state, and returns whether memory is running out because of that state.
+    pub is_memory_short: &'a (dyn Fn(u64) -> bool + Sync),
+}
+
+/// A received snapshot differs so much from the current state that both do not fit in memory.
+#[derive(Debug, thiserror::Error)]
+#[error("the received snapshot does not fit in memory together with the current state")]
+pub struct NoMemoryToLoad;
+
 /// Loads the state from exactly these runs in `dir`.
-pub(super) fn exactly(dir: &Path, runs: &[RunFile]) -> Result<RestoredMachine> {
+pub(super) fn exactly(dir: &Path, runs: &[RunFile], resident: Option<ResidentState<'_>>) -> Result<RestoredMachine> {
     let named = |run: &RunFile| (run.end, dir.join(run.name()));
     let (whole, changes) = runs.split_first().context("a snapshot without runs")?;
     let changes: Vec<_> = changes.iter().map(named).collect();
-    Ok(load(&named(whole), &changes)?.0)
+    Ok(load(&named(whole), &changes, resident)?.0)
 }
 
 type Named = (RunEnd, PathBuf);
 
 /// One thread reads chunks, several decode them, and the calling thread builds the machine.
-fn load(whole: &Named, changes: &[Named]) -> Result<(RestoredMachine, Vec<RunFile>)> {
+fn load(
+    whole: &Named,
+    changes: &[Named],
+    resident: Option<ResidentState<'_>>,
+) -> Result<(RestoredMachine, Vec<RunFile>)> {
     let decoders = std::thread::available_parallelism().map_or(1, usize::from).min(DECODERS_MAX);
     let (chunks, to_decode) = sync_channel(READ_AHEAD);
     let to_decode = Mutex::new(to_decode);
@@ -280,10 +299,10 @@ fn load(whole: &Named, changes: &[Named]) -> Result<(RestoredMachine, Vec<RunFil
         let to_decode = &to_decode;
         for _ in 0..decoders {
             let decoded = decoded.clone();
-            scope.spawn(move || decode(to_decode, &decoded));
+            scope.spawn(move || decode(to_decode, &decoded, resident));
         }
         drop(decoded);
-        let restored = build(&done);
+        let restored = build(&done, resident);
         // Closing the channel stops any threads that are still running.
         drop(done);
         let runs = reader.join().map_err(|_| anyhow::anyhow!("the reading thread panicked"))?;
@@ -329,11 +348,15 @@ fn read(whole: &Named, changes: &[Named], chunks: &SyncSender<Numbered<Vec<u8>>>
 fn decode(
     chunks: &Mutex<Receiver<Numbered<Vec<u8>>>>,
     decoded: &SyncSender<Numbered<Result<DecodedChunk, RestoreError>>>,
+    resident: Option<ResidentState<'_>>,
 ) {
     loop {
         let next = chunks.lock().unwrap_or_else(PoisonError::into_inner).recv();
         let Ok((number, chunk)) = next else { return };
-        let result = snapshot::decode(&chunk, u32::try_from(number).unwrap_or(u32::MAX));
+        let mut result = snapshot::decode(&chunk, u32::try_from(number).unwrap_or(u32::MAX));
+        if let (Ok(records), Some(resident)) = (&mut result, resident) {
+            records.share_with(resident.view);
+        }
         if decoded.send((number, result)).is_err() {
             // Drain the channel so that the reader does not block forever.
             while chunks.lock().unwrap_or_else(PoisonError::into_inner).recv().is_ok() {}
@@ -342,11 +365,17 @@ fn decode(
     }
 }
 
-fn build(decoded: &Receiver<Numbered<Result<DecodedChunk, RestoreError>>>) -> Result<RestoredMachine> {
+fn build(
+    decoded: &Receiver<Numbered<Result<DecodedChunk, RestoreError>>>,
+    resident: Option<ResidentState<'_>>,
+) -> Result<RestoredMachine> {
     let mut restorer = Restorer::default();
     let mut early = BTreeMap::new();
     let mut next = 0;
     while let Ok((number, result)) = decoded.recv() {
+        if resident.is_some_and(|resident| (resident.is_memory_short)(resident.view.size_bytes())) {
+            return Err(NoMemoryToLoad.into());
+        }
         early.insert(number, result?);
         while let Some(chunk) = early.remove(&next) {
             restorer.push(chunk)?;

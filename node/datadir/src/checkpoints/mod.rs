@@ -2,25 +2,27 @@
 //!
 //! A directory `<index>` holds one chain: a full run, `<index>-<checksum>.whole`, and the incremental runs that follow it,
 //! `<index>-<checksum>.changes` (see [`quorate_state::snapshot`]). A checkpoint normally adds an incremental run. If the
-//! incremental runs become too large relative to the full run, it starts a new chain. Runs and directories get their final names
+//! chain has too many runs or too much obsolete data, it starts a new chain. Runs and directories get their final names
 //! only when they are durable, through one rename and a directory flush. `incoming` holds a partially received chain from another
 //! member.
 //!
 //! The checkpoint thread writes from a view, so it blocks neither applying entries nor reads.
 
+mod files;
 mod incoming;
 mod load;
 mod pace;
+mod received;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
 mod tests;
 
 use std::fs::File;
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -28,24 +30,24 @@ use bytes::{Bytes, BytesMut};
 use quorate_raft::codec::{decode_snapshot_meta, encode_snapshot_meta};
 use quorate_raft::types::{Index, SnapshotMeta};
 use quorate_state::snapshot::{CHUNK_BYTES, RunPosition};
-use quorate_state::{KeyValue, Machine, RunEnd, SnapshotChunks, View};
+use quorate_state::version::VERSION_OVERHEAD_BYTES;
+use quorate_state::{KeyValue, Machine, RunEnd, SnapshotChunks, StateReader, View};
 
 use crate::durable_file;
 
+use files::FlushingFile;
 pub use incoming::{IncomingSnapshot, PushError, Staged};
 use load::{Claimed, Newest, ReadRetries};
-pub use load::{RunReader, Unreadable, is_undecodable};
+pub use load::{NoMemoryToLoad, RunReader, Unreadable, is_undecodable};
 pub use pace::CheckpointPace;
 
 /// Maximum number of runs in a chain. Each is a file that is opened at startup and when a snapshot is sent.
 pub const RUNS_MAX: usize = 64;
-/// Incremental runs may total this size, however small the full run is.
-const CHANGE_BYTES_MIN: u64 = 64 << 20;
-/// Above that minimum, incremental runs may total a quarter of the full run. Startup then reads at most 25% more, and write
-/// amplification is about five.
-const WHOLE_PER_CHANGES: u64 = 4;
-/// Bytes written between flushes. The log shares the disk, and its flushes must not wait behind gigabytes of checkpoint data.
-const FLUSH_BYTES: usize = 8 << 20;
+/// A chain may hold this much obsolete data, however small the state is.
+const OBSOLETE_BYTES_MIN: u64 = 64 << 20;
+/// Above that minimum, obsolete data may total a quarter of the state. Startup then reads at most 25% more, and write amplification
+/// is about five.
+const STATE_PER_OBSOLETE: u64 = 4;
 const INCOMING: &str = "incoming";
 /// Extension of files and directories that are incomplete or being removed.
 const UNFINISHED: &str = "tmp";
@@ -60,7 +62,7 @@ pub struct Checkpoint {
     /// Index of the previous checkpoint or snapshot. `None` if a restore has replaced the keys since then.
     pub since: Option<Index>,
     /// All changes after `since`.
-    pub changes: Vec<Arc<KeyValue>>,
+    pub changes: Vec<KeyValue>,
     pub pace: CheckpointPace,
 }
 
@@ -131,17 +133,25 @@ pub struct Chain {
     pub meta: SnapshotMeta,
     /// The full run comes first.
     pub runs: Vec<RunFile>,
+    /// An estimate of the data in all runs, including obsolete versions. It is comparable with the size of the state.
+    stored_bytes: u64,
 }
 
 impl Chain {
+    /// `state_bytes` is the size of the state that the runs yield.
+    fn new(dir: PathBuf, meta: SnapshotMeta, runs: Vec<RunFile>, state_bytes: u64) -> Chain {
+        let stored_bytes = state_bytes.max(runs.iter().map(|run| run.bytes).sum());
+        Chain { dir, meta, runs, stored_bytes }
+    }
+
     fn end(&self) -> RunEnd {
         self.runs.last().expect("a chain has a whole run").end
     }
 
-    /// Whether the chain may be extended by an incremental run of about `bytes`.
-    fn has_capacity(&self, bytes: u64) -> bool {
-        let changes: u64 = self.runs[1..].iter().map(|run| run.bytes).sum();
-        self.runs.len() < RUNS_MAX && changes + bytes <= CHANGE_BYTES_MIN.max(self.runs[0].bytes / WHOLE_PER_CHANGES)
+    /// Whether the chain may be extended by changes of `bytes`, after which the state has `state_bytes`.
+    fn has_capacity(&self, bytes: u64, state_bytes: u64) -> bool {
+        let obsolete_bytes = (self.stored_bytes + bytes).saturating_sub(state_bytes);
+        self.runs.len() < RUNS_MAX && obsolete_bytes <= OBSOLETE_BYTES_MIN.max(state_bytes / STATE_PER_OBSOLETE)
     }
 }
 
@@ -158,6 +168,8 @@ pub struct Snapshots {
     incoming: Mutex<incoming::Slot>,
     /// Number of chunks received since startup. It shows progress during a long transfer, when no entries arrive.
     taken: AtomicU64,
+    /// The member's current state. A received snapshot shares the versions that have not changed with it.
+    live: OnceLock<StateReader>,
 }
 
 impl Snapshots {
@@ -186,16 +198,26 @@ impl Snapshots {
             let meta = chain.meta.clone();
             (Some(chain), Some((meta, machine)))
         });
-        let snapshots = Arc::new(Snapshots {
+        let snapshots = Snapshots::new(root, chunk_bytes, chain, !unreadable.is_empty());
+        Ok(Opened { snapshots, loaded, unreadable })
+    }
+
+    fn new(root: PathBuf, chunk_bytes: usize, current: Option<Chain>, has_unreadable: bool) -> Arc<Snapshots> {
+        Arc::new(Snapshots {
             root,
             chunk_bytes,
-            current: Mutex::new(chain),
-            has_unreadable: AtomicBool::new(!unreadable.is_empty()),
+            current: Mutex::new(current),
+            has_unreadable: AtomicBool::new(has_unreadable),
             swap: Mutex::default(),
             incoming: Mutex::default(),
             taken: AtomicU64::default(),
-        });
-        Ok(Opened { snapshots, loaded, unreadable })
+            live: OnceLock::new(),
+        })
+    }
+
+    /// Lets received snapshots share memory with the member's current state. Only the first call has an effect.
+    pub fn share_memory_with(&self, live: StateReader) {
+        self.live.get_or_init(|| live);
     }
 
     /// Removes unfinished files and older chains. Call it once the member has decided to use the loaded state. Unreadable data is
@@ -251,7 +273,7 @@ impl Snapshots {
             }
         }
         if !aside.is_empty() {
-            beside(move || aside.iter().for_each(|path| remove(path)));
+            beside(move || files::remove_chains(&aside));
         }
     }
 
@@ -262,24 +284,31 @@ impl Snapshots {
         if is_late() {
             return Ok(false);
         }
-        let bytes = checkpoint.changes.iter().map(|change| (change.key.len() + change.value.len()) as u64).sum();
+        let bytes: u64 =
+            checkpoint.changes.iter().map(|change| (change.key().len() + change.value().len()) as u64).sum();
+        let bytes = bytes + checkpoint.changes.len() as u64 * VERSION_OVERHEAD_BYTES;
         // If a run was unreadable, start a new chain, which replaces all others.
         let may_extend = !self.has_unreadable.load(Ordering::Relaxed);
-        let is_fit =
-            |chain: &Chain| may_extend && Some(chain.meta.index) == checkpoint.since && chain.has_capacity(bytes);
+        let is_fit = |chain: &Chain| {
+            may_extend
+                && Some(chain.meta.index) == checkpoint.since
+                && chain.has_capacity(bytes, checkpoint.view.size_bytes())
+        };
         let before = self.newest().filter(is_fit);
         let written = match before {
-            Some(chain) => self.extend(&chain, checkpoint),
+            Some(chain) => self.extend(&chain, checkpoint, bytes),
             None => self.begin(checkpoint),
         };
         // A newer snapshot may have removed the target directory.
         if is_late() && written.is_err() { Ok(false) } else { written }
     }
 
-    fn extend(&self, chain: &Chain, checkpoint: Checkpoint) -> Result<bool> {
+    fn extend(&self, chain: &Chain, checkpoint: Checkpoint, change_bytes: u64) -> Result<bool> {
         let Checkpoint { meta, view, changes, pace, .. } = checkpoint;
         let temporary = chain.dir.join("checkpoint.tmp");
         let chunks = view.change_chunks(changes, chain.end(), &encode_meta(&meta));
+        // While a view exists, writes must copy the parts of the index that they change.
+        drop(view);
         let run = self.write_run(&temporary, RunKind::Changes, meta.index, chunks, &pace).inspect_err(|_| {
             // Free the space now, since the volume may be full. If this fails, the next start removes the file.
             let _ = std::fs::remove_file(&temporary);
@@ -291,6 +320,7 @@ impl Snapshots {
         match current.as_mut().filter(|current| current.end() == chain.end()) {
             Some(current) => {
                 current.meta = meta;
+                current.stored_bytes += change_bytes.max(run.bytes);
                 current.runs.push(run);
                 Ok(true)
             }
@@ -310,11 +340,11 @@ impl Snapshots {
         })?;
         crash_point()?;
         durable_file::rename_durably(&part, &temporary.join(run.name())).context("cannot rename a checkpoint")?;
-        self.put_in_place(&temporary, meta, vec![run])
+        self.put_in_place(&temporary, meta, vec![run], view.size_bytes())
     }
 
     /// Replaces the current chain with the durable chain in `from`. Returns false if the current chain is at least as new.
-    fn put_in_place(&self, from: &Path, meta: SnapshotMeta, runs: Vec<RunFile>) -> Result<bool> {
+    fn put_in_place(&self, from: &Path, meta: SnapshotMeta, runs: Vec<RunFile>, state_bytes: u64) -> Result<bool> {
         {
             let _swap = self.swap();
             if self.current().as_ref().is_some_and(|chain| chain.meta.index >= meta.index) {
@@ -328,7 +358,7 @@ impl Snapshots {
             durable_file::rename_durably(from, &dir)
                 .with_context(|| format!("cannot rename a checkpoint to {}", dir.display()))?;
             crash_point()?;
-            *self.current() = Some(Chain { dir, meta, runs });
+            *self.current() = Some(Chain::new(dir, meta, runs, state_bytes));
             self.has_unreadable.store(false, Ordering::Relaxed);
         }
         self.remove_others();
@@ -343,18 +373,14 @@ impl Snapshots {
         chunks: SnapshotChunks,
         pace: &CheckpointPace,
     ) -> Result<RunFile> {
-        let mut file = File::create(path).with_context(|| format!("cannot create {}", path.display()))?;
+        let file = File::create(path).with_context(|| format!("cannot create {}", path.display()))?;
+        let mut file = FlushingFile::new(file);
         let mut chunks = chunks.of_bytes(self.chunk_bytes);
-        let (mut bytes, mut unflushed) = (0, 0);
+        let mut bytes = 0;
         for chunk in &mut chunks {
             crash_point()?;
-            file.write_all(&chunk)?;
+            file.append(&chunk, pace.take_flush_bytes())?;
             bytes += chunk.len() as u64;
-            unflushed += chunk.len();
-            if unflushed >= FLUSH_BYTES {
-                file.sync_data()?;
-                unflushed = 0;
-            }
             if let Some(pause) = pace.take_pause() {
                 std::thread::sleep(pause);
             }

@@ -1,23 +1,48 @@
-//! Throttles a non-urgent checkpoint so that it does not compete with writes for the disk and CPU.
+//! Throttles a checkpoint so that it competes less with writes for the disk and CPU.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 /// With 1 MiB chunks, a fully throttled checkpoint writes at most 20 MiB per second.
 const PAUSE: Duration = Duration::from_millis(50);
+/// Bytes written between flushes while no client waits for the disk.
+const FLUSH_BYTES: usize = 8 << 20;
+/// Bytes written between flushes while clients write. A flush of the log may have to wait for this much checkpoint data.
+const SHARED_FLUSH_BYTES: usize = 256 << 10;
+/// The number of chunks for which one call of [`CheckpointPace::share_disk`] lasts.
+const SHARED_CHUNKS: u32 = 16;
 
 /// Shared by the thread that asked for a checkpoint and the thread that writes it.
 #[derive(Clone, Default, Debug)]
-pub struct CheckpointPace(Arc<AtomicBool>);
+pub struct CheckpointPace(Arc<PaceRequests>);
+
+#[derive(Default, Debug)]
+struct PaceRequests {
+    pause: AtomicBool,
+    /// The number of further chunks to write with small flushes.
+    shared_chunks: AtomicU32,
+}
 
 impl CheckpointPace {
     /// Asks for one pause. The checkpoint returns to full speed when the requests stop.
     pub fn give_way(&self) {
-        self.0.store(true, Ordering::Relaxed);
+        self.0.pause.store(true, Ordering::Relaxed);
     }
 
     pub fn take_pause(&self) -> Option<Duration> {
-        self.0.swap(false, Ordering::Relaxed).then_some(PAUSE)
+        self.0.pause.swap(false, Ordering::Relaxed).then_some(PAUSE)
+    }
+
+    /// Asks for small flushes. The checkpoint returns to large flushes soon after the requests stop.
+    pub fn share_disk(&self) {
+        self.0.shared_chunks.store(SHARED_CHUNKS, Ordering::Relaxed);
+    }
+
+    /// The number of bytes between flushes for the next chunk.
+    pub(super) fn take_flush_bytes(&self) -> usize {
+        let left = self.0.shared_chunks.load(Ordering::Relaxed);
+        self.0.shared_chunks.store(left.saturating_sub(1), Ordering::Relaxed);
+        if left > 0 { SHARED_FLUSH_BYTES } else { FLUSH_BYTES }
     }
 }

@@ -1,7 +1,7 @@
 use std::fs;
 use std::path::Path;
 
-use quorate_state::{Command, DeleteRange, KeyRange};
+use quorate_state::{Command, DeleteRange, KeyRange, StateWriter};
 
 use super::testing::{Member, crash_after, fail_reads, open, small_member};
 use super::*;
@@ -11,12 +11,16 @@ fn run_kinds(member: &Member) -> Vec<RunKind> {
 }
 
 fn receive(to: &Member, from: &Member) -> Result<Staged> {
+    transfer(&to.snapshots, from)?.finish(&|_| false)
+}
+
+fn transfer(to: &Arc<Snapshots>, from: &Member) -> Result<IncomingSnapshot> {
     let chain = from.snapshots.newest().expect("a checkpoint");
-    let mut incoming = IncomingSnapshot::begin(&to.snapshots, chain.meta, chain.runs)?;
+    let mut incoming = IncomingSnapshot::begin(to, chain.meta, chain.runs)?;
     for chunk in from.chunks().iter().skip(usize::try_from(incoming.have())?) {
         incoming.push(chunk)?;
     }
-    incoming.finish()
+    Ok(incoming)
 }
 
 fn entries(dir: &Path) -> Vec<String> {
@@ -258,7 +262,7 @@ fn a_corrupt_chunk_is_rejected_and_its_retransmission_accepted() {
         }
         incoming.push(&chunk).expect("right");
     }
-    assert_eq!(incoming.finish().expect("whole").hash(), from.machine.state_hash());
+    assert_eq!(incoming.finish(&|_| false).expect("whole").hash(), from.machine.state_hash());
 }
 
 #[test]
@@ -437,4 +441,80 @@ fn another_format_version_is_distinguished_from_corruption() {
         let found = Snapshots::open(root).expect("corruption does not fail the open");
         assert_eq!(found.loaded.is_some(), other > 0, "runs before the corrupt one are loaded");
     }
+}
+
+#[test]
+fn a_chain_is_rewritten_for_obsolete_data_but_not_for_growth() {
+    const GIB: u64 = 1 << 30;
+    let chain = Chain { stored_bytes: 8 * GIB, ..small_member(1).snapshots.newest().expect("a checkpoint") };
+    assert!(chain.has_capacity(4 * GIB, 12 * GIB), "all changes are new keys");
+    assert!(chain.has_capacity(2 * GIB, 8 * GIB) && !chain.has_capacity(2 * GIB + 1, 8 * GIB), "keys were overwritten");
+    assert!(!chain.has_capacity(0, 4 * GIB), "half of the keys were deleted and compacted");
+}
+
+#[test]
+fn a_checkpoint_uses_small_flushes_only_while_it_is_asked_to() {
+    let pace = CheckpointPace::default();
+    let large = pace.take_flush_bytes();
+    pace.share_disk();
+    assert!(pace.take_flush_bytes() < large);
+    assert!((0..100).any(|_| pace.take_flush_bytes() == large));
+}
+
+#[test]
+fn a_received_snapshot_shares_unchanged_versions_with_the_current_state() {
+    let mut from = small_member(5);
+    let to = small_member(5);
+    from.put("key/000", "changed");
+    assert!(from.checkpoint().expect("writes"));
+    to.snapshots.share_memory_with(StateWriter::new(to.machine.clone()).reader());
+    let loaded = receive(&to, &from).expect("the snapshot arrives").adopt().expect("it is installed");
+    assert_eq!(loaded.state_hash(), from.machine.state_hash());
+    let address = |machine: &Machine| machine.view().get(b"key/001").expect("the key exists").value().as_ptr();
+    assert_eq!(address(&loaded), address(&to.machine));
+}
+
+#[test]
+fn a_snapshot_that_does_not_fit_in_memory_is_installed_by_the_next_start() {
+    for is_damaged in [false, true] {
+        let (from, old) = (small_member(20), small_member(2));
+        let data_dir = tempfile::tempdir().expect("a directory");
+        let snapshots = Snapshots::open_for_member(data_dir.path()).expect("opens").snapshots;
+        let staged = transfer(&snapshots, &old).and_then(|incoming| incoming.finish(&|_| false));
+        let machine = staged.and_then(Staged::adopt).expect("the old state is installed");
+        snapshots.share_memory_with(StateWriter::new(machine).reader());
+        let refused = transfer(&snapshots, &from).and_then(|incoming| incoming.finish(&|_| true));
+        assert!(refused.expect_err("memory is short").is::<NoMemoryToLoad>());
+        if is_damaged {
+            let name = from.snapshots.newest().expect("a checkpoint").runs[1].name();
+            fs::write(snapshots.incoming_dir().join(name), b"damaged").expect("writes");
+        }
+        let expected = if is_damaged { &old } else { &from };
+        for start in 0..2 {
+            let (meta, machine) = Snapshots::open_for_member(data_dir.path()).expect("opens").loaded.expect("a state");
+            assert_eq!((meta, machine.state_hash()), (expected.meta(), expected.machine.state_hash()), "start {start}");
+        }
+    }
+}
+
+#[test]
+fn removing_a_chain_spares_open_readers_and_other_links() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (chain, link) = (dir.path().join("chain"), dir.path().join("link"));
+    fs::create_dir(&chain).expect("a directory");
+    let bytes = 2 * files::SHRINK_BYTES;
+    let [linked, read] = ["linked", "read"].map(|name| File::create(chain.join(name)).expect("a file"));
+    [&linked, &read].iter().for_each(|file| file.set_len(bytes).expect("the file grows"));
+    fs::hard_link(chain.join("linked"), link).expect("a second link");
+    let reader = RunReader::open(&chain.join("read")).expect("opens");
+    let length = |file: &File| file.metadata().expect("the file is open").len();
+    std::thread::scope(|scope| {
+        scope.spawn(|| files::remove_chains(std::slice::from_ref(&chain)));
+        eventually(|| !chain.exists());
+        std::thread::sleep(Duration::from_millis(50));
+        let while_open = length(&read);
+        drop(reader);
+        assert_eq!(while_open, bytes);
+    });
+    assert_eq!((length(&linked), length(&read)), (bytes, 0));
 }

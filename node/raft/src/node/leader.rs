@@ -549,22 +549,22 @@ impl Node {
 
     // Snapshots.
 
-    /// Entries after this index are kept while snapshots are being sent.
-    pub(super) fn snapshot_floor(&self) -> Option<Index> {
+    /// Entries after this index are kept for peers that lag or receive a snapshot.
+    pub(super) fn retention_floor(&self) -> Option<Index> {
         let Role::Leader(leader) = &self.role else { return None };
-        let floors = leader.peers.values().filter_map(|peer| match peer.state {
-            ReplicationState::Snapshot { floor } => Some(floor),
-            ReplicationState::Probe { .. } | ReplicationState::Pipeline => None,
-        });
-        floors.min()
+        let (base, bytes) = (self.log.base_index(), self.log.bytes());
+        leader.peers.values().filter_map(|peer| peer.retained_after(base, bytes, &self.settings)).min()
     }
 
     pub(super) fn on_snapshot_sent(&mut self, to: MemberId, index: Index, ok: bool, out: &mut Vec<Effect>) {
-        let (now, heartbeat_us) = (self.now, self.settings.heartbeat_us);
+        let (now, heartbeat_us, last_index) = (self.now, self.settings.heartbeat_us, self.log.last_index());
         let Some(peer) = self.peer_mut(to).filter(|peer| matches!(peer.state, ReplicationState::Snapshot { .. }))
         else {
             return;
         };
+        if ok {
+            peer.note_delivered(index, last_index);
+        }
         let next = if ok { index.max(peer.matched) + 1 } else { peer.next };
         peer.probe(next);
         peer.snapshot_ended(now, heartbeat_us);
@@ -576,9 +576,10 @@ impl Node {
         if !self.accepts_response(from, term, out) || index > self.log.last_index() {
             return;
         }
-        let (now, heartbeat_us) = (self.now, self.settings.heartbeat_us);
+        let (now, heartbeat_us, last_index) = (self.now, self.settings.heartbeat_us, self.log.last_index());
         let Some(peer) = self.peer_mut(from) else { return };
         if matches!(peer.state, ReplicationState::Snapshot { .. }) {
+            peer.note_delivered(index, last_index);
             peer.snapshot_ended(now, heartbeat_us);
         }
         peer.note_progress(index);

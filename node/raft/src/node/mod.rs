@@ -60,6 +60,8 @@ pub struct Node {
     applied: Index,
     /// The index of the newest durable checkpoint.
     persisted: Index,
+    /// The last compaction of the log stopped at [`Settings::cut_bytes_max`], and continues after the next write.
+    is_cut_unfinished: bool,
     unapplied_bytes: usize,
     role: Role,
     leader: Option<MemberId>,
@@ -197,6 +199,7 @@ impl Node {
             commit: snapshot.index,
             applied: snapshot.index,
             persisted: snapshot.index,
+            is_cut_unfinished: false,
             unapplied_bytes: 0,
             role: Role::Follower,
             leader: None,
@@ -218,6 +221,11 @@ impl Node {
         node.schedule_election();
         node.campaign_now_if_alone();
         node
+    }
+
+    /// Updates [`Settings::retain_bytes_max`] for the next compaction of the log.
+    pub fn set_retain_bytes_max(&mut self, bytes: usize) {
+        self.settings.retain_bytes_max = bytes;
     }
 
     /// Handles one input and appends its effects to `out`. If `now` is earlier than in a previous call, the previous time is used.
@@ -329,6 +337,9 @@ impl Node {
         self.count_own_vote(out);
         self.maybe_commit(out);
         self.advance_change(out);
+        if self.is_cut_unfinished {
+            self.maybe_cut(out);
+        }
     }
 
     fn on_write_failed(&mut self, out: &mut Vec<Effect>) {
@@ -404,17 +415,23 @@ impl Node {
     fn maybe_cut(&mut self, out: &mut Vec<Effect>) {
         let (mut upto, last) = (self.log.base_index(), self.log.last_index());
         let mut bytes = self.log.bytes();
-        let floor = self.snapshot_floor().filter(|_| bytes <= self.settings.hold_bytes_max).unwrap_or(last);
+        let floor = self.retention_floor().unwrap_or(last);
         let limit = self.persisted.min(self.durable.index()).min(floor);
         let keep_from = last.saturating_sub(self.settings.keep_entries);
+        self.is_cut_unfinished = false;
         for entry in self.log.range(upto + 1, limit) {
             if entry.index > keep_from && bytes <= self.settings.keep_bytes {
+                break;
+            }
+            if self.log.bytes() - bytes > self.settings.cut_bytes_max {
+                self.is_cut_unfinished = true;
                 break;
             }
             bytes -= entry.size_bytes();
             upto = entry.index;
         }
-        let is_worth_a_write = upto - self.log.base_index() > self.settings.keep_entries / 8
+        let is_worth_a_write = self.is_cut_unfinished
+            || upto - self.log.base_index() > self.settings.keep_entries / 8
             || self.log.bytes() - bytes > self.settings.keep_bytes / 8;
         if !is_worth_a_write {
             return;

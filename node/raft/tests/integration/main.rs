@@ -6,6 +6,7 @@ mod codec;
 mod exhaustive;
 mod net;
 mod random;
+mod retention;
 mod script;
 mod scripts;
 #[path = "../../examples/exhaustive/search.rs"]

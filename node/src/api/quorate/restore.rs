@@ -117,6 +117,19 @@ fn key_value(saved: mvccpb::KeyValue) -> KeyValue {
     })
 }
 
+/// An installation holds the uploaded parts and the new keys at once. A member that ran out of memory while it applied the entry would
+/// do so again after every restart.
+fn check_install_memory(state_bytes: u64, growth_bytes: u64, memory_bytes: u64) -> Result<(), Status> {
+    let needed_bytes = state_bytes.saturating_mul(2).saturating_add(growth_bytes);
+    if needed_bytes <= memory_bytes {
+        return Ok(());
+    }
+    Err(Status::resource_exhausted(format!(
+        "restore: installing this backup in a running cluster needs {needed_bytes} bytes of memory, but the member has \
+         {memory_bytes}, so nothing was restored: raise the memory limit, or start a new member with --restore-from"
+    )))
+}
+
 fn key_changes(view: &View, saved: &[KeyValue]) -> KeyChanges {
     let mut changes = KeyChanges::default();
     for kv in saved {
@@ -226,9 +239,11 @@ impl Restore for Api {
         let source = ImageSource { revision, incarnation, dataset_id };
         let plan = RestorePlan { source, stamp, bump: bump_revision, overwrite };
         let command = Command::Restore(RestoreCommand::Install { upload, parts, keys, plan });
-        if overview.size_bytes().saturating_add(command.growth(&|_| 0)) > self.handle().memory().quota_bytes() {
+        let growth_bytes = command.growth(&|_| 0);
+        if overview.size_bytes().saturating_add(growth_bytes) > self.handle().memory().quota_bytes() {
             return Err(status::no_space());
         }
+        check_install_memory(overview.size_bytes(), growth_bytes, self.handle().memory().bounds().memory_bytes)?;
         if dry_run {
             return self.rehearse(command).await.map(Response::new);
         }
@@ -251,5 +266,17 @@ impl Restore for Api {
         let command = Command::BumpRevision { revision: request.get_ref().revision };
         let response = self.propose(&command).await?;
         Ok(Response::new(BumpRevisionResponse { revision: response.revision() }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_installation_needs_memory_for_the_upload_and_the_new_keys() {
+        assert!(check_install_memory(100, 20, 220).is_ok());
+        let refused = check_install_memory(100, 20, 180).expect_err("1.5 times the data is not enough");
+        assert!(refused.message().contains("--restore-from"), "{refused}");
     }
 }

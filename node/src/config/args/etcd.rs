@@ -69,7 +69,7 @@ pub(super) const FLAGS: &[Flag] = &[
     same("listen-client-http-urls", "health and metrics are on --listen-client-urls as well"),
     moot("max-snapshots", "0|5", "obsolete files are deleted automatically"),
     moot("max-wals", "0|5", "obsolete files are deleted automatically"),
-    same("quota-backend-bytes", "defaults to a third of the memory or the volume, and to at most 2 GiB"),
+    same("quota-backend-bytes", "defaults to a third of the memory or the volume, whichever is smaller"),
     moot("backend-bbolt-freelist-type", "map", NO_BBOLT),
     moot("backend-batch-interval", "0|0s|100ms", NO_BBOLT),
     moot("backend-batch-limit", "0|10000", NO_BBOLT),

@@ -144,7 +144,7 @@ pub struct Args {
     #[arg(long, default_value_t = CATCHUP_ENTRIES_DEFAULT)]
     pub snapshot_catchup_entries: u64,
     /// Largest size of the data in bytes. When it is reached, writes that add data fail. 0 means a third of the available memory (of the
-    /// container's limit, if there is one) or of the volume, and at most 2 GiB. A negative value means that only memory limits the size
+    /// container's limit, if there is one) or of the volume. A negative value means that only memory limits the size
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     pub quota_backend_bytes: i64,
     #[command(flatten)]

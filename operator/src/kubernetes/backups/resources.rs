@@ -6,10 +6,11 @@
 use quorate_api::{Resources, units};
 use quorate_plan::ValidatedCluster;
 
-/// The upper bound of a member's default quota.
-const DEFAULT_QUOTA_BYTES_MAX: u64 = 2 << 30;
-/// A default quota is at most this fraction of the memory limit.
-const MEMORY_PER_QUOTA: u64 = 3;
+/// Without an explicit quota, a pod requests at most this much. A large memory limit does not imply much data, and a larger request
+/// could leave the pod unschedulable.
+const DEFAULT_REQUEST_BYTES_MAX: u64 = 2 << 30;
+/// A default quota is at most this fraction of the memory limit and of the volume.
+const CAPACITY_PER_QUOTA: u64 = 3;
 /// A backup and its verification need three times the size of the data. The rest is for the file format's overhead and for logs.
 const SCRATCH_PER_QUOTA: u64 = 4;
 const SMALL_CPU_MILLIS: u64 = 50;
@@ -25,8 +26,15 @@ fn bytes(size: Option<&str>) -> Option<u64> {
 
 /// The most data that the cluster can hold.
 fn quota_bytes(cluster: &ValidatedCluster) -> u64 {
-    let by_memory = bytes(cluster.limits.memory.as_deref()).map_or(u64::MAX, |limit| limit / MEMORY_PER_QUOTA);
-    cluster.quota_bytes.unwrap_or(by_memory.min(DEFAULT_QUOTA_BYTES_MAX))
+    let by_memory = bytes(cluster.limits.memory.as_deref()).map_or(u64::MAX, |limit| limit / CAPACITY_PER_QUOTA);
+    // A volume can be larger than its claim.
+    let volume = bytes(Some(cluster.storage.new_size.as_str())).unwrap_or(cluster.storage.size_bytes);
+    let by_volume = (volume / CAPACITY_PER_QUOTA).max(DEFAULT_REQUEST_BYTES_MAX);
+    cluster.quota_bytes.unwrap_or(by_memory.min(by_volume))
+}
+
+fn requested_bytes(cluster: &ValidatedCluster) -> u64 {
+    cluster.quota_bytes.unwrap_or(quota_bytes(cluster).min(DEFAULT_REQUEST_BYTES_MAX))
 }
 
 /// For a pod that downloads or verifies the data of `clusters`, which is not empty. Every amount in `explicit` is kept.
@@ -38,8 +46,9 @@ pub(in crate::kubernetes) fn for_data(clusters: &[&ValidatedCluster], explicit: 
         inherited
     });
     let quota = clusters.iter().copied().map(quota_bytes).fold(0, u64::saturating_add);
+    let requested = clusters.iter().copied().map(requested_bytes).fold(0, u64::saturating_add);
     let (request, limit) = (&mut resources.requests.ephemeral_storage, &mut resources.limits.ephemeral_storage);
-    let default_request = quota.min(bytes(limit.as_deref()).unwrap_or(u64::MAX));
+    let default_request = requested.min(bytes(limit.as_deref()).unwrap_or(u64::MAX));
     let default_limit = quota.saturating_mul(SCRATCH_PER_QUOTA).max(bytes(request.as_deref()).unwrap_or(0));
     request.get_or_insert_with(|| default_request.to_string());
     limit.get_or_insert_with(|| default_limit.to_string());
@@ -91,6 +100,15 @@ mod tests {
         first.quota_bytes = Some(16 * MIB);
         let second = cluster(json!({"limits": {"memory": "300Mi"}}));
         assert_eq!(scratch_mib(&for_data(&[&first, &second], None)), [Some(116), Some(464)]);
+    }
+
+    #[test]
+    fn a_large_default_quota_raises_the_scratch_limit_but_not_the_request() {
+        for (written, quota_gib) in [(json!({"limits": {"memory": "36Gi"}}), 12), (json!({}), 20)] {
+            let mut large = cluster(written);
+            large.storage.new_size = "60Gi".to_owned();
+            assert_eq!(scratch_mib(&for_data(&[&large], None)), [Some(2_048), Some(4 * quota_gib * 1_024)]);
+        }
     }
 
     #[test]

@@ -42,6 +42,9 @@ fn settings_of(number: u64, dice: &mut Dice) -> Settings {
         uncommitted_bytes_max: dice.pick(&[300, 1 << 20]),
         keep_entries: dice.pick(&[0, 3, 1_000]),
         hold_bytes_max: dice.pick(&[0, 1 << 20]),
+        // The member's number selects these limits, so that they do not shift the random sequence of a seed.
+        retain_bytes_max: if number == 4 { 300 } else { 0 },
+        cut_bytes_max: if number.is_multiple_of(2) { 50 } else { 1 << 20 },
         live_lag_max: 20,
         hint_on_disconnect: dice.one_in(2),
         leases: None,

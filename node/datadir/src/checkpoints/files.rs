@@ -1,0 +1,78 @@
+//! Writes and removes large files in small steps, because the log shares the disk and its flushes must not wait for gigabytes.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::time::Instant;
+
+/// The number of bytes that one step of a removal frees.
+pub(super) const SHRINK_BYTES: u64 = 4 << 20;
+
+/// A file that is flushed periodically while it is written.
+#[derive(Debug)]
+pub(super) struct FlushingFile {
+    file: File,
+    unflushed_bytes: usize,
+}
+
+impl FlushingFile {
+    pub fn new(file: File) -> FlushingFile {
+        FlushingFile { file, unflushed_bytes: 0 }
+    }
+
+    /// Appends `bytes`, and flushes after about every `flush_bytes`.
+    pub fn append(&mut self, bytes: &[u8], flush_bytes: usize) -> io::Result<()> {
+        for piece in bytes.chunks(flush_bytes) {
+            self.file.write_all(piece)?;
+            self.unflushed_bytes += piece.len();
+            if self.unflushed_bytes >= flush_bytes {
+                self.file.sync_data()?;
+                self.unflushed_bytes = 0;
+            }
+        }
+        Ok(())
+    }
+
+    pub fn sync_all(&self) -> io::Result<()> {
+        self.file.sync_all()
+    }
+}
+
+/// Removes the directories of obsolete chains at once, and then frees the space of their files gradually. Blocks while a snapshot
+/// transfer reads the files.
+pub(super) fn remove_chains(dirs: &[PathBuf]) {
+    let mut files = Vec::new();
+    for dir in dirs {
+        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+        let large = entries.filter(|entry| entry.metadata().is_ok_and(|found| found.len() > SHRINK_BYTES));
+        files.extend(large.filter_map(|entry| OpenOptions::new().write(true).open(entry.path()).ok()));
+        super::remove(dir);
+    }
+    for file in files {
+        // Closing the file frees the rest.
+        if let Err(error) = shrink(&file) {
+            tracing::debug!("cannot free an old checkpoint gradually: {error}");
+        }
+    }
+}
+
+/// Truncates an unlinked file step by step, and leaves half of the disk's time to other writers.
+fn shrink(file: &File) -> io::Result<()> {
+    let metadata = file.metadata()?;
+    // The file still has a name, for example in a copy that was made with hard links.
+    if metadata.nlink() > 0 {
+        return Ok(());
+    }
+    // Every `RunReader` holds a shared lock.
+    file.lock()?;
+    let mut bytes = metadata.len();
+    while bytes > 0 {
+        let began = Instant::now();
+        bytes = bytes.saturating_sub(SHRINK_BYTES);
+        file.set_len(bytes)?;
+        file.sync_all()?;
+        std::thread::sleep(began.elapsed());
+    }
+    Ok(())
+}

@@ -1,0 +1,59 @@
+//! How checkpoints adapt to a large state, whose full checkpoint takes minutes. Pure.
+//!
+//! The *backlog* is the size of the entries that were applied since the last checkpoint began. They stay in memory until the next
+//! checkpoint is durable.
+
+use std::time::Duration;
+
+/// Up to this size, only the configured thresholds decide when a checkpoint is due.
+const SMALL_STATE_BYTES: u64 = 1 << 30;
+/// The backlog never slows writes below this size.
+const TOLERATED_BACKLOG_BYTES: u64 = 256 << 20;
+/// The rate to which a leader limits writes while its backlog is too large: 64 MB/s.
+const THROTTLED_BYTES_PER_US: u64 = 64;
+const DELAY_MAX: Duration = Duration::from_millis(250);
+
+/// The smallest backlog that is worth a checkpoint. A chain has at most 64 runs, so with a fixed threshold the cost of rewriting it
+/// would grow with the square of the state.
+pub(super) fn backlog_bytes_min(state_bytes: u64) -> u64 {
+    state_bytes.saturating_sub(SMALL_STATE_BYTES) / 64
+}
+
+/// Whether a running checkpoint can afford small flushes, which are slower but delay the log less. `threshold_bytes` is the backlog
+/// that triggers a checkpoint of a small state.
+pub(super) fn may_share_disk(backlog_bytes: u64, state_bytes: u64, threshold_bytes: u64) -> bool {
+    backlog_bytes <= (threshold_bytes / 2).max(state_bytes / 8)
+}
+
+/// How long a leader pauses after applying `turn_bytes` while a checkpoint runs. Without the pause, writes that outrun the checkpoint
+/// would keep a second copy of much of the state in the log.
+pub(super) fn write_delay(backlog_bytes: u64, state_bytes: u64, turn_bytes: u64) -> Option<Duration> {
+    (backlog_bytes > TOLERATED_BACKLOG_BYTES.max(state_bytes / 6))
+        .then(|| Duration::from_micros(turn_bytes / THROTTLED_BYTES_PER_US).min(DELAY_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+    const GIB: u64 = 1 << 30;
+
+    #[test]
+    fn a_large_state_is_rewritten_only_after_a_proportional_amount_of_writes() {
+        assert_eq!(backlog_bytes_min(GIB), 0);
+        let runs = quorate_datadir::checkpoints::RUNS_MAX as u64;
+        for state_bytes in [2 * GIB, 12 * GIB, 200 * GIB] {
+            assert!(runs * backlog_bytes_min(state_bytes) >= state_bytes / 2);
+        }
+    }
+
+    #[test]
+    fn a_growing_backlog_first_speeds_up_the_checkpoint_and_then_slows_writes() {
+        let at = |backlog| (may_share_disk(backlog, 12 * GIB, 64 * MIB), write_delay(backlog, 12 * GIB, 64_000));
+        assert_eq!(at(GIB), (true, None));
+        assert_eq!(at(2 * GIB), (false, None));
+        assert_eq!(at(3 * GIB), (false, Some(Duration::from_millis(1))));
+        assert_eq!(write_delay(100 * MIB, MIB, MIB), None, "a small state does not slow writes");
+    }
+}
