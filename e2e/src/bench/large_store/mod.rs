@@ -1,0 +1,94 @@
+//! `cargo xtask bench large-store`: takes a large store through its maintenance operations while clients write.
+
+mod cluster;
+mod fill;
+mod phases;
+mod writer;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use clap::{Args, ValueEnum};
+use tokio::runtime::Handle;
+use tokio::task::block_in_place;
+
+use super::programs::BenchPrograms;
+
+const GIB: f64 = (1_u64 << 30) as f64;
+
+#[derive(Args, Debug)]
+pub struct LargeStoreOptions {
+    /// Size of the store, as the members report it
+    #[arg(long, default_value_t = 12_288, value_parser = clap::value_parser!(u32).range(512..))]
+    size_mib: u32,
+    #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u32).range(10_000..))]
+    keys: u32,
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=7))]
+    members: u8,
+    /// The phases to run, always in the default order. `snapshot` and `replace` are skipped with fewer than three members
+    #[arg(long, value_delimiter = ',', default_value = "restart,snapshot,checkpoint,replace,backup,restore")]
+    phases: Vec<LargeStorePhase>,
+    /// Concurrent clients that put small keys, with a pause of 2 ms after each put
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..))]
+    clients: u8,
+    /// The members' election timeout in milliseconds
+    #[arg(long, default_value_t = 150, value_parser = clap::value_parser!(u32).range(150..))]
+    election_timeout: u32,
+    /// Put the data directories and the backup here [default: the temporary directory]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+}
+
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+enum LargeStorePhase {
+    /// Restart a follower, or the only member
+    Restart,
+    /// A follower misses the overwriting of a quarter of the keys, and receives a snapshot while it holds its old state
+    Snapshot,
+    /// Compact the history of those overwrites, which causes a full checkpoint
+    Checkpoint,
+    /// Replace a follower with a new member
+    Replace,
+    /// Save a backup and verify the file
+    Backup,
+    /// Start a new cluster of one member from the backup; implies `backup`
+    Restore,
+}
+
+impl LargeStoreOptions {
+    fn size_bytes(&self) -> u64 {
+        u64::from(self.size_mib) << 20
+    }
+
+    fn runs(&self, phase: LargeStorePhase) -> bool {
+        let needs_followers = matches!(phase, LargeStorePhase::Snapshot | LargeStorePhase::Replace);
+        self.phases.contains(&phase) && (self.members >= 3 || !needs_followers)
+    }
+}
+
+pub fn run(options: &LargeStoreOptions, programs: &BenchPrograms) -> Result<()> {
+    let parent = options.dir.clone().unwrap_or_else(std::env::temp_dir);
+    let dir = tempfile::tempdir_in(&parent)
+        .with_context(|| format!("--dir {}: name a writable directory", parent.display()))?;
+    let layout = fill::FillLayout::new(options.size_bytes(), options.keys.into())?;
+    check_resources(options, dir.path())?;
+    // The phases may block this thread, because the writers run on the runtime's other threads.
+    block_in_place(|| Handle::current().block_on(phases::run(options, programs, layout, dir.path())))
+}
+
+/// Each member needs memory for its data with history, and disk space for two checkpoints and the log.
+fn check_resources(options: &LargeStoreOptions, dir: &Path) -> Result<()> {
+    let total_gib = (options.size_bytes() * u64::from(options.members)) as f64 / GIB;
+    let volume = rustix::fs::statvfs(dir)?;
+    let disk_gib = volume.f_bavail as f64 * volume.f_frsize as f64 / GIB;
+    let memory_gib = cluster::proc_bytes("/proc/meminfo", "MemAvailable:")? as f64 / GIB;
+    for (what, needed, free) in [("memory", 1.5 * total_gib, memory_gib), ("disk", 2.4 * total_gib + 1.0, disk_gib)] {
+        ensure!(
+            needed <= free,
+            "--size-mib {} with --members {} needs {needed:.1} GiB of {what}, and {free:.1} GiB are free: lower either flag",
+            options.size_mib,
+            options.members
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,217 @@
+//! The phases of the benchmark, and the row that each of them prints.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_proto::etcdserverpb::{CompactionRequest, StatusResponse};
+
+use super::cluster::{LargeCluster, POLL_INTERVAL, STEP_TIMEOUT};
+use super::fill::{self, FillLayout};
+use super::writer::{self, TimedWriters};
+use super::{GIB, LargeStoreOptions, LargeStorePhase};
+use crate::bench::programs::{BenchPrograms, output};
+use crate::chaos::members::channel;
+
+const BASELINE: Duration = Duration::from_secs(8);
+/// After this share of the keys is overwritten and compacted, a member rewrites its checkpoint in full.
+const OVERWRITTEN_PERCENT: u64 = 28;
+
+struct LargeStoreRun {
+    cluster: LargeCluster,
+    layout: FillLayout,
+    writers: TimedWriters,
+    /// The member to which all clients connect. It was the first leader.
+    serving: usize,
+    normal_p99: Option<Duration>,
+}
+
+/// The measurements at the start of a row.
+struct RowStart {
+    time: Instant,
+    status: StatusResponse,
+}
+
+pub async fn run(options: &LargeStoreOptions, programs: &BenchPrograms, layout: FillLayout, dir: &Path) -> Result<()> {
+    let flags = vec![
+        format!("--quota-backend-bytes={}", 2 * options.size_bytes()),
+        format!("--max-txn-ops={}", fill::BATCH_KEYS_MAX),
+        format!("--election-timeout={}", options.election_timeout),
+    ];
+    let mut cluster = LargeCluster::new(programs.node(), dir, flags);
+    cluster.bootstrap("m", options.members.into(), &[]).await?;
+    let (serving, _) = cluster.leader().await?;
+    let writers = TimedWriters::start(&cluster.members[serving].client_url, options.clients.into()).await?;
+    let (keys, value_bytes) = (layout.keys(), layout.value_bytes);
+    println!(
+        "{keys} keys with values of {value_bytes} bytes, {} members, {} clients",
+        options.members, options.clients
+    );
+    println!("phase        seconds    p99 ms  x normal    max ms elections  data GiB  peak GiB    x data");
+    let mut run = LargeStoreRun { cluster, layout, writers, serving, normal_p99: None };
+
+    run.write_in_bulk("fill", run.layout.batches).await?;
+    let start = run.begin_row().await?;
+    tokio::time::sleep(BASELINE).await;
+    run.normal_p99 = run.end_row("normal", start).await?;
+    if options.runs(LargeStorePhase::Restart) {
+        run.restart().await?;
+    }
+    if options.runs(LargeStorePhase::Snapshot) {
+        run.snapshot().await?;
+    } else if options.runs(LargeStorePhase::Checkpoint) {
+        run.overwrite().await?;
+    }
+    if options.runs(LargeStorePhase::Checkpoint) {
+        run.compact_and_checkpoint().await?;
+    }
+    if options.runs(LargeStorePhase::Replace) {
+        let start = run.begin_row().await?;
+        run.cluster.replace(run.other_member(), run.serving).await?;
+        run.end_row("replace", start).await?;
+    }
+    let (file, saved_puts) = (dir.join("backup.db"), run.writers.acknowledged());
+    if options.runs(LargeStorePhase::Backup) || options.runs(LargeStorePhase::Restore) {
+        let start = run.begin_row().await?;
+        output(Command::new(programs.ctl()).args(["--endpoints", run.url(), "backup", "save"]).arg(&file))?;
+        run.end_row("backup", start).await?;
+    }
+    run.writers.stop();
+    let acknowledged = run.writers.acknowledged();
+    run.verify(&acknowledged).await?;
+    if options.runs(LargeStorePhase::Restore) {
+        run.restore(&file).await?;
+        run.verify(&saved_puts).await?;
+    }
+    println!("Every member had all {} acknowledged puts.", acknowledged.iter().sum::<u64>());
+    println!(
+        "Targets: p99 at most 3 times normal, no election, and a peak of at most 1.5 times the data. The bulk writes of"
+    );
+    println!(
+        "`fill` and `overwrite` have no latency target, and the restart of a single member is an outage and an election."
+    );
+    Ok(())
+}
+
+impl LargeStoreRun {
+    fn url(&self) -> &str {
+        &self.cluster.members[self.serving].client_url
+    }
+
+    /// A member to which no client connects, unless the cluster has only one.
+    fn other_member(&self) -> usize {
+        (self.serving + 1) % self.cluster.members.len()
+    }
+
+    async fn begin_row(&self) -> Result<RowStart> {
+        let (_, status) = self.cluster.leader().await?;
+        self.cluster.reset_peak_memory()?;
+        self.writers.take_latencies();
+        Ok(RowStart { time: Instant::now(), status })
+    }
+
+    /// Prints the row, and returns its p99 if any put completed.
+    async fn end_row(&self, name: &str, start: RowStart) -> Result<Option<Duration>> {
+        let seconds = start.time.elapsed().as_secs_f64();
+        // Include the puts that an outage delayed until now.
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let (latencies, (_, status)) = (self.writers.take_latencies(), self.cluster.leader().await?);
+        let p99 = latencies.get(latencies.len() * 99 / 100).copied();
+        let ms = |latency: Duration| latency.as_secs_f64() * 1e3;
+        let ratio = p99.zip(self.normal_p99).map(|(p99, normal)| ms(p99) / ms(normal));
+        let [p99_ms, ratio, max_ms] = [p99.map(ms), ratio, latencies.last().copied().map(ms)]
+            .map(|figure| figure.map_or_else(|| "-".to_owned(), |figure| format!("{figure:.1}")));
+        let elections = status.raft_term.saturating_sub(start.status.raft_term);
+        let data = status.db_size.max(start.status.db_size) as f64 / GIB;
+        let peak = self.cluster.peak_memory_bytes()? as f64 / GIB;
+        println!(
+            "{name:<10}{seconds:>10.1}{p99_ms:>10}{ratio:>10}{max_ms:>10}{elections:>10}{data:>10.2}{peak:>10.2}{:>10.2}",
+            peak / data
+        );
+        Ok(p99)
+    }
+
+    async fn write_in_bulk(&self, name: &str, batches: u64) -> Result<()> {
+        let start = self.begin_row().await?;
+        self.layout.write(self.url(), batches).await?;
+        for _ in 0..2 {
+            // The backlog of one checkpoint can start the next.
+            self.cluster.await_checkpoints().await?;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        self.end_row(name, start).await.map(drop)
+    }
+
+    async fn overwrite(&self) -> Result<()> {
+        self.write_in_bulk("overwrite", self.layout.batches * OVERWRITTEN_PERCENT / 100).await
+    }
+
+    async fn restart(&mut self) -> Result<()> {
+        let (start, at) = (self.begin_row().await?, self.other_member());
+        self.cluster.members[at].kill();
+        self.cluster.members[at].spawn(|command| command)?;
+        self.cluster.await_current(at).await?;
+        self.end_row("restart", start).await.map(drop)
+    }
+
+    async fn snapshot(&mut self) -> Result<()> {
+        let at = self.other_member();
+        self.cluster.members[at].kill();
+        self.overwrite().await?;
+        let (start, log_offset) = (self.begin_row().await?, self.cluster.members[at].log_bytes());
+        self.cluster.members[at].spawn(|command| command)?;
+        self.cluster.await_current(at).await?;
+        self.cluster.await_checkpoints().await?;
+        let transfers = self.cluster.members[at].log_since(log_offset).matches("receiving a snapshot").count();
+        ensure!(transfers == 1, "the follower needed {transfers} snapshot transfers instead of one");
+        self.end_row("snapshot", start).await.map(drop)
+    }
+
+    async fn compact_and_checkpoint(&self) -> Result<()> {
+        let (start, before) = (self.begin_row().await?, self.cluster.full_checkpoints());
+        let revision = start.status.header.as_ref().map_or(0, |header| header.revision);
+        let mut kv = KvClient::new(channel(self.url(), STEP_TIMEOUT).await?);
+        kv.compact(CompactionRequest { revision, physical: true }).await?;
+        self.end_row("compaction", start).await?;
+
+        let is_rewritten = || self.cluster.full_checkpoints().iter().zip(&before).all(|(now, before)| now > before);
+        let (began, mut start) = (Instant::now(), None);
+        while !is_rewritten() {
+            ensure!(began.elapsed() < STEP_TIMEOUT, "the members did not write a full checkpoint");
+            if !self.cluster.has_open_file("whole.tmp") {
+                // A checkpoint is due only after enough writes.
+                self.layout.write(self.url(), 4).await?;
+            } else if start.is_none() {
+                start = Some(self.begin_row().await?);
+            }
+            tokio::time::sleep(POLL_INTERVAL / 4).await;
+        }
+        self.cluster.await_checkpoints().await?;
+        match start {
+            Some(start) => drop(self.end_row("checkpoint", start).await?),
+            None => println!("checkpoint: finished during the compaction"),
+        }
+        Ok(())
+    }
+
+    async fn restore(&mut self, file: &Path) -> Result<()> {
+        self.cluster.destroy()?;
+        self.writers.take_latencies();
+        let time = Instant::now();
+        self.cluster.bootstrap("restored", 1, &[format!("--restore-from={}", file.display())]).await?;
+        let (_, status) = self.cluster.leader().await?;
+        self.end_row("restore", RowStart { time, status }).await.map(drop)
+    }
+
+    async fn verify(&self, acknowledged: &[u64]) -> Result<()> {
+        for member in &self.cluster.members {
+            let (url, keys) = (&member.client_url, self.layout.keys());
+            let found = writer::count_keys(url, fill::PREFIX.to_owned(), format!("{}~", fill::PREFIX)).await?;
+            ensure!(found == keys, "{url} has {found} of the {keys} keys that were filled in");
+            writer::verify(url, acknowledged).await?;
+        }
+        Ok(())
+    }
+}
