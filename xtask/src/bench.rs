@@ -14,23 +14,25 @@ use crate::{baseline, chaos, tools};
 
 const HELP: &str = "\
 Benchmarks:
-  all            Measures every section of docs/performance.md and docs/costs.md, and updates their tables and charts
-  (none)         Puts, ranges and keep-alives compared with etcd
-  go-client      Puts, reads, watches and Kubernetes workloads through etcd's Go client with mutual TLS, compared with etcd
-  --policies     The cost of writes by replication policy; updates docs/costs.md
-  --levels       The cost of reads by consistency level; updates docs/costs.md
-  --redraw       Regenerates docs/costs.md from the stored figures
-  control-plane  Large lists, sorted scans, many watchers and memory per key, compared with etcd
-  auth           The cost of authentication and of concurrent logins
-  quota          The cost of quotas, and one user's latency while another exceeds its limits
-  backup         Put latency and member memory during a backup
-  archive        The cost and lag of log archiving, and the speed of replay
-  replica        The lag of a replica behind a slow link, its cost to the primary, and the pause of a switchover
-  clients        The put rate of the Rust and Go clients
-  transactions   Range reads while transactions across clusters write to their keys
-  contention     The commit rate of competing transactions with PostgreSQL, compared with two clusters
-  du             The duration of quoratectl du on stores with a million keys
-  failover       The write outage when a leader is killed, moved or stopped, compared with etcd; needs root
+  all              Measures every section of docs/performance.md and docs/costs.md, and updates their tables and charts
+  (none)           Puts, ranges and keep-alives compared with etcd
+  go-client        Puts, reads, watches and Kubernetes workloads through etcd's Go client with mutual TLS, compared with etcd
+  --policies       The cost of writes by replication policy; updates docs/costs.md
+  --levels         The cost of reads by consistency level; updates docs/costs.md
+  --redraw         Regenerates docs/costs.md from the stored figures
+  control-plane    Large lists, sorted scans, many watchers and memory per key, compared with etcd
+  large-store      Put latency, elections and memory during the maintenance of a store of many gigabytes
+  request-records  The cost of load accounting, limits and the audit log
+  auth             The cost of authentication and of concurrent logins
+  quota            The cost of quotas, and one user's latency while another exceeds its limits
+  backup           Put latency and member memory during a backup
+  archive          The cost and lag of log archiving, and the speed of replay
+  replica          The lag of a replica behind a slow link, its cost to the primary, and the pause of a switchover
+  clients          The put rate of the Rust and Go clients
+  transactions     Range reads while transactions across clusters write to their keys
+  contention       The commit rate of competing transactions with PostgreSQL, compared with two clusters
+  du               The duration of quoratectl du on stores with a million keys
+  failover         The write outage when a leader is killed, moved or stopped, compared with etcd; needs root
 
 Flags that this command handles:
   --against <RELEASE|PROGRAM>  Compare with a release (0.1, 0.3) or a build of quorate-node instead of etcd

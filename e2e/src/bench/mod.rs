@@ -11,6 +11,7 @@ mod control_plane;
 mod costs;
 mod du;
 mod go_client;
+mod large_store;
 pub mod load;
 mod measure;
 pub mod prepare;
@@ -77,6 +78,8 @@ enum Subject {
     Du(du::DuBenchOptions),
     /// Puts, reads, watches and Kubernetes workloads through etcd's Go client with mutual TLS, compared with etcd
     GoClient(go_client::GoClientOptions),
+    /// Put latency, elections and memory while a store of many gigabytes is checkpointed, restarted, replaced, backed up and restored
+    LargeStore(large_store::LargeStoreOptions),
     /// The put rate with load accounting and limits, and with every write in the audit log, compared with the rate without
     RequestRecords(request_records::RecordBenchOptions),
     /// The cost of quotas, and the latency of one user while another exceeds its limits tenfold
@@ -117,6 +120,7 @@ pub fn run(args: &BenchmarkArgs) -> Result<()> {
         Some(Subject::ControlPlane(options)) => control_plane::run(options, programs),
         Some(Subject::Du(options)) => du::run(options, programs),
         Some(Subject::GoClient(options)) => go_client::run(options, programs),
+        Some(Subject::LargeStore(options)) => large_store::run(options, programs),
         Some(Subject::RequestRecords(options)) => request_records::run(options, programs),
         Some(Subject::Quota(options)) => quota::run(options, programs),
         Some(Subject::Replica(options)) => replica::run(options, programs),
