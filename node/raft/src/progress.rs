@@ -249,6 +249,8 @@ impl Progress {
         let (snapshot_index, backlog_end) = self.delivered;
         let has_backlog = settings.retain_bytes_max > 0 && self.matched < backlog_end;
         let reached = self.matched.max(snapshot_index);
+        // A peer that has not responded in this term, such as a crashed leader, probably needs the entries from about `next`.
+        let reached = if reached == 0 && self.next > base { base } else { reached };
         (reached >= base && (has_backlog || log_bytes <= settings.retain_bytes_max)).then_some(reached)
     }
 
@@ -279,6 +281,15 @@ impl Progress {
 mod tests {
     use super::*;
     use crate::types::MemberId;
+
+    #[test]
+    fn a_new_leader_keeps_its_log_for_a_peer_that_has_not_responded() {
+        let settings = Settings { retain_bytes_max: 10, ..Settings::lan(MemberId(1)) };
+        let peer = Progress::new(8, Time(0));
+        assert_eq!(peer.retained_after(5, 10, &settings), Some(5));
+        assert_eq!(peer.retained_after(5, 11, &settings), None);
+        assert_eq!(peer.retained_after(8, 10, &settings), None, "the peer already needs a snapshot");
+    }
 
     #[test]
     fn the_entries_after_a_large_snapshot_are_kept_until_the_peer_has_them() {

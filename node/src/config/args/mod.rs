@@ -137,7 +137,7 @@ pub struct Args {
     /// a machine is paused
     #[arg(long)]
     pub lease_reads: bool,
-    /// Number of log entries between two checkpoints
+    /// Number of log entries between two checkpoints. Above 1 GiB of data, a checkpoint also waits for writes of 1/64 of the excess
     #[arg(long, default_value_t = SNAPSHOT_COUNT_DEFAULT)]
     pub snapshot_count: u64,
     /// Number of log entries kept after a checkpoint, so that slow followers can catch up without a snapshot
