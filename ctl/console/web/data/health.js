@@ -124,7 +124,7 @@ function problemsOf(members, alarms) {
     });
   }
   if (leader && leader.doubtSeconds > DOUBT_SECONDS_MAX) {
-    const detail = `${count(leader.inDoubt, "transaction")} in doubt for up to ${duration(leader.doubtSeconds)}. Their keys are locked.`;
+    const detail = `Keys are locked by ${count(leader.inDoubt, "transaction")} in doubt, for up to ${duration(leader.doubtSeconds)} so far.`;
     problems.push({ tone: "warn", label: "Transactions in doubt", detail, page: "transactions" });
   }
   return problems.sort((a, b) => Number(b.tone === "bad") - Number(a.tone === "bad"));

@@ -8,7 +8,7 @@ import { choice, chosen, muted } from "../ui/widgets.js";
 
 /** @typedef {import("../ui/chart.js").Line} Line */
 
-export const PERIODS = [
+const PERIODS = [
   { value: "", label: "1 min", ms: 60_000, stepMs: 1000 },
   { value: "10m", label: "10 min", ms: 600_000, stepMs: 5000 },
   { value: "1h", label: "1 h", ms: 3_600_000, stepMs: 30_000 },

@@ -30,7 +30,7 @@ function absence({ state, probe }) {
     ? (failureOf(probe, Date.now()) ?? "waiting for a response")
     : "the console has no endpoint for it";
   // The card already names the member. Advice about settings does not apply to a member that has responded before.
-  const cause = failure.replace(/^endpoint \S+ /, "");
+  const cause = failure.replace(/^endpoint \S+ | \(os error \d+\)/g, "");
   if (state !== "down" && state !== "unknown") return `As other members report. Direct access fails: ${cause}`;
   return probe?.sample ? `Last seen ${relative(probe.timeMs)}: ${cause.split("; ")[0]}` : `Not seen: ${cause}`;
 }

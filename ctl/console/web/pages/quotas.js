@@ -33,7 +33,10 @@ function quotaCard({ quota, used, breaches }) {
     quota.name,
     quota.reportOnly ? badge("idle", "Report only") : badge("accent", "Enforced"),
     h("p.scope", {}, scope("Users", quota.users), scope("Prefixes", quota.prefixes)),
-    table(["Resource.wide", "Used.number", "Limit.number", "Breaches.number", "Share.number.extra"], rows),
+    table(
+      ["Resource.wide", "Used.number.fixed", "Limit.number.fixed", "Breaches.number.fixed", "Share.number.extra"],
+      rows,
+    ),
   );
 }
 

@@ -3,12 +3,18 @@
 import { h } from "../ui/dom.js";
 import { clock } from "../ui/format.js";
 import { card, choice, chosen, empty, muted, notice, time } from "../ui/widgets.js";
-import { PERIODS } from "./overview_charts.js";
 import { STATES } from "./overview_members.js";
 
 /** @typedef {import("../app.js").PageContext} PageContext */
 
 const EVENTS_MAX = 200;
+const MINUTE_MS = 60_000;
+/** By default, the lanes cover everything that this tab has recorded, so that a failover stays in view. */
+const PERIODS = [
+  { value: "", label: "All", ms: Infinity },
+  { value: "10m", label: "10 min", ms: 10 * MINUTE_MS },
+  { value: "1m", label: "1 min", ms: MINUTE_MS },
+];
 const FILTERS = [
   { value: "", label: "All" },
   { value: "elections", label: "Elections" },
@@ -47,8 +53,9 @@ export function eventList({ monitor, params }, limit) {
 
 /** One lane for each member, colored by its role. @param {PageContext} context */
 function lanes(context) {
-  const { ms } = chosen(context, "period", PERIODS);
   const toMs = context.monitor.points.at(-1)?.timeMs ?? Date.now();
+  const recordedMs = toMs - (context.monitor.points[0]?.timeMs ?? toMs) + 1000;
+  const ms = Math.min(chosen(context, "period", PERIODS).ms, Math.max(recordedMs, MINUTE_MS));
   const points = context.monitor.points.filter((point) => point.timeMs - 1000 >= toMs - ms);
   const names = [...new Set(points.flatMap((point) => [...point.states.keys()]))].sort();
   if (names.length === 0) return h("div.empty.loading", {}, "Collecting data…");

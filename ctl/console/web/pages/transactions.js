@@ -45,7 +45,7 @@ function inDoubtCard({ link }, inDoubt) {
           h(
             "p.muted",
             {},
-            "They finish when their coordinator responds. If it is lost, use ",
+            "A transaction finishes when its coordinator responds. If the coordinator is lost, use ",
             code("quoratectl tx resolve"),
             ".",
           ),
