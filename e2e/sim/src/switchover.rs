@@ -235,7 +235,7 @@ impl Sites {
     fn check_writes(&self, site: usize) -> Result<(), BrokenPromise> {
         let view = self.clusters[site].machine.view();
         for (number, revision) in (1..).zip(&self.acknowledged) {
-            let found = view.get(&written_key(number)).map(|kv| (kv.mod_revision, kv.version));
+            let found = view.get(&written_key(number)).map(|kv| (kv.mod_revision(), kv.version()));
             hold!(
                 found == Some((*revision, 1)),
                 "I23 write {number} of revision {revision} is {found:?} on cluster {site}"

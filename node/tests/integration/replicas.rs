@@ -164,7 +164,7 @@ async fn a_cancelled_demotion_reopens_the_registers_and_its_duplicate_is_refused
     service(member).resume(pb::ReplicaResumeRequest { token, force: true, ..Default::default() }).await.unwrap();
     assert_refused(service(member).demote(demotion(7, true)).await, Code::FailedPrecondition, "REPLICA_STATE");
     member.put("key", "1").await.unwrap();
-    until("the registers are open again", || async { write_register(member).await.ok() }).await;
+    write_register(member).await.unwrap();
 }
 
 #[tokio::test]

@@ -114,9 +114,8 @@ async fn switch_over_repeatedly(sites: &[Cluster; 2]) -> Result<String> {
         let target = 1 - round % 2;
         let (old, new) = (&sites[1 - target], &sites[target]);
         if round < 2 {
-            // The plugin edits the clusters in the opposite order.
-            edit(old, STORE, json!({"replica": {"role": "Replica"}})).await?;
             edit(new, STORE, json!({"replica": {"role": "Primary"}})).await?;
+            edit(old, STORE, json!({"replica": {"role": "Replica"}})).await?;
             await_status(old, STORE, "to be a replica", |status| status["replica"]["role"] == "Replica").await?;
         } else {
             new.plugin(&["switchover", STORE, "--from-namespace", &old.args.namespace, "--timeout=60s"]).await?;

@@ -101,7 +101,7 @@ impl Api {
             None => None,
         };
         let fenced = || status::of_role(ReplicaRefusal::IsFenced);
-        if self.registers().are_closed() {
+        if self.registers().are_closed().await {
             return Err(fenced());
         }
         match self.registers().call(task).await.map_err(|error| of_error(&error))? {

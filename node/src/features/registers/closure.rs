@@ -17,6 +17,11 @@ use super::{RegisterCallError, Registers};
 /// The leader reopens the registers of a primary after this time, because the member that began the demotion may have stopped.
 const CLOSURE_MAX: Duration = Duration::from_secs(5);
 
+fn has_become_primary_since(epoch: &Epoch, overview: &Overview) -> bool {
+    let site = overview.catalog().site();
+    site.is_primary() && (epoch.number..=overview.applied_index()).contains(&site.primary_since)
+}
+
 /// Measures how long the registers of a primary have been closed.
 #[derive(Default, Debug)]
 pub(super) struct ClosureTimer(Option<Instant>);
@@ -24,23 +29,26 @@ pub(super) struct ClosureTimer(Option<Instant>);
 impl ClosureTimer {
     /// Call this periodically, with the epoch that `overview` contains.
     pub(super) fn must_reopen(&mut self, epoch: &Epoch, overview: &Overview) -> bool {
-        let site = overview.catalog().site();
-        if !epoch.is_closed || !site.is_primary() {
+        if !epoch.is_closed || !overview.catalog().site().is_primary() {
             self.0 = None;
             return false;
         }
-        let has_become_primary = (epoch.number..=overview.applied_index()).contains(&site.primary_since);
-        has_become_primary || self.0.get_or_insert_with(Instant::now).elapsed() >= CLOSURE_MAX
+        has_become_primary_since(epoch, overview) || self.0.get_or_insert_with(Instant::now).elapsed() >= CLOSURE_MAX
     }
 }
 
 impl Registers {
-    /// Whether the latest epoch that this member knows is closed.
-    pub(crate) fn are_closed(&self) -> bool {
+    /// Whether the latest epoch that this member knows is closed. Directly after a promotion, this call reopens the registers instead
+    /// of waiting for the leader's background task.
+    pub(crate) async fn are_closed(&self) -> bool {
         if !self.worker().epoch().is_closed {
             return false;
         }
-        // The member may have applied the reopening since the background task last ran.
+        let overview = self.0.handle.overview();
+        let applied = epoch_of(&overview);
+        if applied.is_closed && has_become_primary_since(&applied, &overview) {
+            Box::pin(self.reopen(&applied)).await;
+        }
         self.worker().learn(&Arc::new(epoch_of(&self.0.handle.overview())));
         self.worker().epoch().is_closed
     }

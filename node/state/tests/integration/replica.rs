@@ -1,7 +1,5 @@
 //! Replica clusters: seeding, following a log or etcd, and every change of role.
 
-use std::sync::Arc;
-
 use bytes::{Bytes, BytesMut};
 use quorate_patterns::{ClusterHistory, Enlisted, Protocol};
 use quorate_state::auth::{AuthImage, PasswordHash, UserRecord};
@@ -12,8 +10,8 @@ use quorate_state::replica::{
 };
 use quorate_state::{
     AuthCommand, BeginTransaction, Caller, ClusterVersion, Command, DecodeError, Event, Fence, Guard, KeyRange,
-    KeyValue, Machine, PendingWrite, Put, RequestId, Response, RestoreCommand, RestoreImage, RestorePlan, RestoreStamp,
-    SettingChange, StateError, TransactionAnswer, TransactionCommand, WriteDecision,
+    KeyValue, KeyValueFields, Machine, PendingWrite, Put, RequestId, Response, RestoreCommand, RestoreImage,
+    RestorePlan, RestoreStamp, SettingChange, StateError, TransactionAnswer, TransactionCommand, WriteDecision,
 };
 
 use crate::common::commands;
@@ -541,8 +539,8 @@ fn a_replica_of_etcd_has_the_same_history_wherever_the_snapshot_and_the_compacti
         (0..10).for_each(|_| write(&mut etcd));
         for events in etcd.events.chunk_by(|a, b| a.revision() == b.revision()) {
             let convert = |event: &Event| {
-                let KeyValue { key, value, create_revision, version, lease, .. } = (*event.kv).clone();
-                EtcdEvent { key, value, create_revision, version, lease }
+                let KeyValueFields { create_revision, version, lease, .. } = event.kv.fields();
+                EtcdEvent { key: event.kv.copy_key(), value: event.kv.shared_value(), create_revision, version, lease }
             };
             replica
                 .push_etcd(etcd_revision(events[0].revision(), &events.iter().map(convert).collect::<Vec<_>>()))
@@ -565,8 +563,8 @@ fn a_replica_of_etcd_has_the_same_history_wherever_the_snapshot_and_the_compacti
 
 #[test]
 fn etcd_leases_and_users_are_kept_and_a_cutover_keeps_the_revision() {
-    let kv = KeyValue {
-        key: "lock".into(),
+    let kv = KeyValueFields {
+        key: b"lock",
         create_revision: 4,
         mod_revision: 4,
         version: 1,
@@ -581,7 +579,7 @@ fn etcd_leases_and_users_are_kept_and_a_cutover_keeps_the_revision() {
         ..Default::default()
     };
     let history = EtcdHistory {
-        versions: vec![Arc::new(kv)],
+        versions: vec![KeyValue::new(kv)],
         revision: 9,
         leases: [(7, 5)].into(),
         auth: users("b"),

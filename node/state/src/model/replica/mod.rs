@@ -9,7 +9,6 @@
 mod token;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -250,7 +249,7 @@ impl ClusterSite {
 #[derive(Clone, Default, Debug)]
 pub struct EtcdHistory {
     /// All stored versions, in any order. A tombstone has version 0.
-    pub versions: Vec<Arc<KeyValue>>,
+    pub versions: Vec<KeyValue>,
     pub revision: i64,
     /// At most 0 if the history was never compacted.
     pub compact_revision: i64,

@@ -3,9 +3,6 @@
 //! etcd can change one key twice in a revision, and this store cannot. Only the last change of the key is kept then.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-
-use bytes::Bytes;
 
 use super::record::ensure;
 use crate::model::auth::{AuthHeader, AuthImage, UserRecord};
@@ -14,7 +11,7 @@ use crate::model::command::replica::{EtcdChange, EtcdEvent};
 use crate::model::lease::{LEASE_BYTES, Lease, TTL_MAX};
 use crate::model::replica::{EtcdHistory, FollowedSource, ReplicaHalt, ReplicaRefusal, SourceIdentity, SourcePosition};
 use crate::model::response::Event;
-use crate::model::version::KeyValue;
+use crate::model::version::{KeyValue, KeyValueFields};
 use crate::storage::catalog::auth::{HEADER, ROLE, USER};
 use crate::storage::state::{FIRST_REVISION, NEVER_COMPACTED, State};
 use crate::storage::store::{Store, TreeStore};
@@ -74,7 +71,7 @@ impl<S: Store> State<S> {
         for (at, event) in change.events.iter().enumerate() {
             let before = match last.insert(&event.key, at).map(|earlier| &change.events[earlier]) {
                 Some(earlier) => (earlier.version != 0).then_some((earlier.create_revision, earlier.version)),
-                None => self.living(&event.key).map(|kv| (kv.create_revision, kv.version)),
+                None => self.living(&event.key).map(|kv| (kv.create_revision(), kv.version())),
             };
             let expected = before.map_or((revision, 1), |(created, version)| (created, version.saturating_add(1)));
             let continues =
@@ -103,29 +100,28 @@ impl<S: Store> State<S> {
         for &EtcdEvent { key, value, create_revision, version, lease } in changes {
             self.revision = revision;
             let replaced = self.living(key).cloned();
-            // The bytes are copied, because a slice would keep the whole log entry in memory.
-            let key = replaced.as_ref().map_or_else(|| Bytes::copy_from_slice(key), |kv| kv.key.clone());
             let sub_revision = u32::try_from(events.len()).expect("a revision has fewer than 2^32 changes");
-            let mut new = KeyValue { key, mod_revision: revision, sub_revision, ..KeyValue::default() };
+            let mut new =
+                KeyValueFields { key: &key[..], mod_revision: revision, sub_revision, ..KeyValueFields::default() };
             if *version != 0 {
-                new.value = Bytes::copy_from_slice(value);
+                new.value = &value[..];
                 (new.create_revision, new.version, new.lease) = (*create_revision, *version, *lease);
             } else if replaced.is_none() {
                 continue;
             }
-            self.attach_to_etcd_lease(&new, replaced.as_ref().map_or(0, |kv| kv.lease));
-            let new = Arc::new(new);
-            events.push(Event { replaced: replaced.filter(|_| new.version != 1), ..Event::of(&new) });
+            let new = KeyValue::new(new);
+            self.attach_to_etcd_lease(&new, replaced.as_ref().map_or(0, KeyValue::lease));
+            events.push(Event { replaced: replaced.filter(|_| new.version() != 1), ..Event::of(&new) });
             self.append(new);
         }
         events
     }
 
     fn attach_to_etcd_lease(&mut self, kv: &KeyValue, lease_before: i64) {
-        if self.leases.get(kv.lease).is_none() {
-            self.put_etcd_lease(kv.lease, UNKNOWN_TTL);
+        if self.leases.get(kv.lease()).is_none() {
+            self.put_etcd_lease(kv.lease(), UNKNOWN_TTL);
         }
-        self.leases.move_key(&kv.key, lease_before, kv.lease);
+        self.leases.move_key(kv.key(), lease_before, kv.lease());
     }
 
     /// Grants a lease or changes its TTL. The ID 0 stands for no lease, and is ignored.
@@ -165,9 +161,9 @@ impl State<TreeStore> {
     /// The state from which a seed for a replica of etcd is written.
     pub(crate) fn from_etcd(history: EtcdHistory) -> Result<State<TreeStore>, ReplicaRefusal> {
         let EtcdHistory { versions, revision, compact_revision, leases, auth, auth_revision } = history;
-        let is_valid = |kv: &Arc<KeyValue>| {
-            let is_valid_put = kv.version > 0 && (1..=kv.mod_revision).contains(&kv.create_revision);
-            !kv.key.is_empty() && kv.mod_revision <= revision && (kv.is_tombstone() || is_valid_put)
+        let is_valid = |kv: &KeyValue| {
+            let is_valid_put = kv.version() > 0 && (1..=kv.mod_revision()).contains(&kv.create_revision());
+            !kv.key().is_empty() && kv.mod_revision() <= revision && (kv.is_tombstone() || is_valid_put)
         };
         let is_sound = revision >= FIRST_REVISION.max(compact_revision) && versions.iter().all(is_valid);
         ensure(is_sound, ReplicaRefusal::SeedInvalid)?;
@@ -177,7 +173,7 @@ impl State<TreeStore> {
         state.compact_revision = if compact_revision > 0 { compact_revision } else { NEVER_COMPACTED };
         leases.into_iter().for_each(|(id, ttl)| state.put_etcd_lease(id, ttl));
         let versions = retained_versions(versions, state.compact_revision);
-        for chain in versions.chunk_by(|a, b| a.key == b.key) {
+        for chain in versions.chunk_by(|a, b| a.key() == b.key()) {
             chain.iter().for_each(|version| state.account(version));
             chain.last().into_iter().for_each(|newest| state.attach_to_etcd_lease(newest, 0));
         }
@@ -192,31 +188,32 @@ impl State<TreeStore> {
 }
 
 /// The versions that this store would hold after compacting at `compact_revision`, in the order of key and revision.
-fn retained_versions(mut versions: Vec<Arc<KeyValue>>, compact_revision: i64) -> Vec<Arc<KeyValue>> {
-    let by_key = |a: &Arc<KeyValue>, b: &Arc<KeyValue>| (&a.key, a.at()).cmp(&(&b.key, b.at()));
+fn retained_versions(mut versions: Vec<KeyValue>, compact_revision: i64) -> Vec<KeyValue> {
+    let by_key = |a: &KeyValue, b: &KeyValue| (a.key(), a.at()).cmp(&(b.key(), b.at()));
     versions.sort_by(by_key);
-    let mut retained: Vec<Arc<KeyValue>> = Vec::with_capacity(versions.len());
+    let mut retained: Vec<KeyValue> = Vec::with_capacity(versions.len());
     let mut versions = versions.into_iter().peekable();
     while let Some(mut version) = versions.next() {
-        let visible_until = version.mod_revision.max(compact_revision);
-        if versions.peek().is_some_and(|next| next.key == version.key && next.mod_revision <= visible_until) {
+        let visible_until = version.mod_revision().max(compact_revision);
+        if versions.peek().is_some_and(|next| next.key() == version.key() && next.mod_revision() <= visible_until) {
             continue;
         }
         if version.is_tombstone() {
-            let deletes_retained = retained.last().is_some_and(|last| last.key == version.key && !last.is_tombstone());
-            if !deletes_retained && version.mod_revision != compact_revision {
+            let deletes_retained =
+                retained.last().is_some_and(|last| last.key() == version.key() && !last.is_tombstone());
+            if !deletes_retained && version.mod_revision() != compact_revision {
                 continue;
             }
-            let (key, (mod_revision, sub_revision)) = (version.key.clone(), version.at());
-            version = Arc::new(KeyValue { key, mod_revision, sub_revision, ..KeyValue::default() });
+            let (key, (mod_revision, sub_revision)) = (version.key(), version.at());
+            version = KeyValue::new(KeyValueFields { key, mod_revision, sub_revision, ..KeyValueFields::default() });
         }
         retained.push(version);
     }
     // Each version needs a position of its own, whatever sub-revisions the caller gave.
     retained.sort_by_key(|version| version.at());
-    for revision in retained.chunk_by_mut(|a, b| a.mod_revision == b.mod_revision) {
-        for (sub_revision, version) in (0..).zip(revision).filter(|(sub, version)| version.sub_revision != *sub) {
-            Arc::make_mut(version).sub_revision = sub_revision;
+    for revision in retained.chunk_by_mut(|a, b| a.mod_revision() == b.mod_revision()) {
+        for (sub_revision, version) in (0..).zip(revision).filter(|(sub, version)| version.sub_revision() != *sub) {
+            *version = version.with_same_value(KeyValueFields { sub_revision, ..version.fields() });
         }
     }
     retained.sort_by(by_key);

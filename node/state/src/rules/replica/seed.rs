@@ -93,7 +93,7 @@ impl<S: Store> State<S> {
         let is_sound = (FIRST_REVISION..=COUNTER_MAX).contains(&seed.revision)
             && seed.applied_index <= COUNTER_MAX.cast_unsigned()
             && seed.compact_revision <= seed.revision
-            && seed.store.versions(None).all(|version| version.mod_revision <= seed.revision);
+            && seed.store.versions(None).all(|version| version.mod_revision() <= seed.revision);
         ensure(is_sound, ReplicaRefusal::SeedInvalid)?;
         let (site, followed) = (seed.catalog.site(), FollowedSource { source: Some(source), ..Default::default() });
         if source.kind == ReplicaSourceKind::Etcd {
