@@ -71,7 +71,8 @@ pub struct RunArgs {
     #[arg(long, env = "QUORATE_CERTIFICATE_LIFETIME", default_value_t = 90 * 86_400, value_parser = clap::value_parser!(u32).range(60..))]
     pub certificate_lifetime: u32,
     /// Lifetime in seconds of each cluster's certificate authority, at least that of a certificate. It is replaced after two thirds of it
-    #[arg(long, env = "QUORATE_AUTHORITY_LIFETIME", default_value_t = 5 * 365 * 86_400, value_parser = clap::value_parser!(u32).range(180..))]
+    #[arg(long = "authority-lifetime", value_name = "AUTHORITY_LIFETIME")]
+    #[arg(env = "QUORATE_AUTHORITY_LIFETIME", default_value_t = 5 * 365 * 86_400, value_parser = clap::value_parser!(u32).range(180..))]
     pub authority_lifetime: u32,
     /// Write log lines as JSON
     #[arg(long, env = "QUORATE_LOG_JSON")]

@@ -259,14 +259,14 @@ fn violation_note(before: &ConsistentClusterStatus, now: &ConsistentClusterStatu
 
 /// Warns when transactions become in doubt, when participants become unready, and when a stop begins to wait for transactions.
 fn transactions_notes(before: &ConsistentClusterStatus, pass: &PassResult) -> Vec<EventDraft> {
-    let news = |kind: &str, bad: ConditionStatus, reason: EventReason| {
+    let on_transition = |kind: &str, bad: ConditionStatus, reason: EventReason| {
         let is_bad = |status: &ConsistentClusterStatus| status.condition(kind).filter(|c| c.status == bad).cloned();
         is_bad(&pass.status)
             .filter(|_| is_bad(before).is_none())
             .map(|condition| EventDraft::new(reason, condition.message))
     };
-    let doubt = news("TransactionsInDoubt", ConditionStatus::True, EventReason::TransactionsInDoubt);
-    let participants = news("ParticipantsReady", ConditionStatus::False, EventReason::ParticipantsNotReady);
+    let doubt = on_transition("TransactionsInDoubt", ConditionStatus::True, EventReason::TransactionsInDoubt);
+    let participants = on_transition("ParticipantsReady", ConditionStatus::False, EventReason::ParticipantsNotReady);
     let waited_for = before.plan.first().and_then(|step| step.waits.as_deref());
     let waits = match &pass.plan.next {
         Decision::Wait(waiting @ Waiting::TransactionsOpen { .. }) if waited_for != Some(waiting.reason()) => {
@@ -507,10 +507,10 @@ mod tests {
     }
 
     /// Publishes all Events and returns their reasons.
-    fn published(told: &mut Published, status: &ConsistentClusterStatus, pass: &PassResult) -> Vec<&'static str> {
-        let news = told.events_of(Some(status), pass);
+    fn published(tracker: &mut Published, status: &ConsistentClusterStatus, pass: &PassResult) -> Vec<&'static str> {
+        let news = tracker.events_of(Some(status), pass);
         let reasons = reasons(&news);
-        news.into_iter().for_each(|note| told.is_published(note));
+        news.into_iter().for_each(|note| tracker.is_published(note));
         reasons
     }
 
@@ -518,34 +518,38 @@ mod tests {
 
     #[test]
     fn a_failed_status_write_does_not_repeat_events() {
-        let mut told = Published::default();
+        let mut tracker = Published::default();
         let (old, new) = (led("a", 4), found(led("b", 5), Decision::Steady));
-        told.events_of(Some(&old), &new);
-        assert_eq!(published(&mut told, &old, &new), ["LeaderChanged"], "the Event was not published yet");
-        assert_eq!(published(&mut told, &old, &new), NOTHING, "the Event is not repeated while the status is outdated");
-        let news = told.events_of(Some(&old), &found(led("c", 6), Decision::Steady));
+        tracker.events_of(Some(&old), &new);
+        assert_eq!(published(&mut tracker, &old, &new), ["LeaderChanged"], "the Event was not published yet");
+        assert_eq!(
+            published(&mut tracker, &old, &new),
+            NOTHING,
+            "the Event is not repeated while the status is outdated"
+        );
+        let news = tracker.events_of(Some(&old), &found(led("c", 6), Decision::Steady));
         assert!(news[0].text.contains("c leads term 6 after b"), "{news:?}");
-        told.events_of(Some(&old), &new);
-        told.is_in_status();
-        assert_eq!(published(&mut told, &new.status, &found(led("a", 6), Decision::Steady)), ["LeaderChanged"]);
+        tracker.events_of(Some(&old), &new);
+        tracker.is_in_status();
+        assert_eq!(published(&mut tracker, &new.status, &found(led("a", 6), Decision::Steady)), ["LeaderChanged"]);
     }
 
     #[test]
     fn a_pass_without_a_leader_does_not_cause_a_leader_change_event() {
-        let mut told = Published::default();
+        let mut tracker = Published::default();
         let (led_by_a, nobody) = (led("a", 4), ConsistentClusterStatus::default());
-        assert_eq!(published(&mut told, &led_by_a, &found(nobody.clone(), Decision::Steady)), NOTHING);
-        told.is_in_status();
-        assert_eq!(published(&mut told, &nobody, &found(led_by_a, Decision::Steady)), NOTHING);
+        assert_eq!(published(&mut tracker, &led_by_a, &found(nobody.clone(), Decision::Steady)), NOTHING);
+        tracker.is_in_status();
+        assert_eq!(published(&mut tracker, &nobody, &found(led_by_a, Decision::Steady)), NOTHING);
         let led_by_b = found(led("b", 5), Decision::Steady);
-        let lost = told.events_of(Some(&nobody), &led_by_b);
+        let lost = tracker.events_of(Some(&nobody), &led_by_b);
         assert!(lost[0].text.contains("b leads term 5 after a"), "{lost:?}");
         assert_eq!(
-            published(&mut told, &nobody, &led_by_b),
+            published(&mut tracker, &nobody, &led_by_b),
             ["LeaderChanged"],
             "neither the Event nor the status was written"
         );
-        assert_eq!(published(&mut told, &nobody, &led_by_b), NOTHING);
+        assert_eq!(published(&mut tracker, &nobody, &led_by_b), NOTHING);
     }
 
     #[test]
@@ -566,10 +570,10 @@ mod tests {
             (&steady, found(steady.clone(), starting()), vec!["UpgradeFinished"]),
             (&steady, found(steady.clone(), Decision::Steady), vec![]),
         ];
-        let mut told = Published::default();
+        let mut tracker = Published::default();
         for (at, (before, pass, wanted)) in passes.iter().enumerate() {
-            assert_eq!(published(&mut told, before, pass), *wanted, "pass {at}");
-            told.is_in_status();
+            assert_eq!(published(&mut tracker, before, pass), *wanted, "pass {at}");
+            tracker.is_in_status();
         }
         let mut after_a_restart = Published::default();
         assert_eq!(
@@ -611,12 +615,12 @@ mod tests {
 
     #[test]
     fn every_executed_step_emits_its_event() {
-        let mut told = Published::default();
+        let mut tracker = Published::default();
         let steady = ConsistentClusterStatus::default();
         let mut pass = found(steady.clone(), Decision::Steady);
         pass.acted = Acted::Done(ObjectStep::RecordBootstrap { cluster_id: quorate_plan::ClusterId(7) }.into());
         for _ in 0..2 {
-            assert_eq!(published(&mut told, &steady, &pass), ["Bootstrapped"]);
+            assert_eq!(published(&mut tracker, &steady, &pass), ["Bootstrapped"]);
         }
     }
 }

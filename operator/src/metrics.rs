@@ -584,7 +584,7 @@ mod tests {
             ["available", "writable", "ready", "leader_serving", "failover_ready", "quorum_tolerates", "voters_ready"];
         let text = told(ConditionStatus::Unknown, 3);
         for name in health {
-            assert!(!text.contains(&format!("quorate_operator_{name}{{")), "{name} is told:\n{text}");
+            assert!(!text.contains(&format!("quorate_operator_{name}{{")), "{name} is exported:\n{text}");
         }
         assert!(text.contains("quorate_operator_voters{name=\"orders\",namespace=\"shop\"} 3"), "{text}");
         assert!(text.contains("quorate_operator_pods_ready{"), "Kubernetes was asked:\n{text}");

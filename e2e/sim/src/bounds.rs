@@ -128,7 +128,7 @@ impl World {
         let since = *self.calm_since.get_or_insert(self.now);
         let quiet = self.now - since.max(self.last_ack);
         let limit = if self.shape.mixed_timeouts { OUTAGE_MIXED_US } else { OUTAGE_US };
-        self.count("calm looks");
+        self.count("fault-free checks");
         hold!(
             quiet <= limit,
             "I18 no fault was active for {} µs, and no write was acknowledged for {quiet} µs; {}",

@@ -230,7 +230,7 @@ pub const CLASSES: [&str; 81] = [
     "snapshots installed",
     "watch histories read",
     "watches compacted",
-    "calm looks",
+    "fault-free checks",
     "clusters cut off from each other",
     "transactions committed",
     "transactions aborted",

@@ -325,7 +325,7 @@ impl World {
                 self.at(self.now, WorldEvent::Halt { member: id });
             }
             RaftEvent::BecamePreCandidate { .. } | RaftEvent::BecameCandidate { .. } => self.give_up_forgetful(),
-            RaftEvent::Removed { .. } => self.count("members told they are removed"),
+            RaftEvent::Removed { .. } => self.count("members notified of their removal"),
             _ => {}
         }
         Ok(())

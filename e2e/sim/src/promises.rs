@@ -52,7 +52,7 @@ pub const PROMISES: [(&str, &str, &str); 19] = [
 pub fn described(violation: &str) -> String {
     let short = violation.split(' ').next();
     match PROMISES.iter().find(|(known, _, _)| Some(*known) == short) {
-        Some((_, name, promise)) => format!("{violation}\n  broken promise: {name}: {promise}"),
+        Some((_, name, promise)) => format!("{violation}\n  violated invariant: {name}: {promise}"),
         None => violation.to_owned(),
     }
 }
@@ -64,7 +64,7 @@ mod tests {
     #[test]
     fn a_violation_is_printed_with_its_invariant() {
         let text = described("I5 two leaders in term 3: 1 and 2");
-        assert!(text.starts_with("I5 two leaders in term 3: 1 and 2\n  broken promise: RaftIsSafe: each term"));
+        assert!(text.starts_with("I5 two leaders in term 3: 1 and 2\n  violated invariant: RaftIsSafe: each term"));
         assert_eq!(described("panic: no promise"), "panic: no promise");
     }
 }

@@ -369,13 +369,13 @@ impl World {
 
     /// Persists the log's current epoch on a member. The leader also proposes the next epoch and copies registers to new members.
     fn follow_epochs(&mut self, id: MemberId, life: u64) -> Result<(), BrokenPromise> {
-        let looked = self.newest_epoch();
+        let latest_epoch = self.newest_epoch();
         let Some(process) = self.alive(id, life) else { return Ok(()) };
         let (boot, view, status) = (process.boot, process.machine.view(), process.member.node().status());
         let is_leader = process.member.node().is_leader();
         let newest = Arc::new(epoch_of(&view)?);
         let Some(registers) = self.registers.as_mut() else { return Ok(()) };
-        registers.newest = looked;
+        registers.newest = latest_epoch;
         let wait = registers.rng.between(CHECK_INTERVAL_US.0, CHECK_INTERVAL_US.1);
         let Some(worker) = registers.workers.get_mut(&id) else { return Ok(()) };
         let has_changes = newest.number > worker.told;

@@ -408,7 +408,7 @@ impl Federation {
         self.poll_calls();
         self.propose_due_votes()?;
         self.note_lost_fences();
-        (0..self.clusters.len()).for_each(|at| self.look(at));
+        (0..self.clusters.len()).for_each(|at| self.run_leaders(at));
         if self.has_faults {
             self.cut();
         }
@@ -618,7 +618,7 @@ impl Federation {
 
     // The periodic work of leaders.
 
-    fn look(&mut self, at: usize) {
+    fn run_leaders(&mut self, at: usize) {
         let world = &mut self.clusters[at].world;
         let served: Vec<Leadership> = world
             .ids()

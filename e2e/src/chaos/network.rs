@@ -78,14 +78,14 @@ async fn classes(campaign: &mut Campaign, setting: &Setting) -> Result<()> {
         })
         .await?;
     campaign
-        .class("leader hears nobody", rounds, async |c, _| {
+        .class("leader cannot receive", rounds, async |c, _| {
             let leader = c.members.led().await?;
             let cuts = [(leader + 1) % 3, (leader + 2) % 3].map(|from| Cut::between(from, leader));
             cut_for_a_while(&cuts, &[], &mut rng).await
         })
         .await?;
     campaign
-        .class("nobody hears leader", rounds, async |c, _| {
+        .class("leader cannot send", rounds, async |c, _| {
             let leader = c.members.led().await?;
             let cuts = [(leader + 1) % 3, (leader + 2) % 3].map(|at| Cut::between(leader, at));
             cut_for_a_while(&cuts, &[], &mut rng).await

@@ -227,14 +227,14 @@ impl Trial {
             pause(&trial.clusters[at], leader, &mut rng).await
         })
         .await?;
-        self.class("coordinator's leader hears nobody", rounds, async |trial, at| {
+        self.class("coordinator's leader cannot receive", rounds, async |trial, at| {
             let leader = MEMBERS * at + trial.clusters[at].led().await?;
             let own = (0..MEMBERS).map(|n| MEMBERS * at + n).filter(|n| *n != leader).map(|n| Cut::between(n, leader));
             let cuts: Vec<Cut> = own.chain(others(at).map(|other| Cut::from_cluster(other, leader))).collect();
             cut_leader_off(&cuts).await
         })
         .await?;
-        self.class("nobody hears coordinator's leader", rounds, async |trial, at| {
+        self.class("coordinator's leader cannot send", rounds, async |trial, at| {
             let leader = MEMBERS * at + trial.clusters[at].led().await?;
             let all = (0..NAMES.len() * MEMBERS).filter(|n| *n != leader);
             let cuts: Vec<Cut> = all.map(|n| Cut::between(leader, n)).collect();

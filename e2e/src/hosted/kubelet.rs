@@ -170,11 +170,11 @@ impl Kubelet {
         Ok(self.orders.flush().await?)
     }
 
-    async fn hear(&mut self, told: HostReport) -> Result<()> {
-        let (HostReport::Ready { id } | HostReport::NotReady { id } | HostReport::Ended { id }) = &told;
+    async fn hear(&mut self, host_report: HostReport) -> Result<()> {
+        let (HostReport::Ready { id } | HostReport::NotReady { id } | HostReport::Ended { id }) = &host_report;
         let Some(pod) = self.pods.get_mut(id) else { return Ok(()) };
-        pod.is_ready = matches!(told, HostReport::Ready { .. });
-        if matches!(told, HostReport::Ended { .. }) {
+        pod.is_ready = matches!(host_report, HostReport::Ready { .. });
+        if matches!(host_report, HostReport::Ended { .. }) {
             pod.is_running = false;
             if pod.is_going {
                 return self.forget(id).await;
@@ -328,11 +328,11 @@ impl Kubelet {
     /// Updates the pod's status. A failed update is retried on the next tick.
     async fn report(&mut self, id: &str) {
         let Some(pod) = self.pods.get(id) else { return };
-        let told = self.tell(pod).await;
-        if let Err(error) = &told {
+        let written = self.tell(pod).await;
+        if let Err(error) = &written {
             eprintln!("[hosted] {}: {error:#}", pod.name);
         }
-        self.pods.entry(id.to_owned()).and_modify(|pod| pod.is_reported = told.is_ok());
+        self.pods.entry(id.to_owned()).and_modify(|pod| pod.is_reported = written.is_ok());
     }
 
     async fn tell(&self, pod: &KnownPod) -> Result<()> {

@@ -137,23 +137,23 @@ impl TimelineItem<'_> {
 }
 
 struct Pods<'a> {
-    told: std::iter::Peekable<std::vec::IntoIter<TimelineItem<'a>>>,
+    timeline_items: std::iter::Peekable<std::vec::IntoIter<TimelineItem<'a>>>,
     pods: BTreeMap<&'a str, PodHistory<'a>>,
     longest_ms: i64,
 }
 
 impl<'a> Pods<'a> {
     fn new(heard: &'a [Heard], lines: &[&'a MemberLogLine]) -> Pods<'a> {
-        let mut told: Vec<_> =
+        let mut timeline_items: Vec<_> =
             heard.iter().map(TimelineItem::Heard).chain(lines.iter().map(|line| TimelineItem::Line(line))).collect();
-        told.sort_by_key(TimelineItem::at);
-        Pods { told: told.into_iter().peekable(), pods: BTreeMap::new(), longest_ms: 0 }
+        timeline_items.sort_by_key(TimelineItem::at);
+        Pods { timeline_items: timeline_items.into_iter().peekable(), pods: BTreeMap::new(), longest_ms: 0 }
     }
 
     fn learn_until(&mut self, at: Timestamp) {
-        while let Some(told) = self.told.next_if(|told| told.at() <= at) {
-            let now = told.at();
-            let since = match told {
+        while let Some(item) = self.timeline_items.next_if(|item| item.at() <= at) {
+            let now = item.at();
+            let since = match item {
                 TimelineItem::Heard(heard) => self.pods.entry(&heard.member).or_default().hear(heard),
                 TimelineItem::Line(line) => self.pods.entry(&line.member).or_default().read(line),
             };
@@ -281,8 +281,8 @@ mod tests {
                 "2026-11-25T07:00:{second}Z  INFO quorate_node::driver: became follower term=2 leader=Some(2b)"
             );
             let lines = logs(&[(A, START), (B, SECOND), (C, THIRD), (A, &began), (A, &heard)]);
-            let told = [told("13", A, "a2", false), told("16", A, "a2", false)];
-            faults(&judge_by(&lines, &told, &two, &[]))
+            let unready = [told("13", A, "a2", false), told("16", A, "a2", false)];
+            faults(&judge_by(&lines, &unready, &two, &[]))
         };
         assert_eq!(by_log("15"), (0, 0));
         // The new pod has never been ready, so even a late unready report is ignored.

@@ -153,8 +153,8 @@ async fn suite(cluster: &Cluster, evidence: &Evidence, report: &mut ScenarioRepo
         cluster::WRITER.to_owned(),
         move |line| {
             let progress: Option<serde_json::Value> = serde_json::from_str(line).ok();
-            let told = progress.and_then(|p| p["gapMs"].as_u64());
-            gap.fetch_max(told.unwrap_or_default(), Ordering::SeqCst);
+            let reported_gap = progress.and_then(|p| p["gapMs"].as_u64());
+            gap.fetch_max(reported_gap.unwrap_or_default(), Ordering::SeqCst);
         },
     );
     let wanted =

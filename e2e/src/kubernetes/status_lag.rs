@@ -116,7 +116,7 @@ fn term_of(status: &Value) -> u64 {
 
 /// Detects a serving leader with a later term than the status shows. The lag counts from when it began serving or, if later, from when the
 /// status last showed it, because the status has no leader during a transfer.
-fn leader(status: &Value, (newest, told): (u64, Instant), leaders: &Leaders, cluster: &str) -> Untrue {
+fn leader(status: &Value, (newest, last_shown): (u64, Instant), leaders: &Leaders, cluster: &str) -> Untrue {
     let known = leaders.lock().expect("the lock is not poisoned").get(cluster).cloned();
     let Some(Leading { term, since, .. }) = known.filter(|known| known.still_leads) else { return Vec::new() };
     if term_of(status) >= term {
@@ -124,6 +124,6 @@ fn leader(status: &Value, (newest, told): (u64, Instant), leaders: &Leaders, clu
     }
     let age = u64::try_from(Timestamp::now().duration_since(since).as_millis()).unwrap_or_default();
     let since = Instant::now().checked_sub(Duration::from_millis(age)).unwrap_or_else(Instant::now);
-    let since = if newest >= term { since.max(told) } else { since };
+    let since = if newest >= term { since.max(last_shown) } else { since };
     vec![("new leader", term.to_string(), since)]
 }

@@ -93,11 +93,11 @@ pub struct SpecEdit {
 /// Converts a JSON log line to the text format. The order of the fields may differ.
 fn as_text(json: &str) -> Option<String> {
     let line: Value = serde_json::from_str(json).ok()?;
-    let told = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let to_text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let fields = line["fields"].as_object()?.iter().filter(|(name, _)| *name != "message");
-    let fields: String = fields.map(|(name, value)| format!(" {name}={}", told(value))).collect();
+    let fields: String = fields.map(|(name, value)| format!(" {name}={}", to_text(value))).collect();
     let [at, level, target, message] =
-        [&line["timestamp"], &line["level"], &line["target"], &line["fields"]["message"]].map(told);
+        [&line["timestamp"], &line["level"], &line["target"], &line["fields"]["message"]].map(to_text);
     Some(format!("{at}  {level} {target}: {message}{fields}"))
 }
 

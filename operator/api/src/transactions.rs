@@ -61,6 +61,7 @@ pub struct ParticipantCertificates {
     #[schemars(length(min = 1, max = 63))]
     pub cluster: String,
     /// The CA certificates that sign the certificates of those members, in PEM.
+    #[serde(rename = "authorities")]
     #[schemars(length(min = 1, max = 4000))]
     pub authorities: String,
 }

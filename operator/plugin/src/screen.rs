@@ -362,23 +362,23 @@ fn requests(asked: &Requests, status: &ConsistentClusterStatus) -> Vec<String> {
     let is_member = |name: &str| status.members.iter().any(|m| m.name == name);
     let term = status.leader.as_ref().map_or(0, |l| l.term);
     let leads = |name: &str| status.leader.as_ref().is_some_and(|l| l.name == name);
-    let mut told = Vec::new();
+    let mut descriptions = Vec::new();
     if let Some(transfer) = &asked.transfer
         && u64::try_from(term).is_ok_and(|term| term == transfer.term)
         && !leads(&transfer.to)
     {
-        told.push(format!("move leadership to {}", transfer.to));
+        descriptions.push(format!("move leadership to {}", transfer.to));
     }
-    told.extend(asked.fenced.iter().map(|name| match is_member(name) {
+    descriptions.extend(asked.fenced.iter().map(|name| match is_member(name) {
         true => format!("{name} is fenced; `kubectl quorate unfence` starts it again"),
         false => format!("{name} is fenced but not a member; `kubectl quorate unfence` removes the request"),
     }));
     let stands =
         |name: &&String, id: &str| status.members.iter().any(|m| m.name == **name && m.id.as_deref() == Some(id));
     let replaced = asked.replaced.iter().filter(|(name, id)| stands(name, id));
-    told.extend(replaced.map(|(name, _)| format!("replace {name} by a new member")));
-    told.extend(asked.problems.iter().cloned());
-    told
+    descriptions.extend(replaced.map(|(name, _)| format!("replace {name} by a new member")));
+    descriptions.extend(asked.problems.iter().cloned());
+    descriptions
 }
 
 fn members(status: &ConsistentClusterStatus, details: &DetailsByMember) -> String {

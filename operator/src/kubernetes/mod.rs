@@ -203,7 +203,7 @@ pub async fn run(args: RunArgs) -> Result<()> {
     let mut int = signal(SignalKind::interrupt())?;
     let stopped = async {
         tokio::select! { _ = term.recv() => {}, _ = int.recv() => {} }
-        tracing::info!("told to stop");
+        tracing::info!("received a stop signal");
         finish_pending_deletions(&client, &args.lease_namespace).await;
     };
     let work = async {

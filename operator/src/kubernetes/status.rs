@@ -40,7 +40,7 @@ pub(super) struct Publisher {
     /// The namespace of this operator.
     home: String,
     /// The state of the published Events and status, by cluster UID.
-    told: Mutex<HashMap<String, PublishState>>,
+    states: Mutex<HashMap<String, PublishState>>,
 }
 
 #[derive(Debug, Default)]
@@ -55,7 +55,7 @@ struct PublishState {
 impl Publisher {
     pub fn new(client: Client, instance: &str, home: &str) -> Publisher {
         let reporter = Reporter { controller: MANAGER.to_owned(), instance: Some(instance.to_owned()) };
-        Publisher { reporter, client, home: home.to_owned(), told: Mutex::default() }
+        Publisher { reporter, client, home: home.to_owned(), states: Mutex::default() }
     }
 
     pub async fn tell(
@@ -65,9 +65,9 @@ impl Publisher {
         pass: &PassResult,
     ) -> Result<(), kube::Error> {
         let identity = intent.identity();
-        for note in self.told(&identity.uid, |told| told.news.events_of(cluster.status.as_ref(), pass)) {
+        for note in self.with_state(&identity.uid, |told| told.news.events_of(cluster.status.as_ref(), pass)) {
             match self.publish(cluster, &note).await {
-                Ok(()) => self.told(&identity.uid, |told| told.news.is_published(note)),
+                Ok(()) => self.with_state(&identity.uid, |told| told.news.is_published(note)),
                 Err(error) => tracing::warn!(reason = note.reason.as_str(), "an Event was not published: {error}"),
             }
         }
@@ -131,7 +131,7 @@ impl Publisher {
     /// Publishes an Event, unless its text is that of the previous call.
     pub async fn publish_once(&self, cluster: &ConsistentCluster, reason: EventReason, text: String) {
         let uid = cluster.metadata.uid.as_deref().unwrap_or_default();
-        if self.told(uid, |told| told.once.replace(text.clone())) == Some(text.clone()) {
+        if self.with_state(uid, |told| told.once.replace(text.clone())) == Some(text.clone()) {
             return;
         }
         tracing::warn!(cluster = cluster.metadata.name, "{text}");
@@ -242,10 +242,10 @@ impl Publisher {
         pass: &PassResult,
     ) -> Result<(), kube::Error> {
         let differs = cluster.status.as_ref().is_none_or(|old| status_differs(old, &pass.status));
-        let wrote = self.told(&identity.uid, |told| told.wrote);
+        let wrote = self.with_state(&identity.uid, |told| told.wrote);
         let is_due = wrote.is_none_or(|at| at.elapsed() >= VOLATILE_EVERY);
         if !differs && !is_due {
-            self.told(&identity.uid, |told| told.news.is_in_status());
+            self.with_state(&identity.uid, |told| told.news.is_in_status());
             return Ok(());
         }
         let renew_time = units::rfc3339(clock::now_ms());
@@ -271,7 +271,7 @@ impl Publisher {
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => return Ok(()),
             Err(error) => return Err(error),
         }
-        self.told(&identity.uid, |told| {
+        self.with_state(&identity.uid, |told| {
             told.wrote = Some(Instant::now());
             told.news.is_in_status();
         });
@@ -280,11 +280,11 @@ impl Publisher {
 
     /// Drops the state of a deleted cluster.
     pub fn forget(&self, uid: &str) {
-        self.told.lock().expect("the lock is not poisoned").remove(uid);
+        self.states.lock().expect("the lock is not poisoned").remove(uid);
     }
 
-    fn told<T>(&self, uid: &str, look: impl FnOnce(&mut PublishState) -> T) -> T {
-        look(self.told.lock().expect("the lock is not poisoned").entry(uid.to_owned()).or_default())
+    fn with_state<T>(&self, uid: &str, look: impl FnOnce(&mut PublishState) -> T) -> T {
+        look(self.states.lock().expect("the lock is not poisoned").entry(uid.to_owned()).or_default())
     }
 }
 
@@ -346,7 +346,7 @@ pub(super) fn is_told(cache: &Cache, cluster: &ConsistentCluster, intent: &Inten
     let is_hidden = pass.seen.ending.is_empty() || is_left_alone(cluster, intent);
     let is_published_already =
         leads_there && is_hidden && pass.seen.prunable.is_empty() && pass.plan.report.recoveries.is_empty();
-    is_published_already && cluster.status.as_ref().is_some_and(|told| !status_differs(told, &pass.status))
+    is_published_already && cluster.status.as_ref().is_some_and(|stored| !status_differs(stored, &pass.status))
 }
 
 #[cfg(test)]

@@ -112,11 +112,11 @@ fn default_policy_admits_the_namespace_peers_and_operator() {
         ("a pod of the namespace", pod("shop", SHOP), [true, false, false, false]),
         ("a member of the cluster", pod("shop", MEMBER), [true, true, false, false]),
         ("a member of another cluster in the namespace", pod("shop", NAMESAKE), [true, false, false, false]),
-        ("one that bears our labels in another namespace", pod("other", MEMBER), [false, false, false, false]),
+        ("a pod with the members' labels in another namespace", pod("other", MEMBER), [false, false, false, false]),
         ("a pod of another namespace", pod("other", SHOP), [false, false, false, false]),
         ("the operator", pod(HOME, OPERATOR), [false, false, true, false]),
-        ("another pod beside the operator", pod(HOME, SHOP), [false, false, false, false]),
-        ("one that calls itself the operator elsewhere", pod("other", OPERATOR), [false, false, false, false]),
+        ("another pod in the operator's namespace", pod(HOME, SHOP), [false, false, false, false]),
+        ("a pod with the operator's label in another namespace", pod("other", OPERATOR), [false, false, false, false]),
         ("a Prometheus", pod("monitoring", PROMETHEUS), [false, false, false, true]),
         ("somebody outside", From { namespace: "", labels: &[], ip: "192.0.2.9" }, [false, false, false, false]),
     ];
@@ -150,12 +150,12 @@ fn allow_from_replaces_the_default_namespace_rule() {
     });
     let rows = [
         ("a pod that is named", pod("shop", SHOP), [true, false, false, false]),
-        ("another of the namespace", pod("shop", &[("app", "cart")]), [false, false, false, false]),
-        ("one with that label elsewhere", pod("other", SHOP), [false, false, false, false]),
-        ("any pod of a namespace that is named", pod("billing", &[("app", "x")]), [true, false, false, false]),
-        ("a network that is named", From { namespace: "", labels: &[], ip: "192.0.2.9" }, [true, false, false, false]),
-        ("the network beside it", From { namespace: "", labels: &[], ip: "192.0.3.9" }, [false, false, false, false]),
-        ("a collector that is named", pod("any", &[("app", "vm")]), [false, false, false, true]),
+        ("another pod of the namespace", pod("shop", &[("app", "cart")]), [false, false, false, false]),
+        ("a pod with that label in another namespace", pod("other", SHOP), [false, false, false, false]),
+        ("any pod of a listed namespace", pod("billing", &[("app", "x")]), [true, false, false, false]),
+        ("a listed network", From { namespace: "", labels: &[], ip: "192.0.2.9" }, [true, false, false, false]),
+        ("an adjacent network", From { namespace: "", labels: &[], ip: "192.0.3.9" }, [false, false, false, false]),
+        ("a listed metrics collector", pod("any", &[("app", "vm")]), [false, false, false, true]),
         ("the default one", pod("monitoring", PROMETHEUS), [false, false, false, false]),
         ("the operator still", pod(HOME, OPERATOR), [false, false, true, false]),
     ];
@@ -173,7 +173,7 @@ fn external_clients_reach_only_the_client_port() {
     };
     check(&exposed(Vec::new()), &[("somebody outside", outside(), [true, false, false, false])]);
     let listed = exposed(vec![NetworkPeer { cidr: Some("10.0.0.0/8".to_owned()), ..NetworkPeer::default() }]);
-    check(&listed, &[("somebody who is not listed", outside(), [false, false, false, false])]);
+    check(&listed, &[("a pod that is not listed", outside(), [false, false, false, false])]);
     assert_ne!(
         exposed(Vec::new()).policy_hash(HOME),
         cluster(|_| {}).policy_hash(HOME),

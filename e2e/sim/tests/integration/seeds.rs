@@ -93,5 +93,5 @@ fn registers_are_linearizable_during_faults() {
         assert_eq!(outcome.trace_hash, run(seed, &options).trace_hash, "seed {seed}");
         moved += outcome.counts.get("registers moved").copied().unwrap_or_default();
     }
-    assert!(moved > 0, "nobody joined or left");
+    assert!(moved > 0, "no member joined or left");
 }

@@ -71,11 +71,11 @@ pub async fn pause(cluster: &Cluster) -> Result<String> {
     let before = records(cluster).await?;
     tokio::time::sleep(TEMPTATION).await;
     ensure!(records(cluster).await? == before, "StatefulSets were changed while paused");
-    let told = cluster.status().await?;
+    let latest = cluster.status().await?;
     ensure!(
-        condition(&told, "Ready") != "True",
+        condition(&latest, "Ready") != "True",
         "five are wanted, three are there, and Ready is True: {}",
-        conditions(&told)
+        conditions(&latest)
     );
     // Kubernetes recreates a deleted pod without the operator.
     cluster.mine(&["delete", "pod", &format!("{leader}-0")]).await?;

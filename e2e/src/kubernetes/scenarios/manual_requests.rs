@@ -96,10 +96,10 @@ pub async fn removed_by_hand(cluster: &Cluster) -> Result<String> {
     let since = Instant::now();
     // Send the request to the leader, because the removed member may close the connection before it responds.
     cluster.exec(&["/etcdctl", "--endpoints=https://orders-leader:2379", "member", "remove", &id]).await?;
-    let told = replaced(cluster, &before, &victim, since).await?;
+    let remark = replaced(cluster, &before, &victim, since).await?;
     let list = cluster.etcdctl(&["member", "list"]).await?;
     ensure!(!list.contains(&id), "member {id} is back: {list}");
-    Ok(told)
+    Ok(remark)
 }
 
 /// An externally added member is reported and left alone. It blocks only the operations that conflict with it.
@@ -185,7 +185,7 @@ pub async fn shared_objects(cluster: &Cluster) -> Result<String> {
         format!("networkpolicy/{NAME}"),
         slice,
     ];
-    let mut told = Vec::new();
+    let mut remarks = Vec::new();
     for what in &all {
         let since = Instant::now();
         cluster.mine(&["delete", what]).await?;
@@ -193,13 +193,13 @@ pub async fn shared_objects(cluster: &Cluster) -> Result<String> {
             cluster.mine(&["get", what, "-o", "name"]).await.map(drop)
         })
         .await?;
-        told.push(format!("{what} {:.0} s", since.elapsed().as_secs_f64()));
+        remarks.push(format!("{what} {:.0} s", since.elapsed().as_secs_f64()));
     }
     poll::until("the leader Service to answer", LIMIT, POLL, async || {
         cluster.exec(&["/etcdctl", "--endpoints=https://orders-leader:2379", "get", "from"]).await.map(drop)
     })
     .await?;
-    Ok(told.join(", "))
+    Ok(remarks.join(", "))
 }
 
 /// A third-party finalizer blocks a volume's deletion. The member is still replaced, and its StatefulSet is deleted once the finalizer is

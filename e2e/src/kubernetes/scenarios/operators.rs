@@ -80,11 +80,11 @@ pub async fn crowd(cluster: &Cluster) -> Result<String> {
         cluster.node(&["exec", node, "pkill", "-CONT", "-f", "--", process]).await?;
     }
     cluster.mine(&["delete", "consistentcluster", "-l", "crowd=yes", "--timeout=140s"]).await?;
-    let (edited, told) = outcome?;
+    let (edited, reconciled) = outcome?;
     Ok(format!(
         "{OTHERS} edits within {} ms, all observed {} ms after the first, with {WEDGED} hung clusters",
         edited.as_millis(),
-        told.as_millis()
+        reconciled.as_millis()
     ))
 }
 
@@ -109,10 +109,10 @@ async fn told(cluster: &Cluster, path: &str, limit: Duration) -> Result<()> {
 /// The node and the command line of a single member's process.
 async fn hosts(cluster: &Cluster, name: &str) -> Result<(String, String)> {
     let label = format!("quorate.dev/cluster={name}");
-    let told = "jsonpath={.items[0].spec.nodeName} {.items[0].metadata.labels.quorate\\.dev/member}";
-    let told = cluster.mine(&["get", "pods", "-l", &label, "-o", told]).await?;
-    let (node, member) = told.trim().split_once(' ').unwrap_or_default();
-    ensure!(!member.is_empty(), "{name} has no scheduled pod: {told:?}");
+    let jsonpath = "jsonpath={.items[0].spec.nodeName} {.items[0].metadata.labels.quorate\\.dev/member}";
+    let output = cluster.mine(&["get", "pods", "-l", &label, "-o", jsonpath]).await?;
+    let (node, member) = output.trim().split_once(' ').unwrap_or_default();
+    ensure!(!member.is_empty(), "{name} has no scheduled pod: {output:?}");
     Ok((node.to_owned(), format!("--name={member} ")))
 }
 
@@ -177,7 +177,7 @@ impl Scoped<'_> {
 pub async fn scoped(cluster: &Cluster) -> Result<String> {
     let scoped = Scoped { cluster };
     let (inside, outside) = ("inside", "outside");
-    let told = scoped.alone(async {
+    let remark = scoped.alone(async {
         scoped.install("info").await?;
         scoped.apply(&beside(inside, 1, json!({"size": "64Mi"}))).await?;
         cluster.apply(&beside(outside, 1, json!({"size": "64Mi"}))).await?;
@@ -202,18 +202,18 @@ pub async fn scoped(cluster: &Cluster) -> Result<String> {
         scoped.here(&["delete", &format!("consistentcluster/{inside}"), "--timeout=120s"]).await?;
         Ok("1 to 3 members and deleted, with a Role".to_owned())
     });
-    let told = told.await?;
+    let remark = remark.await?;
     up(cluster, outside).await?;
     cluster.mine(&["delete", "consistentcluster", outside, "--timeout=120s"]).await?;
     cluster.ready(3).await?;
-    Ok(told)
+    Ok(remark)
 }
 
 /// Upgrading, uninstalling and reinstalling the chart preserves the running members, their data, the CRD and the cluster.
 pub async fn chart_comes_and_goes(cluster: &Cluster) -> Result<String> {
     let scoped = Scoped { cluster };
     let name = "kept";
-    let told = scoped.alone(async {
+    let remark = scoped.alone(async {
         scoped.install("info").await?;
         scoped.apply(&open(name, 1, json!({"size": "64Mi"}))).await?;
         scoped.up(name).await?;
@@ -249,10 +249,10 @@ pub async fn chart_comes_and_goes(cluster: &Cluster) -> Result<String> {
         ensure!(read.contains("kept without an operator"), "read {read:?}");
         Ok("upgraded, taken away, installed again".to_owned())
     });
-    let told = told.await?;
+    let remark = remark.await?;
     cluster.ready(3).await?;
     ensure!(pods(cluster).await?.len() == 3, "members of {NAME} are missing");
-    Ok(told)
+    Ok(remark)
 }
 
 /// Deleting a namespace that contains clusters and their operator must finish without manual help, although the operator's permissions

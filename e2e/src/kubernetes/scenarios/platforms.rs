@@ -63,8 +63,8 @@ async fn enforced(cluster: &Cluster, name: &str) -> Result<()> {
 
 async fn told(cluster: &Cluster, name: &str, words: &str) -> Result<()> {
     poll::until(&format!("the status to say {words:?}"), LIMIT, POLL, async || {
-        let told = conditions(&object(cluster, name).await?["status"]);
-        ensure!(told.contains(words), "{told}");
+        let messages = conditions(&object(cluster, name).await?["status"]);
+        ensure!(messages.contains(words), "{messages}");
         Ok(())
     })
     .await

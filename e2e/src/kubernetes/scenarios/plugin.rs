@@ -54,7 +54,7 @@ async fn shows(cluster: &Cluster) -> Result<()> {
     for word in ["spec.replicas: 3 -> 5", "CreateMember"] {
         ensure!(plan.contains(word), "no {word:?} in the plan:\n{plan}");
     }
-    ensure!(!plan.contains("gave no word"), "the plugin could not reach the members:\n{plan}");
+    ensure!(!plan.contains("did not answer through a port-forward"), "the plugin could not reach the members:\n{plan}");
     ensure!(cluster.wanted().await? == 3, "the plan command applied the edit");
     Ok(())
 }

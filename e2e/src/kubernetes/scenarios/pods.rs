@@ -240,7 +240,7 @@ pub async fn evictions(cluster: &Cluster) -> Result<String> {
 /// Drains two nodes in succession. The second drain waits until the first member is back.
 pub async fn drain_two(cluster: &Cluster) -> Result<String> {
     let nodes = cluster.nodes().await?;
-    let mut told = Vec::new();
+    let mut remarks = Vec::new();
     for node in nodes.iter().take(2) {
         let since = Instant::now();
         cluster
@@ -249,10 +249,10 @@ pub async fn drain_two(cluster: &Cluster) -> Result<String> {
                 None,
             )
             .await?;
-        told.push(format!("{node} in {:.0} s", since.elapsed().as_secs_f64()));
+        remarks.push(format!("{node} in {:.0} s", since.elapsed().as_secs_f64()));
         // A local volume cannot move, so its member needs the node back.
         cluster.kubectl(&["uncordon", node], None).await?;
     }
     cluster.ready(3).await?;
-    Ok(told.join(", "))
+    Ok(remarks.join(", "))
 }

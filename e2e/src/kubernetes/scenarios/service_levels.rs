@@ -75,8 +75,8 @@ pub async fn rolling_restart(cluster: &Cluster, size: u64) -> Result<String> {
     };
     let started = Instant::now();
     let timed = async |endpoints: &str| {
-        let told = benchmark(cluster, endpoints, &put).await?;
-        Ok::<_, anyhow::Error>((told, started.elapsed().as_secs_f64()))
+        let measured = benchmark(cluster, endpoints, &put).await?;
+        Ok::<_, anyhow::Error>((measured, started.elapsed().as_secs_f64()))
     };
     let (of_members, of_service, took) = tokio::join!(timed(&all), timed(SERVICE), roll);
     let ((of_members, first_end), (of_service, second_end), took) = (of_members?, of_service?, took?);
@@ -110,8 +110,8 @@ pub async fn large_volume_lost(cluster: &Cluster) -> Result<String> {
         let put = ["--sequential-keys", "--key-space-size=2685", "--total=2685", "--val-size=100000", &seed];
         // The load can briefly stall the disk and fail some puts. A retry rewrites the same keys.
         poll::until("a batch of values to be written", LIMIT, POLL, async || {
-            let told = benchmark(cluster, &format!("http://{name}:2379"), &put).await?;
-            ensure!(told.errors.is_empty(), "{:?}", told.errors);
+            let measured = benchmark(cluster, &format!("http://{name}:2379"), &put).await?;
+            ensure!(measured.errors.is_empty(), "{:?}", measured.errors);
             Ok(())
         })
         .await?;

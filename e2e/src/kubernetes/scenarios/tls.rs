@@ -90,7 +90,7 @@ pub async fn off_to_required(cluster: &Cluster) -> Result<String> {
     etcdctl("--endpoints=https://opened:2379").await?;
     ensure!(etcdctl("--endpoints=http://opened:2379").await.is_err(), "plaintext is still accepted");
     let second = cluster.stop_writer(by_tls).await?;
-    let told = (first.check()?, second.check()?);
+    let summaries = (first.check()?, second.check()?);
     edit(cluster, name, planes("Preferred")).await?;
     await_tls_modes(cluster, name, 3, "Preferred/Preferred").await?;
     edit(cluster, name, planes("Disabled")).await?;
@@ -99,7 +99,7 @@ pub async fn off_to_required(cluster: &Cluster) -> Result<String> {
         cluster.exec(&["/etcdctl", endpoint, "--command-timeout=3s", "get", "x"]).await?;
     }
     remove(cluster, name, &[plain, by_tls]).await?;
-    Ok(format!("plain: {}; TLS: {}", told.0, told.1))
+    Ok(format!("plain: {}; TLS: {}", summaries.0, summaries.1))
 }
 
 /// A cluster that was created before TLS became the default has no defaults annotation, and must remain unchanged.
@@ -188,7 +188,7 @@ pub async fn rotation(cluster: &Cluster) -> Result<String> {
     // Keep writing until the old CA has also been removed from the members' mounted files.
     tokio::time::sleep(Duration::from_secs(90)).await;
     let summary = cluster.stop_writer(writer).await?;
-    let told = summary.check()?;
+    let writes = summary.check()?;
     ensure!(
         summary.unknown == 0 && summary.unconnected == 0,
         "{} writes and {} connections failed",
@@ -198,7 +198,7 @@ pub async fn rotation(cluster: &Cluster) -> Result<String> {
     ensure!(pods().await? == before.1, "members were restarted for their certificates");
     lifetime("7776000").await?;
     cluster.mine(&["delete", "pod", writer, "--grace-period=0", "--force"]).await?;
-    Ok(format!("{told}, 0 connections refused, rotated in {took} s"))
+    Ok(format!("{writes}, 0 connections refused, rotated in {took} s"))
 }
 
 /// Certificates expire regardless of the cluster's state, so they are renewed while it is paused or its spec is invalid.
@@ -425,11 +425,11 @@ pub async fn told_nowhere(cluster: &Cluster) -> Result<String> {
         ("the status", cluster.mine(&["get", "qcc", "-o", "json"]).await?),
         ("pods and records", cluster.mine(&["get", "pods,statefulsets", "-o", "json"]).await?),
     ];
-    for (place, told) in &places {
-        ensure!(told.len() > 200, "{place}: the output is too short to check");
-        ensure!(!keys.iter().any(|line| told.contains(line.as_str())), "a key is in {place}");
+    for (place, contents) in &places {
+        ensure!(contents.len() > 200, "{place}: the output is too short to check");
+        ensure!(!keys.iter().any(|line| contents.contains(line.as_str())), "a key is in {place}");
     }
     cluster.mine(&["delete", "secret", name]).await?;
-    let looked: usize = places.iter().map(|(_, told)| told.len()).sum();
+    let looked: usize = places.iter().map(|(_, contents)| contents.len()).sum();
     Ok(format!("{} lines of keys, none in {} kB", keys.len(), looked / 1_000))
 }

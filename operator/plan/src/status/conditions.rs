@@ -171,7 +171,7 @@ fn failover_ready(facts: &StatusFacts<'_>) -> ConditionText {
     let reachable = others().filter(|v| leader.is_reachable(v.id)).count();
     let caught_up = others().filter(|v| leader.is_caught_up(v.id)).count();
     let required = quorum(voters.len());
-    let told = format!(
+    let summary = format!(
         "besides the leader, {reachable} voters are reachable and {caught_up} caught up; {required} are needed"
     );
     match (voters.len(), reachable >= required, caught_up > 0) {
@@ -179,9 +179,9 @@ fn failover_ready(facts: &StatusFacts<'_>) -> ConditionText {
             Reason::SingleMember,
             "the cluster has only one voter, so no other member can take over; set spec.replicas to 3",
         ),
-        (_, false, _) => no(Reason::NoMargin, told),
-        (_, true, false) => no(Reason::NoCaughtUpFollower, told),
-        (_, true, true) => yes(Reason::CaughtUpFollower, told),
+        (_, false, _) => no(Reason::NoMargin, summary),
+        (_, true, false) => no(Reason::NoCaughtUpFollower, summary),
+        (_, true, true) => yes(Reason::CaughtUpFollower, summary),
     }
 }
 

@@ -175,8 +175,8 @@ fn count(value: usize) -> i32 {
 
 fn cluster_id(facts: &StatusFacts<'_>) -> Option<String> {
     let marked = facts.input.observed.objects.bootstrapped;
-    let told = marked.or_else(|| facts.leader.map(|l| l.report.cluster_id)).map(|id| id.to_string());
-    told.or_else(|| facts.input.previous.and_then(|p| p.cluster_id.clone()))
+    let observed_id = marked.or_else(|| facts.leader.map(|l| l.report.cluster_id)).map(|id| id.to_string());
+    observed_id.or_else(|| facts.input.previous.and_then(|p| p.cluster_id.clone()))
 }
 
 fn leader_status(facts: &StatusFacts<'_>, leader: ConfirmedLeader<'_>) -> LeaderStatus {
@@ -246,8 +246,8 @@ fn failover(facts: &StatusFacts<'_>) -> Option<FailoverStatus> {
     let previous = facts.input.previous.and_then(|p| p.failover.clone()).unwrap_or_default();
     // Each failover is counted by the member that took over. A member resets its count when it restarts, so the status keeps the
     // maximum.
-    let told: i64 = facts.fresh_reports().map(|w| number(w.failover_count)).sum();
-    let count = told.max(previous.count);
+    let reported: i64 = facts.fresh_reports().map(|w| number(w.failover_count)).sum();
+    let count = reported.max(previous.count);
     if count == 0 {
         return None;
     }

@@ -152,7 +152,7 @@ fn extreme_specs_are_rejected_or_handled_without_a_panic() {
     for field in FIELDS {
         for value in values() {
             let mut object = base();
-            *object.pointer_mut(field).expect("the base has every field") = value.clone();
+            *object.pointer_mut(field).expect("the base spec has every field") = value.clone();
             let Ok(cluster) = serde_json::from_value::<ConsistentCluster>(object) else {
                 unread += 1;
                 continue;
@@ -247,7 +247,7 @@ fn only_pod_fields_change_the_template_hash() {
         ("/spec/consistency/followerReads", json!(true)),
         ("/spec/transactions", json!({})),
     ] {
-        assert!(!changed(field, value), "{field} restarts nobody");
+        assert!(!changed(field, value), "{field} must not restart members");
     }
 }
 
@@ -291,7 +291,7 @@ fn validation_errors_name_the_field_the_value_and_the_remedy() {
         ("/spec/tls/client", json!({"secretRef": {"name": "mine"}, "extraNames": ["db"]}), ["secretRef", "mine"]),
     ] {
         let mut object = base();
-        *object.pointer_mut(field).expect("the base has every field") = value.clone();
+        *object.pointer_mut(field).expect("the base spec has every field") = value.clone();
         match Intent::of(&serde_json::from_value(object).unwrap()) {
             Intent::Refused(spec) => {
                 let told = spec.problems.join("; ");

@@ -412,7 +412,7 @@ mod tests {
 
     #[test]
     fn overdue_certificate_is_reported_before_it_expires() {
-        let told = |not_before: i64, now: i64| {
+        let fault_at = |not_before: i64, now: i64| {
             let listener = TlsPlane {
                 role: "client".to_owned(),
                 mode: "required".to_owned(),
@@ -423,11 +423,11 @@ mod tests {
             };
             danger(&BTreeMap::from([("orders-x".to_owned(), vec![listener])]), now).unwrap_or_default()
         };
-        assert_eq!(told(1, 850), "", "the certificate is due for renewal but not overdue");
-        assert!(told(1, 910).contains("client certificate that orders-x uses expires at 1970-01-01T00:16:40Z"));
-        assert!(told(1, 1_000).contains("has expired"));
-        assert_eq!(told(0, 910), "", "an older member does not report not_before");
-        assert!(told(0, 1_000).contains("has expired"));
+        assert_eq!(fault_at(1, 850), "", "the certificate is due for renewal but not overdue");
+        assert!(fault_at(1, 910).contains("client certificate that orders-x uses expires at 1970-01-01T00:16:40Z"));
+        assert!(fault_at(1, 1_000).contains("has expired"));
+        assert_eq!(fault_at(0, 910), "", "an older member does not report not_before");
+        assert!(fault_at(0, 1_000).contains("has expired"));
     }
 
     #[test]

@@ -226,8 +226,8 @@ pub(super) fn read(
         let by_scheduler = || pod.and_then(|p| unplaced(p)?.message.clone());
         record.refused = refusals.get(uid).cloned().or_else(by_scheduler);
         if let Some(ip) = pod.and_then(|p| pod_ip(p)) {
-            let spoken = record.pod.as_ref().map_or(TlsMode::Disabled, |p| p.tls_modes.admin());
-            let scheme = if spoken == TlsMode::Disabled { "http" } else { "https" };
+            let admin_mode = record.pod.as_ref().map_or(TlsMode::Disabled, |p| p.tls_modes.admin());
+            let scheme = if admin_mode == TlsMode::Disabled { "http" } else { "https" };
             seen.admin_urls.insert(record.name.clone(), format!("{scheme}://{}:{ADMIN_PORT}", bracketed(ip)));
         }
         seen.ending.extend(pod.and_then(|p| ending(p)));
@@ -694,8 +694,8 @@ mod tests {
         .expect("a pod");
         let objects = Objects { sets: vec![Arc::new(set)], pods: vec![Arc::new(pod)], ..Objects::default() };
         let seen = super::read(objects, &BTreeMap::new(), &testing::identity(), None);
-        let told = quorate_plan::view::ClusterView::why_down(&seen.observation.records[0]);
-        assert_eq!(told, format!("Unschedulable: {words}"));
+        let explanation = quorate_plan::view::ClusterView::why_down(&seen.observation.records[0]);
+        assert_eq!(explanation, format!("Unschedulable: {words}"));
     }
 
     #[test]

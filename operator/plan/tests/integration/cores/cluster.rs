@@ -397,7 +397,7 @@ impl Cluster {
                 return Ok(led.then_some(()).ok_or_else(|| Refused("another term".to_owned())));
             }
             MemberStep::Configure { .. } | MemberStep::SetAuthentication { .. } | MemberStep::ChangeRole { .. } => {
-                return Ok(Err(Refused("these members know no settings".to_owned())));
+                return Ok(Err(Refused("these members do not support settings".to_owned())));
             }
             MemberStep::Activate { .. } => {
                 self.activated = true;
@@ -470,7 +470,7 @@ impl Cluster {
             | ObjectStep::CreateFollower(_)
             | ObjectStep::DeleteFollower { .. }
             | ObjectStep::RemoveFinalizer => {
-                return Err(Refused(format!("no story asks for {}", step.name())));
+                return Err(Refused(format!("no scenario needs the step {}", step.name())));
             }
         }
         Ok(())
@@ -479,7 +479,7 @@ impl Cluster {
     fn check_mark(&mut self, id: MemberId) {
         let marked = |r: &MemberRecord| r.retirement.as_ref().is_some_and(|mark| mark.member_id == Some(id));
         if !self.records.values().any(marked) && self.world.config().voters.contains(&core_id(id)) {
-            self.violations.push(format!("voter {id} is to be removed without a durable mark"));
+            self.violations.push(format!("voter {id} is being removed without a durable mark"));
         }
     }
 
@@ -513,7 +513,7 @@ impl Cluster {
             self.violations.push("a second bootstrap".to_owned());
         }
         if self.names.values().any(|other| other == name) {
-            self.violations.push(format!("the name {name} serves a second identity"));
+            self.violations.push(format!("the name {name} is reused for a second member"));
         }
         let record = MemberRecord {
             name: name.to_owned(),

@@ -179,7 +179,7 @@ impl Story {
             }
             9 => {
                 let us = self.rng.between(2_000_000, 20_000_000);
-                self.say(format!("-- the operator is away for {us} us"));
+                self.say(format!("-- the operator is down for {us} us"));
                 self.away_until = now + us;
             }
             _ => {}

@@ -656,7 +656,7 @@ impl World {
                     self.violate("activated before the marker was durable");
                 }
                 if self.records.values().any(|r| r.start == Some(StartAs::Seed)) {
-                    self.violate("activated a member whose next empty disk makes a cluster");
+                    self.violate("activated a member that would bootstrap again on an empty disk");
                 }
                 self.raft.activated = true;
             }
@@ -676,7 +676,7 @@ impl World {
                 self.raft.commit += 1;
             }
             MemberStep::Configure { .. } | MemberStep::SetAuthentication { .. } => {
-                self.violate("configured members that told no settings")
+                self.violate("settings were changed although the members reported none")
             }
             MemberStep::ChangeRole { change, .. } => self.change_role(change)?,
             MemberStep::RemoveMember { member_id, leader, expect, .. } => self.remove(*member_id, *leader, *expect)?,
@@ -821,7 +821,7 @@ impl World {
             && returning != Some(*id)
             && purpose != RecordFor::Remembered
         {
-            self.violate(format!("the name {name} serves a second identity"));
+            self.violate(format!("the name {name} is reused for a second member"));
         }
         self.name_owners.insert(name.to_owned(), (uid.clone(), returning));
         let resource_version = self.fresh("");
@@ -894,8 +894,10 @@ impl World {
     fn propose(&mut self, next: Vec<ConfigMember>) {
         let enough = self.live_caught_up(&next) >= Self::quorum_of(&next);
         if !enough {
-            let text =
-                format!("a change to {} voters that nobody can commit", next.iter().filter(|m| !m.is_learner).count());
+            let text = format!(
+                "a change to {} voters that no quorum can commit",
+                next.iter().filter(|m| !m.is_learner).count()
+            );
             self.violate(text);
         }
         self.raft.pending = Some(next);
@@ -973,7 +975,7 @@ impl World {
         let silent_ms = self.now_ms - heard_ms;
         let after = self.validated().and_then(|cluster| cluster.replace_after_ms);
         if after.is_none_or(|after_ms| silent_ms < after_ms) {
-            self.violate(format!("{id:?} given up after {silent_ms} ms of silence, where {after:?} is asked for"));
+            self.violate(format!("{id:?} was replaced after {silent_ms} ms of silence, but the spec has {after:?}"));
         }
     }
 
@@ -987,7 +989,7 @@ impl World {
         let out = self.records.values().filter(serves).count();
         let spare = (self.voters().len().saturating_sub(1)) / 2;
         if out > spare.max(1) {
-            self.violate(format!("{out} voters that serve are out of the budget"));
+            self.violate(format!("{out} serving voters are outside the disruption budget"));
         }
     }
 
@@ -998,7 +1000,7 @@ impl World {
         let coming =
             self.records.values().filter(|r| r.member_id.is_none_or(|id| !self.voters().iter().any(|m| m.id == id)));
         if self.learners_crawl && is_wanted && coming.count() == 1 && self.now_ms - took_ms < 60_000 {
-            self.violate(format!("learner {id:?} is thrown away while it comes on"));
+            self.violate(format!("learner {id:?} was removed while it was making progress"));
         }
     }
 
@@ -1044,7 +1046,7 @@ impl World {
         let other =
             |r: &&MemberRecord| r.name != name && r.running == Running::Stopped && self.was_fenced.contains(&r.name);
         if self.records.values().any(|r| other(&r)) {
-            self.violate(format!("{name} fenced while another is"));
+            self.violate(format!("{name} was fenced while another member is fenced"));
         }
     }
 
@@ -1067,7 +1069,7 @@ impl World {
             |id: MemberId| self.is_caught_up(id) && self.alive(id).is_some_and(|r| r.running == Running::Started);
         let others = self.voters().iter().filter(|m| Some(m.id) != self.raft.leader && stays(m.id)).count();
         if leads && self.spec.replicas == 0 && others > 0 {
-            self.violate(format!("leader {name} stopped before those that follow it"));
+            self.violate(format!("leader {name} was stopped before its followers"));
         }
     }
 
@@ -1143,7 +1145,7 @@ impl World {
 
     pub fn expect_service(&mut self) {
         if !self.serves() {
-            self.violate("it does not serve, though a quorum could run");
+            self.violate("the cluster is unavailable although a quorum could run");
         }
     }
 
