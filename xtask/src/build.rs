@@ -16,7 +16,7 @@ const JEMALLOC_TEST_FLAGS: &str = "-O1 -g0";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BuildProfile {
-    /// The fastest first build: unoptimized, with the system allocator and without the operator's Kubernetes client.
+    /// The fastest first build: unoptimized, with the system allocator, and without JWT and the operator's Kubernetes client.
     Quick,
     /// The profile of the tests. Only the crates that the simulator exercises are optimized.
     Test,
@@ -37,7 +37,9 @@ impl BuildProfile {
             BuildProfile::Test => command
                 .arg("--profile=test")
                 .env("RUSTC_WORKSPACE_WRAPPER", clippy_driver()?)
-                .env("EXTRA_CFLAGS", JEMALLOC_TEST_FLAGS),
+                .env("EXTRA_CFLAGS", JEMALLOC_TEST_FLAGS)
+                // CI builds once, so it gains nothing from the incremental cache, which makes a first build 15% slower.
+                .envs(std::env::var_os("CI").map(|_| ("CARGO_INCREMENTAL", "0"))),
             // Without `--target`, the static flag would also apply to procedural macros, which must be dynamic.
             BuildProfile::Release => command
                 .args(["--release", "--target", &host_triple()?])

@@ -27,18 +27,25 @@ const PYTHON_GROUPS: [&str; 3] = [
 const OLDEST_PYTHON_TESTS: &str = "tests/test_scenarios.py tests/test_processes.py::test_close_waits_for_all_threads \
      tests/test_asyncio.py::test_cancellation_at_every_await_leaks_nothing[use_a_lock]";
 
+/// Lints and tests the Go and Python clients. The Python tests use the installed wheel.
 pub fn suite(programs: &Programs) -> Result<()> {
     let suite = ClientSuite::new(programs)?;
     step("clients", "generated code, formatting, lints and types", || suite.lint())?;
     step("clients", "wheel", || suite.install_wheel())?;
-    step("clients", "Go module zip", || suite.install_go_module())?;
-    // The tests mostly wait, so they run while the Rust application compiles.
+    // The tests mostly wait, so both languages run at once.
     std::thread::scope(|scope| {
-        let rust = scope.spawn(|| suite.install_crates());
-        let go = step("clients", "Go tests", || suite.run("go", "go test -vet=off -count=1 -timeout=15m ."));
+        let go = scope.spawn(|| suite.run("go", "go test -vet=off -count=1 -timeout=15m ."));
         let python = step("clients", "Python tests", || suite.python_tests());
-        step("clients", "crates", || rust.join().expect("the build thread does not panic")).and(go).and(python)
-    })?;
+        step("clients", "Go tests", || go.join().expect("a test thread does not panic")).and(python)
+    })
+}
+
+/// Builds an application in each language from the client packages, and runs the applications while leaders are killed.
+pub fn applications(programs: &Programs) -> Result<()> {
+    let suite = ClientSuite::new(programs)?;
+    step("clients", "wheel", || suite.install_wheel())?;
+    step("clients", "Go module zip", || suite.install_go_module())?;
+    step("clients", "crates", || suite.install_crates())?;
     std::thread::scope(|scope| {
         let shop = scope.spawn(|| suite.pytest("tests/shop_drill.py"));
         let inventory = step("clients", "inventory drill", || suite.pytest("tests/inventory_drill.py"));

@@ -10,7 +10,9 @@ use crate::cmd::{self, Programs};
 use crate::kind::fresh_dir;
 use crate::suite;
 
-/// The programs of an earlier release that the upgrade suites run.
+/// The program of an earlier release that the rolling upgrade runs.
+pub const PREVIOUS_MEMBER: &str = "quorate-node";
+/// The programs of an earlier release that the chart upgrade runs.
 pub const PREVIOUS_PROGRAMS: [&str; 2] = ["quorate-node", "quorate-operator"];
 const TOOLS_0_1: [&str; 4] = ["quorate-backup", "quorate-tx", "quorate-audit", "kubectl-quorate"];
 const TOOLS_SINCE_0_3: [&str; 2] = ["quoratectl", "quorate-postgres"];
@@ -23,7 +25,7 @@ const FIXTURES: [(&Baseline, &[&[&str]]); 3] = [
 ];
 
 pub fn rolling_upgrade(programs: &Programs, from: &Baseline) -> Result<()> {
-    let mut names = PREVIOUS_PROGRAMS.to_vec();
+    let mut names = vec![PREVIOUS_MEMBER];
     // A member of 0.1 has no --restore-from.
     names.extend((from.name() == RELEASE_0_1.name()).then_some("quorate-backup"));
     let previous = from.programs(&names)?;

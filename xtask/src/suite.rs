@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
 
-use crate::baseline::{Baseline, RELEASE_0_3};
+use crate::baseline::RELEASE_0_3;
 use crate::cmd::{self, Programs};
 use crate::{compatibility, kind, release, tools};
 
@@ -92,21 +92,16 @@ pub fn e2e(args: &E2eArgs) -> Result<()> {
         Which::Both => local_suite(&programs).and_then(|()| kubernetes_suite(&programs, args)),
         Which::Monitoring => monitoring_suite(&programs),
         Which::Hosted => hosted_suite(&programs, args),
-        Which::Clients => crate::clients::suite(&programs),
+        Which::Clients => crate::clients::suite(&programs).and_then(|()| crate::clients::applications(&programs)),
         Which::Fixtures => compatibility::check_fixtures(&programs),
         Which::Upgrade => compatibility::rolling_upgrade(&programs, &crate::baseline::RELEASE_0_3),
         Which::Release => {
-            let result = release_suite(&programs, &RELEASE_0_3, args.all);
+            release::check::files(&programs)?;
+            let result = release::check::on_kind(&programs, &RELEASE_0_3, args.all);
             take_down(args);
             result
         }
     }
-}
-
-pub fn release_suite(programs: &Programs, from: &Baseline, all: bool) -> Result<()> {
-    release::check::workflows()?;
-    release::check::chart()?;
-    release::check::on_kind(programs, from, all)
 }
 
 pub fn local_suite(programs: &Programs) -> Result<()> {

@@ -13,7 +13,7 @@ use serde_json::Number;
 use tonic::Status;
 
 use super::TokenClaims;
-use crate::config::auth::JwtOptions;
+use crate::config::jwt::JwtOptions;
 
 #[derive(Serialize)]
 struct IssuedClaims {

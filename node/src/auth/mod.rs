@@ -2,6 +2,7 @@
 //! [`quorate_state::request::access`].
 
 mod cache;
+#[cfg(feature = "jwt")]
 mod jwt;
 mod passwords;
 mod queue;
@@ -12,7 +13,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use bytes::Bytes;
 use quorate_member::decode_proposal;
 use quorate_raft::types::{Entry, Index, Payload};
@@ -23,6 +24,7 @@ use tonic::Status;
 
 use crate::config::auth::{AuthArgs, AuthSettings, TokenType};
 use cache::TokenCache;
+#[cfg(feature = "jwt")]
 use jwt::JwtKeys;
 pub(crate) use passwords::{PasswordPool, significant_part};
 use simple::SimpleSigner;
@@ -40,6 +42,7 @@ struct TokenClaims {
 
 enum TokenScheme {
     Simple(Box<SimpleSigner>),
+    #[cfg(feature = "jwt")]
     Jwt(Box<JwtKeys>),
 }
 
@@ -75,8 +78,9 @@ impl Authenticator {
         let millis = |ttl: Duration| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let (scheme, ttl_ms) = match &settings.token {
             TokenType::Simple => (TokenScheme::Simple(Box::new(SimpleSigner::generate()?)), millis(settings.token_ttl)),
+            #[cfg(feature = "jwt")]
             TokenType::Jwt(options) => {
-                (TokenScheme::Jwt(Box::new(JwtKeys::load(options).context("--auth-token")?)), millis(options.ttl))
+                (TokenScheme::Jwt(Box::new(JwtKeys::load(options).map_err(|error| error.context("--auth-token"))?)), millis(options.ttl))
             }
         };
         let cache = TokenCache::new(if matches!(scheme, TokenScheme::Simple(_)) { ttl_ms } else { 0 });
@@ -141,6 +145,7 @@ impl Authenticator {
         let claims = TokenClaims { user, revision: store.revision(), expires_ms: now_ms.saturating_add(self.ttl_ms) };
         match &self.scheme {
             TokenScheme::Simple(signer) => Ok(signer.sign(store, &claims)),
+            #[cfg(feature = "jwt")]
             TokenScheme::Jwt(keys) => keys.sign(&claims),
         }
     }
@@ -152,6 +157,7 @@ impl Authenticator {
         }
         let TokenClaims { user, revision, .. } = self.cache.get_or_verify(token, now_ms, || match &self.scheme {
             TokenScheme::Simple(signer) => signer.verify(token, overview),
+            #[cfg(feature = "jwt")]
             TokenScheme::Jwt(keys) => keys.verify(token, now_ms).ok_or(TokenRefusal::Invalid),
         })?;
         token_caller(overview, user, revision)

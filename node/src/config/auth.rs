@@ -1,17 +1,12 @@
 //! The authentication flags, with etcd's names and syntax.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::Duration;
 
-use jsonwebtoken::Algorithm;
-
-use crate::config::args::units::duration;
+#[cfg(feature = "jwt")]
+use super::jwt::{JwtOptions, jwt_options};
 
 const TTL_DEFAULT: Duration = Duration::from_secs(300);
 const COST_DEFAULT: u32 = 10;
-const JWT_OPTIONS: [&str; 4] = ["sign-method", "pub-key", "priv-key", "ttl"];
-const SIGN_METHODS: &str = "RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA, HS256, HS384 or HS512";
 
 // Release 0.1 ignored these flags, so an invalid value is not a usage error. See `AuthArgs::settings`.
 #[derive(clap::Args, Debug, Clone)]
@@ -58,15 +53,8 @@ impl AuthArgs {
 #[derive(Debug, Clone)]
 pub enum TokenType {
     Simple,
+    #[cfg(feature = "jwt")]
     Jwt(JwtOptions),
-}
-
-#[derive(Debug, Clone)]
-pub struct JwtOptions {
-    pub algorithm: Algorithm,
-    pub public_key: Option<PathBuf>,
-    pub private_key: Option<PathBuf>,
-    pub ttl: Duration,
 }
 
 /// 0 selects the default, as in etcd.
@@ -88,39 +76,15 @@ fn token_type(text: &str) -> Result<TokenType, String> {
     let parts: Vec<&str> = text.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
     match &parts[..] {
         [] | ["simple"] => Ok(TokenType::Simple),
-        ["jwt", options @ ..] => jwt_options(options).map(TokenType::Jwt),
+        #[cfg(feature = "jwt")]
+        ["jwt", options @ ..] => jwt_options(options, TTL_DEFAULT).map(TokenType::Jwt),
+        #[cfg(not(feature = "jwt"))]
+        ["jwt", ..] => Err("this member was built without the Cargo feature `jwt`: use simple, or a release build".to_owned()),
         _ => Err("use simple, or jwt followed by its options".to_owned()),
     }
 }
 
-fn jwt_options(parts: &[&str]) -> Result<JwtOptions, String> {
-    let mut options = BTreeMap::new();
-    for part in parts {
-        let known = part.split_once('=').filter(|(name, _)| JWT_OPTIONS.contains(name));
-        let (name, value) =
-            known.ok_or_else(|| format!("{part:?} is not an option: use {}=", JWT_OPTIONS.join("=, ")))?;
-        if options.insert(name, value).is_some() {
-            return Err(format!("{name} is given twice: give it once"));
-        }
-    }
-    let [method, public_key, private_key, ttl] =
-        JWT_OPTIONS.map(|name| options.remove(name).filter(|value| !value.is_empty()));
-    let method = method.unwrap_or_default();
-    let ttl = ttl.map_or(Ok(TTL_DEFAULT), duration).map_err(|why| format!("ttl: {why}"))?;
-    if ttl.is_zero() {
-        return Err("ttl: use a positive duration, such as 5m".to_owned());
-    }
-    Ok(JwtOptions {
-        algorithm: method
-            .parse()
-            .map_err(|_| format!("sign-method: {method:?} is not supported: use {SIGN_METHODS}"))?,
-        public_key: public_key.map(PathBuf::from),
-        private_key: private_key.map(PathBuf::from),
-        ttl,
-    })
-}
-
-#[cfg(test)]
+#[cfg(all(test, feature = "jwt"))]
 mod tests {
     use super::*;
 

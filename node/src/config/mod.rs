@@ -4,6 +4,8 @@ pub mod args;
 pub mod auth;
 pub mod compaction;
 pub(crate) mod consistency;
+#[cfg(feature = "jwt")]
+pub mod jwt;
 pub mod logging;
 pub(crate) mod settings;
 pub(crate) mod synchronous;

@@ -68,6 +68,7 @@
 //! - A replica becomes the primary only after a handover, or after a request that names the current failover token.
 //! - A pass takes at most one step.
 
+#[cfg(feature = "backups")]
 pub mod backup;
 pub mod certificates;
 mod concerns;

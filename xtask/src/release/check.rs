@@ -18,12 +18,15 @@ use crate::{kind, tools};
 /// Differs from the chart's default, so that the test fails if a file ignores `--image-repository`.
 const REPOSITORY: &str = "quorate-release";
 
-pub fn workflows() -> Result<()> {
-    cmd::run(Command::new(tools::actionlint()?).current_dir(cmd::root()))
+/// Checks the workflows and the chart, and that a release can be packaged. This needs no Kubernetes.
+pub fn files(programs: &Programs) -> Result<()> {
+    cmd::run(Command::new(tools::actionlint()?).current_dir(cmd::root()))?;
+    chart()?;
+    package(programs, tempfile::tempdir()?.path())
 }
 
 /// Renders the chart with numeric tags, and with the values of earlier charts as `--reuse-values` does.
-pub fn chart() -> Result<()> {
+fn chart() -> Result<()> {
     let render = |chart: &Path| anyhow::Ok(helm("template")?.arg("quorate").arg(chart));
     let chart = cmd::root().join("charts/quorate");
     for flag in ["--set", "--set-json", "--set-string"] {

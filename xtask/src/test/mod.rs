@@ -13,7 +13,7 @@ use anyhow::{Result, bail, ensure};
 use clap::Args;
 
 use crate::baseline::RELEASE_0_3;
-use crate::compatibility::PREVIOUS_PROGRAMS;
+use crate::compatibility::PREVIOUS_MEMBER;
 use crate::{cmd, kind, suite};
 use parts::{Lane, Needs, PARTS, TestPart, TestRun, Tier};
 
@@ -143,7 +143,7 @@ fn set_up(needs: &[Needs]) -> Result<()> {
             cmd::build_programs(&suite::PROGRAMS)?;
         }
         if needs.contains(&Needs::History) {
-            RELEASE_0_3.programs(&PREVIOUS_PROGRAMS)?;
+            RELEASE_0_3.programs(&[PREVIOUS_MEMBER])?;
         }
         anyhow::Ok(())
     };

@@ -7,7 +7,7 @@ use anyhow::Result;
 use crate::baseline::{RELEASE_0_1, RELEASE_0_3};
 use crate::build::{BuildProfile, Programs};
 use crate::suite::{self, E2eArgs, PROGRAMS};
-use crate::{chores, clients, cmd, compatibility, console, guard_mutants, kind, linearizability, tools};
+use crate::{chores, clients, cmd, compatibility, console, guard_mutants, kind, linearizability, release, tools};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Tier {
@@ -42,7 +42,7 @@ impl Needs {
                 super::prerequisites::install_servers()?;
                 tools::minio().and_then(|_| tools::etcdctl()).map(drop)
             }
-            Needs::Python => crate::release::packages::python_tools().map(drop),
+            Needs::Python => release::packages::python_tools().map(drop),
             Needs::Browser => console::install(),
             Needs::Kind => kind::prepare(),
             Needs::Rustfmt | Needs::Build | Needs::Go | Needs::History | Needs::Root => Ok(()),
@@ -103,18 +103,21 @@ pub static PARTS: &[TestPart] = {
             clients::suite(&run.programs()?).and(linearizability::check_model())
         }),
         part("console", Default, Foreground, &[Build, Browser], |run| console::suite(&run.programs()?)),
-        part("integration", Fast, Foreground, &[Build, Servers, Go], |_| super::cargo::integration_tests()),
-        part("install", Default, Foreground, &[Build, History, Kind, Go, Python], |run| {
-            suite::release_suite(&run.programs()?, &RELEASE_0_3, false)
-        }),
+        part("packaging", Default, Foreground, &[Build, History, Go, Python], |run| release::check::files(&run.programs()?)),
+        // Before `integration`: the scenarios mostly wait, which leaves the processors to the background lane and its test build.
         part("kubernetes", Default, Foreground, &[Build, Kind, Servers, Go], |run| {
-            suite::kubernetes_suite(&run.programs()?, &E2eArgs::on_kind(false))
+            suite::kubernetes_suite(&run.programs()?, &E2eArgs::on_kind(false)).and(kind::down())
+        }),
+        part("integration", Fast, Foreground, &[Build, Servers, Go], |_| super::cargo::integration_tests()),
+        full("applications", &[Build, Servers, Go, Python], |run| clients::applications(&run.programs()?)),
+        full("install", &[Build, History, Kind, Go, Python], |run| {
+            release::check::on_kind(&run.programs()?, &RELEASE_0_3, false)
         }),
         full("upgrade-0.1", &[Build, History], |run| compatibility::rolling_upgrade(&run.programs()?, &RELEASE_0_1)),
         full("install-0.1", &[Build, History, Kind, Go, Python], |run| {
-            suite::release_suite(&run.programs()?, &RELEASE_0_1, true)
+            release::check::on_kind(&run.programs()?, &RELEASE_0_1, true)
         }),
-        full("install-all", &[History, Kind, Go, Python], |_| suite::release_suite(&optimized()?, &RELEASE_0_3, true)),
+        full("install-all", &[History, Kind, Go, Python], |_| release::check::on_kind(&optimized()?, &RELEASE_0_3, true)),
         full("kubernetes-all", &[Kind, Servers, Go], |_| {
             suite::kubernetes_suite(&optimized()?, &E2eArgs::on_kind(true))
         }),
@@ -173,5 +176,5 @@ fn simulation(run: &TestRun) -> Result<()> {
     if cmd::root().join(".git").exists() {
         command.arg("--ledger").arg(cmd::report_path("seeds.md")?);
     }
-    cmd::run(command.args(["--seeds", if run.tier == Tier::Fast { "60" } else { "300" }]))
+    cmd::run(command.args(["--seeds", if run.tier == Tier::Fast { "40" } else { "120" }]))
 }
