@@ -109,22 +109,35 @@ fn the_condition_reference_is_current() {
     check_page("docs/reference/conditions.md", "Conditions and Events", &body);
 }
 
-/// The value and the comment of each string constant in the API crate whose name has this prefix.
+/// All files at or below `path`.
+fn files_under(path: &Path) -> Vec<PathBuf> {
+    if !path.is_dir() {
+        return vec![path.to_path_buf()];
+    }
+    let entries = std::fs::read_dir(path).expect("the sources are readable");
+    entries.flat_map(|entry| files_under(&entry.expect("a readable entry").path())).collect()
+}
+
+/// The value and the comment of each string constant whose name has this prefix. This covers the public constants of the API crate,
+/// and the operator's own constants with a key under `quorate.dev`.
 fn documented_constants(prefix: &str) -> std::collections::BTreeMap<String, String> {
     let mut found = std::collections::BTreeMap::new();
-    for entry in std::fs::read_dir(root().join("operator/api/src")).expect("the sources are readable") {
-        let mut comment = String::new();
-        for line in read(&entry.expect("a readable entry").path()).lines() {
-            if let Some(text) = line.strip_prefix("///") {
-                comment.push_str(text);
-                continue;
-            }
-            let comment = std::mem::take(&mut comment);
-            if line.strip_prefix("pub const ").is_some_and(|name| name.starts_with(prefix)) {
-                assert!(!comment.is_empty(), "{line} needs a comment for the reference");
-                // Drop the link to a Rust item, which would not resolve in the manual.
-                let about = comment.split(" See [`").next().unwrap_or_default();
-                found.insert(line.split('"').nth(1).expect("a string constant").to_owned(), cell(about));
+    let declaration = format!("const {prefix}");
+    for (sources, marker) in [("operator/api/src", "pub const "), ("operator/src", "quorate.dev/")] {
+        for file in files_under(&root().join(sources)) {
+            let mut comment = String::new();
+            for line in read(&file).lines() {
+                if let Some(text) = line.strip_prefix("///") {
+                    comment.push_str(text);
+                    continue;
+                }
+                let comment = std::mem::take(&mut comment);
+                if line.contains(&declaration) && line.contains(marker) {
+                    assert!(!comment.is_empty(), "{line} needs a comment for the reference");
+                    // Drop the link to a Rust item, which would not resolve in the manual.
+                    let about = comment.split(" See [`").next().unwrap_or_default();
+                    found.insert(line.split('"').nth(1).expect("a string constant").to_owned(), cell(about));
+                }
             }
         }
     }

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::{BackupScope, NamespacedKind, command, diagnose, workload};
 
+/// On a pod that scans a repository: the backups and the archive that it checks, as JSON.
 const ANNOTATION_REQUEST: &str = "quorate.dev/scan";
 /// A pod that is still pending at this age has failed. A shorter limit would not let a new node pull the image.
 const START_MS: u64 = 180_000;

@@ -23,11 +23,14 @@ use crate::kubernetes::render::objects::{RecordFacts, as_written, beside};
 use crate::kubernetes::render::pod;
 
 pub(in crate::kubernetes) const CONTAINER: &str = "backup";
+/// On pods that mount a repository volume: a hash of the claim's name. Pods with the same value run on the same node.
 const LABEL_VOLUME: &str = "quorate.dev/backup-volume";
+/// Followed by a cluster's name. On backup and archiver pods: `true`. A NetworkPolicy admits these pods to that cluster's members.
+const LABEL_ACCESS_PREFIX: &str = "backup.quorate.dev/";
 
 /// The label by which a NetworkPolicy admits a pod to the members of a cluster.
 pub(in crate::kubernetes) fn access_label(cluster: &str) -> (String, String) {
-    (format!("backup.quorate.dev/{cluster}"), "true".to_owned())
+    (format!("{LABEL_ACCESS_PREFIX}{cluster}"), "true".to_owned())
 }
 
 /// The inputs of a pod that runs one command with access to a repository.

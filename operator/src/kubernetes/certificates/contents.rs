@@ -20,7 +20,7 @@ pub(super) const LEAF: &str = "tls";
 pub(super) const ISSUER: &str = "issuer";
 pub(super) const NEXT: &str = "next";
 pub(super) const PREVIOUS: &str = "previous";
-/// Annotation with the digest of the CA that issued the Secret's certificates.
+/// On certificate Secrets: the SHA-256 of the CA that issued the certificates.
 pub(super) const ANNOTATION_ISSUER: &str = "quorate.dev/issuer";
 
 pub(super) type SecretData = BTreeMap<String, ByteString>;

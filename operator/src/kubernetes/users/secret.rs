@@ -16,11 +16,11 @@ use crate::kubernetes::client::request::{MANAGER, timed};
 
 const USERNAME: &str = "username";
 const PASSWORD: &str = "password";
-/// A [`CredentialRecord`] as JSON.
+/// On a user's Secret: the current login and the replaced logins that are still valid, as JSON. See [`CredentialRecord`].
 const ANNOTATION_RECORD: &str = "quorate.dev/credentials";
-/// A digest of the password, to detect edits. The password has 192 random bits, so its digest does not help to guess it.
+/// On a user's Secret: a digest of the password, to detect edits. The password has 192 random bits, so the digest does not reveal it.
 const ANNOTATION_CHECKSUM: &str = "quorate.dev/password-checksum";
-/// The label and annotation keys that came from `spec.secretMetadata`, so that they can be removed again.
+/// On a user's Secret: the label and annotation keys that came from `spec.secretMetadata`, so that they can be removed again.
 const ANNOTATION_KEYS: &str = "quorate.dev/metadata-keys";
 
 pub(super) fn random<const N: usize>() -> Result<[u8; N], UserProblem> {
