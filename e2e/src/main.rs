@@ -34,23 +34,23 @@ struct Cli {
 enum Command {
     /// Tests the lifecycle of a cluster in local mode: writes, leader failure, scaling, stop and restart
     Local(local::LocalSuiteArgs),
-    /// Scrapes a cluster in local mode with a real Prometheus: every query of the dashboards and every alert must find its series
+    /// Scrapes a cluster in local mode with a real Prometheus, and checks that every dashboard query and alert rule finds its series
     Monitoring(monitoring::MonitoringArgs),
     /// Runs the operator scenarios on the Kubernetes cluster that KUBECONFIG names; the chart must be installed
     Kubernetes(kubernetes::KubernetesArgs),
-    /// Writes until told to stop, recording each acknowledgement with fsync; then reads everything back
+    /// Writes until it is stopped, records each acknowledgement with fsync, and then verifies all acknowledged writes
     Writer(writer::WriterArgs),
     /// Uses the client library with a mounted Secret, and reports every error
     Application(application::ApplicationArgs),
     /// Verifies the writes that have been acknowledged to a running writer so far
     Check(writer::CheckArgs),
-    /// Tells a running writer to stop
+    /// Stops a running writer
     StopWriter { stop_file: std::path::PathBuf },
-    /// Moves money between clusters by transactions until told to stop; the total must not change
+    /// Moves money between clusters in transactions until it is stopped, and checks that the total does not change
     Transfers(transfers::TransfersArgs),
-    /// Writes to and watches a primary and its replica until told to stop, then checks that nothing was lost or repeated
+    /// Writes to and watches a primary and its replica until it is stopped, then checks that nothing was lost or repeated
     SwitchoverLoad(switchover_load::SwitchoverLoadArgs),
-    /// Moves between a real etcd and Quorate with `quoratectl migrate`, under load and with kills
+    /// Migrates between a real etcd and Quorate with `quoratectl migrate`, under load and while processes are killed
     Migration(migration::MigrationArgs),
     /// Runs a hundred clusters under one operator, on the Kubernetes cluster that KUBECONFIG names; their members share one pod
     Hosted(hosted::HostedArgs),

@@ -23,7 +23,7 @@ pub const RELEASE_0_1: Baseline = Baseline { commit: "de912f3a59c99a65d9a64488c6
 /// A development build from before 0.1. Its data must open, but it cannot share a cluster with a release.
 pub const PRERELEASE: Baseline = Baseline { commit: "c8fc396dec649e1545cb5490d81d0abcae69e4a8", version: "pre-0.1" };
 
-/// The optimized member of the release with this version or short commit. `None` if there is no such release.
+/// Returns an optimized member binary of the release with this version or short commit, or `None` if there is no such release.
 pub fn optimized_member(name: &str) -> Result<Option<PathBuf>> {
     let release =
         [RELEASE_0_3, RELEASE_0_1].into_iter().find(|release| [release.version, release.name()].contains(&name));
@@ -74,7 +74,8 @@ impl Baseline {
         Ok(Programs { dir, is_static })
     }
 
-    /// Reuses the checkout's compiled dependencies, but keeps the programs apart from the checkout's.
+    /// Builds this version's programs. It reuses the checkout's compiled dependencies, but stores the programs separately from the
+    /// checkout's programs.
     fn build(&self, profile: BuildProfile, names: &[&str], bin: &Path) -> Result<()> {
         let work = self.dir().join("build");
         self.extract(&cmd::root(), &work)?;
@@ -111,7 +112,7 @@ impl Baseline {
     }
 }
 
-/// Replaces the profiles of a workspace manifest. In every commit they are its last tables.
+/// Replaces the profile tables of a workspace manifest, which are its last tables in every commit.
 fn with_profiles_of(manifest: &str, other: &str) -> String {
     let profiles = |text: &str| text.find("\n[profile.").unwrap_or(text.len());
     [&manifest[..profiles(manifest)], &other[profiles(other)..]].concat()

@@ -68,7 +68,7 @@ fn command(args: &[String]) -> Result<Command> {
     let mut provided = if wants_help { Vec::new() } else { provide(subject, &mut words)? };
     let programs = match prebuilt {
         Some(dir) => Programs { dir: dir.into(), is_static: false },
-        // These measure nothing, so they need no optimized build.
+        // These invocations measure nothing, so they need no optimized build.
         None if wants_help || has(&["--redraw"]) => cmd::build_programs(&["quorate-e2e"])?,
         None => cmd::release_programs(&PROGRAMS)?,
     };
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_is_taken_in_both_spellings() {
+    fn a_flag_is_parsed_with_a_space_or_an_equals_sign() {
         for line in ["--rounds 3 --against 0.3 --out x", "--rounds 3 --against=0.3 --out x"] {
             let mut rest = words(line);
             assert_eq!(take_value(&mut rest, "--against").unwrap().as_deref(), Some("0.3"));
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn go_is_built_only_when_it_is_measured() {
+    fn go_programs_are_built_only_for_benchmarks_that_use_them() {
         for line in ["", "--languages=rust,go", "--languages rust --languages go"] {
             assert!(wants_go(words(line)).unwrap(), "{line}");
         }

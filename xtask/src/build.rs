@@ -11,7 +11,8 @@ use anyhow::{Context, Result, bail};
 
 use crate::{cmd, tools};
 
-/// jemalloc's makefile ignores Cargo's profile and compiles with `-O3 -g3`, which takes twice as long as this.
+/// Compiler flags for jemalloc in test builds. Its makefile ignores Cargo's profile and uses `-O3 -g3`, which takes twice as long to
+/// compile.
 const JEMALLOC_TEST_FLAGS: &str = "-O1 -g0";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,8 +73,8 @@ impl BuildProfile {
     }
 }
 
-/// With one job per core, Cargo builds the operator first and the member last, and the member compiles on one core for
-/// a minute. With more jobs, the member's dependencies finish earlier, and that minute overlaps the operator's build.
+/// The number of Cargo jobs for a quick build. With one job per core, Cargo builds the member last, and it compiles on a single core
+/// for a minute. With more jobs, the member's dependencies finish earlier, so that minute overlaps the operator's build.
 fn quick_jobs() -> usize {
     cmd::processors().max(6)
 }
@@ -105,7 +106,7 @@ impl CargoExecutable {
         Some(CargoExecutable {
             package: package.to_owned(),
             target: message["target"]["name"].as_str()?.to_owned(),
-            // `profile.test` would be false for a test that has its own harness.
+            // Also check the target kind, because `profile.test` is false for a test that has its own harness.
             is_test: message["profile"]["test"] == true || message["target"]["kind"][0] == "test",
             path: PathBuf::from(message["executable"].as_str()?),
             dir: Path::new(message["manifest_path"].as_str()?).parent()?.to_path_buf(),
@@ -182,7 +183,7 @@ mod tests {
 
     use super::*;
 
-    /// Each third-party crate of a selection, with its features.
+    /// Lists each third-party crate that a Cargo package selection builds, with its features.
     fn dependencies(selection: &[&str]) -> BTreeSet<String> {
         let mut tree = cmd::cargo();
         tree.args(["tree", "--locked", "--prefix=none", "--format={p} {f}"]).args(selection);

@@ -59,7 +59,7 @@ pub fn generate() -> Result<()> {
     let update = |targets: &[&str], filters: &[&str]| {
         cmd::run(BuildProfile::Test.cargo("test")?.args(targets).arg("--").args(filters).env("UPDATE", "1"))
     };
-    // First and alone, because the other crates compile only with current protobuf code.
+    // Generate the protobuf code first and separately, because the other crates compile only if it is current.
     update(&["--test", "generated"], &[])?;
     update(&["--tests"], &["crd::", "chart::", "objects::", "network::", "reference"])
 }
@@ -70,7 +70,7 @@ pub fn sim(args: &[String]) -> Result<()> {
 
 #[derive(Args, Debug)]
 pub struct PluginArgs {
-    /// Copies it into this directory, which should be in PATH
+    /// Copy the plugin into this directory, which should be in PATH
     #[arg(long, value_name = "DIR")]
     to: Option<PathBuf>,
 }
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_warning_of_a_library_and_its_tests_counts_once() {
+    fn a_warning_reported_for_a_library_and_its_tests_is_counted_once() {
         let warning = r#"{"reason":"compiler-message","message":{"rendered":"warning: unused"}}"#;
         let artifact = r#"{"reason":"compiler-artifact","fresh":true}"#;
         assert_eq!(Vec::from_iter(diagnostics(&[warning, artifact, warning].join("\n"))), ["warning: unused"]);

@@ -60,7 +60,7 @@ fn source(path: &str) -> PathBuf {
 struct ClientSuite {
     programs: PathBuf,
     search_path: OsString,
-    /// The packages and applications, outside the checkout.
+    /// A temporary directory outside the checkout for the client packages and example applications.
     apps: TempDir,
 }
 
@@ -79,13 +79,13 @@ impl ClientSuite {
         self.apps.path().join(path)
     }
 
-    /// `line` is split at spaces.
+    /// Builds a command from `line`, which is split at spaces.
     fn command(&self, dir: &Path, line: &str) -> Command {
         let mut words = line.split(' ').map(OsStr::new);
         let mut command = Command::new(words.next().unwrap_or_default());
         command.args(words).current_dir(dir).env("PATH", &self.search_path).env("PYTHONPATH", self.app("site"));
         command.env("QUORATE_PROGRAMS", &self.programs).env("QUORATE_INVENTORY", self.apps.path());
-        // As for etcdctl, so that Go reuses the compiled dependencies.
+        // Use the same settings as the etcdctl build, so that Go reuses the compiled dependencies.
         command.envs([("CGO_ENABLED", "0"), ("GOWORK", "off"), ("GOGC", "400")]);
         command.env("GOFLAGS", format!("-trimpath -buildvcs=false '{}'", tools::QUICK_GO_FLAGS));
         command
@@ -149,7 +149,7 @@ impl ClientSuite {
         tools::write(&dir.join("go.mod"), format!("{manifest}\nrequire {GO_MODULE} v{VERSION}\n"))?;
         fs::copy(source("go/go.sum"), dir.join("go.sum"))?;
         fs::copy(source("go/examples/inventory/main.go"), dir.join("main.go"))?;
-        // Go caches a version forever, so the build gets its own module cache, and reads dependencies from the usual one.
+        // Go caches a module version forever, so this build gets its own module cache and reads dependencies from the user's cache.
         let settings = cmd::output(&mut self.command(&source("go"), "go env GOMODCACHE GOPROXY"))?;
         let (cache, upstream) = settings.trim().split_once('\n').context("go env printed too few lines")?;
         let proxies =

@@ -41,9 +41,10 @@ pub fn xtask() -> Command {
 pub fn cargo() -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root()).env("CARGO_TARGET_DIR", target_dir());
-    // rustc's allocator reads this. Huge pages save it most page faults, which are slow in a virtual machine.
+    // Configure rustc's allocator to use huge pages. They avoid most page faults, which are slow in a virtual machine.
     command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
-    // `cargo run` sets these for xtask. ring's build script tracks them, so inheriting them would rebuild all that uses TLS.
+    // Remove the variables that `cargo run` sets for xtask. ring's build script tracks them, so inheriting them would rebuild every
+    // crate that uses TLS.
     let inherited = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     for name in inherited.filter(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
         command.env_remove(name);
@@ -75,7 +76,7 @@ pub fn processors() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Hands out the items in order to `threads` threads, and stops after an error.
+/// Processes the items in order on `threads` threads, and stops after the first error.
 pub fn in_parallel<T: Send, R: Send>(
     threads: usize,
     items: impl IntoIterator<Item = T>,

@@ -26,7 +26,7 @@ const FIXTURES: [(&Baseline, &[&[&str]]); 3] = [
 
 pub fn rolling_upgrade(programs: &Programs, from: &Baseline) -> Result<()> {
     let mut names = vec![PREVIOUS_MEMBER];
-    // A member of 0.1 has no --restore-from.
+    // Release 0.1 has no --restore-from flag, so its suite also needs quorate-backup.
     names.extend((from.name() == RELEASE_0_1.name()).then_some("quorate-backup"));
     let previous = from.programs(&names)?;
     let mut command = driver(programs, "upgrade", from.name(), programs)?;
@@ -84,7 +84,8 @@ fn stored_data(current: &Programs, baseline: &Baseline, subject: &Programs) -> R
     Ok(command)
 }
 
-/// A suite of the current test driver that runs the programs `subject`. Its logs go to the report `SUITE-LABEL`.
+/// Builds the command that runs a suite of the current test driver against the programs `subject`. Its logs go to the report
+/// `SUITE-LABEL`.
 fn driver(current: &Programs, suite: &str, label: &str, subject: &Programs) -> Result<Command> {
     let work = cmd::report_path(&format!("{suite}-{label}"))?;
     fresh_dir(&work)?;

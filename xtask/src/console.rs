@@ -1,6 +1,6 @@
 //! Checks the web console's scripts, tests the console in a browser, and takes the README's screenshot.
 //!
-//! The Node.js tools are installed in the cache, and run on a copy of the sources beside them. The checkout gets no `node_modules`.
+//! The Node.js tools are installed in the cache and run on a copy of the sources there, so the checkout gets no `node_modules`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ pub fn find_browser() -> Option<PathBuf> {
     chosen.map(PathBuf::from).or_else(|| BROWSERS.into_iter().find_map(tools::found))
 }
 
-/// Installs Debian's Chromium if there is no browser.
+/// Returns the path of a browser, installing Debian's Chromium if none is found.
 fn browser() -> Result<PathBuf> {
     if find_browser().is_none() {
         tools::apt(&[("chromium", "chromium fonts-inter")])?;

@@ -110,7 +110,7 @@ fn build(dir: &Path) -> Result<PathBuf> {
     Ok(target_dir.join(host).join("fuzz/quorate-fuzz"))
 }
 
-/// An action of the program other than fuzzing; see `e2e/fuzz/src/main.rs`.
+/// Builds a command that runs a non-fuzzing action of the fuzz program; see `e2e/fuzz/src/main.rs`.
 fn action(program: &Path, name: &str) -> Command {
     let mut command = Command::new(program);
     command.env("QUORATE_FUZZ_ACTION", name).env("QUORATE_FUZZ_CORPUS", cmd::root().join("e2e/fuzz/corpus"));

@@ -55,8 +55,9 @@ fn survivors_in(program: &Path, package: &str, target: &str) -> Result<String> {
             None => command.env_remove(name),
         };
     }
-    // The target directory is shared with other builds. Cargo caches workspace crates separately for each wrapper, so
-    // a harmless one that no other build uses keeps mutated artifacts apart. Parallel jobs would overwrite each other's.
+    // The target directory is shared with other builds. Cargo caches workspace crates separately for each compiler wrapper, so a
+    // harmless wrapper that no other build uses keeps mutated artifacts apart. Parallel jobs are disabled, because they would overwrite
+    // each other's artifacts.
     command.env("RUSTC_WORKSPACE_WRAPPER", "nice").env_remove("CARGO_MUTANTS_JOBS").current_dir(cmd::root());
     command.args(["mutants", "--package", package, &format!("--cargo-arg={target}"), "--output"]).arg(&report);
     let status = command.status().with_context(|| format!("cannot start {}", program.display()))?;

@@ -33,7 +33,7 @@ const CREATE_LIMIT_SECONDS: u64 = 8 * 60;
 const DELETE_LIMIT_SECONDS: u64 = 120;
 const READY_LIMIT: Duration = Duration::from_secs(180);
 const LOAD_LIMIT_SECONDS: u64 = 180;
-/// A healthy API server answers within this even on a busy machine.
+/// The timeout for an API server response. A healthy server responds within it even on a busy machine.
 const ANSWER_LIMIT_SECONDS: u64 = 15;
 
 /// A cluster that is up.
@@ -79,7 +79,7 @@ pub fn prepare() -> Result<()> {
     node_image::ensure(&Engine::ensure()?).map(drop)
 }
 
-/// Whether a Docker engine answers, so that none has to be installed.
+/// Whether a Docker engine responds, in which case no engine has to be installed.
 pub fn has_engine() -> bool {
     Engine::answering().is_some()
 }
@@ -113,12 +113,12 @@ pub fn down() -> Result<()> {
     Ok(())
 }
 
-/// Removes the cluster if an interrupted suite left this namespace in it, because it may have left other objects too.
+/// Removes the cluster if an interrupted suite left this namespace in it, because that suite may have left other objects too.
 pub fn down_if_left(namespace: &str) -> Result<()> {
     if !is_up() {
         return Ok(());
     }
-    let found = Run::new(cache_dir().join("bin/kubectl"), "looking for what a run left")
+    let found = Run::new(cache_dir().join("bin/kubectl"), "checking for objects from an earlier run")
         .env("KUBECONFIG", kubeconfig())
         .args(["get", "namespace", namespace, "--ignore-not-found", "-o=name", "--request-timeout=10s"])
         .limit(ANSWER_LIMIT_SECONDS)
@@ -126,7 +126,7 @@ pub fn down_if_left(namespace: &str) -> Result<()> {
     if found.trim().is_empty() {
         return Ok(());
     }
-    eprintln!("[kind] a run that was cut off left the namespace {namespace}: starting over");
+    eprintln!("[kind] an interrupted run left the namespace {namespace}: recreating the cluster");
     down()
 }
 
@@ -188,7 +188,7 @@ fn configuration(image: &NodeImage) -> Result<(String, String)> {
 }
 
 impl KindCluster {
-    /// Loads an image of the engine onto every node.
+    /// Loads an image from the Docker engine onto every node.
     pub fn load_image(&self, image: &str) -> Result<()> {
         step("kind", &format!("loading {image} onto the nodes"), || {
             self.kind("loading an image")
@@ -222,7 +222,7 @@ impl KindCluster {
     }
 
     fn kind(&self, purpose: impl Into<String>) -> Run {
-        // Never the user's own kubeconfig.
+        // Set KUBECONFIG, so that kind never modifies the user's own kubeconfig.
         self.engine.environment(Run::new(&self.kind, purpose)).env("KUBECONFIG", &self.kubeconfig)
     }
 
@@ -243,7 +243,7 @@ impl KindCluster {
         if image.local {
             for node in NODES {
                 let make = ["exec", node, "pod-network", &ip_family()?];
-                self.docker("making the network of pods").args(make).run()?;
+                self.docker("creating the pod network").args(make).run()?;
             }
             let apply =
                 self.kubectl("configuring CoreDNS").args(["apply", "--server-side", "--force-conflicts", "-f", "-"]);
@@ -260,7 +260,7 @@ impl KindCluster {
         step("kind", "waiting for the nodes to be ready", || {
             wait_for("three ready nodes", READY_LIMIT, || self.nodes_ready())
         })?;
-        step("kind", "proving volumes, names, Services and traffic between nodes", || self.check())
+        step("kind", "checking volumes, DNS, Services and traffic between nodes", || self.check())
     }
 
     fn delete(&self) -> Result<()> {
@@ -269,7 +269,7 @@ impl KindCluster {
             return Ok(());
         }
         step("kind", "deleting the cluster", || {
-            // A node that a test has paused cannot be removed.
+            // Unpause the nodes first, because a node that a test has paused cannot be removed.
             for node in NODES {
                 self.docker("resuming a node").args(["unpause", node]).end()?;
             }
@@ -317,7 +317,7 @@ impl KindCluster {
         let said =
             self.kubectl("reading the check's answer").args(["-n", "quorate-check", "logs", "client"]).output()?;
         if said.trim() != "written to the volume" {
-            bail!("the check's client got {said:?} instead of what the server has on its volume");
+            bail!("the smoke test's client received {said:?} instead of the contents of the server's volume");
         }
         if !fs::metadata(&self.audit_log).is_ok_and(|meta| meta.len() > 0) {
             bail!("the API server writes no audit log to {}", self.audit_log.display());
@@ -397,7 +397,7 @@ pub fn build_image(programs: &Programs, image: &str) -> Result<()> {
     })
 }
 
-/// The Dockerfile without its stage `compiled`: Docker's older builder runs every stage, needed or not, and that one
+/// Returns the Dockerfile without its stage `compiled`. Docker's legacy builder runs every stage, even an unused stage, and this stage
 /// needs a base image.
 fn without_compiling(dockerfile: &str) -> Result<String> {
     let mut kept = String::new();
@@ -413,12 +413,12 @@ fn without_compiling(dockerfile: &str) -> Result<String> {
         }
     }
     if !dropped {
-        bail!("the Dockerfile has no stage `compiled`, which was to be left out");
+        bail!("the Dockerfile has no stage `compiled` to remove");
     }
     Ok(kept)
 }
 
-/// Makes the image of the end-to-end driver, which runs inside the cluster, with the tools it calls there.
+/// Builds the image of the end-to-end test driver, which runs inside the cluster, together with the tools that it calls.
 pub fn build_driver_image(driver: &Path, tools: &[PathBuf], image: &str) -> Result<()> {
     let engine = Engine::ensure()?;
     step("kind", &format!("building {image}"), || {
@@ -435,7 +435,8 @@ pub fn build_driver_image(driver: &Path, tools: &[PathBuf], image: &str) -> Resu
     })
 }
 
-/// Symbols make up half of an unoptimized program, and every image is copied to three nodes.
+/// Copies a program without its symbols, which make up half of an unoptimized program. This matters because every image is copied to
+/// three nodes.
 fn copy_stripped(program: &Path, to: &Path) -> Result<()> {
     Run::new("strip", format!("stripping {}", program.display())).arg("-o").arg(to).arg(program).run()
 }

@@ -11,7 +11,7 @@ fn go(program: &str) -> Result<Command> {
     tools::require_go()?;
     let mut command = Command::new(program);
     command.current_dir(cmd::root().join("e2e/porcupine")).envs([("CGO_ENABLED", "0"), ("GOWORK", "off")]);
-    // As for the Go client, so that Go reuses the compiled dependencies.
+    // Use the same flags as the Go client's build, so that Go reuses the compiled dependencies.
     command.env("GOFLAGS", format!("-trimpath -buildvcs=false '{}'", tools::QUICK_GO_FLAGS));
     Ok(command)
 }
@@ -23,7 +23,7 @@ pub fn check_model() -> Result<()> {
     cmd::run(go("go")?.args(["test", "-short", "-count=1", "."]))
 }
 
-/// The members' logs and any history that fails stay in the reports directory.
+/// Runs the linearizability check. The members' logs and any failing history are kept in the reports directory.
 pub fn suite(programs: &Programs) -> Result<()> {
     let reports = cmd::report_path("linearizability")?;
     std::fs::create_dir_all(&reports)?;

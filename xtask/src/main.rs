@@ -48,7 +48,7 @@ enum Command {
     Plugin(chores::PluginArgs),
     /// Runs what a change must pass: format, lints, unit and script tests, simulated seeds, real processes, real kind
     Test(test::TestArgs),
-    /// Runs the end-to-end suites alone
+    /// Runs only the end-to-end suites
     E2e(suite::E2eArgs),
     /// Runs seeds of the whole-cluster simulation; further flags go to quorate-sim (`cargo xtask sim -- --help`)
     Sim(PassArgs),

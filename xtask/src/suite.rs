@@ -47,7 +47,7 @@ pub struct E2eArgs {
     /// Run every Kubernetes scenario instead of only the required ones; without --only, write target/reports/scenarios.md
     #[arg(long)]
     all: bool,
-    /// On Kubernetes only scenarios whose name contains one of these words, comma separated
+    /// On Kubernetes, run only the scenarios whose names contain one of these comma-separated words
     #[arg(long)]
     only: Option<String>,
     /// Test optimized, statically linked programs
@@ -75,7 +75,7 @@ enum Which {
 }
 
 impl E2eArgs {
-    /// The options of `cargo xtask test`, which takes kind down after its last part.
+    /// The options that `cargo xtask test` uses. They keep kind running, because that command removes it after its last part.
     pub fn on_kind(all: bool) -> E2eArgs {
         E2eArgs { which: Which::Kubernetes, current_context: false, keep: true, all, only: None, release: false }
     }
@@ -123,7 +123,8 @@ pub fn monitoring_suite(programs: &Programs) -> Result<()> {
     cmd::run(&mut command)
 }
 
-/// Moves between a real etcd and Quorate. The suite finds `quoratectl` and the member beside its own program.
+/// Runs the suite that migrates data between a real etcd and Quorate. It finds `quoratectl` and the member in its own program's
+/// directory.
 pub fn migration_suite(programs: &Programs) -> Result<()> {
     let mut command = Command::new(programs.e2e());
     command.arg("migration").arg("--etcd").arg(tools::etcd()?).arg("--etcdctl").arg(tools::etcdctl()?);
@@ -182,7 +183,7 @@ pub struct TestCluster {
 }
 
 impl TestCluster {
-    /// `tools` go into the image of the end-to-end driver, if that was built.
+    /// Starts the test cluster and loads the images. `tools` are added to the end-to-end driver's image, if the driver was built.
     pub fn bring_up(programs: &Programs, tools: &[PathBuf], current_context: bool) -> Result<TestCluster> {
         let kubectl = crate::tools::kubectl()?;
         let helm = crate::tools::helm()?;

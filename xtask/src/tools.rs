@@ -40,7 +40,7 @@ const fn program(name: &'static str, folder: &'static str, package: &'static str
 }
 
 const PROMETHEUS_MODULE: &str = "github.com/prometheus/prometheus";
-/// The one place that pins Kubernetes is this module's go.mod.
+/// The Kubernetes Go module. Its go.mod is the only place that pins the Kubernetes version.
 const KUBERNETES_MODULE: &str = "k8s.io/kubernetes";
 
 const ETCD: GoProgram = program("etcd", "etcd", "go.etcd.io/etcd/server/v3", "go.etcd.io/etcd/server/v3");
@@ -144,7 +144,7 @@ pub fn kube_apiserver() -> Result<PathBuf> {
     KUBERNETES[0].installed()
 }
 
-/// Control plane, kubeadm, kubelet and kube-proxy, each in a file of its name in the returned directory.
+/// Installs the control plane programs, kubeadm, kubelet and kube-proxy, and returns the directory that contains them.
 pub fn kubernetes() -> Result<PathBuf> {
     for program in &KUBERNETES {
         program.installed()?;
@@ -152,12 +152,12 @@ pub fn kubernetes() -> Result<PathBuf> {
     Ok(bin_dir())
 }
 
-/// The version of the Kubernetes programs, with its `v`.
+/// The version of the Kubernetes programs, including the leading `v`.
 pub fn kubernetes_version() -> Result<String> {
     prebuilt::package_of(KUBECTL.name).map_or_else(|| KUBECTL.version(), |package| Ok(format!("v{}", package.version)))
 }
 
-/// Takes a lock in the cache, so that only one thread or process builds the thing with this name.
+/// Takes a named lock in the cache, so that only one thread or process builds an artifact at a time.
 pub fn lock(name: &str) -> Result<fs::File> {
     let path = cache_dir().join("locks").join(name);
     write(&path, "")?;
@@ -196,7 +196,7 @@ impl GoProgram {
         root().join("e2e/rig/go").join(self.folder)
     }
 
-    /// Everything the built program depends on, apart from the toolchain: any Go that can build it will do.
+    /// Identifies all inputs of the built program except the Go toolchain, because any toolchain that can build it is acceptable.
     fn stamp(&self) -> Result<String> {
         let read = |file: &str| {
             let path = self.go_dir().join(file);
@@ -226,12 +226,13 @@ impl GoProgram {
         if self.module == PROMETHEUS_MODULE { &["-tags", "remove_all_sd"] } else { &[] }
     }
 
-    /// Benchmarks and conformance suites compare against etcd as its authors build it. Other programs only have to build quickly.
+    /// Returns the Go compiler flags. etcd is built as its authors build it, because benchmarks and conformance suites compare against
+    /// it. Other programs only have to build quickly.
     fn compiler_flags(&self) -> &'static [&'static str] {
         if [ETCD.name, BENCHMARK.name].contains(&self.name) { &[] } else { &[QUICK_GO_FLAGS] }
     }
 
-    /// Programs that report a version take it from the linker.
+    /// Returns the linker flags, which set the version that the program reports.
     fn linker_flags(&self) -> Result<String> {
         let version = self.version()?;
         let mut flags = "-s -w".to_owned();
@@ -264,7 +265,7 @@ impl GoProgram {
             // Link statically, so that the same file runs on this machine, on a node and in a scratch image.
             .env("CGO_ENABLED", "0")
             .env("GOWORK", "off")
-            // The compiler spends much of its time in garbage collection.
+            // Collect garbage less often, because the Go compiler otherwise spends much of its time on it.
             .env("GOGC", "400")
             .limit(BUILD_LIMIT_SECONDS)
             .run()?;
@@ -284,7 +285,7 @@ fn major_minor(version: &str) -> Result<(&str, &str)> {
     let mut parts = version.trim_start_matches('v').split('.');
     match (parts.next(), parts.next()) {
         (Some(major), Some(minor)) => Ok((major, minor)),
-        _ => bail!("{version:?} is no version of the form v1.2.3"),
+        _ => bail!("{version:?} is not a version of the form v1.2.3"),
     }
 }
 

@@ -35,7 +35,7 @@ pub fn lost_lines() -> u64 {
 
 enum LogItem {
     Line(Vec<u8>, Arc<LineQueue>),
-    /// Acknowledged once all earlier lines are written.
+    /// A flush request, which the writer thread acknowledges once all earlier lines are written.
     Flush(SyncSender<()>),
 }
 
@@ -43,7 +43,7 @@ enum LogItem {
 #[derive(Debug)]
 struct LineQueue {
     bytes_max: usize,
-    /// Whether the queue is from [`Log::for_records`].
+    /// Whether this queue was created by [`Log::for_records`].
     has_records: bool,
     waiting_bytes: AtomicUsize,
     lost: AtomicU64,
@@ -113,7 +113,7 @@ impl Log {
         }
     }
 
-    /// The number of lines that this handle's queue has dropped. A line counts once for each output that lacks it.
+    /// The number of lines that this handle's queue has dropped. A line is counted once for each output that it did not reach.
     pub fn dropped(&self) -> u64 {
         self.outputs.iter().map(|(_, queue)| queue.lost.load(Ordering::Relaxed)).sum()
     }
@@ -169,7 +169,7 @@ impl Log {
         let trace = if trace.status() == BacktraceStatus::Captured { format!("\n{trace}") } else { String::new() };
         let what = panic.to_string().replace('\n', " ");
         self.last_word("panic", &format!("thread {:?} {what}{trace}", thread.name().unwrap_or("unnamed")));
-        // The process may abort next.
+        // Flush now, because the process may abort after the panic hook returns.
         self.finish();
     }
 }

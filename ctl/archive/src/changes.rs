@@ -40,7 +40,7 @@ pub struct ChangeQuery {
     /// If the archive ends before this revision, the reader waits briefly for the archiver.
     #[prost(int64, tag = "7")]
     pub awaited_revision: i64,
-    /// The time that the description resolves to a revision, in Unix microseconds.
+    /// A time that a query without changes (`first_revision` 0) resolves to a revision, in Unix microseconds.
     #[prost(uint64, tag = "8")]
     pub time_us: u64,
 }
@@ -51,7 +51,7 @@ pub struct ChangePage {
     /// 0 if the page covers no revision.
     #[prost(int64, tag = "1")]
     pub first_revision: i64,
-    /// In a description, the last revision in the archive.
+    /// The last revision that the page covers. In a page that only describes the archive, the last archived revision.
     #[prost(int64, tag = "2")]
     pub last_revision: i64,
     #[prost(message, repeated, tag = "3")]
@@ -60,15 +60,15 @@ pub struct ChangePage {
     pub warnings: Vec<String>,
     #[prost(message, optional, tag = "5")]
     pub at_time: Option<RevisionAtTime>,
-    /// In a description, the histories of the same data from before a restore, newest first.
+    /// In a page that describes the archive, the histories of the same data from before a restore, newest first.
     #[prost(string, repeated, tag = "6")]
     pub earlier_histories: Vec<String>,
 }
 
 impl ArchiveListing {
-    /// The revisions from which a replay can supply the changes in `first..=last`, in ascending order. The first is the revision
-    /// before `first`. The others have a base, at which a replay continues after a gap. A base beyond `last` is included, because it
-    /// contains the changes that the cluster had not compacted.
+    /// Returns the revisions from which a replay can start to supply the changes in `first..=last`, in ascending order. The list begins
+    /// with the revision before `first`. Each further revision has a base, from which a replay continues after a gap. A base beyond
+    /// `last` is included, because it contains the changes that the cluster had not compacted.
     pub fn change_starts(&self, first: i64, last: i64) -> Vec<i64> {
         let bases = self.names.iter().filter(|name| name.kind == ArchiveObjectKind::Base);
         let mut starts: Vec<i64> = bases.map(|base| base.revision).filter(|revision| *revision >= first).collect();
@@ -140,7 +140,7 @@ impl ChangeReplay {
     /// Applies a checked segment and returns its changes. Segments must be ordered by their first index.
     ///
     /// # Errors
-    /// The segment leaves a gap or does not produce the recorded state.
+    /// Fails if the segment leaves a gap or does not produce the recorded state.
     pub fn push(&mut self, segment: &LogSegment) -> Result<Option<ChangePage>, ArchiveError> {
         let applied = self.machine.applied_index();
         if segment.start.index > applied {

@@ -22,11 +22,12 @@ use crate::replica::{FollowError, FollowReason, ReplicaCall};
 /// [`CATCH_UP_STEPS`] steps, the revisions that arrive during a step no longer count, so that a high write rate cannot block the move.
 const BACKLOG_MAX: i64 = 20;
 const CATCH_UP_STEPS: usize = 100;
-/// etcd executes one revision at a time, so it can be slower than Quorate.
+/// A backlog of more revisions than this causes advice to reduce the write rate. etcd replays one revision at a time, so it can be
+/// slower than Quorate.
 const BACKLOG_HIGH: i64 = 5_000;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Adds the remedy if etcd can no longer be kept in step.
+/// Adds the remedy to an error which means that etcd can no longer be kept in sync.
 fn with_remedy(error: anyhow::Error) -> anyhow::Error {
     match error.downcast_ref() {
         Some(FollowError { reason: FollowReason::LogGap | FollowReason::Diverged, message }) => {
@@ -39,7 +40,8 @@ fn with_remedy(error: anyhow::Error) -> anyhow::Error {
 }
 
 impl Migration {
-    /// Runs until a move back is committed, or until it fails. `is_compared` is set directly after the move, which compared every key.
+    /// Replays Quorate's writes to etcd until a move back to etcd is committed or the replay fails. `is_compared` is set directly after
+    /// the migration, which has already compared every key.
     pub async fn keep_in_step(
         &self,
         guard: &mut Guard,
@@ -118,20 +120,21 @@ impl Migration {
             ..ReplicaFollowRequest::default()
         };
         let attached = quorate.send(ReplicaCall::Follow(attach)).await;
-        // The status decides, because the call may have taken effect in spite of an error.
+        // Check the cluster's status instead of the call's result, because the call may have taken effect despite an error.
         let has_moved = settle_demotion(clusters).await?.is_some();
         ensure!(
             has_moved,
             "Quorate was not attached to etcd: {}",
             attached.err().map(|error| error.message).unwrap_or_default()
         );
-        // The clients renew their own leases from here on.
+        // Stop renewing leases, because the clients now renew them on etcd.
         drop(sync);
         self.complete(guard, ClusterKind::Etcd, revision, paused_at).await
     }
 }
 
-/// Takes one step, and retries after transient errors. Returns how many revisions etcd lacks, or `None` if etcd is the primary.
+/// Runs one replay step, and retries after transient errors. Returns how many revisions etcd is behind, or `None` if etcd is the
+/// primary.
 async fn step(sync: &mut EtcdSync<'_>, guard: &mut Guard, notes: &mut ProgressNotes) -> Result<Option<i64>> {
     loop {
         match Box::pin(sync.step(guard)).await {

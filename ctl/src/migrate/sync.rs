@@ -1,9 +1,10 @@
-//! Keeps the old etcd in step with Quorate, so that the move can be reversed.
+//! Keeps the old etcd in sync with Quorate, so that the migration can be reversed.
 //!
 //! etcd cannot be given revision numbers. It assigns the same numbers only if it executes each revision of Quorate as one transaction,
 //! and changes in no other way. A watch on etcd confirms every revision, so that a client's write there is detected at once.
 //!
-//! One process holds the replay lease and writes. Any other process only confirms, and takes over if the lease ends.
+//! Only the process that holds the replay lease writes to etcd. Any other process only verifies etcd's revisions, and takes over if the
+//! lease ends.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -76,7 +77,7 @@ impl<'a> EtcdSync<'a> {
         })
     }
 
-    /// Compares every key. Call it before the first step, which changes etcd, so that a wrong endpoint does no harm.
+    /// Compares every key. Call this before the first step, which changes etcd, so that a wrong endpoint causes no damage.
     pub async fn compare(&self) -> Result<()> {
         let (clusters, mut comparison) = (&self.migration.clusters, Comparison::new());
         while !comparison.is_done() {
@@ -104,7 +105,7 @@ impl<'a> EtcdSync<'a> {
     /// Replays one batch. Returns Quorate's revision, or `None` if a move back has made etcd the primary.
     pub async fn step(&mut self, guard: &mut Guard) -> Result<Option<i64>> {
         let clusters = &self.migration.clusters;
-        // etcd is read first, so that it can be ahead only because a client has written there.
+        // Read etcd before Quorate, so that etcd can be ahead only if a client has written to it.
         let etcd_revision = clusters.etcd.revision().await?;
         let status = clusters.quorate.status().await?;
         match relation(&status, clusters.etcd.cluster_id) {
@@ -114,7 +115,7 @@ impl<'a> EtcdSync<'a> {
         }
         self.etcd_revision = self.etcd_revision.max(etcd_revision);
         let is_due = self.polled_at.is_none_or(|at| at.elapsed() >= POLL_INTERVAL);
-        // Revisions that etcd already has are confirmed before its fence is lifted.
+        // Verify the revisions that etcd already has before lifting its fence.
         if is_due && !self.is_writer && self.revision() >= etcd_revision {
             self.take_over(guard).await?;
         }
@@ -156,7 +157,7 @@ impl<'a> EtcdSync<'a> {
         Ok(())
     }
 
-    /// Becomes the writer unless another process is.
+    /// Becomes the process that writes to etcd, unless another process holds the replay lease.
     async fn take_over(&mut self, guard: &mut Guard) -> Result<()> {
         let (migration, clusters) = (self.migration, &self.migration.clusters);
         let fences = fence::fences(clusters).await?;
@@ -171,7 +172,7 @@ impl<'a> EtcdSync<'a> {
         guard.start().await?;
         if !fences.is_empty() {
             fence::lift_all(&clusters.etcd, &fences).await?;
-            // The lease of an earlier writer cannot expire under the fence.
+            // Revoke the lease of an earlier writer explicitly, because leases cannot expire while etcd is fenced.
             release_replay_lease(&clusters.etcd).await?;
         }
         self.is_writer = grant(&clusters.etcd, REPLAY_LEASE, REPLAY_LEASE_TTL).await?;
@@ -256,7 +257,7 @@ impl<'a> EtcdSync<'a> {
         Ok(())
     }
 
-    /// Copies what the watch does not convey.
+    /// Copies the state that a watch does not deliver, such as users and leases.
     async fn poll(&mut self, status: &ReplicaStatus) -> Result<()> {
         let (etcd, quorate) = (&self.migration.clusters.etcd, &self.migration.clusters.quorate);
         let auth_version = quorate.auth_version().await?;
@@ -294,7 +295,7 @@ impl<'a> EtcdSync<'a> {
 
     async fn copy_leases(&mut self) -> Result<()> {
         let (etcd, quorate) = (&self.migration.clusters.etcd, &self.migration.clusters.quorate);
-        // etcd is listed first, so that the list has no lease that a client was granted after a move back.
+        // List etcd's leases first, so that the list cannot contain a lease that was granted to a client after a move back to etcd.
         self.etcd_leases = etcd.lease_ids().await?;
         self.etcd_leases.remove(&REPLAY_LEASE);
         let (status, wanted) = quorate.status_with_leases().await?;
@@ -326,7 +327,7 @@ fn lease_changes(present: &BTreeSet<i64>, wanted: &BTreeMap<i64, i64>) -> (Vec<(
     (missing.collect(), present.iter().filter(|id| !wanted.contains_key(id)).copied().collect())
 }
 
-/// Returns false if the lease exists.
+/// Grants a lease with the given ID. Returns false if the lease already exists.
 async fn grant(etcd: &ClusterConnection, id: i64, ttl: i64) -> Result<bool> {
     match call!(etcd, LeaseClient::lease_grant, LeaseGrantRequest { id, ttl }) {
         Err(error) if error.status().code() == Code::FailedPrecondition && error.reason() == Reason::Other => Ok(false),

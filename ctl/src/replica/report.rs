@@ -75,7 +75,7 @@ pub(super) fn status_lines(status: &ReplicaStatus) -> Vec<String> {
     rows.into_iter().filter_map(|(name, value)| Some(format!("{:<12}{}", format!("{name}:"), value?))).collect()
 }
 
-/// States what a failover of this replica would lose.
+/// Describes which writes a failover of this replica would lose.
 pub(super) fn possible_loss(status: &ReplicaStatus, now_us: u64) -> Vec<String> {
     let mut lines =
         vec![format!("a failover loses every write that the source accepted after revision {}", status.revision)];
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_loss_statement_has_both_bounds_and_warns_of_a_running_source() {
+    fn the_failover_report_bounds_the_data_loss_and_warns_of_a_running_source() {
         let status =
             ReplicaStatus { revision: 40, source_revision: 45, lag_ms: Some(2_500), ..ReplicaStatus::default() };
         let text = possible_loss(&status, RECENT_CONTACT_US).join("\n");

@@ -20,7 +20,7 @@ use super::unix_us;
 use crate::invocation::Invocation;
 use crate::options::hex_id;
 
-/// Writes are paused while a promotion waits, so it polls often.
+/// The polling interval of a promotion. It is short because writes are paused while the promotion waits.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Args, Debug)]
@@ -81,7 +81,8 @@ pub(super) async fn demote(
 
 /// Waits until the replica has every write of its demoted source, and promotes it. It never falls back to a failover.
 pub(super) async fn promote(replica: &Client, token: Option<&str>, limit: Duration) -> Result<ReplicaStatus> {
-    // A given token is tried at once, so that a wrong token fails at once. After that, polling the status keeps refusals out of the log.
+    // Try an explicit token immediately, so that a wrong token fails fast. After that, poll the status instead of retrying, which keeps
+    // refusals out of the log.
     let (started, mut untried) = (Instant::now(), token.map(str::trim));
     loop {
         let token = if let Some(token) = untried.take() {

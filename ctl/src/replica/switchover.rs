@@ -121,8 +121,8 @@ async fn attach(cluster: &Client, primary: &ReplicaStatus, source_name: String) 
 }
 
 impl Switchover<'_> {
-    /// Returns the pause of writes, unless an earlier run demoted the source. A failure leaves the source as the primary if both
-    /// clusters can be reached.
+    /// Returns how long writes were paused, unless an earlier run demoted the source. After a failure, the source remains the primary
+    /// if both clusters are reachable.
     async fn hand_over(
         &self,
         old: &ReplicaStatus,

@@ -16,7 +16,7 @@ use serde_json::Value;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-/// Only a hang exceeds this limit.
+/// A timeout that is reached only if a test hangs.
 const LONG: Duration = Duration::from_secs(90);
 
 /// A cluster, and a directory with the files that `quoratectl` needs to reach it.
@@ -191,7 +191,7 @@ async fn a_writer_a_watch_and_a_lock_continue_across_a_switchover_and_back() {
     a.fail(&format!("replica switchover {}", a.as_source()), "both name cluster");
     b.switch_over_from(&a);
     application.expect_progress().await;
-    // No follower serves `a`, so the switchover itself copies what `b` has accepted.
+    // No follower process runs for `a`, so the switchover itself copies the writes that `b` has accepted.
     a.switch_over_from(&b);
     application.expect_progress().await;
     drop(follower);
@@ -210,7 +210,7 @@ async fn a_writer_a_watch_and_a_lock_continue_across_a_switchover_and_back() {
 }
 
 #[tokio::test]
-async fn a_replica_reports_a_gap_fills_it_from_the_archive_and_fails_over() {
+async fn a_replica_fills_a_log_gap_from_the_archive_and_can_then_fail_over() {
     let mut a = Site::new(Testbed::start(1, &["--snapshot-count=5", "--snapshot-catchup-entries=25"]));
     let b = Site::new(Testbed::start(1, &[]));
     let directory = tempfile::tempdir().unwrap();

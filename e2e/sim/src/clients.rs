@@ -34,7 +34,7 @@ const SESSION_TTL: i64 = 1_000_000;
 /// Revisions kept by a compaction.
 const KEPT_REVISIONS: i64 = 20;
 
-/// Identifies one call by the number of its token.
+/// Identifies one client call. It wraps the number of the call's request token.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Ticket(u64);
 
@@ -81,7 +81,7 @@ pub struct Calls {
     order: u64,
     operations: Vec<Operation>,
     open: BTreeMap<Ticket, OpenCall>,
-    /// When writes were acknowledged, with the highest revision by then.
+    /// The time of each acknowledged write, and the highest revision acknowledged by that time.
     acknowledged: Vec<(u64, i64)>,
     /// Authentication may be enabled during this run. See [`World::as_system`].
     pub(crate) has_users: bool,
@@ -150,7 +150,7 @@ impl World {
         self.clients.get_mut(usize::try_from(client).ok()?)
     }
 
-    /// Starts a client's next call at the member that the client believes to be the leader, or else at any member.
+    /// Starts a client's next call. It goes to the member that the client believes to be the leader, or else to any member.
     pub(crate) fn client(&mut self, client: u64) -> Result<(), BrokenPromise> {
         if self.clients_stopped {
             return Ok(());
@@ -395,7 +395,8 @@ impl World {
         }
     }
 
-    /// Invariant I10: if a put was rolled back at `revision`, none of its attempts had been executed. Each put has a unique value.
+    /// Checks invariant I10: if a put was rolled back at `revision`, no attempt of that put has taken effect. Each put has a unique
+    /// value.
     fn check_rolled_back(&mut self, id: MemberId, call: &Call, revision: Option<i64>) -> Result<(), BrokenPromise> {
         let (Call::Put { key, value }, Some(process)) = (call, self.process(id)) else { return Ok(()) };
         let versions = process.machine.view().versions();
@@ -430,12 +431,12 @@ impl World {
         }
     }
 
-    /// Handles an error response, which also says whether the call was certainly not executed.
+    /// Handles an error response. The error shows whether the call may have been executed.
     pub(crate) fn client_failed(&mut self, ticket: Ticket, error: &CallError) {
         if error.is_certain() { self.not_executed(ticket) } else { self.client_unknown(ticket) }
     }
 
-    /// This attempt was not executed, but an earlier one may have been.
+    /// Handles an attempt that was rejected without being executed. An earlier attempt of the same call may still have been executed.
     fn not_executed(&mut self, ticket: Ticket) {
         if self.calls.open.get(&ticket).is_some_and(|open| !open.is_in_doubt) {
             self.end_call(ticket, Outcome::Refused, None);
@@ -458,7 +459,7 @@ impl World {
         self.end_call(ticket, Outcome::Unknown, None);
     }
 
-    /// The client times out. If its member is running, it is notified, as by a closed connection.
+    /// Handles a client timeout. If the member is running, it learns of the cancellation, as it would from a closed connection.
     pub(crate) fn client_gives_up(&mut self, ticket: Ticket) -> Result<(), BrokenPromise> {
         if self.calls.call(ticket).is_none() {
             return Ok(());

@@ -121,7 +121,7 @@ impl SimMachine {
             self.change(entry, None);
             return None;
         };
-        let proposal = decode_proposal(data.clone()).expect("a committed command is one that a client encoded");
+        let proposal = decode_proposal(data.clone()).expect("every committed command was encoded by a simulated client");
         let Proposal { origin, token, command } = proposal;
         let Applied { outcome, events, .. } = self.change(entry, Some(&command));
         Some(AppliedCommand { origin, token, outcome, events })
@@ -214,7 +214,7 @@ fn answer(response: Response) -> Answer {
             succeeded: txn.succeeded,
             responses: txn.responses.into_iter().map(answer).collect(),
         },
-        Response::Decided(_) => unreachable!("a decision is answered with what it decided on"),
+        Response::Decided(_) => unreachable!("the caller unwraps the outcome of a decided write"),
         // The history omits these responses, because they change nothing that a client sees.
         Response::Compact { revision }
         | Response::Transaction { revision, .. }
@@ -250,7 +250,7 @@ fn put(key: &str, value: &str) -> Put {
 fn compare(compare: &quorate_audit::history::KeyCompare) -> Compare {
     let target = match compare.target {
         quorate_audit::history::Target::Mod(revision) => CompareTarget::ModRevision(revision),
-        _ => unreachable!("the simulated clients compare the mod revision only"),
+        _ => unreachable!("the simulated clients compare only the mod revision"),
     };
     Compare { range: KeyRange::one(compare.key.clone()), result: CompareResult::Equal, target }
 }
@@ -262,7 +262,7 @@ fn operation(call: &Call) -> TxnOp {
         Call::DeleteRange { key, .. } => {
             TxnOp::DeleteRange(DeleteRange { range: KeyRange::one(key.clone()), prev_kv: false })
         }
-        Call::Txn { .. } => unreachable!("the simulated clients do not nest"),
+        Call::Txn { .. } => unreachable!("the simulated clients do not nest transactions"),
     }
 }
 
@@ -271,7 +271,7 @@ pub fn guarded(write: Command, guard: Guard) -> Command {
     if guard == Guard::default() { write } else { Command::Guarded { guard, write: Box::new(write) } }
 }
 
-/// Refusals that a lock client must expect, because its lock, lease or leader is gone.
+/// Whether a lock client must expect this error, because it means that the lock, the lease or the leader was lost.
 pub fn is_too_late(error: StateError) -> bool {
     matches!(
         error,

@@ -10,7 +10,7 @@ use quorate_state::{KeyRange, KeyValue, KeyValueFields, Machine, Range, RestoreP
 use crate::oracle::{BrokenPromise, hold};
 use crate::world::{SimMember, World};
 
-/// The keys as a client sees them at a revision. 0 is the newest.
+/// Returns the keys as a client sees them at a revision. Revision 0 means the newest.
 fn keys_at(view: &View, revision: i64) -> Result<Vec<KeyValue>, StateError> {
     let found = view.range(&Range { range: KeyRange::all(), revision, ..Range::default() })?;
     Ok(found.kvs.iter().map(|kv| KeyValue::new(KeyValueFields { sub_revision: 0, ..kv.fields() })).collect())
@@ -36,7 +36,7 @@ impl World {
     }
 
     fn recover(&self, member: &SimMember) -> Result<(), BrokenPromise> {
-        let failed = |error: &dyn std::fmt::Display| BrokenPromise(format!("I1 a sound disk is refused: {error}"));
+        let failed = |error: &dyn std::fmt::Display| BrokenPromise(format!("I1 recovery rejects an intact disk: {error}"));
         let mut disk = member.storage.disk.fork(self.now);
         disk.power_loss(Survival::Subset);
         let mut expected = member.storage.engine.1.clone();
@@ -44,7 +44,7 @@ impl World {
             salvage_log(&mut disk, position(&expected.view().to_machine())).map_err(|error| failed(&error))?;
         hold!(
             loss.as_ref().is_none_or(|loss| loss.may_be_torn_write),
-            "I1 a sound disk is reported to have lost {loss:?}"
+            "I1 recovery reports the loss of {loss:?} on an intact disk"
         );
         let salvaged = salvage(expected.view().to_machine(), &log).map_err(|error| failed(&error))?;
 
@@ -55,7 +55,7 @@ impl World {
         }
         let (held, view) = (expected.applied(), &salvaged.view);
         hold!(salvaged.last_index >= held, "I1 entries up to {held} were held, {} recovered", salvaged.last_index);
-        hold!(view.catalog().pending_writes(0).next().is_none(), "I1 a pending write was left out");
+        hold!(view.catalog().pending_writes(0).next().is_none(), "I1 a pending write is still undecided after recovery");
         let recovered = keys_at(view, expected.revision());
         let is_intact = recovered == Err(StateError::Compacted) || recovered == keys_at(&expected.view(), 0);
         hold!(is_intact, "I1 the recovered keys differ from those committed up to {held}");
@@ -66,7 +66,7 @@ impl World {
         hold!(keys_at(&restored, 0) == keys_at(view, 0), "I1 the restore changed keys or their revisions");
         let is_new =
             restored.compact_revision() > view.revision() && restored.catalog().incarnation() > owner.incarnation;
-        hold!(is_new, "I1 the restore continues the old history");
+        hold!(is_new, "I1 the restore did not start a new incarnation");
         Ok(())
     }
 }

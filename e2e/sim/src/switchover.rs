@@ -21,21 +21,21 @@ use cluster::SiteCluster;
 const SITES: usize = 3;
 const STEP_US: u64 = 10_000;
 const FAULTY_STEPS: u64 = 3_000;
-/// After the faults have ended, all clusters follow one primary within this many steps.
+/// After the faults have ended, all clusters must follow a single primary within this many steps.
 const SETTLING_STEPS: u64 = 1_500;
-/// The longest delay of a proposal.
+/// The longest delay of a proposal, in steps.
 const STRAGGLER_STEPS: u64 = 400;
-/// The lease under which the writer's requests are executed once. It does not expire during a run.
+/// The session lease that deduplicates the writer's requests. It does not expire during a run.
 const SESSION: i64 = 1;
 const SHORT_TTL: i64 = 2;
 
-/// What the sender of a command does with its outcome.
+/// The action that the sender of a command takes when it receives the outcome.
 #[derive(Clone, Debug)]
 enum Reaction {
     Ignore,
-    /// The writer's request with this number.
+    /// Record the writer's request with this number as acknowledged.
     Acknowledge(u64),
-    /// A successful decline lets an administrator resume this cluster.
+    /// If the target declines the switchover, an administrator may make this cluster the primary again.
     Resume(usize, HandoverToken),
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct Sites {
     step: u64,
     has_faults: bool,
     clusters: Vec<SiteCluster>,
-    /// Proposals by their step of arrival and their order of sending.
+    /// Proposals in flight, keyed by arrival step and then by the order in which they were sent.
     in_flight: BTreeMap<(u64, u64), (usize, Command, Reaction)>,
     sent: u64,
     /// The revision of each request of the writer, in the order of their numbers.
@@ -105,7 +105,7 @@ impl Sites {
         self.has_faults = false;
         while self.step < FAULTY_STEPS + STRAGGLER_STEPS || !self.is_settled() {
             let roles = || self.clusters.iter().map(SiteCluster::site).collect::<Vec<_>>();
-            hold!(self.step < FAULTY_STEPS + SETTLING_STEPS, "I18 the clusters do not settle: {:?}", roles());
+            hold!(self.step < FAULTY_STEPS + SETTLING_STEPS, "I18 the clusters did not converge on one primary: {:?}", roles());
             self.take_step()?;
         }
         (0..SITES).try_for_each(|site| self.check_writes(site))
@@ -189,7 +189,7 @@ impl Sites {
         if !applied.events.is_empty() {
             hold!(before.is_primary() || matches!(command, Command::Replica(_)), "I22 {before:?} accepted {command:?}");
             let first = self.events.entry(applied.revision).or_insert_with(|| applied.events.clone());
-            hold!(*first == applied.events, "I23 revision {} has other events on cluster {site}", applied.revision);
+            hold!(*first == applied.events, "I23 the events of revision {} are different on cluster {site}", applied.revision);
         }
         if let (Command::LeaseExpire { id, .. }, Ok(_)) = (command, &applied.outcome) {
             let (now_us, promised_us) = (self.now_us(), self.promised_us.remove(id).unwrap_or_default());
@@ -231,7 +231,7 @@ impl Sites {
         Ok(applied)
     }
 
-    /// Every acknowledged write must have been executed exactly once, at the revision that its writer was told.
+    /// Checks that every acknowledged write was executed exactly once, at the revision that was returned to its writer.
     fn check_writes(&self, site: usize) -> Result<(), BrokenPromise> {
         let view = self.clusters[site].machine.view();
         for (number, revision) in (1..).zip(&self.acknowledged) {

@@ -53,7 +53,7 @@ const CHECK_INTERVAL_US: u64 = 5_000;
 const ANSWER_US: u64 = 2_500_000;
 const BETWEEN_CUTS_US: (u64, u64) = (500_000, 4_000_000);
 const CUT_US: (u64, u64) = (100_000, 14_000_000);
-/// After the faults have ended, every transaction ends within this time.
+/// After the faults have ended, every transaction must finish within this time.
 const SETTLED_US: u64 = 45_000_000;
 const ROUND_MS: u64 = 300;
 const ROUNDS_MAX: u64 = 10;
@@ -66,7 +66,7 @@ const PROFILES: [Profile; 6] =
 #[derive(Debug)]
 pub(crate) enum FederationAnswer {
     Applied(Box<Result<Response, StateError>>),
-    /// A view at the requested level.
+    /// A view of the state that satisfies the requested consistency level.
     Latest(Arc<View>),
 }
 
@@ -158,7 +158,7 @@ enum Errand {
     },
     /// Sends the commit or abort decision to a participant.
     Decision,
-    /// The validation of the client call with this number.
+    /// Validates the read of the client call with this number.
     Read {
         number: u64,
         ticket: WriterTicket,
@@ -198,7 +198,7 @@ pub(crate) struct Federation {
     post: BTreeMap<(u64, u64), Letter>,
     sequence: u64,
     calls: BTreeMap<u64, FederationCall>,
-    /// Until when messages from the first cluster to the second are dropped.
+    /// For each ordered pair of clusters, the time until which messages from the first to the second are dropped.
     cuts: BTreeMap<(usize, usize), u64>,
     /// The operations of each participant, with the history timestamp at which their transaction was invoked.
     shares: Vec<(Txn, u64)>,
@@ -247,7 +247,7 @@ impl Federation {
             let mut shape = faults::shape(rng, profile);
             (shape.clients, shape.watchers, shape.voters) = (1, 0, 3);
             if workload.is_contended {
-                // Small limits would make the cluster itself the bottleneck.
+                // Raise the replication limits, because small limits would make the cluster itself the bottleneck.
                 (shape.max_append_bytes, shape.inflight_bytes_max, shape.wire) = (1 << 20, 1 << 20, None);
                 (shape.keep_entries, shape.persist_every) = (2_000, 500);
             }
@@ -355,7 +355,7 @@ impl Federation {
         self.clusters.iter().map(|cluster| cluster.world.newest_view()).collect()
     }
 
-    /// Returns when every cluster has its accounts.
+    /// Creates the accounts, and returns once they exist in every cluster.
     fn open_accounts(&mut self) -> Result<(), BrokenPromise> {
         let range = |number| KeyRange::one(account(number));
         let compares =
@@ -367,7 +367,8 @@ impl Federation {
         let opening = Txn { compares, success: (0..ACCOUNTS).map(put).collect(), failure: Vec::new() };
         for cluster in &mut self.clusters {
             let world = &mut cluster.world;
-            // Runs with faults do not wait, so that clients also use clusters whose cluster version has not been raised yet.
+            // Only the contention workload waits for the cluster version to be raised. Runs with faults also exercise clusters at an
+            // older version.
             let is_too_old = |view: &View| self.workload.is_contended && view.require(Feature::VoteHolds).is_err();
             while world.newest_view().is_none_or(|view| balance(&view, 0).is_none() || is_too_old(&view)) {
                 hold!(world.now < self.now + 60_000_000, "I18 no account was opened; {}", world.describe());
@@ -484,7 +485,7 @@ impl Federation {
         self.post.insert((when, self.sequence), letter);
     }
 
-    /// Delivers to `target`, or to any running member. The member executes the request even if its caller has given up.
+    /// Delivers a request to `target`, or to any running member. The member executes it even if the caller has timed out.
     fn deliver(
         &mut self,
         call: u64,
@@ -547,7 +548,7 @@ impl Federation {
         self.carry(to, from, Letter::Reply(number, reply));
     }
 
-    /// Only the first reply to a call counts. `None` is a timeout.
+    /// Handles the reply to a call, where `None` means a timeout. Only the first reply to each call is used.
     fn hear(&mut self, number: u64, reply: Option<FederationReply>) -> Result<(), BrokenPromise> {
         let Some(FederationCall { from, by, errand, .. }) = self.calls.remove(&number) else { return Ok(()) };
         let answer = match &reply {
@@ -566,7 +567,8 @@ impl Federation {
         match errand {
             Errand::Question { number, ask } => {
                 let word = word_of(answer)?;
-                // A database may ask to be prepared last. A discarded vote is harmless, because Prepare can be repeated.
+                // Simulate a database that asks to be prepared last. Discarding the real vote is harmless, because Prepare can be
+                // repeated.
                 let word = if ask.may_defer && random % 16 == 0 { ParticipantWord::Deferred } else { word };
                 let Some(driven) = leader.drives.get_mut(&number) else { return Ok(()) };
                 if let Some(victim) = driven.drive.hear(ask, word, &mut leader.waits, now_ms, random) {
@@ -650,7 +652,7 @@ impl Federation {
         for number in numbers {
             let record = view.catalog().transaction(number).map(|(record, _)| record);
             if record.as_ref().is_some_and(|record| record.decision() == Some(true)) {
-                // From now on `Get` reports the commit.
+                // From now on `Get` reports the transaction as committed, so it counts as complete in the history.
                 self.history.complete(HistoryCall::Transaction(TransactionId { coordinator: history(at), number }));
             }
             let Some(driven) = leader.drives.get_mut(&number) else { continue };
@@ -764,7 +766,7 @@ impl Federation {
         false
     }
 
-    /// Runs far more often than in a member, because the races that it can cause are short.
+    /// Aborts transactions that have waited too long for locks. This runs far more often than in a real member, to provoke short races.
     fn forget_waiting(&mut self, at: usize, by: Leadership, view: &View) {
         let own = history(at);
         let wall_ms = self.wall_ms(at, by.0);
@@ -871,7 +873,7 @@ impl Federation {
     }
 }
 
-/// A participant's response as the coordinator interprets it.
+/// Converts a participant's response to the form in which the coordinator handles it.
 fn word_of(answer: Option<TransactionAnswer>) -> Result<ParticipantWord, BrokenPromise> {
     Ok(match answer {
         Some(TransactionAnswer::Voted(Ok(_))) => ParticipantWord::Voted(Vote::Yes(Bytes::new())),

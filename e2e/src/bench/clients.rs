@@ -78,7 +78,7 @@ pub fn run(options: &ClientBenchOptions, programs: &BenchPrograms) -> Result<()>
             _ => PutGenerator { program: programs.e2e(), subcommand: Some("put-load"), baseline: "stub" },
         };
         for &writers in &options.writers {
-            // A new cluster for each row keeps the history below the quota.
+            // Start a new cluster for each row, so that the history stays below the storage quota.
             let cluster = BenchCluster::start(&programs.node(), &dir, 3, &[])?;
             let put = ["--endpoints", &cluster.endpoints.join(","), "--operation", "put"].map(str::to_owned);
             wait_for(&programs.e2e(), &cluster, &put, "quorate")?;

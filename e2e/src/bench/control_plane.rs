@@ -1,6 +1,6 @@
 //! `cargo xtask bench control-plane`: large lists, sorted scans and many watchers, paired with etcd or another build.
 //!
-//! Each round starts new clusters, one at a time and in alternating order, so that neither pays for the other's background work.
+//! Each round starts new clusters, one at a time and in alternating order, so that neither is slowed by the other's background work.
 
 use std::num::NonZeroUsize;
 use std::path::Path;

@@ -12,7 +12,7 @@ use crate::chaos::{Campaign, ClassResult, Setting};
 use crate::poll;
 
 const ROUNDS: u32 = 2;
-/// Large enough for a whole run. A ballast file takes up the free space when the disk should be full.
+/// Size of each disk image, which is enough for a whole run. A ballast file takes up the free space when the disk should be full.
 const IMAGE_MIB: u64 = 2048;
 /// The space that the ballast file leaves free.
 const LEFT_BYTES: u64 = 3 << 20;
@@ -24,7 +24,7 @@ const FILL_LIMIT: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(50);
 /// How long to wait for other members to exit after the first one.
 const LAST_ENDS: Duration = Duration::from_secs(2);
-/// The number of reads that must succeed on a full disk. `WRITES` applies if only one member's disk is full.
+/// The number of reads that must succeed on a full disk. The number of writes, `WRITES`, applies if only one member's disk is full.
 const READS: u64 = 50;
 const WRITES: u64 = 50;
 const READ_LIMIT: Duration = Duration::from_secs(10);

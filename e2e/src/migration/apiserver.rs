@@ -1,4 +1,4 @@
-//! A kube-apiserver moves from etcd to Quorate and back without a restart.
+//! Migrates a kube-apiserver's store from etcd to Quorate and back, without restarting the API server.
 
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ async fn create(objects: Api<ConfigMap>, number: usize) -> Result<()> {
     }
 }
 
-/// One watch request for the whole scenario. The API server ends it if its own watch on the store has to list again.
+/// Runs a single watch request for the whole scenario. The API server ends it if the server's own watch on the store has to relist.
 async fn watch(client: kube::Client, from: String, seen: mpsc::UnboundedSender<usize>) -> Result<()> {
     let path = format!("/api/v1/namespaces/default/configmaps?watch=true&timeoutSeconds=3600&resourceVersion={from}");
     let mut events = client.request_events::<ConfigMap>(http::Request::get(path).body(Vec::new())?).await?.boxed();
@@ -81,7 +81,7 @@ pub async fn run(args: &MigrationArgs) -> Result<String> {
     sync.prints("Moved to Quorate").await?;
     writer.makes_progress().await?;
     let forward_gap = writer.longest_gap_ms(before);
-    // The lock survives each of these waits only if its holder renews the lease in the new primary.
+    // Wait longer than the lock's TTL. The lock survives only if its holder renews the lease on the new primary.
     sleep(Duration::from_secs(LOCK_TTL + 10)).await;
 
     let mut back = rig.migrate(&["back"])?;

@@ -1,7 +1,7 @@
-//! Kills each process at several points of both moves.
+//! Kills each process at several points of a migration, in both directions.
 //!
-//! While writes are paused, the test counts the pieces of data that `quoratectl` sends to Quorate. It kills the victim before it
-//! forwards a chosen piece, so that request is in flight and takes effect after the kill.
+//! While writes are paused, the test counts the chunks of data that `quoratectl` sends to Quorate. It kills the victim just before
+//! forwarding a chosen chunk, so that the request is in flight and takes effect after the kill.
 
 use anyhow::{Context, Result, ensure};
 use quorate_client::Client;
@@ -40,7 +40,7 @@ impl KillRun {
         Ok(self.quorate.call_read(status).await?.status.unwrap_or_default().role())
     }
 
-    /// Whether the command has stopped the writes and has not committed yet.
+    /// Whether the migration has paused writes and has not committed yet.
     async fn is_paused(&self, is_forward: bool) -> Result<bool> {
         if !is_forward {
             return Ok(self.role().await? == Role::Fenced);
@@ -70,7 +70,7 @@ impl KillRun {
         }
     }
 
-    /// Makes one move, with a kill at the given piece of data. Returns false if the move committed before that piece.
+    /// Runs one migration and kills the victim at the given chunk of data. Returns false if the migration committed before that chunk.
     async fn disturbed_move(&mut self, is_forward: bool, victim: KillVictim, piece: usize) -> Result<bool> {
         let words: &[&str] = if is_forward { &[] } else { &["back"] };
         let (mut held, mut command, mut count) = (self.rig.to_quorate.hold(), self.rig.migrate(words)?, 0);
@@ -83,10 +83,10 @@ impl KillRun {
         }
         drop(held);
         let status = command.wait().await?;
-        ensure!(status.success() || count == piece, "the command failed without a kill:\n{}", command.output());
+        ensure!(status.success() || count == piece, "the command failed although no process was killed:\n{}", command.output());
         if victim != KillVictim::CommandAndGuard {
             let progress = self.clients.writer.makes_progress().await;
-            progress.with_context(|| format!("writes did not resume by themselves:\n{}", command.output()))?;
+            progress.with_context(|| format!("writes did not resume automatically:\n{}", command.output()))?;
         }
         self.finish_move(words, &command).await?;
         if matches!(victim, KillVictim::Etcd | KillVictim::QuorateLeader) {
@@ -97,7 +97,7 @@ impl KillRun {
 
     async fn finish_move(&self, words: &[&str], earlier: &LoggedProcess) -> Result<()> {
         let mut again = self.rig.migrate(words)?;
-        // The guard of the earlier command repeats its recovery once, which can cancel the next attempt.
+        // The killed command's guard process runs its recovery one more time, which can cancel this attempt. If so, retry.
         if !again.wait().await?.success() {
             let context = || format!("after:\n{}\nand:\n{}", earlier.output(), again.output());
             self.rig.migrate(words)?.exits_with(0, "").await.with_context(context)?;
@@ -105,7 +105,7 @@ impl KillRun {
         self.clients.writer.makes_progress().await
     }
 
-    /// Kills the command from within its switch command, before the address is switched.
+    /// Kills `quoratectl migrate` from within the switch command that it runs, before the clients' address is switched.
     async fn killed_during_switch(&self, words: &[&str]) -> Result<()> {
         let first = self.rig.quorate.dir().join(format!("first-switch-{}", words.len()));
         let switch =

@@ -1,4 +1,4 @@
-//! Moves between a real etcd and Quorate with `quoratectl migrate`, while clients use one address.
+//! Tests migration between a real etcd and Quorate with `quoratectl migrate`, while clients keep using one address.
 
 mod apiserver;
 mod clients;
@@ -47,7 +47,7 @@ pub async fn run(args: MigrationArgs) -> Result<()> {
                 _ => Box::pin(apiserver::run(&args)).await,
             }
         };
-        // Each scenario has its own clusters, so the others can run after a failure. The report keeps the result.
+        // Each scenario has its own clusters, so continue after a failure. The report records the result.
         let _ = report.scenario(name, body).await;
     }
     report.print()

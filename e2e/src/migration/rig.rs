@@ -1,4 +1,4 @@
-//! An etcd cluster, a Quorate cluster, and the address that leads to one of them.
+//! The environment of a migration test: an etcd cluster, a Quorate cluster, and a proxy that routes clients to either of them.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ use super::MigrationArgs;
 use super::proxy::SwitchedProxy;
 use crate::poll;
 
-/// Only detects hangs.
+/// A generous timeout that only detects hangs.
 pub const HANG_LIMIT: Duration = Duration::from_secs(180);
 pub const POLL: Duration = Duration::from_millis(50);
 
@@ -26,9 +26,9 @@ pub const POLL: Duration = Duration::from_millis(50);
 pub struct MigrationRig {
     pub etcd: Vec<TestbedMember>,
     pub quorate: Testbed,
-    /// The clients' address. It leads to etcd at first.
+    /// The proxy that clients connect to. It initially routes to etcd.
     pub address: SwitchedProxy,
-    /// The way by which `quoratectl` reaches Quorate.
+    /// The proxy through which `quoratectl` reaches Quorate.
     pub to_quorate: SwitchedProxy,
     etcdctl: PathBuf,
     logs: AtomicUsize,
@@ -112,7 +112,8 @@ impl MigrationRig {
         self.spawn(command.args(words))
     }
 
-    /// Starts `quoratectl migrate`. Unless `words` has these flags, it switches the address, and its limits do not depend on speed.
+    /// Starts `quoratectl migrate`. Unless `words` overrides them, it passes flags that switch the proxy and set limits that a slow
+    /// machine can meet.
     pub fn migrate(&self, words: &[&str]) -> Result<LoggedProcess> {
         let switch = self.switch_command();
         let defaults = [["--switch-command", switch.as_str()], ["--max-pause", "60s"], ["--drain-timeout", "0s"]];

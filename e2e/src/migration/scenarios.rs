@@ -1,4 +1,4 @@
-//! Refusals, following with users and leases, and clients that stay on etcd.
+//! Migration scenarios: rejected migrations, continuous replication with users and leases, and clients that remain on etcd.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ async fn etcdctl_all(rig: &MigrationRig, url: &str, flags: &str, lines: &[&str])
     Ok(())
 }
 
-/// Each refusal must name its cause and leave both clusters as they were.
+/// Each rejected migration must name its cause and leave both clusters unchanged.
 pub async fn refusals(args: &MigrationArgs) -> Result<String> {
     let rig = MigrationRig::start(args, 1, 1).await?;
     let (etcd, quorate) = (rig.etcd_url(), rig.quorate_url());
@@ -67,7 +67,8 @@ pub async fn refusals(args: &MigrationArgs) -> Result<String> {
     rig.etcdctl(etcd, "put a 7").await.map(|_| String::new())
 }
 
-/// A follower resumes after a kill and after an outage of etcd. History, leases and users arrive, and return with the move back.
+/// A follower of etcd resumes after it is killed and after an etcd outage. History, leases and users are copied, and survive the
+/// migration back to etcd.
 pub async fn following(args: &MigrationArgs) -> Result<String> {
     let mut rig = MigrationRig::start(args, 1, 1).await?;
     let (etcd, quorate, root) = (&rig.etcd_url().to_owned(), &rig.quorate_url().to_owned(), "--user root:pw");
@@ -99,7 +100,7 @@ pub async fn following(args: &MigrationArgs) -> Result<String> {
     };
     poll::until("the compaction", HANG_LIMIT, POLL, is_compacted).await?;
 
-    // The follower keeps running beside the migration.
+    // The follower keeps running during the migration.
     let mut sync = rig.migrate(&["--sync", "--source-user", "root:pw"])?;
     sync.prints("Moved to Quorate").await?;
     shows(&rig, quorate, &format!("lease keep-alive --once {lease} {root}"), "TTL(600)").await?;
@@ -114,7 +115,7 @@ pub async fn following(args: &MigrationArgs) -> Result<String> {
     shows(&rig, quorate, &format!("get h --consistency s --print-value-only {root}"), "5").await?;
     ensure!(follower.is_running(), "the follower has exited: {}", follower.output());
 
-    // An etcd that lost its data returns with the same cluster ID.
+    // Simulate an etcd that has lost its data and restarts with the same cluster ID.
     drop(follower);
     rig.etcd[0].kill();
     std::fs::remove_dir_all(&rig.etcd[0].data_dir)?;
@@ -124,7 +125,8 @@ pub async fn following(args: &MigrationArgs) -> Result<String> {
     rig.quoratectl(&follow)?.prints("Diverged").await.map(|()| String::new())
 }
 
-/// A client that stays on etcd keeps its lock in Quorate and is reported. A write to an etcd that is kept in step is reported too.
+/// A client that remains on etcd keeps its lock in Quorate and is reported. A direct write to an etcd that is being synchronized is
+/// also reported.
 pub async fn left_behind(args: &MigrationArgs) -> Result<String> {
     const TTL: Duration = Duration::from_secs(9);
     let rig = MigrationRig::start(args, 3, 1).await?;
@@ -135,13 +137,13 @@ pub async fn left_behind(args: &MigrationArgs) -> Result<String> {
     let mut migrate = rig.migrate(&["--drain-timeout", "10s"])?;
     migrate.prints(&format!("({key}) on etcd")).await?;
     sleep(TTL + Duration::from_secs(3)).await;
-    ensure!(migrate.is_running(), "the command exited although a client is left:\n{}", migrate.output());
+    ensure!(migrate.is_running(), "the command exited although a client still uses etcd:\n{}", migrate.output());
     let client = connect(quorate).await?;
     ensure!(client.get(&key).await?.is_some(), "Quorate released a lock whose holder still renews it on etcd");
     drop(holder);
     migrate.exits_with(0, "Moved to Quorate").await?;
 
-    // The lease now expires in Quorate, and runs out under etcd's fence.
+    // The lease now expires in Quorate, and also in the fenced etcd.
     shows(&rig, quorate, "lease list", "found 0 leases").await?;
     rig.fill(quorate, "/new/", 200).await?;
     let mut sync = rig.migrate(&["sync"])?;

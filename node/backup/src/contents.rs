@@ -30,7 +30,7 @@ impl Contents {
     /// Reads the whole file and summarizes it.
     ///
     /// # Errors
-    /// The file is damaged or cannot be read.
+    /// Fails if the file is damaged or cannot be read.
     pub fn of(file: &BackupFile) -> Result<Contents, BackupError> {
         let living = file.living()?;
         let (mut checksum, mut key_hash) = (0, KeyHash::default());

@@ -24,11 +24,11 @@ pub enum BackupError {
     Io(#[from] std::io::Error),
     #[error("it is no snapshot of etcd nor a backup of Quorate: {0}")]
     OtherFile(&'static str),
-    #[error("it is truncated or corrupt: copy it again, or use another backup")]
+    #[error("the file is truncated or corrupt: copy it again, or use another backup")]
     Changed,
     #[error("the file has no checksum: if it was copied from an etcd data directory, pass --skip-hash-check")]
     NoChecksum,
-    #[error("a newer release wrote it ({0}): restore it with a newer release of Quorate")]
+    #[error("the file was written by a newer release ({0}): restore it with a newer release of Quorate")]
     Newer(String),
     #[error("page {page} is damaged: {what}")]
     Damaged { page: u64, what: &'static str },
@@ -122,7 +122,7 @@ impl Living<'_> {
         })
     }
 
-    /// The keys as they are restored. A key whose lease is not in the file loses the lease.
+    /// Returns the keys to restore. A key whose lease is missing from the file is restored without a lease.
     pub fn keys(&self) -> impl Iterator<Item = Result<KeyValue, BackupError>> {
         self.versions().map(|saved| {
             let SavedVersion { key, value, made_at, create_revision, version, lease, .. } = saved?;
@@ -154,7 +154,7 @@ impl BackupFile {
     /// Opens a backup. Unless `skip_checksum` is set, this reads the whole file to verify its checksum.
     ///
     /// # Errors
-    /// The file cannot be read, is not a backup, is damaged, or was written by a newer release.
+    /// Fails if the file cannot be read, is not a backup, is damaged, or was written by a newer release.
     pub fn open(path: &Path, skip_checksum: bool) -> Result<BackupFile, BackupError> {
         BackupFile::from_file(File::open(path)?, skip_checksum)
     }

@@ -7,13 +7,14 @@ use ring::digest::{Context, SHA256};
 
 use crate::file::{BackupError, Living};
 
-/// Covers each key with its value, lease, revisions and version, in any order. Manifests store it, so it must not change.
+/// An order-independent hash of all keys with their values, leases, revisions and versions. Backup manifests store it, so the algorithm
+/// must not change.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct KeyHash(u128);
 
 impl KeyHash {
-    /// If a `Snapshot` request has this header, the response has it too, with the hash of the member's state.
-    /// Older members refuse unknown headers that begin with `quorate-`.
+    /// If a `Snapshot` request has this header, the response returns the member's key hash in the same header. The name lacks the
+    /// `quorate-` prefix, because older members reject unknown headers with that prefix.
     pub const HEADER: &str = "snapshot-key-hash";
 
     /// Hashes the current keys of `view`, and calls `hashed` with the size of each key and value.
@@ -27,7 +28,7 @@ impl KeyHash {
 
     pub(crate) fn with(self, kv: &KeyValue) -> KeyHash {
         let mut digest = Context::new(&SHA256);
-        // A CRC of the value costs a serving member far less than its SHA-256.
+        // Hash the value with a CRC, which costs a running member far less CPU than SHA-256.
         let (length, crc) = (kv.value().len() as i64, i64::from(crc32c::crc32c(kv.value())));
         let numbers = [kv.create_revision(), kv.mod_revision(), kv.version(), kv.lease(), length, crc];
         digest.update(numbers.map(i64::to_le_bytes).as_flattened());
@@ -45,7 +46,7 @@ impl fmt::Display for KeyHash {
 
 impl Living<'_> {
     /// # Errors
-    /// The file is damaged or cannot be read.
+    /// Fails if the file is damaged or cannot be read.
     pub fn key_hash(&self) -> Result<KeyHash, BackupError> {
         self.keys().try_fold(KeyHash::default(), |hash, kv| Ok(hash.with(&kv?)))
     }

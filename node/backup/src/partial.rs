@@ -12,7 +12,7 @@ use crate::contents::Contents;
 use crate::file::BackupFile;
 use crate::records::Backup;
 
-/// A save fails if it waits longer than this for the next piece, so an older partial file is abandoned.
+/// A backup fails if it waits longer than this for the next chunk, so a partial file that is idle for longer has been abandoned.
 pub const PIECE_WITHIN: Duration = Duration::from_secs(60);
 /// The suffix of a backup file that is still being written.
 pub(crate) const UNFINISHED: &str = ".part";
@@ -23,7 +23,7 @@ const FLUSH_BYTES: usize = 512 << 10;
 /// Writes a backup that was made in this process. An existing file is replaced only after the new file is complete.
 ///
 /// # Errors
-/// The file cannot be written.
+/// Fails if the file cannot be written.
 pub fn write(backup: &Backup, path: &Path) -> Result<Contents> {
     let written = PartialFile::create(path).and_then(|mut file| {
         backup.pieces(WRITE_BYTES).try_for_each(|piece| file.append(&piece))?;
@@ -38,7 +38,7 @@ fn partial(path: &Path) -> PathBuf {
     name.into()
 }
 
-/// Reserves a name by creating its partial file. Returns false if another save is using or has used the name.
+/// Reserves a name by creating its partial file. Returns false if another backup is using or has used the name.
 pub(crate) fn reserve(path: &Path) -> io::Result<bool> {
     match OpenOptions::new().write(true).create_new(true).mode(0o600).open(partial(path)) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
@@ -47,7 +47,8 @@ pub(crate) fn reserve(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Verifies the partial file and renames it, or removes it. `written` has the source's key hash, if it sent one.
+/// Verifies the partial file and renames it to `path`, or removes it on failure. `written` holds the source's key hash, if the source
+/// sent one.
 pub fn publish(path: &Path, written: Result<Option<String>>) -> Result<Contents> {
     let unfinished = partial(path);
     let contents = written.and_then(|source_hash| {
@@ -72,7 +73,7 @@ pub fn publish(path: &Path, written: Result<Option<String>>) -> Result<Contents>
     contents.with_context(|| path.display().to_string())
 }
 
-/// A backup file that is being written. [`publish`] gives it its name.
+/// A backup file that is being written under a temporary name. [`publish`] renames it.
 #[derive(Debug)]
 pub struct PartialFile {
     file: File,

@@ -43,7 +43,7 @@ impl Backup {
             let stored = SavedLease { id, ttl: lease.ttl, remaining_ttl: 0 };
             (id.to_be_bytes().to_vec(), stored.encode_to_vec().into())
         });
-        // Negative IDs sort last as bytes.
+        // Sort by the encoded key, in which negative lease IDs come last.
         let mut leases: Vec<_> = leases.collect();
         leases.sort_unstable();
         let bucket = |name, entries: Few| Bucket { name, entries: Box::new(entries) };

@@ -27,8 +27,8 @@ pub struct MemberSettings {
     pub incarnation: u64,
     /// The minimum election timeout.
     pub election_us: u64,
-    /// The first token for the member's own requests. It must be at least [`OWN_TOKENS`], and far from the tokens of earlier runs,
-    /// whose entries may still be applied.
+    /// The first token for the member's own requests. It must be at least [`OWN_TOKENS`], and far from the tokens used before a
+    /// restart, whose entries may still be applied.
     pub first_token: u64,
     pub patience: RequestTimeouts,
     pub batches: BatchLimits,
@@ -38,7 +38,7 @@ pub struct MemberSettings {
 }
 
 impl MemberSettings {
-    /// The defaults for this minimum election timeout, with unlimited space.
+    /// Returns the default settings for the given minimum election timeout, with unlimited space.
     pub fn of(election_us: u64) -> MemberSettings {
         MemberSettings {
             incarnation: 1,
@@ -62,8 +62,8 @@ impl Default for MemberSettings {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RequestTimeouts {
     pub whole_us: u64,
-    /// The timeout while there is no leader. It is shorter, because many clients give up after five seconds and would
-    /// never see the reason.
+    /// The request timeout while there is no leader. It is shorter than the normal timeout, because many clients give up after five
+    /// seconds and would never see the error.
     pub leaderless_us: u64,
 }
 
@@ -79,9 +79,9 @@ impl RequestTimeouts {
 pub struct WakeCondition {
     /// Wake once this many writes have arrived.
     pub writes: usize,
-    /// Wake for the next read. False if a read would only wait for an outstanding confirmation.
+    /// Whether to wake for the next read. False if the read would only wait for an outstanding read index request.
     pub reads: bool,
-    /// Wake at this time regardless.
+    /// Wake at this time even if no request has arrived.
     pub due: Option<Time>,
 }
 
@@ -97,7 +97,7 @@ pub struct Member {
     pub(crate) settings: MemberSettings,
     /// The newest applied state that the driver has reported.
     pub(crate) overview: Arc<Overview>,
-    /// Used only to look up the length of a value that a put leaves unchanged.
+    /// The state, which is read only to get the length of a value that a put leaves unchanged.
     pub(crate) state: StateReader,
     /// The newest configuration in the log.
     pub(crate) config: Arc<Membership>,
@@ -113,7 +113,7 @@ pub struct Member {
     pub(crate) stopping: Stopping,
     pub(crate) sealed_report: SealedReport,
     pub(crate) asking: ReplicaQuestions,
-    /// The leader's tracking of replicas.
+    /// The leader's state for requests that wait for replication.
     pub(crate) watching: Watching,
     /// The leader that asked for this member's applied index, and the index up to which it wants reports.
     pub(crate) applied_asked: Option<(MemberId, Index)>,
@@ -202,7 +202,7 @@ impl Member {
         self.answer_awaited(now, out);
     }
 
-    /// When the next [`MemberInput::Tick`] is due. Pass the inputs that have arrived by then first.
+    /// Returns when the next [`MemberInput::Tick`] is due. Inputs that have arrived by then must be passed before the tick.
     pub fn deadline(&self) -> Time {
         let mut due = self.node.deadline().min(self.space.report_due);
         if !self.requests.is_empty() {
@@ -212,9 +212,9 @@ impl Member {
         others.into_iter().flatten().fold(due, Time::min)
     }
 
-    /// Client requests can stay queued in the shell while they could not advance: writes until their batch is full, and
-    /// reads while a read index request is outstanding. The response to that request triggers the next one, so pass
-    /// queued reads before the response.
+    /// Returns when the driver must next pass client requests to the member. Writes can stay queued until their batch is full, and
+    /// reads while a read index request is outstanding. The response to that request triggers the next request, so pass queued reads
+    /// before the response.
     pub fn wake_condition(&self, now: Time) -> WakeCondition {
         let (writes, due) = self.batches.lacks(now, self.queue.len()).map_or((1, None), |(n, due)| (n, Some(due)));
         WakeCondition { writes, reads: !self.node.is_confirming_reads(), due }
@@ -234,7 +234,7 @@ impl Member {
         self.retry_waiting(now, out);
         self.send_batch(now, out);
         self.report_sealed_indexes(now, out);
-        // The passing of time can make a replica count as unreachable.
+        // Re-evaluate waiting requests, because a replica may have become unreachable since the last tick.
         self.watching.note_change();
         if self.end_due().is_some_and(|due| now >= due) {
             out.push(MemberEffect::End);
@@ -352,7 +352,7 @@ impl Member {
         out.push(MemberEffect::Event(event));
     }
 
-    /// The leader's own durable copy counts like a follower's.
+    /// Records the leader's own durable index, which counts toward replication policies like a follower's.
     fn note_own_copy(&mut self, now: Time) {
         if self.node.is_leader() {
             self.watching.note_held(now, self.node.id(), self.node.durable_index());

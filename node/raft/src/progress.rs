@@ -1,11 +1,11 @@
 //! The leader's replication state for one peer.
 //!
-//! This module decides what can be sent next and sends nothing itself. Only `matched` counts for commit. The rest is an
-//! estimate that a lost message or a restart can invalidate.
+//! This module decides what can be sent next and sends nothing itself. Only `matched` counts toward the commit index. The other fields
+//! are estimates that a lost message or a restart can invalidate.
 //!
-//! Appends travel in order on one connection, so after a gap the peer rejects the next append and reports where its log
-//! ends. If the transport reports a loss, the leader pauses until the peer has answered a *loss check*, which is an
-//! empty append. It also sends a loss check if entries in flight make no progress. A needless check resends nothing.
+//! Appends travel in order on one connection, so after a gap the peer rejects the next append and reports where its log ends. If the
+//! transport reports a loss, the leader pauses until the peer has answered a *loss check*, which is an empty append. It also sends a
+//! loss check if entries in flight make no progress. An unnecessary check causes no retransmission.
 
 use std::collections::VecDeque;
 
@@ -14,9 +14,9 @@ use crate::types::{Index, Time};
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum ReplicationState {
-    /// One append at a time, until one matches. `under_way` is the `prev` index of the unanswered append.
+    /// The leader sends one append at a time until the logs match. `under_way` is the `prev` index of the unanswered append.
     Probe { under_way: Option<Index> },
-    /// Appends are pipelined within the window.
+    /// Appends are pipelined within the flow control window.
     Pipeline,
     /// A snapshot is being sent. The log keeps the entries after `floor` for this peer.
     Snapshot { floor: Index },
@@ -34,9 +34,10 @@ pub(crate) struct Progress {
     inflight_bytes: usize,
     /// The highest index that the peer had received in this term as of its last heartbeat response, durable or not.
     received: Index,
-    /// The earliest time of the next loss check.
+    /// The earliest time at which the leader may send the next empty append to check for lost messages.
     pub(crate) loss_check_due: Time,
-    /// A heartbeat round, and the peer's durable index when it was sent. The response must not report a shorter log.
+    /// A heartbeat round, and the peer's durable index when that round was sent. A response that reports a shorter log shows that the
+    /// peer lost data.
     held: Option<(u64, Index)>,
     /// The peer acknowledged this index and later reported a shorter log. Its responses are ignored for the rest of the
     /// term.
@@ -45,7 +46,7 @@ pub(crate) struct Progress {
     /// response arrived.
     pub(crate) acked_round: u64,
     pub(crate) acked_sent: Option<Time>,
-    /// How long after `acked_sent` the peer refuses votes.
+    /// How long after `acked_sent` the peer will refuse to vote for another candidate.
     pub(crate) promise_us: u64,
     pub(crate) last_ack: Option<Time>,
     /// The highest commit index that was sent to the peer.
@@ -59,8 +60,8 @@ pub(crate) struct Progress {
     delivered: (Index, Index),
 }
 
-/// The delay between snapshots doubles with each one that brings no progress, up to `1 << 6` heartbeats. A peer that is
-/// out of space needs minutes to recover, and rereading the snapshot would slow the leader's disk.
+/// The delay between snapshots doubles with each snapshot that brings no progress, up to `1 << 6` heartbeats. A peer that is out of
+/// space needs minutes to recover, and rereading the snapshot would slow the leader's disk.
 const SNAPSHOT_DOUBLINGS_MAX: u32 = 6;
 
 impl Progress {
@@ -96,8 +97,8 @@ impl Progress {
         }
     }
 
-    /// Whether the window has space for entries. Without space a probe is sent empty, which still finds where the logs
-    /// match.
+    /// Whether the flow control window has space for entries. If it is full, a probe is sent without entries, which still finds where
+    /// the logs match.
     pub(crate) fn has_window_space(&self, inflight_bytes_max: usize) -> bool {
         self.inflight_bytes < inflight_bytes_max
     }
@@ -116,7 +117,7 @@ impl Progress {
         }
     }
 
-    /// Pauses replication until the peer has answered a loss check.
+    /// Pauses replication until the peer has answered an empty append that checks for lost messages.
     pub(crate) fn suspect_loss(&mut self) {
         if self.state == ReplicationState::Pipeline {
             self.state = ReplicationState::Probe { under_way: Some(self.next - 1) };
@@ -185,8 +186,7 @@ impl Progress {
         }
     }
 
-    /// Records the response to an append. If the peer accepted only part of a probe, the rest is sent again, at the
-    /// pace of its disk.
+    /// Records the response to an append. If the peer accepted only part of a probe, the rest is resent as fast as its disk allows.
     pub(crate) fn note_taken(&mut self, index: Index) {
         if let ReplicationState::Probe { under_way: Some(before) } = self.state
             && before < index
@@ -196,11 +196,11 @@ impl Progress {
         }
     }
 
-    /// Whether a rejection of the append after `prev` is current. A rejection at or below `matched` is ignored. If the
-    /// peer has really lost those entries, its next heartbeat response shows it.
+    /// Whether a rejection of the append after `prev` is current. A rejection at or below `matched` is ignored; if the peer has really
+    /// lost those entries, its next heartbeat response shows that.
     pub(crate) fn is_rejected_by(&self, prev: Index) -> bool {
         let is_under_way = match self.state {
-            // A loss check has `prev + 1 == next`.
+            // The empty append that checks for lost messages has `prev + 1 == next`.
             ReplicationState::Probe { under_way } => under_way == Some(prev) || prev + 1 == self.next,
             ReplicationState::Pipeline => true,
             ReplicationState::Snapshot { .. } => false,
@@ -224,7 +224,7 @@ impl Progress {
         self.forget_inflight();
     }
 
-    /// Records the end of a snapshot transfer. The next one is delayed unless the peer makes progress.
+    /// Records the end of a snapshot transfer. The next snapshot is delayed unless the peer makes progress.
     pub(crate) fn snapshot_ended(&mut self, now: Time, heartbeat_us: u64) {
         let heartbeats = 1 << self.snapshots_without_progress.min(SNAPSHOT_DOUBLINGS_MAX);
         self.snapshot_due = now.after(heartbeat_us.saturating_mul(heartbeats));

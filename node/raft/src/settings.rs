@@ -10,12 +10,12 @@ use crate::types::MemberId;
 pub struct LeaseSettings {
     /// The maximum difference between the clock rates of any two members, in parts per million.
     pub drift_ppm: u32,
-    /// Subtracted from every lease to cover timer resolution and scheduling, in microseconds.
+    /// A safety margin that is subtracted from every lease to cover timer resolution and scheduling, in microseconds.
     pub guard_us: u64,
 }
 
 impl LeaseSettings {
-    /// 5% and 10 ms, which is far more than a healthy clock needs.
+    /// The default allows a drift of 5% and a margin of 10 ms, which is far more than a healthy clock needs.
     pub const DEFAULT: LeaseSettings = LeaseSettings { drift_ppm: 50_000, guard_us: 10_000 };
 
     /// How long the leader can rely on a voter that refuses votes for `promise_us`, allowing for clock drift and the safety margin.
@@ -28,7 +28,7 @@ impl LeaseSettings {
 
 const PPM: u32 = 1_000_000;
 
-/// Timeouts and budgets of one member. Times are microseconds, sizes bytes.
+/// The timeouts and size limits of one member. Times are in microseconds and sizes in bytes.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Settings {
     pub id: MemberId,
@@ -68,7 +68,7 @@ pub struct Settings {
     pub live_lag_max: u64,
     /// Lets a follower campaign early when its replication connection to the leader breaks. Ignored if `leases` is set.
     pub hint_on_disconnect: bool,
-    /// Enables lease reads. Without it, they use a heartbeat round like other reads.
+    /// Enables lease reads. If this is `None`, they are confirmed with a heartbeat round like other reads.
     pub leases: Option<LeaseSettings>,
 }
 
@@ -100,7 +100,7 @@ impl Settings {
     }
 
     /// # Errors
-    /// If a setting is out of range. The message names the setting and the remedy.
+    /// Fails if a setting is out of range. The message names the setting and the remedy.
     pub fn validate(&self) -> Result<(), String> {
         let (min, max) = self.election_us;
         if self.id.0 == 0 {
@@ -117,7 +117,7 @@ impl Settings {
         }
         if self.start_refusal_us < min {
             return Err(format!(
-                "start refusal of {} us is below the election timeout of {min} us",
+                "the vote refusal period after a start, {} us, is below the election timeout of {min} us",
                 self.start_refusal_us
             ));
         }
@@ -145,7 +145,7 @@ impl Settings {
         self.hint_on_disconnect && self.leases.is_none()
     }
 
-    /// The maximum size of replicated entries that wait for this member's disk, which is the windows of two successive
+    /// The maximum size of replicated entries that wait for this member's disk. It equals the flow control windows of two successive
     /// leaders. Further entries are dropped, so a hung disk costs a bounded amount of memory.
     pub fn unflushed_bytes_max(&self) -> usize {
         2 * (self.inflight_bytes_max + self.max_append_bytes)
@@ -158,21 +158,20 @@ impl Settings {
 
     /// The check-quorum timeout: a leader steps down if it has not heard from a majority for this long.
     ///
-    /// It equals the longest time that a follower waits before it campaigns. Stepping down earlier would not speed up
-    /// failover, and late responses would cause needless elections. etcd's leader also steps down after one to two
-    /// election timeouts.
+    /// The timeout equals the longest time that a follower waits before it campaigns. Stepping down earlier would not speed up
+    /// failover, and late responses would cause needless elections. etcd's leader also steps down after one to two election timeouts.
     pub(crate) fn quorum_us(&self) -> u64 {
         self.election_us.1
     }
 
-    /// How long a follower keeps a read that has no read index yet. This only bounds memory: it is as long as a client's
+    /// How long a follower keeps a read that has no read index yet. The timeout only bounds memory use. It is as long as a client's
     /// request timeout, because a follower's round trip may exceed any number of election timeouts.
     pub(crate) fn read_timeout_us(&self) -> u64 {
         5_000_000 + self.election_us.1
     }
 
-    /// How long the voters of a proposed configuration have to acknowledge its barrier. It is shorter than a client's request
-    /// timeout, so that the caller receives a refusal instead of an unknown outcome.
+    /// How long the voters of a proposed configuration have to acknowledge the no-op entry that precedes it. This is shorter than a
+    /// client's request timeout, so that the caller receives a refusal instead of an unknown outcome.
     pub(crate) fn barrier_timeout_us(&self) -> u64 {
         3_000_000 + self.et_us()
     }

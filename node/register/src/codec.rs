@@ -109,7 +109,7 @@ impl Asked {
     }
 
     /// # Errors
-    /// The input is not a valid result of [`Asked::encode`].
+    /// Fails if the input is not a valid result of [`Asked::encode`].
     pub fn decode(input: Bytes) -> Result<Asked> {
         whole(input, |input| {
             let epoch = get_epoch(input)?;
@@ -141,14 +141,14 @@ impl Reply {
             Reply::Full => out.put_u8(3),
             Reply::Keys { keys, is_last } => {
                 out.put_u8(if *is_last { 5 } else { 4 });
-                out.put_u16_le(u16::try_from(keys.len()).expect("a page has few keys"));
+                out.put_u16_le(u16::try_from(keys.len()).expect("a page has fewer than 65536 keys"));
                 keys.iter().for_each(|key| put_bytes(out, key));
             }
         }
     }
 
     /// # Errors
-    /// The input is not a valid result of [`Reply::encode`].
+    /// Fails if the input is not a valid result of [`Reply::encode`].
     pub fn decode(input: Bytes) -> Result<Reply> {
         whole(input, |input| {
             Ok(match get_u8(input)? {
@@ -188,7 +188,7 @@ impl RegisterRecord {
     /// Decodes one record from the front of `input`.
     ///
     /// # Errors
-    /// The input does not start with a valid result of [`RegisterRecord::encode`].
+    /// Fails if the input does not start with a valid result of [`RegisterRecord::encode`].
     pub fn decode(input: &mut Bytes) -> Result<RegisterRecord> {
         match get_u8(input)? {
             1 => Ok(RegisterRecord::Epoch(get_epoch(input)?)),

@@ -43,8 +43,8 @@ impl Epoch {
         self.fixed.iter().filter(|quorum| usize::from(quorum.members) != self.new.len())
     }
 
-    /// Returns the epoch to propose for these voters and fixed quorums, or `None` if this epoch already matches them.
-    /// An unfinished handover is redirected to the new voters; `old` stays, because it still stores every register.
+    /// Returns the epoch to propose for these voters and fixed quorums, or `None` if this epoch already matches them. An unfinished
+    /// handover is redirected to the new voters; `old` is unchanged, because its members still store every register.
     pub fn following(&self, voters: &BTreeSet<MemberId>, fixed: &[FixedQuorum]) -> Option<Epoch> {
         if self.new == *voters && self.fixed == fixed {
             return None;
@@ -86,7 +86,7 @@ impl Epoch {
     }
 
     /// # Errors
-    /// The input is not a valid result of [`Epoch::encode`].
+    /// Fails if the input is not a valid result of [`Epoch::encode`].
     pub fn decode(number: u64, input: &mut Bytes) -> Result<Epoch, CodecError> {
         let (old, new) = (get_members(input)?, get_members(input)?);
         let flagged = get_u8(input)?;
@@ -120,8 +120,8 @@ pub fn leaving(change: &Change) -> Option<MemberId> {
     }
 }
 
-/// Returns the size of the smallest set that intersects every majority of `count` members. Once that many members
-/// reject an earlier epoch, no majority can accept it.
+/// Returns the size of the smallest set that intersects every majority of `count` members. Once that many members reject an earlier
+/// epoch, no majority can accept that epoch.
 pub fn blocking(count: usize) -> usize {
     count + 1 - majority(count)
 }
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn epochs_follow_the_voters_and_keep_old_members_until_the_handover_ends() {
+    fn a_new_epoch_keeps_the_old_members_until_the_handover_ends() {
         let none = Epoch::default();
         let first = Epoch { number: 5, ..none.following(&ids(&[1, 2, 3]), &[]).expect("the first epoch") };
         assert!(!first.is_moving() && first.following(&ids(&[1, 2, 3]), &[]).is_none());

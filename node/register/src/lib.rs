@@ -37,12 +37,12 @@
 //!    the latest value from a blocking set and stores it on a majority of `new`. Then the next epoch is proposed, with
 //!    `old` = `new`.
 //!
-//! These rules are sufficient. Epochs with the same `old` see each other's writes, because majorities of `old`
-//! intersect. Consider a write that completes in one of them and a handover in a later one. A majority of `old` stored
-//! the write, so some member both stored it and replied to the handover. If it stored the write first, the handover
-//! copies it. If it replied first, it has rejected the write's epoch since, so the write cannot have completed. A call
-//! that starts in an earlier epoch after the handover cannot reach a majority of `old`, so it cannot return stale data.
-//! A write in the handover's own epoch is stored on a majority of `new` by rule 2.
+//! These rules are sufficient. Epochs with the same `old` see each other's writes, because majorities of `old` intersect. Consider a
+//! write that completes in one such epoch and a handover in a later epoch. A majority of `old` stored the write, so some member both
+//! stored it and replied to the handover. If that member stored the write first, the handover copies it. If it replied first, it has
+//! rejected the write's epoch ever since, so the write cannot have completed. A call that starts in an earlier epoch after the handover
+//! cannot reach a majority of `old`, so it cannot return stale data. A write in the handover's own epoch is stored on a majority of
+//! `new` by rule 2.
 //!
 //! The rules prevent these failures:
 //!
@@ -60,8 +60,8 @@
 //! - *A write that is retried in a later epoch picks a second tag.* It would take effect twice, before and after any
 //!   value written in between. A write therefore keeps its tag.
 //!
-//! If a majority of `old` is permanently lost, an administrator declares that, and the handover waits only for the
-//! survivors. It needs *all* of them, because an acknowledged write may remain on only one.
+//! If a majority of `old` is permanently lost, an administrator declares the loss, and the handover waits only for the surviving
+//! members. It needs *all* of them, because an acknowledged write may remain on only one survivor.
 //!
 //! A member in `old` that is no longer a voter must keep running until the handover ends. [`Epoch::outlives`] checks
 //! whether a membership change leaves enough such members.
@@ -73,9 +73,9 @@
 //!
 //! # A lost disk
 //!
-//! A replica that lost its state would break these guarantees if it replied as an empty one. Its file is therefore
-//! created only by a member that cannot have acknowledged anything yet, and a member whose file is missing serves no
-//! registers; see [`DurableReplica::open`]. A member with a new ID counts as new.
+//! A replica that lost its state would break these guarantees if it replied as an empty replica. Its file is therefore created only by
+//! a member that cannot have acknowledged anything yet, and a member whose file is missing serves no registers; see
+//! [`DurableReplica::open`]. A member with a new ID counts as new.
 //!
 //! Registers cannot support compare-and-set: two quorums could both find the expected value and both succeed. Choosing
 //! between them requires consensus, so use a transaction instead.

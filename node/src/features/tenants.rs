@@ -1,6 +1,7 @@
-//! What each user takes of this member: its rate limits, watchers, lock waiters, register calls and share of the memory budgets.
+//! Each user's resource usage on this member: rate limits, watchers, lock waiters, register calls and share of the memory budgets.
 //!
-//! [`quorate_state::request::quota`] decides about writes. This module keeps its meter, and counts what ends with a call or a stream.
+//! [`quorate_state::request::quota`] makes the decisions about writes. This module holds the rate meter for those decisions, and counts
+//! the resources that are released when a call or a stream ends.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -98,7 +99,7 @@ impl Tenants {
     }
 }
 
-/// One watcher or lock waiter.
+/// Counts one watcher or lock waiter against its user's limits until it is dropped.
 #[derive(Debug)]
 pub(crate) struct TenantSlot {
     tenants: Arc<Tenants>,

@@ -46,14 +46,14 @@ impl Filters {
 
 /// # Invariants
 /// - a live watcher has been offered every event of its range from `next` up to the revision dispatched;
-/// - one that is not live has a [`QueuedItem::Behind`] in its queue, or its stream is reading history for it.
+/// - a watcher that is not live has a [`QueuedItem::Behind`] in its queue, or its stream is reading history for it.
 #[derive(Debug)]
 struct Watcher {
     range: KeyRange,
     filters: Filters,
     /// The first revision that the watcher still needs.
     next: i64,
-    /// The requested start revision; 0 means "from now".
+    /// The requested start revision; 0 means the next revision.
     asked: i64,
     is_live: bool,
     sink: Arc<Sink>,
@@ -83,7 +83,7 @@ pub enum ProgressAnswer {
 struct WatchState {
     /// All events up to this revision have been dispatched to the live watchers.
     dispatched: i64,
-    /// Always true while there are watchers.
+    /// Whether the hub subscribes to applied batches. Always true while there are watchers.
     is_subscribed: bool,
     /// See [`quorate_state::replica::ClusterSite::replaced_histories`].
     replaced_histories: u64,
@@ -161,14 +161,14 @@ impl WatchState {
         }
     }
 
-    /// If this returns false, the next watcher subscribes again.
+    /// Returns whether the subscription to applied batches is still needed. If it is not, the next watcher subscribes again.
     fn keep_subscription(&mut self) -> bool {
         self.is_subscribed = !self.watchers.is_empty();
         self.is_subscribed
     }
 
-    /// If a replica's seed has replaced the history, continues at `revision`, which may be lower than before. The watchers are sent to a
-    /// compacted revision, so that their clients list the keys again.
+    /// If a new copy of the source has replaced a replica's history, continues at `revision`, which may be lower than before. The
+    /// watchers are moved to a compacted revision, so that their clients list the keys again.
     fn follow_history(&mut self, replaced_histories: u64, revision: i64) {
         if replaced_histories <= self.replaced_histories {
             return;
@@ -180,7 +180,7 @@ impl WatchState {
         (self.replaced_histories, self.dispatched) = (replaced_histories, revision);
     }
 
-    /// Skips to `revision` without batches. Watchers that needed them must read history.
+    /// Advances to `revision` without dispatching the batches in between. Watchers that needed those batches must read history.
     fn skip_to(&mut self, revision: i64) {
         let first = self.dispatched + 1;
         if revision < first {
@@ -240,7 +240,7 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// The hub subscribes to applied batches only while it has watchers, which otherwise saves a wake-up per write.
+    /// Starts the hub. It subscribes to applied batches only while it has watchers, which saves one wake-up per write at other times.
     pub fn start(handle: Handle) -> Arc<Hub> {
         let revision = handle.overview().revision();
         let (subscriptions, mut subscribed) = mpsc::unbounded_channel();
@@ -315,7 +315,7 @@ impl Hub {
                 // Subscribe before reading the revision, so that every later revision arrives as a batch.
                 let batches = self.handle.applied_events();
                 state.skip_to(self.handle.overview().revision());
-                // The task ends only with the process.
+                // The send cannot fail, because the hub's task runs until the process exits.
                 let _ = self.subscriptions.send(batches);
             }
             state.begin(range, filters, asked, sink, self.handle.overview().revision())
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_from_now_starts_after_the_stores_revision_even_if_the_hub_lags() {
+    fn a_watch_without_a_start_revision_begins_after_the_store_revision_even_if_the_hub_lags() {
         let (mut state, sink) = (WatchState::new(5), Arc::new(Sink::default()));
         let begun = state.begin(KeyRange::all(), Filters::default(), 0, sink.clone(), 6);
         assert_eq!((begun.revision, begun.behind_from), (6, None));
@@ -472,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_follows_events_and_requires_all_watchers_to_be_live() {
+    fn a_progress_notification_follows_queued_events_and_requires_caught_up_watchers() {
         let (mut state, sink, range) = (WatchState::new(5), Arc::new(Sink::default()), KeyRange::all());
         let now = begin(&mut state, &range, 0, &sink);
         state.dispatch(&batch(6, &["a"]));
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_never_reports_a_revision_below_one_already_seen() {
+    fn progress_notifications_never_go_below_a_delivered_revision() {
         let (mut state, sink, range) = (WatchState::new(5), Arc::new(Sink::default()), KeyRange::all());
         let past = begin(&mut state, &range, 3, &sink);
         assert!(state.resume(past.key, 11), "the watcher has read up to revision 10");

@@ -1,4 +1,5 @@
-//! The messages that a member's threads exchange. Every sender may import this module, so it must not import any of them.
+//! The messages that a member's threads exchange. Every sending module may import this module, so this module must not import any
+//! sender.
 
 use quorate_datadir::checkpoints::Staged;
 use quorate_log::MissingEntries;
@@ -38,8 +39,8 @@ pub enum DriverInput {
         sender: oneshot::Sender<Vec<Entry>>,
     },
 
-    /// Messages that arrived together from a peer, in order. Dropping `room` after handling them frees the connection's
-    /// buffer quota.
+    /// Messages that arrived together from a peer, in order. Dropping the permit after handling them frees the connection's buffer
+    /// quota.
     Peer {
         from: MemberId,
         inputs: Vec<PeerInput>,

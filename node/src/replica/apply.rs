@@ -28,7 +28,7 @@ use crate::replica::transaction_notices::TransactionNotice;
 use crate::replica::{checkpoint_policy, journal};
 use crate::system::clock;
 
-/// What an entry occupies in memory besides its command.
+/// The memory that an entry occupies in addition to its command.
 const ENTRY_OVERHEAD_BYTES: u64 = 256;
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 
@@ -77,7 +77,7 @@ pub(crate) struct Applier {
     is_idle_checkpoint: bool,
     /// A compaction has completed since the last checkpoint.
     has_compacted: bool,
-    /// A restore or a seed replaced the keys since the last checkpoint, so a full one is due.
+    /// A restore or a replica's initial copy has replaced the keys since the last checkpoint, so a full checkpoint is due.
     was_restored: bool,
     /// An entry requires a newer release, so no further entries are applied.
     is_too_old: bool,
@@ -159,7 +159,7 @@ impl Applier {
         }
     }
 
-    /// Processes the queued inputs up to the next snapshot in one turn.
+    /// Processes the queued inputs up to the next snapshot, with a single acquisition of the state.
     fn take_turn(&mut self, state: &mut StateWriter, coming: &mut Peekable<impl Iterator<Item = ApplyInput>>) {
         let (mut turn, mut pending_replies) = (state.turn(), PendingReplies::default());
         let compaction = |machine: &Machine| (machine.compaction_pending(), machine.compact_revision());
@@ -192,7 +192,8 @@ impl Applier {
         let (before, committed_us) = (turn.machine().applied_index(), journal::unix_us());
         let complete_us = journal::unix_us_at(Time(self.shared.current_at_us.load(Ordering::Acquire)));
         if turn.machine().catalog().site().followed().is_some_and(|followed| followed.fence.is_some()) {
-            // This cluster may be about to be promoted. Its predecessor then needs the log from the promotion on.
+            // Retain entries, because this cluster may be about to be promoted. The former primary then needs the log from the
+            // promotion onward.
             let bytes_max = usize::try_from(self.shared.memory.bounds().checkpoint_bytes()).unwrap_or(usize::MAX);
             self.shared.journal.lock().retain_entries(clock::now(), bytes_max);
         }
@@ -389,9 +390,9 @@ impl Applier {
         }
     }
 
-    /// Starts a checkpoint after enough entries or bytes, which keeps the log in memory and the replay at startup within about
-    /// twice that amount. Checkpoints are incremental, so frequent small ones cost no more in total. The byte threshold is lower
-    /// after a compaction, to release the compacted data, and when idle, to release the entries of a burst.
+    /// Starts a checkpoint after enough entries or bytes, which keeps the log in memory and the replay at startup within about twice
+    /// that amount. Checkpoints are incremental, so frequent small checkpoints cost no more in total. The byte threshold is lower after
+    /// a compaction, to release the compacted data, and when idle, to release the entries of a burst.
     fn maybe_checkpoint(&mut self, state: &StateWriter, is_idle: bool) {
         let overview = state.reader().overview();
         let index = overview.applied_index();
@@ -402,13 +403,14 @@ impl Applier {
                 || self.was_restored
         };
         if self.is_checkpointing {
-            // Writes have resumed. Throttle the idle checkpoint until they add up to another burst.
+            // Writes have resumed. Throttle the checkpoint that idleness triggered, unless the new writes are enough for another
+            // checkpoint.
             if self.is_idle_checkpoint && !is_due(true) {
                 self.pace.give_way();
             }
             return;
         }
-        // After a stop, `self.term` belongs to an entry that was not applied.
+        // Take no checkpoint once applying has stopped, because `self.term` then belongs to an entry that was not applied.
         if self.is_too_old || !is_due(is_idle) {
             return;
         }

@@ -62,7 +62,8 @@ use crate::{api, random, transport};
 const LAST_ANSWERS: Duration = Duration::from_millis(50);
 /// A shutdown that takes longer than an election timeout plus this is considered hung.
 const STOPS_WITHIN: Duration = Duration::from_secs(2);
-/// Bounds the log tail in memory. A member with a raised `--snapshot-catchup-entries` gets the core's larger bound.
+/// The default size limit of the log tail in memory. If `--snapshot-catchup-entries` is raised, the Raft core's larger limit applies
+/// instead.
 const CATCHUP_BYTES_DEFAULT: usize = 32 << 20;
 
 pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_runtime: Runtime) -> Result<()> {
@@ -204,8 +205,8 @@ fn adopt(
         && engine.map_or(0, |meta| meta.index) < mark.index
     {
         bail!(
-            "the log begins behind {}, and the checkpoint up to there cannot be read: {}: {error:#}; nothing was changed: \
-             see to the disk and start this member again",
+            "the log starts after index {}, and the checkpoint up to that index cannot be read: {}: {error:#}; nothing was changed: \
+             check the disk and start this member again",
             mark.index,
             path.display()
         );
@@ -218,7 +219,7 @@ fn adopt(
         None if mark.index > 0 => {
             let dir = args.data_dir.join(layout::CHECKPOINTS);
             let what =
-                format!("the log begins behind {}, but no checkpoint can be read in {}", mark.index, dir.display());
+                format!("the log starts after index {}, but no checkpoint can be read in {}", mark.index, dir.display());
             Err(anyhow::Error::new(repair::LostForGood).context(format!("{what}: replace this member under a new id")))
         }
         None => Ok(mark),
@@ -276,7 +277,8 @@ impl Origin<'_> {
         MemberId(self.opened.identity.member_id)
     }
 
-    /// Builds the Raft core. It refuses to vote for as long as a promise that an earlier run made to a leader may still apply.
+    /// Builds the Raft core. It refuses to vote for as long as a leader may still rely on the vote refusal that an earlier run of this
+    /// member guaranteed.
     fn node(&self, memory: &Memory) -> Result<Node> {
         let args = self.args;
         let promise = VotePromise::begin(args.data_dir.join("promise"), args.election_timeout * 1_000)?;
@@ -370,7 +372,7 @@ impl Origin<'_> {
             before: *self.opened.log.lineage(),
             to: MemberId(0),
             token_hash: bootstrap::token_hash(self.args),
-            // Announcing the limit makes every leader respect it, including one of an older release.
+            // Announce the version limit, so that every leader respects it, including a leader of an older release.
             version: self.args.version_max(),
             peer_urls: self.args.initial_advertise_peer_urls.clone(),
         };
@@ -458,7 +460,7 @@ async fn until_the_end(
 ) -> Result<()> {
     let second_signal = async {
         interrupts.next().await;
-        tracing::info!("told to stop");
+        tracing::info!("received a stop signal");
         inbox.tell(MemberInput::Stop);
         // A second signal skips the graceful shutdown.
         interrupts.next().await;

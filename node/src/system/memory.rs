@@ -233,7 +233,7 @@ impl Memory {
         self.bounds().quota_bytes(self.asked)
     }
 
-    /// Waits until a large command may be proposed; small ones pass at once. The command counts as in flight until the
+    /// Waits until a large command may be proposed; small commands are admitted immediately. The command counts as in flight until the
     /// permit is dropped.
     pub(crate) async fn admit(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
         if bytes < LARGE_BYTES_MIN {
@@ -278,7 +278,7 @@ impl Memory {
             tracing::warn!(
                 used,
                 allowed,
-                "memory is nearly used up: puts are refused; delete keys, compact, or raise the limit"
+                "memory is almost exhausted: puts are refused; delete keys, compact, or raise the limit"
             );
         } else if was_low && !is_low {
             tracing::info!(used, allowed, "memory is no longer low: accepting puts again");

@@ -55,7 +55,7 @@ const ENDS_SOON_SECONDS: i64 = 24 * 3600;
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mode {
     Disabled,
-    /// Accept both. Use only for a transition, because it allows downgrade attacks.
+    /// Accept both TLS and plain text. Use only for a transition, because it allows downgrade attacks.
     Preferred,
     Required,
 }
@@ -292,7 +292,7 @@ impl ListenerGroup {
         self.loaded.load_full().with_context(|| format!("the {} port has no certificate", self.role.name()))
     }
 
-    /// Performs the client side of a handshake with `host`. The outer error is a configuration error, the inner one a
+    /// Performs the client side of a handshake with `host`. The outer error is a configuration error, and the inner error is a
     /// connection error.
     pub(crate) async fn secured(&self, stream: TcpStream, host: &str) -> Result<io::Result<Stream>> {
         let client = self.loaded()?.client.clone().context("no trusted CAs are configured")?;
@@ -407,7 +407,7 @@ impl Flags<'_> {
     }
 }
 
-/// Returns a port's mode: that of the flag if it is set, otherwise that of the URL scheme.
+/// Returns a port's TLS mode: the value of the flag if it is set, and otherwise the mode that the URL scheme implies.
 pub(crate) fn mode_of(flag: Option<Mode>, url: &str) -> Mode {
     flag.unwrap_or_else(|| Mode::of_url(url))
 }

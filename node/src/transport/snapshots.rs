@@ -1,8 +1,8 @@
 //! Transfers snapshots between members, each over its own connection.
 //!
-//! The sender announces the position and the runs, and the receiver replies with the number of chunks that it already has. Chunks
-//! follow, numbered across all runs. The receiver verifies each one and requests a damaged one again. If the connection breaks,
-//! the sender reconnects and resumes. File I/O runs on blocking threads, so it never delays heartbeats.
+//! The sender announces the log position and the checkpoint files, and the receiver replies with the number of chunks that it already
+//! has. Chunks follow, numbered across all files. The receiver verifies each chunk and requests damaged chunks again. If the connection
+//! breaks, the sender reconnects and resumes. File I/O runs on blocking threads, so it never delays heartbeats.
 
 use std::future::Future;
 use std::path::PathBuf;
@@ -50,7 +50,7 @@ pub(super) async fn send(local: &Arc<Local>, to: MemberId, term: Term) -> (Index
     let hello = Hello { purpose: ConnectionPurpose::Snapshot, to, ..local.hello.clone() };
     let (mut held, mut fruitless) = (0, 0);
     loop {
-        // Use the newest checkpoint for each attempt. It often shares its first runs with the previous one.
+        // Use the newest checkpoint for each attempt. It often shares its first files with the previous checkpoint.
         let Some(chain) = local.snapshots.newest() else {
             return (NO_SNAPSHOT, Err(anyhow::anyhow!("there is no checkpoint to send yet")));
         };
@@ -114,7 +114,8 @@ async fn attempt(
     }
 }
 
-/// Reads a chain's chunks, numbered across all runs. It keeps the files open, so the chain may be removed meanwhile.
+/// Reads the chunks of a checkpoint chain, numbered across all of its files. It keeps the files open, so the chain may be removed
+/// meanwhile.
 #[derive(Debug)]
 struct ChainReader {
     runs: Vec<(RunFile, PathBuf, RunReader)>,

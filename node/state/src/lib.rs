@@ -1,4 +1,4 @@
-//! The replicated machine: a multi-version key-value store with etcd's revisions, transactions and compaction.
+//! The replicated state machine: a multi-version key-value store with etcd's revisions, transactions and compaction.
 //!
 //! [`Machine`] consumes committed log entries in order and is a pure function of them: it uses no clock, randomness, I/O or hash
 //! iteration order. Equal prefixes of the log yield equal states, responses and hashes on every member. A [`View`] is an immutable copy
@@ -30,10 +30,10 @@
 //!
 //! # Transactions
 //!
-//! A transaction compares keys, then executes one of two lists of operations. All of its changes belong to one main
-//! revision and are numbered within it by *sub-revisions* from 0. No key changes twice in one transaction (validation
-//! refuses it), so a key and a main revision name one version. Compares see the state before the transaction, also
-//! those of nested transactions; a read inside it sees the changes made before the read. Either everything takes effect or nothing: a command that is refused changes nothing and produces no event.
+//! A transaction compares keys, then executes one of two lists of operations. All of its changes belong to one main revision and are
+//! numbered within it by *sub-revisions* from 0. Validation rejects a transaction that changes a key twice, so a key and a main
+//! revision identify one version. Compares, including those of nested transactions, see the state before the transaction; a read inside
+//! it sees the changes made before the read. A transaction is atomic: a rejected command changes nothing and produces no event.
 //!
 //! # Compaction
 //!

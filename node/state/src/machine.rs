@@ -67,7 +67,7 @@ impl<S: Store> Machine<S> {
     /// Also removes up to [`COMPACTION_STEP`] changes below the compact revision.
     ///
     /// # Panics
-    /// If `index` is not the next index or `term` decreases, which means that entries were lost, duplicated or reordered.
+    /// Panics if `index` is not the next index or `term` decreases, which means that entries were lost, duplicated or reordered.
     pub fn apply(&mut self, index: u64, term: u64, command: Option<&Command>) -> Applied {
         let state = &mut self.state;
         assert_eq!(index, state.applied_index + 1, "entries are applied in order, without a gap");
@@ -149,7 +149,7 @@ impl<S: Store> Machine<S> {
         self.state.data_hash()
     }
 
-    /// Whether this is a primary that can become a replica without losing anything.
+    /// Whether this cluster is a primary that can become a replica without losing any data.
     pub fn is_unused(&self) -> bool {
         self.catalog().site().is_primary() && self.state.is_unused()
     }
@@ -188,7 +188,7 @@ impl Machine {
     /// Rebuilds a machine from all chunks of [`View::snapshot_chunks`], in order.
     ///
     /// # Errors
-    /// A chunk is corrupt, missing, duplicated or out of order. None of the chunks can then be trusted.
+    /// Fails if a chunk is corrupt, missing, duplicated or out of order. None of the chunks can then be trusted.
     pub fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<RestoredMachine, RestoreError> {
         let mut restorer = Restorer::default();
         for (at, chunk) in (0..).zip(chunks) {
@@ -197,15 +197,16 @@ impl Machine {
         restorer.finish()
     }
 
-    /// A state with the contents of an etcd snapshot. Its [`View::snapshot_chunks`] are the seed for a replica of that etcd cluster.
+    /// Builds a state with the contents of an etcd snapshot. Its [`View::snapshot_chunks`] are the initial data of a replica of that
+    /// etcd cluster.
     ///
     /// # Errors
-    /// A version or the compact revision contradicts the snapshot's revision.
+    /// Fails if a version or the compact revision contradicts the snapshot's revision.
     pub fn from_etcd(history: EtcdHistory) -> Result<Machine, StateError> {
         State::from_etcd(history).map(Machine::of).map_err(StateError::Replica)
     }
 
-    /// The state of a new cluster whose first log entry, of `term`, installed the image.
+    /// Builds the state of a new cluster as if its first log entry, in `term`, had installed the restore image.
     ///
     /// # Errors
     /// Returns [`RestoreRefusal::Invalid`] if the image is invalid.
@@ -216,7 +217,7 @@ impl Machine {
     /// Like [`Machine::restored`], at a cluster version that must support everything in the image.
     ///
     /// # Errors
-    /// The image is invalid.
+    /// Fails if the image is invalid.
     pub fn restored_at(
         version: ClusterVersion,
         image: RestoreImage,

@@ -13,8 +13,8 @@
 //! `meta`. The records are the key versions in (key, revision) order, then all leases, then the whole catalog. The last body ends
 //! with the record count. The restored state must match the hash in the newest run header.
 //!
-//! Merging runs reproduces compaction: a version is dropped with the change that replaced it, and a tombstone with its own
-//! change. The run header records how far compaction had progressed.
+//! Merging runs reproduces compaction: a version is dropped once the change that replaced it is compacted, and a tombstone once its own
+//! change is compacted. The run header records how far compaction had progressed.
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;
@@ -51,7 +51,7 @@ const END: u8 = 2;
 const LEASE: u8 = 3;
 /// Catalog records follow the leases and are gated on the cluster version in the same way.
 const CATALOG_ENTRY: u8 = 4;
-/// A position after every change. It means that all retained changes are pruned.
+/// A position after every change. As the first unpruned position, it means that all retained changes are pruned.
 const AFTER_ALL: ChangePosition = (i64::MAX, u32::MAX);
 
 /// An invalid snapshot.
@@ -80,11 +80,11 @@ pub enum ChunkDamage {
     Length,
     #[error("the chunk header is invalid or not of format {FORMAT_VERSION}")]
     Header,
-    #[error("its checksum does not match")]
+    #[error("the chunk's checksum does not match")]
     Checksum,
-    #[error("it does not follow the chunk before it")]
+    #[error("the chunk does not continue the previous chunk")]
     Misplaced,
-    #[error("it follows the last one")]
+    #[error("the chunk comes after the run's last chunk")]
     AfterLast,
 }
 
@@ -103,7 +103,7 @@ pub struct ChunkHeader {
 
 impl ChunkHeader {
     /// # Errors
-    /// The header is invalid or specifies a body that is too long.
+    /// Fails if the header is invalid or specifies a body that is too long.
     pub fn parse(mut bytes: &[u8]) -> Result<ChunkHeader, ChunkDamage> {
         if bytes.len() < CHUNK_HEADER_BYTES {
             return Err(ChunkDamage::Length);
@@ -171,7 +171,7 @@ impl RunPosition {
     /// Advances past the chunk with this header.
     ///
     /// # Errors
-    /// The chunk is out of sequence.
+    /// Fails if the chunk is out of sequence.
     pub fn take(&mut self, head: &ChunkHeader) -> Result<(), ChunkDamage> {
         if self.is_over {
             return Err(ChunkDamage::AfterLast);
@@ -230,7 +230,8 @@ pub struct SnapshotChunks {
 enum Source {
     /// All versions in a view. `after` is the last version written.
     Whole { view: Box<View>, after: Option<(Bytes, i64)> },
-    /// Versions ascending by (key, revision), and the first unpruned change.
+    /// The changed versions in ascending order of (key, revision), and the position of the first change that compaction has not yet
+    /// pruned.
     Changes { versions: Peekable<IntoIter<KeyValue>>, first_unpruned: ChangePosition },
 }
 
@@ -371,7 +372,7 @@ pub struct RunHeader {
     revision: i64,
     compact_revision: i64,
     first_change: Option<ChangePosition>,
-    /// The first unpruned change.
+    /// The position of the first change that compaction has not yet pruned.
     first_unpruned: ChangePosition,
     size_bytes: u64,
     hash: u64,
@@ -679,7 +680,7 @@ impl Restorer {
         self.run.take(&mut decoded)?;
         self.hash = self.hash.wrapping_add(decoded.hash);
         self.size_bytes += decoded.size_bytes;
-        let header = self.run.header.as_ref().expect("a first chunk has a header");
+        let header = self.run.header.as_ref().expect("the first chunk of a run has a header");
         if header.follows.is_some() {
             self.changes.append(&mut decoded.versions);
             return Ok(());
@@ -697,7 +698,7 @@ impl Restorer {
 
     fn end_run(&mut self) {
         let run = std::mem::take(&mut self.run);
-        let header = run.header.expect("a run that is over has a header");
+        let header = run.header.expect("a completed run has a header");
         let end = RunEnd { index: header.applied_index, crc: run.place.crc };
         // The full run is read last but is the oldest.
         if header.follows.is_some() || self.ended.is_empty() {
@@ -730,7 +731,7 @@ impl Restorer {
 struct Merge {
     header: RunHeader,
     changes: Peekable<IntoIter<KeyValue>>,
-    /// The versions of one key.
+    /// The versions of the key that is currently being merged.
     group: Vec<KeyValue>,
     loader: Loader,
     /// The hash sum of the dropped versions.
@@ -830,7 +831,7 @@ impl Merge {
     }
 }
 
-/// Loads a full run that was cut into parts at any positions. Returns `None` if it is damaged or incomplete.
+/// Loads a full run that was split into parts at arbitrary offsets. Returns `None` if it is damaged or incomplete.
 pub(crate) fn load_seed(parts: &[Bytes]) -> Option<State<TreeStore>> {
     let (mut restorer, mut unread) = (Restorer::default(), BytesMut::new());
     for part in parts {

@@ -81,7 +81,7 @@ async fn next(responses: &mut Streaming<pb::WatchResponse>) -> pb::WatchResponse
     responses.message().await.unwrap().unwrap()
 }
 
-/// Returns once the response headers arrive. If `missing` is not zero, the request never sends that many of its bytes.
+/// Sends a call and returns once the response headers arrive. The last `missing` bytes of the request are never sent.
 async fn call(channel: Channel, method: &str, message: &impl Message, missing: u32) -> Result<Body, Status> {
     let length = u32::try_from(message.encoded_len()).unwrap() + missing;
     let frame = Frame::data(Bytes::from([&[0][..], &length.to_be_bytes(), &message.encode_to_vec()].concat()));
@@ -197,7 +197,7 @@ async fn incomplete_requests_are_bounded_and_do_not_block_other_connections() {
 }
 
 #[tokio::test]
-async fn a_request_that_would_expand_is_refused_before_it_is_decoded() {
+async fn a_request_that_would_expand_in_memory_is_rejected_before_decoding() {
     let cluster = small_member().await;
     let member = &cluster.members[0];
     let request = pb::TxnRequest { success: vec![pb::RequestOp::default(); 400_000], ..Default::default() };
@@ -299,7 +299,7 @@ async fn a_revision_jump_without_events_cancels_watchers_as_compacted() {
 }
 
 #[tokio::test]
-async fn unread_snapshots_are_limited() {
+async fn the_number_of_unread_snapshot_streams_is_limited() {
     let cluster = small_member().await;
     let member = &cluster.members[0];
     fill(member, 2, MB).await;

@@ -154,7 +154,7 @@ async fn a_file_size_limit_fails_checkpoints_but_not_the_member() {
     for n in 0..120 {
         cluster.members[0].put_surely(&format!("k{n}"), &"v".repeat(50_000)).await;
     }
-    until("a checkpoint is too long", || async { cluster.log(0).contains("no room for a checkpoint").then_some(()) })
+    until("a checkpoint is too long", || async { cluster.log(0).contains("no space for a checkpoint").then_some(()) })
         .await;
     cluster.members[0].put_surely("k", "the log goes on").await;
     stops_well(&mut cluster, "a limit").await;

@@ -1,4 +1,5 @@
-//! What clients and followers see of the Replica service on real members. The tests of `quoratectl replica` cover whole switchovers.
+//! Tests the Replica service on real members, as clients and followers use it. The tests of `quoratectl replica` cover whole
+//! switchovers.
 
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
@@ -58,7 +59,7 @@ async fn copy(from: &Member, to: &Member, discard_revision: Option<i64>) {
     service(to).seed(pb::ReplicaSeedRequest { number: 1, install: true, ..part }).await.unwrap();
 }
 
-/// Pushes the rest of the source's log. Each request is sent twice, as by two followers.
+/// Pushes the rest of the source's log. Each request is sent twice, to simulate two followers.
 async fn push(from: &Member, to: &Member) {
     let pb::ReplicaStatus { source, position: mut after, .. } = status(to).await;
     let mark = after.map(|after| pb::LogMark { index: after.index, term: after.term, ..Default::default() });
@@ -98,7 +99,7 @@ async fn read_after(member: &Member, token: &str) -> Result<i64, Status> {
 }
 
 #[tokio::test]
-async fn clients_are_refused_by_name_or_continue_at_each_step_of_a_switchover() {
+async fn clients_continue_or_get_a_specific_error_at_each_step_of_a_switchover() {
     let clusters = [Cluster::start(1, &[]), Cluster::start(1, &[])];
     let [old, new] = clusters.each_ref().map(|cluster| &cluster.members[0]);
     old.put_surely("other", "1").await;
@@ -112,7 +113,7 @@ async fn clients_are_refused_by_name_or_continue_at_each_step_of_a_switchover() 
     lock(7).await.unwrap();
     old.put("key", "1").await.unwrap();
 
-    // A seed that lowers the revision ends the watchers of the discarded history, and later watchers miss nothing.
+    // Installing a copy with a lower revision cancels the watchers of the discarded history, and later watchers miss no events.
     for _ in 0..9 {
         new.put_surely("key", "discarded").await;
     }

@@ -15,7 +15,7 @@ use quorate_state::{KeyRange, Range};
 use crate::common::{Cluster, until};
 
 const KEYS: usize = 100;
-/// The keys from this one on are written after the last checkpoint.
+/// The number of the first key that is written after the last checkpoint.
 const FIRST_UNCOVERED: usize = 90;
 const FLIPS_PER_FILE: usize = 40;
 
@@ -23,7 +23,7 @@ fn key(number: usize) -> String {
     format!("k{number:03}")
 }
 
-/// A stopped member with checkpoints, later log entries, a log whose first segments are deleted, and registers.
+/// Returns a stopped member that has checkpoints, later log entries and registers. Its first log segments have been deleted.
 async fn stopped_member() -> Cluster {
     let mut cluster = Cluster::start(1, &["--snapshot-count=30", "--audit-interval=0", "--log-segment-bytes=1048576"]);
     for number in 0..KEYS {
@@ -64,7 +64,7 @@ fn keys(survivor: &Survivor) -> BTreeMap<Bytes, Bytes> {
 }
 
 #[tokio::test]
-async fn after_any_flipped_byte_recovery_returns_everything_or_names_the_loss() {
+async fn recovery_after_any_flipped_byte_returns_all_data_or_reports_the_loss() {
     let cluster = stopped_member().await;
     let data_dir = cluster.data_dir(0);
     let (all_keys, all_registers) = {
@@ -76,7 +76,7 @@ async fn after_any_flipped_byte_recovery_returns_everything_or_names_the_loss() 
     let (mut random, mut losses) = (fastrand::Rng::with_seed(seed), 0);
     for path in files(&data_dir) {
         let bytes = fs::read(&path).expect("the file is readable");
-        // Most bytes are unused space or the padding of values, so most flips are drawn from the others.
+        // Most bytes are unused space or value padding, so choose most flips from the remaining bytes.
         let structure: Vec<usize> = (0..bytes.len()).filter(|offset| ![0, b'x'].contains(&bytes[*offset])).collect();
         // Random flips can all miss the entries that no checkpoint covers, so one flip always hits such an entry.
         let value = format!("value-{}-", FIRST_UNCOVERED + 5);
@@ -116,7 +116,7 @@ async fn after_any_flipped_byte_recovery_returns_everything_or_names_the_loss() 
 }
 
 #[tokio::test]
-async fn forced_recovery_of_a_damaged_log_needs_accept_data_loss_and_keeps_earlier_writes() {
+async fn forced_recovery_of_a_damaged_log_requires_accept_data_loss() {
     let mut cluster = stopped_member().await;
     let (data_dir, damaged) = (cluster.data_dir(0), FIRST_UNCOVERED + 5);
     let value = format!("value-{damaged}-");

@@ -32,7 +32,7 @@ use crate::platform::{ActError, AdminTls, MemberUrls, ObservedCluster};
 const STATUS_LIMIT: Duration = Duration::from_millis(1_500);
 /// A linearizable read takes two round trips. One that takes longer than this counts as failed.
 const PROBE_LIMIT: Duration = Duration::from_millis(2_500);
-/// A change must be flushed to the disks of a majority.
+/// The timeout of a membership change, which must be flushed to the disks of a majority.
 const CHANGE_LIMIT: Duration = Duration::from_secs(5);
 /// The size of the connection cache. Each connection takes 54 KiB, measured with TLS. Further members need a new handshake in every
 /// pass.
@@ -58,8 +58,8 @@ impl Channels {
         Some(channel.clone())
     }
 
-    /// Caches the channel if there is room. Clusters are polled in turn, so the least recently used channel is needed next and must
-    /// not be evicted.
+    /// Caches the channel unless the cache is full. Clusters are polled in turn, so the least recently used channel is needed next and
+    /// must not be evicted.
     fn keep(&mut self, known_as: String, channel: Channel, now: Instant) {
         if self.0.len() >= CHANNELS_MAX {
             self.0.retain(|_, (_, used)| now.duration_since(*used) < UNUSED);
@@ -117,10 +117,10 @@ pub enum MemberRequest {
     ChangeRole(RoleChange),
 }
 
-/// The request that a step consists of. `urls` gives the addresses of a record that is to be added.
+/// Builds the member request that executes a step. `urls` returns the addresses of a member that is being added.
 ///
 /// # Errors
-/// Returns the error of `urls`.
+/// Fails if `urls` fails.
 pub fn request_of(
     step: &MemberStep,
     urls: impl FnOnce(&str) -> Result<MemberUrls, ActError>,
@@ -233,7 +233,7 @@ impl MemberClients {
         url: &str,
         tls: Option<&AdminTls>,
     ) -> Result<(MemberReport, Instant, Vec<wire::TlsPlane>), Option<String>> {
-        // The age counts from the request, so it is never understated.
+        // Measure the report's age from the time of the request, so that it is never understated.
         let asked = Instant::now();
         let mut client = self.client(url, tls).map_err(|error| Some(error.to_string()))?;
         let answer = tokio::time::timeout(STATUS_LIMIT, client.status(wire::StatusRequest {})).await;
@@ -243,7 +243,7 @@ impl MemberClients {
                 let listeners = std::mem::take(&mut response.tls);
                 let positions = stalls::LogPositions::of(&response);
                 let mut report = member_report(response, record, pod_uid).ok_or(None)?;
-                let mut timers = self.stalls.lock().expect("the lock is never held across a panic");
+                let mut timers = self.stalls.lock().expect("the lock is not poisoned");
                 stalls::LogStalls {
                     append_ms: report.idle_ms,
                     flush_ms: report.flush_wait_ms,
@@ -302,13 +302,15 @@ impl MemberClients {
     /// Carries out one member call.
     ///
     /// # Errors
-    /// `Conflict` if the member refused because of a changed configuration, term or lag. `Failed` if the outcome is unknown.
+    /// Fails with `Conflict` if the member refused because of a changed configuration, term or lag, and with `Failed` if the outcome is
+    /// unknown.
     pub async fn call(&self, call: MemberCall, seen: &ObservedCluster) -> Result<(), ActError> {
         let Some(url) = seen.admin_url_of(call.to) else {
             return Err(ActError::Conflict(format!("member {} has no address now", call.to)));
         };
         let channel = self.channel(url, seen.admin_tls.get(url))?;
-        // A refused role change usually has a lasting cause, such as registers, which the status must show.
+        // Treat a rejected role change as a failure, so that the status shows it. It usually has a lasting cause, such as quorum
+        // registers.
         let is_role_change = matches!(call.request, MemberRequest::ChangeRole(_));
         match tokio::time::timeout(CHANGE_LIMIT, send(channel, call.request)).await {
             Ok(Ok(())) => Ok(()),
@@ -460,7 +462,8 @@ fn last_restore(restore: wire::LastRestore) -> RestoreReport {
     }
 }
 
-/// Settings need cluster version 0.1. Members that report an earlier version, or none, would refuse them.
+/// Whether the cluster version supports settings, which need version 0.1. Members that report an earlier version, or none, would reject
+/// them.
 fn knows_settings(cluster_version: &str) -> bool {
     let parts =
         cluster_version.split_once('.').and_then(|(major, minor)| Some((major.parse().ok()?, minor.parse().ok()?)));

@@ -6,7 +6,7 @@ use super::ConformanceSuite;
 pub(super) struct KnownDifference {
     /// Case names, which may end in `*`. Every case that matches must differ.
     pub cases: &'static [&'static str],
-    /// Text in the output of the failure, so that a failure with another cause is not excused.
+    /// Text that the failure's output must contain, so that a failure with another cause is still reported.
     pub symptom: &'static str,
     pub reason: &'static str,
 }
@@ -33,7 +33,7 @@ const COMMON: &[KnownDifference] = &[
     },
     KnownDifference {
         cases: &["TestAlarm"],
-        // The line that disarms the alarm.
+        // The line of etcd's test that disarms the alarm.
         symptom: "alarm_test.go:90",
         reason: "NOSPACE clears by itself after the compaction, so `alarm disarm` has nothing to print",
     },
@@ -53,7 +53,7 @@ pub(super) fn of(suite: ConformanceSuite) -> &'static [KnownDifference] {
     if suite == ConformanceSuite::Common { COMMON } else { &[] }
 }
 
-/// Top-level tests that run on neither server, with the reason.
+/// The top-level tests that are skipped on both servers, each with the reason.
 pub(super) fn excluded(suite: ConformanceSuite) -> &'static [(&'static str, &'static str)] {
     match suite {
         ConformanceSuite::Common => {

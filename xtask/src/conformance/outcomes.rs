@@ -14,7 +14,7 @@ pub(super) enum CaseOutcome {
     Fail { output: String },
 }
 
-/// By the full name of the case, such as `TestKVPut/NoTLS`.
+/// Outcomes keyed by the full name of the case, such as `TestKVPut/NoTLS`.
 pub(super) type CaseOutcomes = BTreeMap<String, CaseOutcome>;
 
 impl CaseOutcome {
@@ -39,8 +39,8 @@ fn is_below(case: &str, parent: &str) -> bool {
     case.strip_prefix(parent).is_some_and(|rest| rest.starts_with('/'))
 }
 
-/// The outcomes of `test` and its subtests. A parent is listed only if it failed and none of its subtests did.
-/// A run without a final verdict crashed or timed out, and fails as a whole, so that a retry includes the subtests that never began.
+/// Parses the outcomes of `test` and its subtests. A parent is listed only if it failed and none of its subtests did. A run without a
+/// final result crashed or timed out, and counts as failed as a whole, so that a retry includes the subtests that never began.
 pub(super) fn parse(test: &str, log: &str) -> CaseOutcomes {
     if !log.lines().any(|line| matches!(line, "PASS" | "FAIL")) {
         return CaseOutcomes::from([(test.to_owned(), CaseOutcome::Fail { output: log.to_owned() })]);
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_innermost_cases_count() {
+    fn only_leaf_subtests_are_counted() {
         let log =
             "=== RUN T\n=== RUN T/a\n=== RUN T/ab\n--- FAIL: T (1s)\n  --- PASS: T/a (0s)\n  --- FAIL: T/ab (0s)\nFAIL";
         assert_eq!(words(log), ["T/a pass", "T/ab FAIL"]);

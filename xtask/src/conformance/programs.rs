@@ -26,7 +26,7 @@ pub(super) fn work_dir() -> PathBuf {
     cmd::cache_dir().join("conformance")
 }
 
-/// The test program is named `suite`.
+/// Builds the programs for a suite and server. The suite's test program is named `suite`.
 pub(super) fn build(suite: ConformanceSuite, target: ConformanceTarget) -> Result<Vec<NamedProgram>> {
     let mut programs = vec![("suite".into(), go_tests(suite)?), ("etcdctl".into(), tools::etcdctl()?)];
     match target {
@@ -55,7 +55,7 @@ fn go() -> Run {
     run.env("CGO_ENABLED", "0").env("GOWORK", "off").limit(BUILD_LIMIT_SECONDS)
 }
 
-/// Uses the compiler flags of etcd's own build, to share its cache.
+/// Builds a suite's Go test program with the same compiler flags as etcd itself, so that the builds share a cache.
 fn go_tests(suite: ConformanceSuite) -> Result<PathBuf> {
     tools::require_go()?;
     let (file, package) = match suite {

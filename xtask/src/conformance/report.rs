@@ -8,7 +8,7 @@ use super::{ConformanceTarget, name_of};
 
 #[derive(Default, Debug)]
 pub(super) struct SuiteComparison {
-    /// One line per case.
+    /// The comparison as text, with one line per case.
     pub table: String,
     pub summary: String,
     pub problems: Vec<String>,
@@ -16,7 +16,7 @@ pub(super) struct SuiteComparison {
 
 type TargetColumn = (ConformanceTarget, CaseOutcomes);
 
-/// `is_complete` means that the whole suite ran, so that every known difference must occur.
+/// Compares the servers' outcomes. `is_complete` means that the whole suite ran, so that every known difference must occur.
 pub(super) fn compare(columns: &[TargetColumn], known: &[KnownDifference], is_complete: bool) -> SuiteComparison {
     let mut report = SuiteComparison::default();
     for (target, outcomes) in columns {
@@ -55,7 +55,7 @@ fn problem(columns: &[TargetColumn], case: &str, known: Option<&KnownDifference>
     for (target, outcomes) in columns {
         match (target, outcomes.get(case), known) {
             (_, None, _) => return Some("ran on only one server"),
-            // Two failures are not an agreement: the setup is probably broken.
+            // Report a failure on etcd even if Quorate fails too, because the test setup is then probably broken.
             (ConformanceTarget::Etcd, Some(CaseOutcome::Fail { .. }), _) => return Some("fails on etcd"),
             (ConformanceTarget::Quorate, Some(outcome), Some(known)) if outcome.shows(known) => return None,
             (ConformanceTarget::Quorate, Some(CaseOutcome::Fail { .. }), _) => return Some("unexplained failure"),
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unexplained_and_stale_differences_are_problems() {
+    fn unexplained_and_obsolete_differences_are_reported() {
         let fail = |output: &str| CaseOutcome::Fail { output: output.to_owned() };
         let known = [KnownDifference { cases: &["Known"], symptom: "refused", reason: "by design" }];
         for (case, etcd, quorate, expected) in [

@@ -39,7 +39,7 @@ pub(super) fn run(suite: ConformanceSuite, target: ConformanceTarget, args: &Con
     })
 }
 
-/// Runs a program with its own loopback interface, and ends all its descendants with it.
+/// Runs a program with its own loopback interface. All its descendants are killed when it exits.
 fn isolated(program: &Path) -> Run {
     Run::new("unshare", "running a suite in its own network namespace (needs root or user namespaces)")
         .args((!tools::is_root()).then_some("--map-root-user"))
@@ -98,7 +98,7 @@ impl SuiteRun {
         let retries = match self.suite {
             ConformanceSuite::Common => COMMON_RETRIES,
             ConformanceSuite::EtcdClient => usize::from(saved.is_some()),
-            // A rare loss of data must not disappear in a second attempt.
+            // Never retry these suites, because a retry could hide a rare loss of data.
             ConformanceSuite::Robustness | ConformanceSuite::Kubernetes => 0,
         };
         let mut outcomes = saved.map_or_else(|| self.execute(test, "log"), Ok)?;

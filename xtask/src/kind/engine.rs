@@ -19,7 +19,7 @@ use crate::tools::{apt, as_root, is_root};
 const RUNTIME_DIR: &str = "/run/quorate";
 /// The bit number of CAP_SYS_RESOURCE in a capability set; see capabilities(7).
 const CAP_SYS_RESOURCE: u32 = 24;
-/// A running daemon responds immediately, unless the machine is busy.
+/// The timeout for the Docker daemon's response, which is immediate unless the machine is busy.
 const ANSWER_LIMIT_SECONDS: u64 = 5;
 /// Startup takes about two seconds, or longer if an interrupted run left containers behind.
 const START_LIMIT: Duration = Duration::from_secs(60);
@@ -33,7 +33,7 @@ const WEIGH_CONTAINERS: &str = "f=/sys/fs/cgroup/cpu/docker/cpu.shares; [ ! -e $
 /// Saves the IP forwarding setting and the FORWARD policy, which Docker changes, so that they can be restored at shutdown.
 const NOTE_FORWARDING: &str = "{ cat /proc/sys/net/ipv4/ip_forward; iptables -S FORWARD | sed -n 's/^-P FORWARD //p'; } \
      >/run/quorate/forwarding";
-/// Removes the engine's chains and the rules that jump to them, and nothing else.
+/// A script that removes only the private engine's iptables chains and the rules that jump to them.
 const RESTORE_FORWARDING: &str = "set -eu
     [ -e /run/quorate/forwarding ] || exit 0
     { read -r forward; read -r policy; } </run/quorate/forwarding

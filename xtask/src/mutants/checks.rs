@@ -18,7 +18,7 @@ use crate::cmd;
 pub const SIMULATOR: &str = "quorate-sim";
 
 const BASELINE_LIMIT: Duration = Duration::from_secs(900);
-/// A check hangs if it takes this many times as long as without the mutant, plus `HANG_MARGIN`.
+/// A check counts as hung if it takes this many times as long as without the mutant, plus `HANG_MARGIN`.
 const HANG_FACTOR: u32 = 10;
 const HANG_MARGIN: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -123,7 +123,7 @@ impl CheckRunner {
         let program = self.programs.get(&(package.to_owned(), target.to_owned()));
         let program = program.with_context(|| format!("package {package} has no target {target}"))?;
         let mut command = Command::new(&program.path);
-        // With UPDATE set, script tests would rewrite their expected output instead of failing.
+        // Remove UPDATE, because script tests would otherwise rewrite their expected output instead of failing.
         command.current_dir(&program.dir).env("CARGO_MANIFEST_DIR", &program.dir).env_remove("UPDATE");
         Ok(command)
     }

@@ -90,7 +90,7 @@ pub fn apply(source: &str, edits: &[&SourceEdit]) -> Result<String> {
     render(source, 0..source.len(), &sites)
 }
 
-/// Renders one span of the source. `sites` start within the span, and each precedes the sites that it contains.
+/// Renders one span of the source with its edits. `sites` start within the span, and each site precedes the sites that it contains.
 fn render(source: &str, span: Range<usize>, mut sites: &[(Range<usize>, &SourceEdit)]) -> Result<String> {
     let (mut text, mut done) = (String::new(), span.start);
     while let [(site, edit), rest @ ..] = sites {

@@ -14,7 +14,7 @@ use crate::build::CargoExecutable;
 use crate::cmd;
 
 pub struct MutatedTree {
-    /// Contains `source` and `target`. The path is stable, so that later runs rebuild only what changed.
+    /// The directory that contains `source` and `target`. Its path is stable, so that later runs rebuild only what changed.
     dir: PathBuf,
 }
 
@@ -81,7 +81,7 @@ impl MutatedTree {
     }
 }
 
-/// An unchanged file keeps its modification time, so Cargo does not rebuild it.
+/// Writes a file only if its contents differ, so that an unchanged file keeps its modification time and Cargo does not rebuild it.
 fn write_if_changed(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     if fs::read(path).is_ok_and(|old| old == bytes) {
         return Ok(());

@@ -15,7 +15,7 @@ use crate::suite::{DRIVER_IMAGE, NAMESPACE, TEST_NAMESPACE};
 use crate::tools::run::Run;
 use crate::{kind, tools};
 
-/// Differs from the chart's default, so that the test fails if a file ignores `--image-repository`.
+/// An image repository that differs from the chart's default, so that the test fails if a file ignores `--image-repository`.
 const REPOSITORY: &str = "quorate-release";
 
 /// Checks the workflows and the chart, and that a release can be packaged. This needs no Kubernetes.
@@ -50,7 +50,7 @@ fn chart() -> Result<()> {
         kind::copy(&baseline.source()?.join("charts/quorate/values.yaml"), &work.path().join("values.yaml"))?;
         ensure!(
             render(work.path())?.output()? == expected,
-            "the values of {} render other objects than the current values; add defaults to templates/_defaults.tpl",
+            "the values of {} render different objects than the current values; add defaults to templates/_defaults.tpl",
             baseline.name()
         );
     }

@@ -10,7 +10,7 @@ use crate::tools::write;
 
 pub const CHECKSUMS: &str = "SHA256SUMS";
 pub const SIGNATURE: &str = "SHA256SUMS.sig";
-/// Keeps a signature that the key made for another purpose from being accepted.
+/// The SSH signature namespace, which prevents a signature that the key made for another purpose from being accepted.
 const SIGNATURE_NAMESPACE: &str = "quorate-release";
 
 /// Lists every file in `dir`, and signs the list if there is a key.
@@ -39,7 +39,7 @@ mod tests {
         fs::read_to_string(path.with_extension("pub")).unwrap()
     }
 
-    /// Runs the commands that the manual gives to users.
+    /// Whether the release passes the verification commands that the manual gives to users.
     fn verifies(dir: &Path, public_key: &str) -> bool {
         let manual = fs::read_to_string(crate::cmd::root().join("docs/operate/install.md")).unwrap();
         let block = manual.split("```").find(|block| block.contains("ssh-keygen -Y verify")).unwrap();

@@ -66,7 +66,7 @@ pub mod tests {
     use super::*;
     use crate::release::platform::PLATFORMS;
 
-    /// The header of a program without code.
+    /// Builds the header of a program without code, for tests.
     pub fn example(platform: ReleasePlatform, needs_loader: bool) -> Vec<u8> {
         let is_arm = platform.arch == "arm64";
         if !platform.is_linux() {

@@ -40,7 +40,7 @@ pub fn parse_repository(repository: &str) -> Result<String> {
     Ok(repository.to_owned())
 }
 
-/// The kubelet looks an image up by its fully qualified name, and containerd imports the name unchanged.
+/// Returns the fully qualified name of an image. The kubelet looks images up by that name, and containerd imports a name unchanged.
 fn qualified(repository: &str) -> String {
     match split_registry(repository) {
         (Some(_), _) => repository.to_owned(),
@@ -48,7 +48,7 @@ fn qualified(repository: &str) -> String {
     }
 }
 
-/// Dynamically linked programs, which only tests package, get the host's libraries.
+/// Builds the image archive. Dynamically linked programs, which only tests package, get the host's shared libraries.
 pub fn build(
     platform: ReleasePlatform,
     bin: &Path,
@@ -102,7 +102,7 @@ pub fn build(
     archive::create(&layout, out)
 }
 
-/// Moves a file into the layout, and returns its descriptor and its path there.
+/// Moves a file into the OCI layout, and returns its descriptor and its path in the layout.
 fn add_blob(layout: &Path, file: &Path, media_type: &str) -> Result<(Value, String)> {
     let (digest, size) = (archive::sha256(file)?, fs::metadata(file)?.len());
     let path = format!("blobs/sha256/{digest}");

@@ -32,7 +32,7 @@ pub const IMAGE_PROGRAMS: [&str; 7] =
 /// The packages that build [`IMAGE_PROGRAMS`].
 const IMAGE_PACKAGES: [&str; 5] =
     ["quorate-node", "quorate-operator", "quorate-kubectl", "quorate-ctl", "quorate-postgres"];
-/// The program and package that is released, but not in the image.
+/// The name of the audit program and its package. It is released but is not part of the image.
 const AUDIT: &str = "quorate-audit";
 
 #[derive(Args, Debug)]
@@ -119,7 +119,7 @@ fn import(from: &Path, staged: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Leaves the output directory unchanged unless every file could be built.
+/// Builds all release files. The output directory is changed only if every file could be built.
 fn package(staged: &Path, args: &ReleaseArgs, packaging: Packaging) -> Result<()> {
     let work = tempfile::tempdir()?;
     let (dist, platforms) = (work.path(), programs::platforms_in(staged)?);
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_earlier_release_is_replaced() {
+    fn the_output_directory_is_replaced_only_if_it_holds_an_earlier_release() {
         let dir = tempfile::tempdir().unwrap();
         let add = |name, content| write(&dir.path().join(name), content).unwrap();
         add(CHECKSUMS, "00  another-project.tar\n");

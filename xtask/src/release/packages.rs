@@ -53,7 +53,7 @@ pub fn python(out: &Path) -> Result<PathBuf> {
     build("wheel", work.path())
 }
 
-/// Writes an archive of a directory that `GOPROXY` can name into `out`, and returns its path.
+/// Writes the Go client into `out` as an archive of a directory that can serve as `GOPROXY`, and returns its path.
 pub fn go(out: &Path) -> Result<PathBuf> {
     let (work, path) = (tempfile::tempdir()?, out.join(format!("quorate-client-go-{VERSION}.tar.gz")));
     let package = Run::new("python3", "packaging the Go module").arg(source("package_go.py"));

@@ -96,7 +96,7 @@ pub mod tests {
     use crate::release::platform::{DARWIN_ARM64, LINUX_AMD64};
     use crate::tools::write;
 
-    /// Writes the programs of a platform as a downloaded artifact has them: not executable.
+    /// Writes example programs for a platform without the executable bit, as in a downloaded workflow artifact.
     pub fn write_examples(platform: ReleasePlatform, dir: &Path) {
         for name in platform.programs() {
             write(&dir.join(name), header::tests::example(platform, false)).unwrap();

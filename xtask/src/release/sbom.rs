@@ -22,7 +22,7 @@ pub fn generate(platform: ReleasePlatform) -> Result<String> {
         "--format=|{p}|{l}|",
     ]);
     tree.args(["--target", platform.triple]);
-    // Select what the build selects, because the selection decides the features of shared dependencies.
+    // Select the same packages as the build, because the selection determines the features of shared dependencies.
     let packages = platform.packages();
     if platform.is_linux() {
         tree.arg("--workspace");
@@ -83,7 +83,7 @@ fn parse(line: &str) -> Option<(usize, &str, &str, &str)> {
     Some((depth.parse().ok()?, package.next()?, package.next()?.strip_prefix('v')?, license))
 }
 
-/// Workspace members have no checksum.
+/// Returns a package's checksum from the lock file, or `None` for a workspace member.
 fn checksum<'a>(lock: &'a str, name: &str, version: &str) -> Option<&'a str> {
     let (_, entry) = lock.split_once(&format!("name = \"{name}\"\nversion = \"{version}\"\n"))?;
     entry
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shared_dependency_is_listed_once_with_every_edge_and_an_unshipped_one_is_omitted() {
+    fn the_sbom_lists_each_shipped_dependency_once_with_all_its_dependents() {
         let tree = "0|a v1.0.0 (/checkout/a)|MIT|\n1|b v2.0.0|MIT/Apache-2.0|\n2|c v3.0.0||\n1|c v3.0.0|| (*)\n";
         let lock = "name = \"a\"\nversion = \"1.0.0\"\n\nname = \"b\"\nversion = \"2.0.0\"\nchecksum = \"ff\"\n";
         let sbom = document(&format!("{tree}0|tests v1.0.0||\n1|d v4.0.0||\n"), lock, &["a"]).unwrap();

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use crate::build::{BuildProfile, CargoExecutable};
 use crate::cmd;
 
-/// Packages whose tests only compute, and so pass at any speed.
+/// Packages whose tests do no I/O and therefore pass at any speed.
 const PURE_PACKAGES: [&str; 11] = [
     "quorate-plan",
     "quorate-sim",
@@ -24,10 +24,10 @@ const PURE_PACKAGES: [&str; 11] = [
     "quorate-fuzz",
     "quorate-api",
 ];
-/// The package with most tests that start members. Its run determines how long the integration tests take.
+/// The package with the most tests that start members. Its run time determines how long the integration tests take.
 const MEMBER_PACKAGE: &str = "quorate-node";
 const CONCURRENT_PROGRAMS: usize = 3;
-/// Only a hang reaches this limit. The output then names the tests that were still running.
+/// The time limit of one test program, which only a hang reaches. The output then names the tests that were still running.
 const PROGRAM_LIMIT: &str = "40m";
 
 /// The tests of the pure crates, and the examples in all documentation comments.
@@ -69,7 +69,7 @@ fn run_all(programs: Vec<CargoExecutable>, threads: impl Fn(&CargoExecutable) ->
 
 /// Returns whether the program passed, and its output.
 fn run(program: &CargoExecutable, threads: usize) -> Result<(bool, String)> {
-    // A pipe would stay open if a failed test left a server running.
+    // Capture the output in a file, because a pipe would stay open if a failed test left a server running.
     let mut log = tempfile::tempfile()?;
     let mut command = Command::new("timeout");
     command.args(["--verbose", "--foreground", PROGRAM_LIMIT]).arg(&program.path);

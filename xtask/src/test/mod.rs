@@ -1,4 +1,4 @@
-//! `cargo xtask test`: selects parts, runs their lanes, and reports their results.
+//! `cargo xtask test`: selects the test parts, runs them in parallel lanes, and reports their results.
 
 mod cargo;
 mod parts;
@@ -136,7 +136,7 @@ pub fn test(args: &TestArgs) -> Result<()> {
     report.finish()
 }
 
-/// Builds the programs while the tools are installed. The tests themselves compile later, beside the first suites.
+/// Builds the programs while the tools are installed. The tests themselves compile later, in parallel with the first suites.
 fn set_up(needs: &[Needs]) -> Result<()> {
     let build = || {
         if needs.contains(&Needs::Build) {
@@ -161,7 +161,8 @@ fn run_lanes(report: &TestReport, parts: &[&TestPart], tier: Tier) {
     };
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            // On Linux this applies to the calling thread and its children. A failure only adds contention.
+            // Lower the priority, which on Linux applies to the calling thread and its children. A failure only increases CPU
+            // contention.
             let _ = rustix::process::nice(19);
             run(Lane::Background);
         });
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn each_tier_includes_the_smaller_ones() {
+    fn each_tier_includes_the_parts_of_the_smaller_tiers() {
         let [fast, default, full] =
             [(true, false), (false, false), (false, true)].map(|(a, b)| names(&[], a, b).unwrap());
         assert!(fast.iter().all(|name| default.contains(name)) && !fast.contains(&"kubernetes"));

@@ -35,7 +35,7 @@ pub enum Needs {
 }
 
 impl Needs {
-    /// Runs beside the first build.
+    /// Installs this prerequisite. It runs in parallel with the first build.
     pub fn install(self) -> Result<()> {
         match self {
             Needs::Servers => {
@@ -50,12 +50,14 @@ impl Needs {
     }
 }
 
-/// The parts of a lane run in order.
+/// A group of test parts that run one after another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lane {
-    /// Parts with real processes. Two at once would be no faster, because their load and polling last as long as they do.
+    /// Parts that run real processes. Running two at once would be no faster, because each generates load and polls for as long as it
+    /// lasts.
     Foreground,
-    /// Parts that do not depend on real time. They use the idle time of the foreground, at the lowest CPU priority.
+    /// Parts that do not depend on real time. They run at the lowest CPU priority, and so use the time in which the foreground lane is
+    /// idle.
     Background,
     /// Long parts that need the whole machine. They run after the other lanes.
     Exclusive,
@@ -64,7 +66,7 @@ pub enum Lane {
 #[derive(Debug)]
 pub struct TestPart {
     pub name: &'static str,
-    /// The smallest run that includes it.
+    /// The smallest test tier that includes this part.
     pub tier: Tier,
     pub needs: &'static [Needs],
     pub lane: Lane,
@@ -81,7 +83,7 @@ const fn full(name: &'static str, needs: &'static [Needs], run: PartBody) -> Tes
     part(name, Tier::Full, Lane::Exclusive, needs, run)
 }
 
-/// In the order in which they start within their lanes.
+/// All test parts, in the order in which they start within their lanes.
 pub static PARTS: &[TestPart] = {
     use Lane::{Background, Foreground};
     use Needs::{Browser, Build, Go, History, Kind, Python, Root, Rustfmt, Servers};
@@ -138,7 +140,7 @@ pub static PARTS: &[TestPart] = {
         full("chaos", &[Root], |_| xtask(&["chaos"])),
         full("migration", &[Go], |_| suite::migration_suite(&optimized()?)),
         full("conformance", &[Go], |_| xtask(&["conformance", "--fresh"])),
-        // Last, because its build replaces the programs of the other parts.
+        // This part runs last, because its build replaces the programs that the other parts use.
         full("up", &[Go], |_| {
             suite::local_suite(&BuildProfile::Quick.build(&["quorate-node", "quorate-operator", "quorate-e2e"], &[])?)
         }),
@@ -172,7 +174,7 @@ fn xtask(args: &[&str]) -> Result<()> {
 
 fn simulation(run: &TestRun) -> Result<()> {
     let mut command = Command::new(run.programs()?.sim());
-    // The ledger records the commit.
+    // The simulator's seed ledger records the commit, so it needs a git checkout.
     if cmd::root().join(".git").exists() {
         command.arg("--ledger").arg(cmd::report_path("seeds.md")?);
     }

@@ -1,4 +1,4 @@
-//! `cargo xtask tools`.
+//! Implements `cargo xtask tools`, which installs third-party tools into the cache.
 
 use anyhow::Result;
 use clap::{Args, ValueEnum};

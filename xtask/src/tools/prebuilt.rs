@@ -33,7 +33,7 @@ const PACKAGES: [CondaPackage; 5] = [
     CondaPackage { name: "minio-server", version: "2025.01.20.14.49.07", programs: &["minio"] },
 ];
 
-/// The pinned versions are known to be published for this platform only.
+/// Returns the conda client, but only on the platform for which the pinned versions are known to be published.
 fn client() -> Option<PathBuf> {
     let is_wanted = cfg!(all(target_os = "linux", target_arch = "x86_64"))
         && std::env::var_os(FROM_SOURCE_VARIABLE).is_none_or(|value| value.is_empty());
@@ -57,7 +57,7 @@ impl CondaPackage {
     }
 }
 
-/// One environment has all packages, because each run of the client spends seconds reading the channel's index.
+/// Creates one conda environment with all packages, because each run of the client spends seconds reading the channel's index.
 fn environment() -> Result<PathBuf> {
     let specs = PACKAGES.each_ref().map(CondaPackage::spec);
     let dir = cache_dir().join(format!("conda-{}", super::content_hash(specs.iter().map(String::as_bytes))));

@@ -176,7 +176,7 @@ fn last_lines(stdout: &str, stderr: &str) -> String {
 /// Runs `body`, and prints its description and duration.
 pub fn step<T>(area: &str, what: &str, body: impl FnOnce() -> Result<T>) -> Result<T> {
     let started = Instant::now();
-    // Whole lines, because steps of different threads overlap.
+    // Print whole lines, because steps of different threads overlap.
     eprintln!("[{area}] {what} …");
     let result = body();
     let outcome = if result.is_ok() { "done in" } else { "FAILED after" };

@@ -158,7 +158,7 @@ fn check_written(batch: &[pb::PutRequest], response: &pb::TxnResponse) -> Result
             others.extend((is_written != Some(true)).then_some((is_written.is_none(), &put.key)));
         }
     }
-    // Prefer to report a conflicting key over one that is missing only because the batch failed.
+    // Report a conflicting key in preference to a key that is missing only because the batch failed.
     let Some((_, key)) = others.iter().min() else { return Ok(()) };
     bail!(
         "{:?} or another key in its batch was written during the restore: stop all clients until the restore completes, or replace \

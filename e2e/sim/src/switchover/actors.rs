@@ -44,7 +44,7 @@ impl Sites {
         usize::try_from(self.rng.below(SITES as u64)).expect("the number is small")
     }
 
-    /// Clients usually find the primary, but not always.
+    /// Chooses the cluster that a client contacts. It is usually the primary, but sometimes a replica.
     fn client_target(&mut self) -> usize {
         let guess = self.any_site();
         self.primary().filter(|_| self.rng.chance(800)).unwrap_or(guess)
@@ -132,7 +132,7 @@ impl Sites {
                 self.send(site, vec![demote.into()], &Reaction::Ignore);
             }
             ClusterRole::Fenced { token } => {
-                // Every cluster is offered the token, and another administrator may cancel at the same time.
+                // Offer the handover token to every cluster. Another administrator may cancel the switchover at the same time.
                 for target in 0..SITES {
                     self.send(target, vec![ReplicaCommand::Promote { token }.into()], &Reaction::Ignore);
                     if self.rng.chance(200) {
@@ -146,7 +146,7 @@ impl Sites {
             }
             _ => {}
         }
-        // A cluster that has missed a whole switchover can only be copied again.
+        // A cluster that has missed a whole switchover cannot catch up from the log, so it needs a new copy of the data.
         if let Some(primary) = self.primary().filter(|primary| *primary != site && self.rng.chance(100)) {
             let discard_revision = Some(self.clusters[site].machine.revision());
             let request = FollowRequest { discard_revision, ..self.follow_request(site, primary) };
@@ -165,7 +165,7 @@ impl Sites {
         }
     }
 
-    /// One step of a follower that copies `source` to `site`, whatever the role of `site` is.
+    /// Runs one step of a follower that replicates from `source` to `site`, regardless of the role of `site`.
     fn follow(&mut self, site: usize, source: usize) {
         if site == source {
             return;

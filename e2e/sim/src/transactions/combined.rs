@@ -1,4 +1,4 @@
-//! Transactions across clusters combined at random with fences and with ordinary writes to the same keys.
+//! Combines cross-cluster transactions at random with fencing tokens and with ordinary writes to the same keys.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ pub(super) struct FencedTransfers {
 }
 
 impl FencedTransfers {
-    /// I9: a transaction does not commit for a former holder of its lock.
+    /// Checks invariant I9: a transaction must not commit after its client has lost the lock.
     pub(super) fn check_commit(&self, id: TransactionId) -> Result<(), BrokenPromise> {
         hold!(!self.doomed.contains(&id), "I9 transaction {id} commits after its lock was lost");
         Ok(())

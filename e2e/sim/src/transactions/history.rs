@@ -19,7 +19,7 @@ pub(super) enum HistoryCall {
     Transaction(TransactionId),
     /// A client call, identified by its number.
     Client(u64),
-    /// A write that no recorded call made, by cluster and log index.
+    /// A write that belongs to no recorded call, identified by cluster and log index.
     Entry(usize, Index),
     /// A point in real time.
     Instant(u64),
@@ -133,7 +133,7 @@ impl FederationHistory {
         self.add_real_time(&mut graph);
         let Some(mut cycle) = graph.find_cycle() else { return Ok(()) };
         cycle.retain(|call| !matches!(call, HistoryCall::Instant(_)));
-        Err(BrokenPromise(format!("I20 each of these calls must precede the next, and the last the first: {cycle:?}")))
+        Err(BrokenPromise(format!("I20 the history is not strictly serializable; these calls form a cycle: {cycle:?}")))
     }
 
     /// Adds the real-time ordering edges. Routing them through a chain of timestamps keeps the number of edges linear.
@@ -192,7 +192,8 @@ impl PrecedenceGraph {
 mod tests {
     use super::*;
 
-    /// A transaction writes `a` at index 3. A put of `c` at index 2 begins after that transaction was reported.
+    /// Checks a history in which a transaction writes `a` at index 3, and a put of `c` at index 2 begins after that transaction was
+    /// reported as committed. A client reads at `index`.
     fn read_at(index: Index) -> Result<(), BrokenPromise> {
         let (transaction, put, read) =
             (HistoryCall::Transaction(TransactionId::default()), HistoryCall::Client(1), HistoryCall::Client(2));
@@ -208,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_shows_only_the_later_of_two_writes_is_a_cycle() {
+    fn read_that_sees_only_the_later_of_two_writes_forms_a_cycle() {
         assert_eq!([1, 2, 3].map(|index| read_at(index).is_ok()), [true, false, true]);
     }
 }

@@ -61,7 +61,7 @@ impl CostArgs {
         }
         ensure!(
             !writes_pages || self.members.contains(&page::MEMBERS_SHOWN),
-            "--members lacks {}, which the charts show: add it, or give --out FILE to leave the pages as they are",
+            "--members must include {}, which the charts show; add it, or pass --out FILE to leave the documentation unchanged",
             page::MEMBERS_SHOWN
         );
         for (flag, delay) in [("--zone-delay", self.zone_delay), ("--slow-delay", self.slow_delay)] {
@@ -105,7 +105,7 @@ struct Price {
     per_second: f64,
     p50_us: f64,
     p99_us: f64,
-    /// The median, over the rounds, of the ratio between this p50 and that of the baseline choice.
+    /// The median, over the rounds, of the ratio of this option's p50 latency to the baseline's.
     factor: f64,
 }
 
@@ -145,7 +145,8 @@ impl<'a> Laboratory<'a> {
         Ok(Laboratory { programs, args, cores_busy: Vec::new() })
     }
 
-    /// Starts a cluster with members named `zone-a`, `zone-b` and so on. The first will lead. With `has_slow`, the second is slow.
+    /// Starts a cluster with members named `zone-a`, `zone-b` and so on. The first member becomes leader. With `has_slow`, the second
+    /// has a slow link.
     fn cluster(
         &mut self,
         dir: &Path,

@@ -63,7 +63,7 @@ impl PriceList {
         Ok(vec![(chart, self.picture(costs).svg()), (page, text)])
     }
 
-    /// Returns the choices in the order of measurement. Some exist in only one circumstance.
+    /// Returns the names of the measured options, in the order of measurement. Some options are measured in only one network layout.
     fn choices<'a>(&self, costs: &'a Costs) -> Vec<&'a str> {
         let of =
             |(circumstance, _)| costs.of(MEMBERS_SHOWN, circumstance).map(|figure| figure.choice.as_str()).collect();

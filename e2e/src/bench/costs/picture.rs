@@ -14,7 +14,7 @@ pub struct Picture<'a> {
 }
 
 pub struct PictureRow {
-    /// Text between backticks is rendered in a monospace font.
+    /// The row's label. Text between backticks is rendered in a monospace font.
     pub name: String,
     pub values: [Option<f64>; 2],
 }

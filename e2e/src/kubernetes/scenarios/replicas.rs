@@ -10,11 +10,11 @@ use crate::switchover_load::PREFIX;
 
 const STORE: &str = "store";
 const LOAD: &str = "switchover-load";
-/// The copy of the other site's credentials for the follower.
+/// Name of the Secret that holds a copy of the other site's credentials, for the follower.
 const OTHER_SITE: &str = "other-site";
 const SWITCHOVERS: usize = 10;
 
-/// Creates a namespace of its own for a site.
+/// Creates a separate namespace for a site.
 async fn site(suite: &Cluster, name: &str) -> Result<Cluster> {
     let mut site = Cluster { args: suite.args.clone(), api: suite.api.clone() };
     site.args.namespace = format!("{}-{name}", suite.args.namespace);
@@ -137,7 +137,7 @@ async fn switch_over_repeatedly(sites: &[Cluster; 2]) -> Result<String> {
         ensure!(count("Promoted") > 0 && count("Demoted") > 0 && count("FailedOver") == 0, "{reasons}");
     }
     let copies = sites[0].mine(&["get", "events", "--field-selector=reason=BecameReplica", "-o", "name"]).await?;
-    ensure!(copies.trim().is_empty(), "the first primary was copied again");
+    ensure!(copies.trim().is_empty(), "the former primary was reseeded instead of following the new primary");
     pauses.sort_unstable();
     let (median, longest) = (pauses[SWITCHOVERS / 2], pauses[SWITCHOVERS - 1]);
     Ok(format!(

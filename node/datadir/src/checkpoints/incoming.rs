@@ -1,8 +1,8 @@
 //! Receives snapshots from other members.
 //!
-//! Chunks are verified before they are written, and they survive a broken connection or a restart, so the sender can resume after
-//! the last complete chunk. When a different snapshot arrives, runs that it shares are kept and the rest are removed. The state
-//! in use is not changed before [`Staged::adopt`].
+//! Chunks are verified before they are written, and they survive a broken connection or a restart, so the sender can resume after the
+//! last complete chunk. When a different snapshot arrives, the run files that both snapshots share are kept and the rest are removed.
+//! The state in use does not change until [`Staged::adopt`].
 
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
@@ -29,11 +29,11 @@ pub(super) struct Slot {
     ticket: u64,
     /// A complete snapshot is waiting for the Raft core to accept or reject it.
     is_staged: bool,
-    /// The data known to be on disk. `None` after a restart.
+    /// How much of the incoming snapshot is known to be on disk. `None` after a restart.
     kept: Option<RunProgress>,
 }
 
-/// The complete runs, and the progress of the next one.
+/// The run files that were received completely, and the progress of the next run file.
 #[derive(Clone, Default, Debug)]
 struct RunProgress {
     complete: Vec<RunFile>,
@@ -103,7 +103,7 @@ impl IncomingSnapshot {
         check_runs(&meta, &runs)?;
         let dir = snapshots.incoming_dir();
         let mut slot = snapshots.slot();
-        ensure!(!slot.is_staged, "another snapshot waits to be installed");
+        ensure!(!slot.is_staged, "another snapshot is waiting to be installed");
         std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let progress = match slot.kept.take() {
             Some(kept) => kept,
@@ -150,7 +150,7 @@ impl IncomingSnapshot {
             return Err(anyhow::anyhow!("the chunks do not belong to the announced run").into());
         }
         crash_point()?;
-        let file = self.file.as_mut().expect("a run that is not complete has a file");
+        let file = self.file.as_mut().expect("an incomplete run has an open file");
         // A failed write may leave a partial chunk, so force a rescan of the disk in that case.
         slot.kept = None;
         file.append(chunk, FLUSH_BYTES).context("cannot write a snapshot")?;
@@ -243,7 +243,7 @@ fn check_runs(meta: &SnapshotMeta, runs: &[RunFile]) -> Result<()> {
         && runs[1..].iter().all(|run| run.kind == RunKind::Changes)
         && runs.is_sorted_by(|a, b| a.end.index < b.end.index)
         && last.end.index == meta.index;
-    ensure!(is_chain, "the runs announced do not make a snapshot at {}", meta.index);
+    ensure!(is_chain, "the announced runs do not form a snapshot at {}", meta.index);
     Ok(())
 }
 
@@ -283,7 +283,7 @@ pub struct Staged {
 }
 
 impl Staged {
-    /// The hash of the state that it holds.
+    /// The hash of the state in the snapshot.
     pub fn hash(&self) -> u64 {
         self.machine.as_ref().map_or(0, Machine::state_hash)
     }

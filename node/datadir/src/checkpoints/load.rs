@@ -17,10 +17,10 @@ use crate::versions::why_undecodable;
 
 /// Maximum number of decoder threads. Memory bandwidth limits the benefit of more.
 const DECODERS_MAX: usize = 8;
-/// Chunks read ahead of the decoders: a few megabytes.
+/// The number of chunks that are read ahead of the decoders, which amounts to a few megabytes.
 const READ_AHEAD: usize = 16;
 
-/// Reads chunks of one run file one after the other. Checks lengths, not checksums.
+/// Reads the chunks of a run file sequentially. It checks their lengths but not their checksums.
 #[derive(Debug)]
 pub struct RunReader {
     file: File,
@@ -37,7 +37,7 @@ impl RunReader {
         Ok(RunReader { file, place: RunPosition::default() })
     }
 
-    /// Goes back to the first chunk.
+    /// Rewinds to the first chunk.
     pub fn rewind(&mut self) -> Result<()> {
         self.place = RunPosition::default();
         Ok(self.file.rewind()?)
@@ -46,7 +46,7 @@ impl RunReader {
     /// Skips the next `chunks` chunks, reading only their headers.
     pub fn skip(&mut self, chunks: u32) -> Result<()> {
         for _ in 0..chunks {
-            let (head, _) = self.next_head()?.context("the run has fewer chunks")?;
+            let (head, _) = self.next_head()?.context("the run has too few chunks")?;
             self.file.seek_relative(i64::try_from(head.body_bytes)?)?;
         }
         Ok(())
@@ -95,7 +95,7 @@ pub(super) fn verify(path: &Path) -> Result<(RunPosition, u64)> {
     Ok((place, bytes))
 }
 
-/// A run in another release's format. It is left unchanged for the release that can read it.
+/// The error for a run file in another release's format. The file is left unchanged so that the other release can read it.
 #[derive(Debug)]
 pub(super) struct OtherFormat {
     path: PathBuf,
@@ -165,7 +165,7 @@ impl Claimed {
         Ok((Chain::new(self.dir.clone(), meta, runs, restored.machine.size_bytes()), restored.machine))
     }
 
-    /// Returns the first unreadable run and its error. If each run is readable alone, attributes `error` to the last one.
+    /// Returns the first unreadable run and its error. If every run is readable on its own, attributes `error` to the last run.
     fn find_bad(&self, error: anyhow::Error) -> (usize, anyhow::Error) {
         let bad = self.runs.iter().enumerate().find_map(|(at, run)| Some((at, check(run).err()?)));
         bad.unwrap_or((self.runs.len() - 1, error))
@@ -254,8 +254,8 @@ pub(super) fn newest(mut chains: Vec<Claimed>, mut patience: ReadRetries) -> Res
             tracing::warn!("{} cannot be read, trying again: {error:#}", path.display());
             continue;
         }
-        tracing::error!("{} cannot be read and is left as it is: {error:#}", path.display());
-        // Later runs depend on this one.
+        tracing::error!("{} cannot be read and was left unchanged: {error:#}", path.display());
+        // Drop the unreadable run and all later runs, which depend on it.
         chain.runs.truncate(at);
         unreadable.push(Unreadable { path, error, may_pass });
     }
@@ -313,7 +313,7 @@ fn load(
             (Err(_), Err(error)) if is_of_disk(&error) => return Err(error),
             (Err(refused), Err(error)) => return Err(refused.context(error)),
         };
-        // The full run was read last.
+        // Move the full run, which was read last, to the front.
         runs.rotate_right(1);
         Ok((restored, runs))
     })
@@ -339,7 +339,7 @@ fn read(whole: &Named, changes: &[Named], chunks: &SyncSender<Numbered<Vec<u8>>>
         if !is_over || crc != end.crc {
             bail!("{} is incomplete or does not match the checksum in its name", path.display());
         }
-        let (kind, _) = parse_name(path).context("a run has a name")?;
+        let (kind, _) = parse_name(path).context("a run file has an invalid name")?;
         runs.push(RunFile { kind, end: *end, chunks: sequence, bytes });
     }
     Ok(runs)

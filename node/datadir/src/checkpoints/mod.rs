@@ -54,7 +54,7 @@ const UNFINISHED: &str = "tmp";
 /// Retries failed reads for about three seconds in total.
 const TIME_ALLOWED: ReadRetries = ReadRetries { tries: 5, pause: Duration::from_millis(100) };
 
-/// A view to make durable.
+/// A view of the state machine that is to be written to disk.
 #[derive(Debug)]
 pub struct Checkpoint {
     pub meta: SnapshotMeta,
@@ -83,7 +83,7 @@ pub enum RunKind {
     Changes,
 }
 
-/// A run on disk. Identical files have the same description on every member.
+/// Describes a run file on disk. Identical files have the same description on every member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RunFile {
     pub kind: RunKind,
@@ -131,7 +131,7 @@ pub(crate) fn newest_named_index(root: &Path) -> std::io::Result<u64> {
 pub struct Chain {
     pub dir: PathBuf,
     pub meta: SnapshotMeta,
-    /// The full run comes first.
+    /// The run files of the checkpoint, with the full run first.
     pub runs: Vec<RunFile>,
     /// An estimate of the data in all runs, including obsolete versions. It is comparable with the size of the state.
     stored_bytes: u64,
@@ -145,7 +145,7 @@ impl Chain {
     }
 
     fn end(&self) -> RunEnd {
-        self.runs.last().expect("a chain has a whole run").end
+        self.runs.last().expect("a chain has a full run").end
     }
 
     /// Whether the chain may be extended by changes of `bytes`, after which the state has `state_bytes`.
@@ -227,7 +227,7 @@ impl Snapshots {
         if let Some(chain) = self.newest() {
             unfinished.extend(dirs(&chain.dir, is_unfinished).unwrap_or_default());
         }
-        // Remove these synchronously, because the next checkpoint may reuse their names.
+        // Remove unfinished files synchronously, because the next checkpoint may reuse their names.
         unfinished.iter().for_each(|path| remove(path));
         if !self.has_unreadable.load(Ordering::Relaxed) {
             self.remove_others();
@@ -351,8 +351,8 @@ impl Snapshots {
                 return Ok(false);
             }
             let dir = self.chain_dir(meta.index);
-            // Any chain already at this index was unreadable at startup, or it would be the current one. The log still has its
-            // entries.
+            // An existing chain at this index was unreadable at startup, since it would otherwise be the current chain. Removing it is
+            // safe because the log still has its entries.
             remove_dir(&dir)?;
             crash_point()?;
             durable_file::rename_durably(from, &dir)

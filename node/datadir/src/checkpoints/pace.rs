@@ -25,7 +25,7 @@ struct PaceRequests {
 }
 
 impl CheckpointPace {
-    /// Asks for one pause. The checkpoint returns to full speed when the requests stop.
+    /// Requests one pause in writing the checkpoint. Writing returns to full speed when the requests stop.
     pub fn give_way(&self) {
         self.0.pause.store(true, Ordering::Relaxed);
     }

@@ -53,7 +53,7 @@ pub(crate) fn read_point(path: &Path) -> io::Result<()> {
     }
 }
 
-/// A machine with its directory of checkpoints.
+/// A state machine with its checkpoint directory.
 pub(crate) struct Member {
     pub dir: tempfile::TempDir,
     pub snapshots: Arc<Snapshots>,

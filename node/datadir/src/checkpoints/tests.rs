@@ -57,7 +57,7 @@ fn a_restart_loads_and_extends_the_last_checkpoint() {
 }
 
 #[test]
-fn a_full_chain_is_replaced_by_a_new_one() {
+fn a_chain_at_its_limit_is_replaced_by_a_new_chain() {
     let mut member = small_member(1);
     let first = member.snapshots.newest().expect("a checkpoint").dir;
     for n in 0..RUNS_MAX - 3 {
@@ -76,7 +76,7 @@ fn a_full_chain_is_replaced_by_a_new_one() {
 }
 
 #[test]
-fn changes_since_another_checkpoint_are_not_appended() {
+fn changes_relative_to_a_different_checkpoint_are_not_appended() {
     let mut member = small_member(3);
     let meta = SnapshotMeta { index: member.machine.applied_index() + 1, ..member.meta() };
     member.put("k", "v");
@@ -266,7 +266,7 @@ fn a_corrupt_chunk_is_rejected_and_its_retransmission_accepted() {
 }
 
 #[test]
-fn another_snapshot_keeps_what_it_shares_and_removes_the_rest() {
+fn a_different_incoming_snapshot_reuses_only_the_shared_runs() {
     let mut from = small_member(30);
     let to = small_member(0);
     let before = from.snapshots.newest().expect("a checkpoint");

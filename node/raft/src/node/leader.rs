@@ -30,9 +30,9 @@ const ROUNDS_REMEMBERED_MAX: usize = 1_024;
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Leader {
     pub(super) since: Time,
-    /// The index of the first entry of this term.
+    /// The index of the no-op entry that begins this term.
     pub(super) noop_index: Index,
-    /// The no-op is committed and applied.
+    /// Whether the no-op entry of this term is committed and applied.
     pub(super) is_ready: bool,
     pub(super) peers: BTreeMap<MemberId, Progress>,
     /// The number of the last heartbeat round. `rounds_sent` has the send times of the most recent rounds.
@@ -46,7 +46,7 @@ pub(super) struct Leader {
     pub(super) reads_waiting: Vec<ReadOrigin>,
     pub(super) rounds_with_reads: VecDeque<ReadRound>,
     pub(super) transfer: Option<LeadershipTransfer>,
-    /// A transfer was started in this term, whether or not it succeeded.
+    /// Whether a leadership transfer was started in this term, successfully or not.
     pub(super) has_transferred: bool,
     pub(super) proposed_change: Option<ProposedChange>,
     pub(super) change: Option<PendingChange>,
@@ -139,7 +139,7 @@ impl Node {
         out.push(Effect::Event(RaftEvent::SteppedDown { term: self.hard.term, why }));
     }
 
-    // Proposals.
+    // Handling of proposals.
 
     /// Appends a batch with one write and one append per peer.
     pub(super) fn propose(&mut self, batch: Vec<(Token, Bytes)>, out: &mut Vec<Effect>) {
@@ -187,7 +187,7 @@ impl Node {
             (self.unapplied_bytes, self.settings.unapplied_bytes_max),
         ];
         for (used, limit_bytes) in budgets {
-            // If none of the budget is in use, one command of any valid size is accepted.
+            // If none of the budget is in use, accept the command whatever its size, so that a large command is not rejected forever.
             if used > 0 && used + bytes > limit_bytes {
                 return Err(Refusal::Overloaded { uncommitted_bytes: used, limit_bytes });
             }
@@ -277,7 +277,7 @@ impl Node {
         self.maybe_leave_joint(out);
     }
 
-    // Heartbeats.
+    // Sending of heartbeats.
 
     pub(super) fn tick_leader(&mut self, out: &mut Vec<Effect>) {
         let Role::Leader(leader) = &self.role else { return };
@@ -357,7 +357,7 @@ impl Node {
         }
     }
 
-    // Replication.
+    // Replication of entries to peers.
 
     pub(super) fn replicate_all(&mut self, out: &mut Vec<Effect>) {
         let Role::Leader(leader) = &self.role else { return };
@@ -367,12 +367,12 @@ impl Node {
         }
     }
 
-    /// Sends a peer the entries that it lacks, as far as its window allows.
+    /// Sends a peer the entries that it lacks, as far as its flow control window allows.
     pub(super) fn replicate(&mut self, to: MemberId, out: &mut Vec<Effect>) {
         let (term, commit, window) = (self.hard.term, self.commit, self.settings.inflight_bytes_max);
         let (now, et_us) = (self.now, self.settings.et_us());
-        // A learner gets only committed entries. It never campaigns, so if it had the newest log, it could block an election
-        // by refusing its vote to a candidate whose configuration counts it as a voter.
+        // A learner receives only committed entries. It never campaigns, so if it had the newest log, it could block an election by
+        // refusing its vote to a candidate whose configuration counts it as a voter.
         let limit = if self.config().is_voter(to) { self.log.last_index() } else { commit };
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&to).filter(|peer| peer.reverted.is_none()) else { return };
@@ -421,7 +421,7 @@ impl Node {
         }
     }
 
-    /// An acknowledgement counts only in its own term, because a later leader may have truncated the entries.
+    /// Handles a peer's acknowledgement. It counts only in its own term, because a later leader may have truncated the entries.
     pub(super) fn on_append_reply(&mut self, from: MemberId, term: Term, matched: Index, out: &mut Vec<Effect>) {
         if self.accepts_response(from, term, out) && matched <= self.log.last_index() {
             self.note_matched(from, matched, out);
@@ -482,7 +482,7 @@ impl Node {
                 let msg = Msg::Append { term, prev, entries: Vec::new(), commit };
                 out.push(Effect::Send { to, msg, after: None });
             }
-            // That position has been compacted since, so `replicate` will send a snapshot.
+            // That log position has been compacted in the meantime, so `replicate` will send a snapshot.
             None => peer.probe(peer.next),
         }
     }
@@ -534,8 +534,8 @@ impl Node {
         self.confirm_reads(out);
     }
 
-    /// A member that lost acknowledged entries must not vote. This message can be lost, so every heartbeat response
-    /// triggers it again.
+    /// Notifies a member that it has lost acknowledged entries and must not vote. The message can be lost, so it is resent after every
+    /// heartbeat response.
     fn notify_reverted(&self, to: MemberId, held: Index, out: &mut Vec<Effect>) {
         self.send(to, Msg::YourLogReverted { term: self.hard.term, held }, out);
     }
@@ -547,7 +547,7 @@ impl Node {
         }
     }
 
-    // Snapshots.
+    // Sending of snapshots to peers.
 
     /// Entries after this index are kept for peers that lag or receive a snapshot.
     pub(super) fn retention_floor(&self) -> Option<Index> {
@@ -571,7 +571,8 @@ impl Node {
         self.replicate(to, out);
     }
 
-    /// The peer installed a snapshot or did not need it. Its log reaches `index`, but may not be durable that far.
+    /// Handles a peer's report that it installed a snapshot or did not need it. Its log reaches `index`, but may not be durable that
+    /// far.
     pub(super) fn on_snapshot_reply(&mut self, from: MemberId, term: Term, index: Index, out: &mut Vec<Effect>) {
         if !self.accepts_response(from, term, out) || index > self.log.last_index() {
             return;

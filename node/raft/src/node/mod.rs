@@ -70,7 +70,7 @@ pub struct Node {
     contact: Option<Time>,
     /// Like `contact`, but never cleared. It is used to measure failover time.
     last_contact: Time,
-    /// Votes are refused until this time, because a restart forgets `contact`.
+    /// Votes are refused until this time after a restart, because the time of the last leader contact is not persisted.
     refuse_until: Time,
     election_due: Time,
     /// The highest index that an append or snapshot of this term has matched.
@@ -89,7 +89,8 @@ pub struct Node {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum Role {
     Follower,
-    /// `term_votes` are the votes of the current term, if this member was a candidate in it and timed out.
+    /// A member that is running a pre-vote. `term_votes` holds the votes of the current term, if this member was a candidate in that
+    /// term and timed out.
     PreCandidate {
         votes: BTreeMap<MemberId, bool>,
         term_votes: Option<BTreeMap<MemberId, bool>>,
@@ -100,7 +101,7 @@ enum Role {
     Leader(Box<Leader>),
 }
 
-/// A member's role, without the state that goes with it.
+/// A member's role, without the role's associated state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum RoleName {
     Follower,
@@ -116,7 +117,7 @@ pub struct PeerStatus {
     /// The highest index that is durable on the peer and matches the leader's log.
     pub matched: Index,
     pub last_ack: Option<Time>,
-    /// The peer has responded within the election timeout.
+    /// Whether the peer has responded within the election timeout.
     pub is_active: bool,
     pub is_snapshotting: bool,
     /// The peer has lost acknowledged entries. It counts toward no quorum and has to be replaced under a new ID.
@@ -139,7 +140,7 @@ pub struct Status {
     pub last_term: Term,
     /// The local log is durable up to this index.
     pub durable: Index,
-    /// The log starts after this index.
+    /// The index of the last compacted entry. The log starts after it.
     pub compacted: Index,
     /// On a leader, the index of its term's first entry. `is_ready` is true once that entry is committed and applied.
     pub noop_index: Option<Index>,
@@ -152,7 +153,7 @@ pub struct Status {
     pub lease_until: Option<Time>,
     pub committed_config: ConfigEntry,
     pub newest_config: ConfigEntry,
-    /// A change is appended and not committed, or the configuration is joint.
+    /// Whether a membership change is appended but not committed, or the configuration is joint.
     pub is_change_in_flight: bool,
     pub progress: Vec<PeerStatus>,
     pub uncommitted_bytes: usize,
@@ -168,7 +169,7 @@ impl Node {
     /// `Input::Persisted` with its position.
     ///
     /// # Panics
-    /// If `settings` fails [`Settings::validate`], or the recovered entries are not contiguous.
+    /// Panics if `settings` fails [`Settings::validate`], or the recovered entries are not contiguous.
     pub fn restart(settings: Settings, disk: Recovered, now: Time, seed: u64) -> Node {
         if let Err(broken) = settings.validate() {
             panic!("a member starts only with valid settings: {broken}");
@@ -188,7 +189,7 @@ impl Node {
             }
             log.push(entry);
         }
-        assert!(log.last_term() <= hard.term, "the term is on disk before any entry of it");
+        assert!(log.last_term() <= hard.term, "a term is durable before any of its entries");
         let mut node = Node {
             rng: CoreRng::new(seed),
             now,
@@ -257,7 +258,7 @@ impl Node {
         assert!(self.commit <= self.log.last_index(), "only entries in the log are committed");
     }
 
-    /// When the next `Input::Tick` is due. Pass the messages that have arrived by then first.
+    /// Returns when the next `Input::Tick` is due. Messages that have arrived by then must be passed before the tick.
     pub fn deadline(&self) -> Time {
         if self.has_failed {
             return NEVER;
@@ -383,7 +384,8 @@ impl Node {
     /// A checkpoint contains only committed entries, so at startup this also advances the commit index.
     fn on_persisted(&mut self, meta: &SnapshotMeta, out: &mut Vec<Effect>) {
         if self.installing.as_ref().is_some_and(|installing| installing.index <= meta.index) {
-            // This `Persisted` overtook the `Installed` of the same snapshot, which has the same effect.
+            // This `Persisted` input arrived before the `Installed` input for the same snapshot. Ignore it, because `Installed` has the
+            // same effect.
             return;
         }
         if meta.index > self.commit {
@@ -439,7 +441,7 @@ impl Node {
         let placed = self.history.at(upto).clone();
         let meta = SnapshotMeta {
             index: upto,
-            term: self.log.term_at(upto).expect("the cut is in the log"),
+            term: self.log.term_at(upto).expect("the compaction point is in the log"),
             config: (*placed.config).clone(),
             config_at: placed.at,
         };
@@ -448,7 +450,7 @@ impl Node {
         out.push(Effect::Write { seq: self.durable.next(), record: Record::SnapshotMark(meta) });
     }
 
-    // Steps that several roles share.
+    // Helpers that several roles share.
 
     fn persist_hard(&mut self, out: &mut Vec<Effect>) -> WriteSeq {
         let seq = self.durable.hard_state();
@@ -458,7 +460,7 @@ impl Node {
 
     /// Enters a higher term as a follower, optionally with a vote.
     fn enter_term(&mut self, term: Term, vote: Option<MemberId>, out: &mut Vec<Effect>) {
-        assert!(term > self.hard.term, "the term never goes back");
+        assert!(term > self.hard.term, "the term never decreases");
         if self.is_leader() {
             self.step_down(StepDown::HigherTerm, out);
         }

@@ -1,4 +1,4 @@
-//! The quorum of a handover after members were lost.
+//! Tests the quorum that a handover needs after members were lost.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -80,7 +80,7 @@ impl Api {
         let encoded = if version_count(&result) <= BRIEF_VERSIONS_MAX {
             responder.write(header, result)?
         } else {
-            // Boxed to keep the future of every small write small.
+            // Box the scan future, so that the future of an ordinary small write stays small.
             Box::pin(self.scan(false, move |_| responder.write(header, result))).await?
         };
         let (_, message, extensions) = encoded.into_parts();
@@ -183,7 +183,7 @@ impl Kv for Api {
         let (metadata, _, request) = request.into_parts();
         let (txn, is_serializable) = convert::txn(request)?;
         let guard = self.guard(&metadata)?;
-        // A guard is checked when an entry is applied, so a guarded read goes through the log too.
+        // A fence or similar guard is checked when an entry is applied, so a guarded read must go through the log too.
         if txn.is_read_only() && guard.is_none() {
             replication::check_reads_only(&metadata)?;
             txn.validate(self.options().limits).map_err(status::of_state)?;
@@ -222,7 +222,7 @@ impl Kv for Api {
     }
 }
 
-/// The messages of a `RangeStream` response. Only the last one has a header.
+/// The messages of a `RangeStream` response. Only the last message has a header.
 fn stream_messages(header: ResponseHeader, result: RangeResult, bytes_max: usize) -> Vec<LazyMessage> {
     let parts = split(result, bytes_max);
     let last = parts.len() - 1;

@@ -28,7 +28,7 @@ use crate::replica::handle::CallError;
 const TTL_WITHOUT_LEASE: i64 = 60;
 /// Retry interval for removing a key from the queue while there is no leader.
 const LEAVE_PAUSE: Duration = Duration::from_secs(1);
-/// A waiter that depends on more keys than this watches the whole queue, so that it needs few watchers.
+/// A waiter that is blocked by more keys than this watches the whole queue instead of each key, which limits the number of watchers.
 const WATCHED_KEYS_MAX: usize = 8;
 /// How often a waiter checks that its user still exists and may use the lock.
 const RIGHTS_POLL: Duration = Duration::from_secs(2);
@@ -37,7 +37,7 @@ const RIGHTS_POLL: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug)]
 pub(crate) struct Contender {
     pub key: Bytes,
-    /// The key's create revision. It orders the queue and distinguishes this key from a later one with the same name.
+    /// The key's create revision. It orders the queue and distinguishes this key from a later key with the same name.
     pub revision: i64,
     pub lease: i64,
     limit: HolderLimit,
@@ -83,7 +83,7 @@ pub(crate) fn deletion(key: &Bytes, revision: i64) -> Command {
 fn blockers(view: &View, name: &[u8], limit: HolderLimit, revision: i64) -> Result<Vec<KeyValue>, Status> {
     let older = Range {
         range: line_of(name),
-        // An exclusive contender waits for its predecessor, whatever the other keys are.
+        // An exclusive contender waits only for its immediate predecessor, regardless of the other keys.
         limit: i64::from(limit == HolderLimit::EXCLUSIVE),
         sort_target: SortTarget::CreateRevision,
         sort_order: SortOrder::Descend,
@@ -143,7 +143,8 @@ impl Drop for Place {
     fn drop(&mut self) {
         let Some((api, deletion)) = self.departure() else { return };
         tokio::spawn(async move {
-            // After a demotion, the key belongs to the new primary, where its lease or a repeated call takes care of it.
+            // After a demotion, stop retrying: the key now belongs to the new primary, where its lease's expiry or a repeated call
+            // removes it.
             let may_retry =
                 || !api.handle().shared.is_ending() && api.handle().overview().catalog().site().is_primary();
             while api.propose(&deletion).await.is_err() && may_retry() {
@@ -183,7 +184,7 @@ impl Api {
         }
     }
 
-    /// Older members would reject the fence of every holder except the oldest.
+    /// Fails unless all members support shared locks. Older members would reject the fence of every holder except the oldest.
     async fn require_shared_locks(&self) -> Result<(), Status> {
         if self.handle().overview().require(Feature::SharedLocks).is_ok() {
             return Ok(());
@@ -304,10 +305,10 @@ impl Api {
                 }
             }
             if let (None, [before]) = (place.written, &blockers[..]) {
-                // The key does not hold the lock yet, so this call may take it over. That is only safe while its blocker
-                // exists, since afterwards another call may have been granted the lock. As in `await_turn`, the task owns the
-                // place, so the key is removed even if the call is cancelled meanwhile. The blockers of a semaphore's waiter may
-                // not fit in one Txn, so that key is taken over only when it holds the lock.
+                // The key does not hold the lock yet, so this call may take it over. That is safe only while the blocking key exists,
+                // because afterwards another call may have been granted the lock. As in `await_turn`, a separate task owns the queue
+                // entry, so the key is removed even if the call is cancelled. The blocking keys of a semaphore may not fit in one Txn,
+                // so a semaphore's key is taken over only once it holds a permit.
                 let (api, contender, before) = (self.clone(), contender.clone(), before.clone());
                 let taking = tokio::spawn(async move {
                     let written = api.take_over(&own, Some(&before)).await;
@@ -385,7 +386,7 @@ impl Api {
         }
         tokio::select! {
             () = sink.pushed() => Ok(()),
-            // The read with which the caller continues is then refused.
+            // After a demotion, return so that the caller reads again. That read is then refused.
             () = self.hub().demoted() => Ok(()),
             () = self.handle().shared.left() => Err(status::of_call(CallError::Stopped)),
         }

@@ -1,7 +1,7 @@
 //! `etcdserverpb.Watch`: one stream with many watchers.
 //!
-//! The connection drives the stream, and responses are built only when they can be sent. A client that stops reading
-//! costs only its queue.
+//! The connection polls the stream, and responses are built only when they can be sent. A client that stops reading uses no memory
+//! beyond its event queue.
 
 mod batching;
 mod pacing;
@@ -45,7 +45,7 @@ use permissions::WatchPermissions;
 const NO_WATCH_ID: i64 = -1;
 /// The maximum number of events that are read from history at a time, or joined into one response.
 const EVENTS_AT_ONCE: usize = 1_000;
-/// A response takes no more events after it reaches this size. A revision is split only if the client allows fragments.
+/// No more events are added to a response after it reaches this size. A revision is split only if the client allows fragments.
 const RESPONSE_BYTES: usize = 1 << 20;
 
 /// The size of the values read from history at a time. A slow client keeps them in memory.
@@ -87,7 +87,7 @@ impl pb::watch_server::Watch for Api {
 }
 
 impl Api {
-    /// A client that requires a leader must not wait silently on a cluster that new writes no longer reach.
+    /// Fails if new writes no longer reach this cluster, so that a client that requires a leader does not wait without notice.
     fn check_updates_arrive(&self) -> Result<(), Status> {
         self.handle().overview().catalog().site().require_updates(unix_us()).map_err(status::of_role)
     }
@@ -117,7 +117,7 @@ impl StreamWatcher {
 
 fn watched_range(request: &pb::WatchCreateRequest) -> KeyRange {
     let key = if request.key.is_empty() { FROM_KEY } else { &request.key };
-    // Copied, because a slice would keep the request buffer alive.
+    // Copy the keys, because a slice would keep the request buffer alive.
     KeyRange::new(Bytes::copy_from_slice(key), Bytes::copy_from_slice(&request.range_end))
 }
 
@@ -152,7 +152,8 @@ struct Session {
     progress_wanted: Option<i64>,
     moves: watch::Receiver<i64>,
     ticks: Interval,
-    /// A progress response for the whole stream is queued. Requests wait until it is sent, because it would be wrong for a new watcher.
+    /// Whether a progress response for the whole stream is queued. New requests wait until it is sent, because its revision would be
+    /// wrong for a new watcher.
     is_progress_queued: bool,
     permissions: WatchPermissions,
 }
@@ -298,7 +299,7 @@ impl Session {
             && self.api.handle().shared.leader.is_lost_for(long_grace(self.api.options().election_timeout))
     }
 
-    // Handling of client requests.
+    // The following methods handle client requests.
 
     fn take(&mut self, request: Option<pb::WatchRequest>) {
         let Some(request) = request else {
@@ -405,13 +406,13 @@ impl Session {
             self.notified_watchers -= usize::from(watcher.told.is_some());
             self.watcher_memory.release(watcher_bytes(&watcher.range));
         }
-        // Stale entries are harmless. Removing each one would make mass cancellation quadratic.
+        // Remove stale entries in bulk. They are harmless, and removing them individually would make mass cancellation quadratic.
         if self.behind.len() > 2 * self.watchers.len() {
             self.behind.retain(|(behind, _)| self.watchers.contains_key(behind));
         }
     }
 
-    // Progress notifications.
+    // The following methods send progress notifications.
 
     fn progress(&mut self) {
         let Some(wanted) = self.progress_wanted else { return };
@@ -441,7 +442,7 @@ impl Session {
         }
     }
 
-    // Delivery of events.
+    // The following methods deliver events.
 
     fn response(&self, watch_id: i64, revision: i64) -> pb::WatchResponse {
         pb::WatchResponse { header: Some(self.api.header(revision)), watch_id, ..Default::default() }

@@ -52,7 +52,7 @@ impl MessageReader {
         }
         let mut message = self.unread.split_to(PREFIX_BYTES + length);
         if self.unread.is_empty() {
-            // An empty slice would keep the buffer alive.
+            // Replace the empty slice, which would otherwise keep the buffer alive.
             self.unread = Bytes::new();
         }
         match (message[0], self.encoding) {

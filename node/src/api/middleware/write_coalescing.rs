@@ -11,7 +11,8 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A flush of fewer bytes yields first. `h2` writes larger responses frame by frame, and each frame would yield again.
+/// Before flushing fewer bytes than this, the writer yields. Larger responses are exempt, because `h2` writes them frame by frame and
+/// would yield for each frame.
 const LITTLE: usize = 1 << 10;
 /// From this size on, copying into the buffer costs more than a separate write.
 const LARGE: usize = 4 << 10;
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn small_writes_are_coalesced_and_larger_ones_are_sent_at_once() {
+    async fn small_writes_are_coalesced_and_large_writes_are_sent_immediately() {
         let (near, mut far) = tokio::io::duplex(1 << 20);
         let mut gathered = Gathered::new(near);
         let mut turns =

@@ -53,7 +53,7 @@ const POLL_RECORDED_EVERY: Duration = Duration::from_secs(60);
 struct RecordedPolls(Mutex<BTreeMap<(Bytes, Option<IpAddr>), Instant>>);
 
 impl RecordedPolls {
-    /// Whether the record is left out because a recent record already shows that this caller reads the log. Errors are never left out.
+    /// Whether to omit the record because a recent record already shows that this caller reads the log. Errors are never omitted.
     fn covers(&self, record: &RequestRecord, now: impl FnOnce() -> Instant) -> bool {
         if record.method.operation != POLLED_METHOD || !matches!(record.code, Code::Ok | Code::Cancelled) {
             return false;
@@ -97,7 +97,7 @@ impl RequestLogPolicy {
         let level = match record.class() {
             RequestClass::Admin if record.code == Code::Ok || record.is_privileged => return Some(RecordQueue::Admin),
             RequestClass::Login if record.code == Code::Ok => return Some(RecordQueue::Login),
-            // Any client can make such a call fail, so these records must stay out of the queues above.
+            // Any client can make such a call fail, so its record goes to the denial queue, where it cannot displace other records.
             RequestClass::Admin | RequestClass::Login => return Some(RecordQueue::Denial),
             // The admin port needs no login, so its writes are administrative actions.
             RequestClass::Write if record.is_admin_port => return Some(RecordQueue::Data),
@@ -125,7 +125,7 @@ impl RequestLogPolicy {
     }
 }
 
-/// Cheap to clone.
+/// The audit log and the slow-request log of this member. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct RequestLogs(Arc<RequestLogState>);
 
@@ -134,7 +134,7 @@ struct RequestLogState {
     member: String,
     policy: RequestLogPolicy,
     polls: RecordedPolls,
-    /// Each queue, with the number of records that it was given.
+    /// Each queue, with the number of records that were submitted to it.
     queues: [(Log, AtomicU64); QUEUES.len()],
     logins: [AtomicU64; LOGIN_RESULTS.len()],
 }

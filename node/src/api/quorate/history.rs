@@ -23,7 +23,7 @@ impl History for Api {
     async fn changes(&self, request: Request<ChangesRequest>) -> Result<Response<ChangesResponse>, Status> {
         let responder = KvResponder::new(request.extensions())?;
         let (metadata, _, request) = request.into_parts();
-        // Like any read of a past revision, this one does not wait for prepared transactions.
+        // Like any read of a past revision, this read does not wait for prepared transactions.
         let keys = KeyRange::new(request.key.clone(), request.range_end.clone());
         let range = Range { range: keys, revision: 1, ..Range::default() };
         let view = self.view_for_query(&metadata, false, ReadQuery::Range(&range)).await?;
@@ -76,7 +76,7 @@ fn locked_keys(view: &View, keys: &KeyRange) -> Vec<Bytes> {
     page.map(Bytes::copy_from_slice).collect()
 }
 
-/// The events of one page. They begin after the compact revision, because the values that it replaced are gone.
+/// Returns the events of one page. They begin after the compaction revision, because the values that this revision replaced are gone.
 fn page_of(view: &View, keys: &KeyRange, request: &ChangesRequest) -> Result<ChangesResponse, Status> {
     let start = request.start_revision.max(view.compact_revision() + 1);
     let end = if request.end_revision > 0 { request.end_revision } else { view.revision() };

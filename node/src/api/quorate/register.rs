@@ -89,7 +89,7 @@ impl Api {
         Ok(pb::WriteRegisterResponse { tag: tag(written), held_by: ids(held_by), epoch })
     }
 
-    /// A user first waits for one of its own permits, so that its calls never occupy all of the member's.
+    /// A call first waits for one of its user's permits, so that one user never holds all of the member's permits.
     pub(crate) async fn call_register(&self, task: Task) -> Result<(Done, u64), Status> {
         let account = self.tenants().account(&self.handle().overview(), self.caller());
         let _permit = match &account {

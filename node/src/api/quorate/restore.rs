@@ -27,7 +27,7 @@ use crate::recovery;
 const SOURCE_BYTES_MAX: usize = 1_024;
 
 impl Api {
-    /// A cluster below version 0.2 answers UNIMPLEMENTED, as its older members do.
+    /// A cluster below version 0.2 returns UNIMPLEMENTED, as members of older releases do.
     async fn admit_restore(&self, metadata: &MetadataMap) -> Result<Arc<Overview>, Status> {
         self.admit(metadata, ForLearner::Refused)?;
         let overview = self.await_feature(Feature::Restore).await?;
@@ -229,7 +229,7 @@ impl Restore for Api {
             overwrite,
             dry_run,
         } = request.into_inner();
-        // A retry must not be refused for the quota that the first attempt has filled.
+        // Answer a retry before checking the quota, because the first attempt may have filled the quota.
         if overview.catalog().has_installed(upload) {
             let (revision, incarnation) = (overview.revision(), overview.catalog().incarnation());
             return Ok(Response::new(InstallResponse { revision, incarnation }));

@@ -55,8 +55,7 @@ pub(crate) fn delete_range(request: pb::DeleteRangeRequest) -> state::DeleteRang
     state::DeleteRange { range: KeyRange::new(request.key, request.range_end), prev_kv: request.prev_kv }
 }
 
-/// Maximum nesting depth of transactions. The limit on operations is stricter, but this one bounds the stack before that is
-/// checked.
+/// Maximum nesting depth of transactions. The limit on operations is stricter, but it is checked later, so this limit bounds the stack.
 const NESTING_MAX: usize = 128;
 
 /// A transaction, and whether each of its ranges may be answered from local state.
@@ -233,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_without_a_request_is_key_not_found() {
+    fn an_empty_txn_operation_fails_with_key_not_found() {
         let request = pb::TxnRequest { success: vec![pb::RequestOp { request: None }], ..Default::default() };
         assert_eq!(txn(request).expect_err("empty").message(), "etcdserver: key not found");
     }
@@ -263,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn nesting_is_bounded() {
+    fn transaction_nesting_depth_is_limited() {
         let mut request = pb::TxnRequest::default();
         for _ in 0..NESTING_MAX {
             request = pb::TxnRequest { success: vec![op(Op::RequestTxn(request))], ..Default::default() };

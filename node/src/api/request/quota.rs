@@ -1,4 +1,5 @@
-//! Applies quotas and shares to a caller's requests. `quorate_state::request::quota` decides; this module waits and reads the state.
+//! Applies quotas and per-user shares to a caller's requests. `quorate_state::request::quota` makes the decisions; this module reads
+//! the state and delays requests.
 
 mod registers;
 
@@ -17,17 +18,18 @@ use crate::features::tenants::TenantSlot;
 use crate::system::clock;
 use crate::system::memory::budget::ClientAccount;
 
-/// How long a refusal is held back, so that a caller that retries at once cannot load the member.
+/// How long a refusal is delayed, so that a caller that retries immediately cannot overload the member.
 fn refusal_pause(resource: Resource) -> Duration {
     match resource {
         _ if resource.is_rate() => Duration::from_micros(QUEUE_US),
-        // The client libraries go on without a request ID after this refusal, so it delays a write that then succeeds.
+        // Keep this pause short: after this refusal the client libraries retry without a request ID, so it delays a write that then
+        // succeeds.
         Resource::Leases | Resource::Sessions => Duration::from_millis(20),
         _ => Duration::from_millis(100),
     }
 }
 
-/// The refusal in the outcome of a write, or of the pending write that the entry decided.
+/// Returns the quota refusal in the outcome of a write, or in the outcome of the pending write that the entry decided.
 fn refusal_in(outcome: &Result<Response, StateError>) -> Option<QuotaRefusal> {
     match outcome {
         Err(StateError::Quota(refusal)) => Some(*refusal),
@@ -57,7 +59,7 @@ impl Api {
         let assessed = {
             let state = self.handle().overview();
             let has_limits = !state.catalog().quotas().is_empty() || state.catalog().auth().is_enabled();
-            // A replica refuses the write with an error that sends the client to the primary, and no limit may hide that error.
+            // Skip the limits on a replica cluster. Its error redirects the client to the primary, and a quota error must not hide it.
             if !has_limits || !state.catalog().site().is_primary() {
                 return Ok(());
             }
@@ -66,12 +68,12 @@ impl Api {
         };
         match assessed {
             Ok(Assessment { delay_us: 0, check: None }) => Ok(()),
-            // Boxed to keep the future of every other write small.
+            // Box this future, so that the future of a write within its limits stays small.
             assessed => Box::pin(self.delay_or_refuse(assessed, command)).await,
         }
     }
 
-    /// Counts and delays a refusal by the state machine.
+    /// If the state machine refused the write because of a quota, counts the refusal and delays the response.
     pub(crate) async fn pace_refusal(&self, applied: &Applied) {
         if let Some(refusal) = refusal_in(&applied.outcome) {
             self.record_refusal(refusal);
@@ -79,7 +81,7 @@ impl Api {
         }
     }
 
-    /// Waits for the pause of a refusal that has been counted, and returns its error.
+    /// Delays an already counted refusal by its pause, and returns its error.
     pub(crate) async fn refuse_slowly(&self, refusal: QuotaRefusal) -> Status {
         self.throttle(refusal_pause(refusal.resource)).await;
         status::of_state(StateError::Quota(refusal))

@@ -1,7 +1,7 @@
 //! The record of one request, which feeds the audit log, the slow-request log and load accounting.
 //!
-//! The gate opens a record for each call, the layers and the handler add what they learn, and the record ends with the response or with
-//! the cancellation of the call. It keeps the encoded request, and its keys are found only when a consumer needs them.
+//! The `gate` layer opens a record for each call, and the other layers and the handler add to it. The record ends with the response or
+//! with the cancellation of the call. It keeps the encoded request, whose keys are extracted only when a consumer needs them.
 
 mod keys;
 mod methods;
@@ -158,7 +158,7 @@ impl RequestRecord {
             None => self.unaccounted.0 += 1,
             // The decoder uses only the first message of a unary call, which can be empty.
             Some(_) if self.has_message => {}
-            // A slice would keep the connection's buffer alive for the whole call.
+            // Copy the message, because a slice would keep the connection's buffer alive for the whole call.
             Some(_) if self.method.is_open_ended => self.message = Bytes::copy_from_slice(&message),
             Some(_) => self.message = message,
         }
@@ -175,7 +175,7 @@ impl RequestRecord {
         }
     }
 
-    /// A sample of this request's caller, without any load.
+    /// Builds a load sample for this request's caller, with all counts at zero.
     fn sample<'a>(&'a self, key: &'a [u8], range_end: &'a [u8]) -> LoadSample<'a> {
         // The name in an administrator's certificate may also be that of a user, who must not see this load as their own.
         let is_administrator = self.is_admin_port && self.origin.certificate.as_ref() == Some(&self.user);
@@ -262,7 +262,7 @@ impl RecordGuard {
         let keys_visited = record.keys_visited.max(record.keys_in_result);
         self.open.recorder.account(&mut record, keys_visited);
         self.open.recorder.logs.write(&record);
-        // A task of the handler may keep the record.
+        // Release the message now, because a task of the handler may keep the record alive.
         record.message = Bytes::new();
     }
 
@@ -293,7 +293,7 @@ impl Api {
         }
     }
 
-    /// Records a watcher of the current stream as a request of its own, with the revision at which it began or with its error.
+    /// Records a watcher of the current stream as a separate request, with its start revision or its error.
     pub(crate) fn record_watcher(&self, range: &KeyRange, result: Result<i64, &Status>) {
         let Some(open) = &self.2 else { return };
         let request = RangeRequest { key: range.key.clone(), range_end: range.range_end.clone(), ..Default::default() };

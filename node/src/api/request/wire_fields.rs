@@ -11,7 +11,7 @@ pub(crate) enum WireValue<'a> {
 /// The number and value of each field, up to the first malformed field.
 pub(crate) fn fields(mut message: &[u8]) -> impl Iterator<Item = (u32, WireValue<'_>)> {
     std::iter::from_fn(move || {
-        // The decoder allocates an error at the end of the input.
+        // Check for the end of the input first, because the decoder would allocate an error there.
         message.first()?;
         let (number, wire_type) = decode_key(&mut message).ok()?;
         let start = message;

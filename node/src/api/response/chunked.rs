@@ -1,4 +1,4 @@
-//! A byte sequence whose large parts are written only when they are read.
+//! A byte sequence whose large parts are produced lazily, when the reader reaches them.
 
 use std::collections::VecDeque;
 

@@ -19,7 +19,7 @@ use crate::api::request::details::ErrorDetails;
 use crate::api::request::{convert, status};
 use crate::system::memory::budget::{BudgetKind, Reservation};
 
-/// The fixed charge for a call covers a result of this size, and tonic encodes it.
+/// Results up to this size are encoded by tonic, and are covered by the fixed memory charge for a call.
 const SMALL_BYTES: usize = 16 << 10;
 /// An upper bound on the encoding of one version without its key and value, and of one operation without its versions.
 const FRAMING_BYTES: usize = 64;
@@ -90,7 +90,7 @@ fn fit(room: usize, result: &StoreResult) -> Option<usize> {
 pub(crate) struct KvResponder {
     client: ClientContext,
     memory: Reservation,
-    /// Reported if the response of a write cannot be sent.
+    /// The effect of the write, which is reported in the error if its response cannot be sent.
     effect: Option<WriteEffect>,
 }
 
@@ -192,7 +192,7 @@ struct UnreadBody {
     _memory: Reservation,
 }
 
-/// A stalled response is not polled, so a separate task has to release it.
+/// A stalled response is not polled, so a separate task releases its memory after the timeout.
 fn until_stalled(
     body: ChunkedBody,
     memory: Reservation,

@@ -39,7 +39,7 @@ pub struct LoadService {
 struct OwnLoad {
     /// `None` if accounting is disabled.
     window: Option<Arc<LoadWindow>>,
-    /// Limits summaries to one thread, however many callers ask for them.
+    /// Limits the computation of summaries to one thread, regardless of the number of callers.
     summarizing: Arc<Semaphore>,
 }
 

@@ -9,9 +9,9 @@ use quorate_state::command::FROM_KEY;
 
 use super::table::{Counts, LoadTable, add_counts};
 
-/// Longer keys are counted under their first bytes.
+/// Longer keys are counted under a prefix of this many bytes.
 pub(super) const NAME_BYTES_MAX: usize = 128;
-/// Four levels reach the namespace of a Kubernetes custom resource.
+/// The number of prefix levels that are counted. Four levels reach the namespace of a Kubernetes custom resource.
 const PREFIX_LEVELS: usize = 4;
 
 /// A finished request, or a part of a stream.
@@ -47,12 +47,13 @@ impl LoadSample<'_> {
     }
 }
 
-/// The length of each prefix of `key` that ends with a slash. A slash at the start, or directly after another, begins a level.
+/// Returns the length of each prefix of `key` that ends with a slash. A slash at the start of the key, or directly after another slash,
+/// does not end a level.
 pub(super) fn level_ends(key: &[u8]) -> impl Iterator<Item = usize> {
     (1..key.len()).filter(move |at| key[*at] == b'/' && key[at - 1] != b'/').map(|at| at + 1)
 }
 
-/// The name under which a user is counted. A checksum keeps long names with the same beginning apart.
+/// The name under which a user is counted. A checksum distinguishes long names that have the same beginning.
 pub(super) fn counted_user(user: &[u8]) -> Cow<'_, [u8]> {
     if user.len() <= NAME_BYTES_MAX {
         return Cow::Borrowed(user);
@@ -63,7 +64,8 @@ pub(super) fn counted_user(user: &[u8]) -> Cow<'_, [u8]> {
 #[derive(Clone, Default, Debug)]
 pub(super) struct LoadTables {
     total: Counts,
-    /// The first level, the second level, and the deeper levels. The many names of a deep level then cannot evict the first levels.
+    /// Separate tables for the first level, the second level and all deeper levels, so that the many names of a deep level cannot evict
+    /// the first levels.
     prefixes: [LoadTable; 3],
     /// Each name ends with a byte that is 1 for a prefix and 0 for a key.
     keys: LoadTable,

@@ -36,7 +36,7 @@ fn rows(ranking: &Option<Ranking>) -> Vec<String> {
 }
 
 #[test]
-fn members_are_merged_and_a_missing_member_is_named() {
+fn loads_of_members_are_merged_and_a_missing_member_is_reported() {
     let (ann, bob) = (request("ann", 1, b"/a/x/y/1"), request("bob", 1, b"b/1"));
     let missing = MemberLoad { id: 3, name: "m3".into(), summary: Err("it did not respond") };
     let members = [member(1, &[ann, bob]), member(2, &[ann, LoadSample { address: None, ..ann }]), missing];
@@ -85,7 +85,7 @@ fn a_user_sees_only_readable_keys_and_its_own_name_addresses_and_totals() {
 }
 
 #[test]
-fn requests_leave_the_window_as_time_passes() {
+fn old_requests_expire_from_the_time_window() {
     let window = LoadWindow::new(100 * SECOND);
     window.record(&request("", 1, b"old"), 101 * SECOND);
     window.record(&request("", 1, b"new"), 170 * SECOND);

@@ -15,9 +15,9 @@ pub(crate) const WINDOW_SECONDS_MAX: u32 = 300;
 const PERIOD_US: u64 = 5_000_000;
 const PERIODS_KEPT: u64 = WINDOW_SECONDS_MAX as u64 * 1_000_000 / PERIOD_US + 1;
 const SHARDS: usize = 8;
-/// The most names in one table of a shard or of a summary. A full shard evicts half of them.
+/// The maximum number of names in one table of a shard or of a summary. A full shard evicts half of its names.
 const NAMES_MAX: usize = 384;
-/// The most names in one table of a past period.
+/// The maximum number of names in one table of a past period.
 const PERIOD_NAMES_MAX: usize = 112;
 
 static NEXT_SHARD: AtomicUsize = AtomicUsize::new(0);
@@ -35,7 +35,7 @@ struct LoadShard {
 pub(super) struct LoadWindow {
     started_us: u64,
     shards: [Mutex<LoadShard>; SHARDS],
-    /// The tables of each period. This lock is taken after that of a shard.
+    /// The tables of each period. Lock order: a shard's lock is taken before this lock.
     history: Mutex<BTreeMap<u64, Arc<LoadTables>>>,
 }
 

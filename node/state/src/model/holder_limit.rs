@@ -1,8 +1,8 @@
 //! Decides which keys in a lock's wait queue hold the lock.
 //!
 //! Each key's name encodes the maximum number of holders that it allows, itself included. A key holds the lock if the number of keys up
-//! to and including it, in order of creation, does not exceed the limit of any of them. Keys only ever join at the end of the queue, so
-//! a holder remains a holder until its own key is deleted.
+//! to and including it, in order of creation, does not exceed the limit of any of those keys. Keys join only at the end of the queue,
+//! so a holder remains a holder until its own key is deleted.
 //!
 //! Granting a lock and checking a fence both use this rule.
 
@@ -48,7 +48,7 @@ impl HolderLimit {
         (lease != 0 && limit.key(b"", lease) == name).then_some(limit)
     }
 
-    /// The limit of any key in a queue. A key that states no limit is exclusive, as it is for etcd's clients.
+    /// Returns the holder limit of a key in a wait queue. A key whose name encodes no limit is exclusive, as it is for etcd's clients.
     pub fn of(kv: &KeyValue) -> HolderLimit {
         HolderLimit::stated_by(kv.key(), kv.lease()).unwrap_or(HolderLimit::EXCLUSIVE)
     }
@@ -62,8 +62,8 @@ impl HolderLimit {
         })
     }
 
-    /// A few of the `older` keys, of which at least one must be deleted before a key with this limit can hold the lock. The result
-    /// is empty if the key holds the lock already. `older` is sorted from the newest key to the oldest.
+    /// Returns a few of the `older` keys, at least one of which must be deleted before a key with this limit can hold the lock. The
+    /// result is empty if the key already holds the lock. `older` is sorted from newest to oldest.
     ///
     /// Waiting for only these keys keeps a release from waking every waiter.
     pub fn blockers(self, older: &[KeyValue]) -> Vec<KeyValue> {
@@ -96,13 +96,13 @@ mod tests {
         (1..).zip(limits).map(key).collect()
     }
 
-    /// Every queue of five keys.
+    /// Returns every possible wait queue of five keys.
     fn all_queues() -> impl Iterator<Item = [HolderLimit; 5]> {
         (0..4_usize.pow(5)).map(|number| std::array::from_fn(|at| LIMITS[(number >> (2 * at)) % 4]))
     }
 
     #[test]
-    fn only_a_key_that_is_named_after_its_lease_states_a_limit() {
+    fn a_holder_limit_is_parsed_only_from_a_key_named_after_its_lease() {
         for (key, lease, limit) in [
             ("l/1f", 0x1f, Some(HolderLimit::EXCLUSIVE)),
             ("a.b/1f.shared", 0x1f, Some(HolderLimit::SHARED)),
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn the_holders_are_the_longest_start_of_the_queue_that_exceeds_no_holders_limit() {
+    fn lock_holders_are_the_longest_queue_prefix_within_all_their_limits() {
         for limits in all_queues() {
             let keys = queue(&limits);
             let fits = |count: &usize| limits[..*count].iter().all(|limit| *count <= limit.0);

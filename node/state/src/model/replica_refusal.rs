@@ -2,12 +2,12 @@
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ReplicaRefusal {
-    // Refusals of clients' requests.
+    // Reasons for rejecting client requests.
     IsReplica,
     IsFenced,
     AwaitsSeed,
     IsCutOff,
-    // Refusals of followers' requests and of role changes.
+    // Reasons for rejecting follower requests and role changes.
     NotReplica,
     NotPrimary,
     NotSeeded,
@@ -117,7 +117,7 @@ impl ReplicaRefusal {
         }
     }
 
-    /// Whether this refuses a client's request, which the primary would accept.
+    /// Whether this error applies to a client request that the primary would accept.
     pub fn is_for_clients(self) -> bool {
         self <= ReplicaRefusal::IsCutOff
     }

@@ -77,7 +77,7 @@ pub struct DeleteRangeResult {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RangeResult {
-    /// Store revision for the header, not the revision read.
+    /// The current store revision for the response header, which may differ from the revision that was read.
     pub revision: i64,
     pub kvs: Vec<KeyValue>,
     /// Whether keys were omitted because of `limit`.

@@ -1,10 +1,11 @@
 //! The limits that a member checks before it proposes a write: rates, history, and each user's share of the store.
 //!
 //! These limits cannot be checked when an entry is applied, because they depend on a clock, on the progress of compaction, or on the
-//! member's storage quota. Concurrent writes can therefore exceed a limit on sizes by their own size.
+//! member's storage quota. Concurrent writes can therefore exceed a size limit by up to their combined size.
 //!
-//! [`QuotaMeter::assess`] sees every write and needs only an overview. It asks for a [`SizeCheck`] on a full view if a limit is near,
-//! or if the state machine has just refused a similar write. The second case keeps a flood of refused writes out of the log.
+//! [`QuotaMeter::assess`] sees every write and needs only the state without its keys. It requests a [`SizeCheck`] on a full view if a
+//! limit is nearly reached, or if the state machine has just rejected a similar write. The second case keeps a flood of rejected writes
+//! out of the log.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,10 +29,10 @@ use crate::view::{Overview, View};
 const REHEARSE_US: u64 = 2_000_000;
 /// A measurement of a quota's prefixes is reused for this long, unless the writes since then could have reached a limit.
 const MEASUREMENT_US: u64 = 100_000;
-/// A table of the meter is cleaned when it exceeds this size, which only entries of deleted quotas and users can cause.
+/// The meter's tables are pruned when they exceed this size, which only entries of deleted quotas and users can cause.
 const ENTRIES_MAX: usize = 16 * QUOTAS_MAX;
 
-/// Identifies a counter of breaches. The quota is `None` for a user's share.
+/// Identifies a counter of limit violations. The quota is `None` if the limit is a user's share of a table.
 pub type BreachKey = (Option<QuotaName>, Resource, BreachAction);
 
 /// The bytes that may be written under a quota before its prefixes are measured again.
@@ -49,11 +50,11 @@ pub struct Assessment {
     pub check: Option<SizeCheck>,
 }
 
-/// The checks of one write that need a full view.
+/// The quota checks of one write that need a full view of the state.
 #[derive(Clone, Debug)]
 pub struct SizeCheck {
     quotas: Vec<QuotaName>,
-    /// The storage quota of this member, if the store is so full that shares of it apply.
+    /// This member's storage quota, if the store is so full that each user is limited to a share of it.
     store_bytes: Option<u64>,
     rehearses: bool,
     growth: u64,
@@ -66,17 +67,18 @@ pub struct SizeVerdict {
     headroom: Vec<(Arc<Quota>, u64)>,
 }
 
-/// One member's record of recent writes and breaches.
+/// One member's record of recent writes and limit violations.
 #[derive(Default, Debug)]
 pub struct QuotaMeter {
     rates: RateLimiter,
     headroom: BTreeMap<QuotaName, Headroom>,
-    /// Until when writes are rehearsed: by quota name for bytes, and by tenant for the other resources.
+    /// The time until which writes are first tried on a copy of the state. The key is the quota name for bytes, and the tenant for
+    /// other resources.
     refused: BTreeMap<(Resource, Bytes), u64>,
     breaches: BTreeMap<BreachKey, u64>,
 }
 
-/// The table in which the command takes a new entry, if any.
+/// The shared table in which the command creates a new entry, if any.
 fn counted_resource(state: &Overview, command: &Command) -> Option<Resource> {
     match (command.without_caller(), WriteShape::of(command, state.catalog())?) {
         (Command::Guarded { guard, .. }, _) => {
@@ -97,7 +99,7 @@ impl QuotaMeter {
     /// the command will be stored as a pending write.
     ///
     /// # Errors
-    /// The command exceeds a rate limit.
+    /// Fails if the command exceeds a rate limit.
     pub fn assess(
         &mut self,
         now_us: u64,
@@ -142,7 +144,7 @@ impl QuotaMeter {
     /// Charges a register write to its rate limits, and returns the time for which it must wait. An empty value counts as a delete.
     ///
     /// # Errors
-    /// The write exceeds a rate limit.
+    /// Fails if the write exceeds a rate limit.
     pub fn assess_register(
         &mut self,
         now_us: u64,
@@ -168,7 +170,7 @@ impl QuotaMeter {
         }
     }
 
-    /// Counts a refused write, and makes similar writes go through a rehearsal.
+    /// Counts a rejected write. For a while, similar writes are then tried on a copy of the state first.
     pub fn record_refusal(&mut self, now_us: u64, tenant: Option<Tenant>, refusal: QuotaRefusal) {
         self.count(refusal, BreachAction::Refused);
         let key = match (refusal.resource, refusal.quota, tenant) {
@@ -186,7 +188,7 @@ impl QuotaMeter {
         count_in(&mut self.breaches, breach, action);
     }
 
-    /// The number of breaches since this member started. Those of deleted quotas are dropped.
+    /// The number of limit violations since this member started. The counts of deleted quotas are dropped.
     pub fn breaches(&mut self, state: &Overview) -> BTreeMap<BreachKey, u64> {
         self.breaches.retain(|(quota, ..), _| quota.is_none_or(|name| state.catalog().quotas().get(&name).is_some()));
         self.breaches.clone()
@@ -222,7 +224,8 @@ fn quotas_of<'a>(state: &'a Overview, tenant: Option<&Tenant>) -> &'a [Arc<Quota
     tenant.map_or(&[], |tenant| state.catalog().quotas().of_user(&tenant.name))
 }
 
-/// The limits on sizes that a member measures. The state machine enforces the limit on live bytes, but does not report it.
+/// The size limits that a member measures before proposing. The state machine enforces the limit on live bytes, but does not count
+/// report-only violations of it.
 fn measured_limits(quota: &Quota) -> impl Iterator<Item = (Resource, u64)> {
     let resources = [Some(Resource::HistoryBytes), quota.is_report_only.then_some(Resource::Bytes)];
     resources.into_iter().flatten().filter_map(|resource| Some((resource, quota.limit(resource)?)))
@@ -236,7 +239,7 @@ impl SizeCheck {
 
     pub fn run(&self, view: &View, command: &Command) -> SizeVerdict {
         let mut verdict = SizeVerdict::default();
-        // The view may be newer than the overview in which the quotas were found.
+        // Look the quotas up again, because the view may be newer than the state in which they were found.
         for quota in self.quotas.iter().filter_map(|name| view.catalog().quotas().get(name)) {
             let usage = view.state().usage_under(quota);
             let used = |resource| if resource == Resource::Bytes { usage.live_bytes } else { usage.history_bytes };
@@ -246,7 +249,8 @@ impl SizeCheck {
             if quota.is_report_only {
                 verdict.reported.extend(breach);
             } else {
-                // A limit on live bytes alone must not let the history of the prefixes fill the store.
+                // If a quota limits only live bytes, also apply the share of the store, so that old versions under its prefixes cannot
+                // fill the store.
                 let share = || quota.limit(Resource::Bytes).and_then(|_| self.store_share(view, usage.history_bytes));
                 verdict.refusal = verdict.refusal.or(breach).or_else(share);
             }
@@ -261,8 +265,8 @@ impl SizeCheck {
         verdict
     }
 
-    /// The holder of `held` bytes must leave a ninth of that amount free. This applies only from a quarter of the store upwards, so
-    /// that a store which many small users fill still raises the NOSPACE alarm.
+    /// Checks a user's share of the store: a user with `held` bytes must leave a ninth of that amount free. The check applies only to
+    /// users with at least a quarter of the store, so a store that many small users fill still raises the NOSPACE alarm.
     fn store_share(&self, view: &View, held: u64) -> Option<QuotaRefusal> {
         let (limit, wanted) = (self.store_bytes?, held + self.growth);
         let free = limit.saturating_sub(view.size_bytes() + self.growth);
@@ -280,19 +284,21 @@ impl SizeCheck {
 }
 
 impl<S> View<S> {
-    /// Returns `None` if the caller is not a user, authentication is disabled, or the cluster version is below 0.4.
+    /// Returns the caller's tenant, or `None` if the caller is not a user, authentication is disabled, or the cluster version is below
+    /// 0.4.
     pub fn tenant(&self, caller: &Caller) -> Option<Tenant> {
         self.state().tenant(caller)
     }
 
-    /// Keys and registers have no holder, so a user's share of them is measured over these ranges, which are those that it may write.
-    /// Returns `None` for a caller that has no share.
+    /// Returns the ranges that the caller may write. Keys and registers have no owner, so a user's share of the store is measured over
+    /// these ranges. Returns `None` if no share applies to the caller.
     pub fn share_ranges(&self, caller: &Caller) -> Option<Vec<KeyRange>> {
         self.tenant(caller).filter(|tenant| !tenant.is_root)?;
         Some(ranges_of(&self.rights(caller).ok()?.writable()).collect())
     }
 
-    /// Whether a user without the root role may write keys that the caller may not. Otherwise no user needs a reserve.
+    /// Whether another user without the root role may write keys that the caller may not. If not, no space needs to be reserved for
+    /// other users.
     pub fn has_other_writers(&self, caller: &Caller) -> bool {
         let (store, Ok(rights)) = (self.catalog().auth(), self.rights(caller)) else { return false };
         let roles = store.users.values().filter(|user| !user.roles.contains(ROOT)).flat_map(|user| &user.roles);

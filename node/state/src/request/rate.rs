@@ -1,8 +1,8 @@
 //! Rate limits. Each member limits the writes that it receives, and knows nothing of the writes that other members receive.
 //!
-//! A limit allows a burst of one second's worth. A write beyond that waits for its turn, and is refused if the wait would exceed
-//! [`QUEUE_US`]. Puts, lease grants and deletes have separate allowances, so that a flood of puts delays neither a delete nor the lease
-//! that a client library needs for the delete's request ID. A delete is never refused.
+//! A limit allows a burst of one second's worth. Further writes are delayed, and are rejected if the delay would exceed [`QUEUE_US`].
+//! Puts, lease grants and deletes have separate allowances, so that a flood of puts delays neither a delete nor the lease that a client
+//! library needs for the delete's request ID. A delete is never rejected.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::model::quota::{QUOTAS_MAX, Quota, QuotaName, QuotaRefusal, Resource};
 /// The longest time for which a write waits. A refused write is answered after the same time, which slows a caller that retries at once.
 pub const QUEUE_US: u64 = 250_000;
 const SECOND_NS: u64 = 1_000_000_000;
-/// Above this number of allowances, some belong to deleted quotas, so those that are full are dropped.
+/// If there are more rate allowances than this, some belong to deleted quotas, so the fully refilled allowances are dropped.
 const ALLOWANCES_MAX: usize = 8 * QUOTAS_MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -41,7 +41,7 @@ impl BreachAction {
     }
 }
 
-/// What one write takes from one rate limit.
+/// The amount that one write is charged against one rate limit.
 #[derive(Debug)]
 pub(super) struct RateCharge<'a> {
     quota: &'a Quota,
@@ -88,9 +88,9 @@ impl<'a> RateCharge<'a> {
 
 #[derive(Clone, Copy, Debug)]
 struct Allowance {
-    /// A change of the limit starts a new allowance.
+    /// The rate limit for which this allowance was created. Changing the limit starts a new allowance.
     per_second: u64,
-    /// The time at which the allowance is full again.
+    /// The time at which the allowance will be fully refilled.
     full_at_ns: u64,
 }
 
@@ -98,7 +98,7 @@ struct Allowance {
 pub(super) struct RateLimiter(BTreeMap<(QuotaName, WriteClass, Resource), Allowance>);
 
 impl RateLimiter {
-    /// Returns the time for which the write must wait. A refused write takes nothing from any allowance.
+    /// Returns how long the write must wait. A rejected write is not charged against any allowance.
     pub fn admit(
         &mut self,
         now_us: u64,
@@ -132,7 +132,7 @@ impl RateLimiter {
 
     /// The wait for a charge in microseconds, and the time at which its allowance would be full again afterwards.
     ///
-    /// A write that is larger than the burst needs a full allowance, and later writes wait until its excess is paid for.
+    /// A write that is larger than the burst needs a full allowance, and later writes wait until the excess has been refilled.
     fn turn(&self, now_ns: u64, charge: &RateCharge<'_>) -> (u64, u64) {
         let allowance = self.0.get(&charge.key()).filter(|allowance| allowance.per_second == charge.per_second);
         let debt_ns = allowance.map_or(0, |allowance| allowance.full_at_ns.saturating_sub(now_ns));

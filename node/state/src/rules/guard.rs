@@ -35,8 +35,8 @@ impl<S: Store> State<S> {
         self.check_fence_ignoring(fence, |_| false)
     }
 
-    /// A prepared transaction may already be committed, so its deletion of the lock key or of an earlier contender leaves the
-    /// holder unknown. `is_own` identifies the transaction that carries the fence, which may release its own lock.
+    /// Checks a fence. A prepared transaction may already be committed, so if it deletes the lock key or an earlier contender's key,
+    /// the holder is unknown. `is_own` identifies the transaction that carries the fence, which may release its own lock.
     pub(crate) fn check_fence_ignoring(
         &self,
         fence: &Fence,
@@ -66,7 +66,7 @@ impl<S: Store> State<S> {
             return Err(StateError::SessionNotFound);
         }
         match self.catalog.get(Table::Sessions, &lease.to_be_bytes()) {
-            // A later release may use another encoding. The session's requests are then treated as evicted.
+            // A later release may use another encoding. If decoding fails, treat the session's requests as evicted.
             Some(known) => ClientSession::decode(known.clone()).map_err(|_| StateError::RequestForgotten),
             None if self.catalog.session_count() >= SESSIONS_MAX => Err(StateError::TooManySessions),
             None => Ok(ClientSession::default()),
@@ -88,7 +88,7 @@ impl<S: Store> State<S> {
         Ok(session)
     }
 
-    /// A session belongs to the caller of its first request, who need not be the holder of the lease.
+    /// Stores a session. It is counted against the caller of its first request, who need not be the user that granted the lease.
     pub(crate) fn store_session(&mut self, caller: &Caller, lease: i64, before: &ClientSession, encoded: Bytes) {
         if before.count == 0 {
             if let Some(tenant) = self.tenant(caller) {

@@ -62,7 +62,7 @@ pub(crate) fn ranges_of(intervals: &KeyIntervals) -> impl Iterator<Item = KeyRan
     })
 }
 
-/// Neither range may be in the notation for a single key.
+/// Returns the intersection of two ranges. Neither may use the single-key form, which has an empty `range_end`.
 fn intersection(a: &KeyRange, b: &KeyRange) -> KeyRange {
     let ends = [&a.range_end, &b.range_end].into_iter().filter(|end| **end != FROM_KEY);
     KeyRange::new((&a.key).max(&b.key).clone(), ends.min().unwrap_or(&a.range_end).clone())
@@ -74,7 +74,7 @@ impl<S: Store> State<S> {
         quota.ranges().map(|range| self.store.usage(&range)).sum()
     }
 
-    /// The bytes that prepared transactions will add under a quota when they commit.
+    /// The bytes that prepared transactions will add under a quota's prefixes when they commit.
     pub(crate) fn reserved_under(&self, quota: &Quota) -> u64 {
         self.catalog.held(HoldingKind::Reservation, quota.name.as_str().as_bytes()).bytes
     }

@@ -24,8 +24,8 @@ impl<S: Store> State<S> {
     /// Reads a range whose revision has been checked. `current` is the revision to read if the request has none. In a transaction
     /// that has already written, it is the transaction's new revision.
     ///
-    /// Filters and sorting apply to the whole range before the limit. If a sort target has no sort order, etcd applies the limit
-    /// first, which can omit the keys that sort first.
+    /// Filters and sorting apply to the whole range before the limit. This differs from etcd, which applies the limit first if a sort
+    /// target has no sort order, and can therefore omit the keys that sort first.
     pub(crate) fn read(&self, range: &Range, current: i64) -> RangeResult {
         self.read_counted(range, current, None)
     }
@@ -95,10 +95,10 @@ pub(crate) fn passes(range: &Range, kv: &KeyValue) -> bool {
 /// A version and its position in key order.
 pub(crate) type SortCandidate<'a> = (usize, &'a KeyValue);
 
-/// Candidates collected between two selections when the limit is small.
+/// The minimum number of candidates that are collected before the best are selected, when the limit is small.
 const CANDIDATES_MIN: usize = 64;
 
-/// Ties stay in key order. The default order is ascending.
+/// Compares two versions in the requested sort order, which is ascending by default. Ties stay in key order.
 fn compare(range: &Range, (a_at, a): &SortCandidate<'_>, (b_at, b): &SortCandidate<'_>) -> Ordering {
     let ordering = match range.sort_target {
         SortTarget::Key => a_at.cmp(b_at),
@@ -116,5 +116,5 @@ fn project(range: &Range, kv: &KeyValue) -> KeyValue {
 }
 
 pub(crate) fn as_i64(count: usize) -> i64 {
-    i64::try_from(count).expect("a count of things in memory fits an i64")
+    i64::try_from(count).expect("an in-memory count fits in an i64")
 }

@@ -127,7 +127,7 @@ pub(crate) struct RevisionWriter<'a, S> {
 
 impl<'a, S: Store> RevisionWriter<'a, S> {
     pub fn new(state: &'a mut State<S>) -> RevisionWriter<'a, S> {
-        let main = state.revision.checked_add(1).expect("revisions do not run out");
+        let main = state.revision.checked_add(1).expect("the revision does not overflow");
         RevisionWriter { state, main, events: Vec::new(), recreated: BTreeSet::new() }
     }
 
@@ -163,13 +163,13 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
         }
         let mut branches = branches.into_iter();
         let result = self.run(txn, &mut branches);
-        assert!(branches.next().is_none(), "every decided branch is executed");
+        assert!(branches.next().is_none(), "every chosen branch is executed");
         Ok(result)
     }
 
     /// The second pass: executes the branches that the first pass chose.
     fn run(&mut self, txn: &Txn, branches: &mut std::vec::IntoIter<bool>) -> TxnResult {
-        let succeeded = branches.next().expect("a branch is decided for every transaction executed");
+        let succeeded = branches.next().expect("the first pass chose a branch for every executed transaction");
         let ops = branch(txn, succeeded);
         let mut responses = Vec::with_capacity(ops.len());
         for (at, op) in ops.iter().enumerate() {
@@ -233,7 +233,7 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
         }
         let keys: Vec<Bytes> = self.state.leases.keys(id).cloned().collect();
         for key in keys {
-            let newest = self.state.living(&key).expect("a key of a lease exists").clone();
+            let newest = self.state.living(&key).expect("a key that is attached to a lease exists").clone();
             self.bury(&newest);
         }
         self.state.forget_lease(id);
@@ -272,7 +272,7 @@ impl<S: Store> State<S> {
 }
 
 impl<S> State<S> {
-    /// Refuses a logged `Txn` that depends on a prepared write, because applying an entry cannot wait.
+    /// Rejects a logged `Txn` that depends on a prepared write, because applying an entry cannot wait for that write's outcome.
     pub(crate) fn check_reads_settled(&self, txn: &Txn) -> Result<(), StateError> {
         if self.require(Feature::CombinedGuarantees).is_err() {
             return Ok(());

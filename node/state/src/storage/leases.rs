@@ -1,4 +1,4 @@
-//! The leases and the keys that are attached to each.
+//! The leases, and the keys that are attached to each lease.
 
 use std::ops::Bound;
 
@@ -51,7 +51,7 @@ impl Leases {
         self.keys.range((from, Bound::Unbounded)).take_while(move |(lease, _)| *lease == id).map(|(_, key)| key)
     }
 
-    /// The leases that changed since `before`, with `None` for removed ones. The cost depends on the size of the difference.
+    /// The leases that changed since `before`, with `None` for a removed lease. The cost is proportional to the number of changes.
     pub fn changes_since<'a>(&'a self, before: &'a Leases) -> impl Iterator<Item = (i64, Option<Lease>)> + 'a {
         before.by_id.diff(&self.by_id).map(|item| match item {
             DiffItem::Add(id, lease) | DiffItem::Update { new: (id, lease), .. } => (*id, Some(*lease)),

@@ -123,7 +123,7 @@ impl TreeStore {
         &self.keys
     }
 
-    /// The first unpruned change.
+    /// The position of the oldest change whose replaced version has not been removed yet.
     pub(crate) fn first_unpruned(&self) -> Option<ChangePosition> {
         self.log.get(self.pruned).map(|change| change.at())
     }

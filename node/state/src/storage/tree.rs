@@ -183,8 +183,8 @@ struct Heads {
     heads: Vec<u64>,
 }
 
-/// The first eight bytes of a key as an integer with the same sort order. Shorter keys are padded with zeros, so equal heads do
-/// not imply equal keys.
+/// The first eight bytes of a key as an integer with the same sort order. Shorter keys are padded with zeros, so equal results do not
+/// imply equal keys.
 fn head(key: &[u8]) -> u64 {
     let mut bytes = [0; 8];
     let len = key.len().min(8);
@@ -235,8 +235,8 @@ impl Heads {
         self.search_heads(key, key_at)
     }
 
-    /// Returns the position of `key` if present. The common prefix need not be checked, since a key without it equals none of the
-    /// keys.
+    /// Returns the position of `key` if present. The common prefix need not be checked, because a key that lacks it cannot equal any
+    /// stored key.
     fn find<'a>(&self, key: &[u8], key_at: impl Fn(usize) -> &'a [u8]) -> Option<usize> {
         if key.len() < self.shared { None } else { self.search_heads(key, key_at).ok() }
     }
@@ -380,7 +380,7 @@ impl Branch {
         }
     }
 
-    /// Changes the lower bounds and nothing else.
+    /// Edits the lower bounds of the children without changing the children.
     fn edit_lowest(&mut self, edit: impl FnOnce(&mut Vec<Bytes>)) {
         let mut keys = self.lowest.keys.clone();
         edit(&mut keys);
@@ -393,7 +393,7 @@ impl Branch {
         self.edit_lowest(|keys| drop(keys.remove(at)));
     }
 
-    /// Merges child `at`, which lost an entry, with a neighbour if it is small and both fit.
+    /// Merges child `at`, which has just lost an entry, with a neighbor if the child is small and both fit in one node.
     fn maybe_merge(&mut self, at: usize) {
         let small = self.children[at].len() * 4 < self.children[at].max();
         if !small || self.children.len() < 2 {
@@ -424,7 +424,7 @@ struct Inserted {
     /// The usage of the key before and after the insertion.
     before: KeyUsage,
     after: KeyUsage,
-    /// The upper part, if the node had to split.
+    /// The new right sibling and its lowest key, if the node had to split.
     split: Option<(Bytes, Arc<TreeNode>)>,
 }
 
@@ -681,10 +681,10 @@ impl KeyTree {
                 self.living_below(end) + self.get(end).map_or(0, |entry| u64::from(!entry.newest.is_tombstone()))
             }
         };
-        usize::try_from(before_end.saturating_sub(self.living_below(from))).expect("the keys are in memory")
+        usize::try_from(before_end.saturating_sub(self.living_below(from))).expect("an in-memory key count fits in usize")
     }
 
-    /// Unlike [`KeyTree::usage_before`], does not load the history of the keys in the leaf.
+    /// Counts the live keys below `key`. Unlike [`KeyTree::usage_before`], it does not load the history of the keys in the leaf.
     fn living_below(&self, key: &[u8]) -> u64 {
         let (leaves, leaf, at) = self.split_before(key);
         leaves.keys + leaf.newest[..at].iter().filter(|newest| !newest.is_tombstone()).count() as u64
@@ -776,7 +776,7 @@ impl KeyTree {
     }
 }
 
-/// An ascending iterator. It holds the remainder of the current leaf and of each ancestor.
+/// An ascending iterator over the tree's entries. It holds the unvisited part of the current leaf and of each ancestor.
 #[derive(Debug)]
 pub(crate) struct Entries<'a> {
     branches: Vec<std::slice::Iter<'a, Arc<TreeNode>>>,
@@ -786,7 +786,7 @@ pub(crate) struct Entries<'a> {
 }
 
 impl<'a> Entries<'a> {
-    /// Checks the upper bound once per leaf, because each key comparison is a cache miss.
+    /// Starts iterating over a leaf. The upper bound is checked once per leaf, because each key comparison is a cache miss.
     fn enter(&mut self, leaf: &'a Leaf, start: usize) {
         let is_inside = |newest: &KeyValue| match &self.end {
             Bound::Unbounded => true,

@@ -6,9 +6,9 @@ use crate::model::version::KeyValue;
 use crate::rules::read::{SortCandidate, is_shaped, limit_of};
 use crate::storage::store::Store;
 
-/// A scan of this many keys takes less time than a switch to another thread.
+/// The maximum number of keys in a read that counts as fast. Scanning them takes less time than switching to another thread.
 const BRIEF_KEYS: usize = 256;
-/// A result shares its versions with the store. The factor covers the spare capacity of the vector.
+/// The memory per key in a result, which shares its versions with the store. The factor of two covers the vector's spare capacity.
 const REFERENCE_BYTES: usize = 2 * size_of::<KeyValue>();
 /// `keys_only` copies a small version without its value. The estimate covers a key of about 100 bytes.
 const PROJECTION_BYTES: usize = 128;
@@ -39,7 +39,7 @@ impl View {
         self.add_txn_cost(txn, ReadCost::default(), &mut 0, scanned_max)
     }
 
-    /// `puts` counts the keys that earlier operations may have added.
+    /// Adds the cost of `txn` to `before`. `puts` counts the keys that earlier operations may have added.
     fn add_txn_cost(&self, txn: &Txn, mut before: ReadCost, puts: &mut usize, scanned_max: usize) -> ReadCost {
         let count = |range: &KeyRange, revision, added| {
             if range.is_one() { 1 } else { self.count(range, revision).map_or(0, |count| count + added) }

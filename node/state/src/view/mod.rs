@@ -25,7 +25,7 @@ pub use cost::ReadCost;
 
 /// Maximum number of changes that one [`View::events`] call examines, matching or not. Limits a call to a few milliseconds.
 pub const EVENTS_EXAMINED_MAX: usize = 20_000;
-/// After this many changes, [`View::events`] tries the key index if fewer than one in eight matched.
+/// After examining this many changes, [`View::events`] switches to the key index if fewer than one in eight matched.
 const EVENTS_SAMPLED: usize = 256;
 
 /// The immutable state at one applied index. Cloning takes O(1), and a view may be held for as long as memory allows.
@@ -40,7 +40,7 @@ pub type Overview = View<()>;
 /// A batch of historical events.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Events {
-    /// Whole revisions, in order.
+    /// The events in order. The events of one revision are never split across batches.
     pub events: Vec<Event>,
     /// The revision at which to continue. All earlier events in the range have been returned. If it exceeds [`View::revision`],
     /// no events remain.
@@ -124,7 +124,7 @@ impl<S: Store> View<S> {
         self.state.compaction_pending()
     }
 
-    /// The number of retained changes: all from the compact revision on, plus older ones that have not been removed yet.
+    /// The number of retained changes: all changes from the compact revision on, plus older changes that have not been removed yet.
     pub fn change_count(&self) -> usize {
         self.state.store.change_count()
     }
@@ -137,7 +137,7 @@ impl<S: Store> View<S> {
     }
 
     /// # Errors
-    /// [`StateError::Compacted`], [`StateError::FutureRevision`], and the errors of [`Range::validate`].
+    /// Returns [`StateError::Compacted`], [`StateError::FutureRevision`], or an error of [`Range::validate`].
     pub fn range(&self, range: &Range) -> Result<RangeResult, StateError> {
         self.range_counted(range, None)
     }
@@ -184,7 +184,8 @@ impl<S: Store> View<S> {
     /// Evaluates a transaction of ranges only (see [`Txn::is_read_only`]). The caller has validated it.
     ///
     /// # Errors
-    /// [`StateError::Compacted`], [`StateError::FutureRevision`]; [`StateError::NotReadOnly`] if it could write.
+    /// Returns [`StateError::Compacted`] or [`StateError::FutureRevision`] if a revision cannot be read, and
+    /// [`StateError::NotReadOnly`] if the transaction could write.
     pub fn txn(&self, txn: &Txn) -> Result<TxnResult, StateError> {
         self.state.read_txn(txn)
     }
@@ -196,7 +197,7 @@ impl<S: Store> View<S> {
     /// events.
     ///
     /// # Errors
-    /// [`StateError::Compacted`] if `from_revision` is below [`View::compact_revision`].
+    /// Returns [`StateError::Compacted`] if `from_revision` is below [`View::compact_revision`].
     pub fn events(&self, range: &KeyRange, from_revision: i64, limit: usize) -> Result<Events, StateError> {
         if from_revision < self.state.compact_revision {
             return Err(StateError::Compacted);
@@ -271,12 +272,12 @@ impl<S: Store> View<S> {
 
 impl<S> View<S> {
     /// # Errors
-    /// If authentication is enabled and the caller's credentials are missing or no longer valid.
+    /// Fails if authentication is enabled and the caller's credentials are missing or no longer valid.
     pub fn rights<'a>(&'a self, caller: &'a Caller) -> Result<Rights<'a>, AuthError> {
         self.state().rights(caller)
     }
 
-    /// Makes the permission check that applying the command to this state would make.
+    /// Checks the caller's permissions in the same way as applying the command to this state would.
     pub fn authorize(&self, caller: &Caller, command: &Command) -> Result<(), AuthError> {
         self.state().authorize(caller, command)
     }
@@ -289,8 +290,8 @@ impl<S> View<S> {
             return Fate::Unknowable;
         }
         // A cluster that was bootstrapped again with the same flags has the same ID and incarnation as its predecessor until it is
-        // restored. Only a later finished record shows that this cluster itself could have issued the number to another cluster and
-        // evicted its record.
+        // restored. For another cluster's query, a missing record therefore proves an abort only if a later finished record shows that
+        // this cluster could have issued the number itself.
         let own = catalog.own_history(cluster);
         let may_have_issued = asker == own || catalog.transactions(true, id.number).next().is_some();
         let newest = if may_have_issued { catalog.transaction_number_at(self.applied_index()) } else { 0 };

@@ -93,7 +93,7 @@ fn assert_same_snapshot(machine: &Machine, index: u64) -> Machine {
     restored.machine
 }
 
-/// Usually a valid expiry. Sometimes it refers to an earlier grant or comes from an earlier term.
+/// Generates a lease expiry. It is usually valid, but sometimes refers to an earlier grant or comes from an earlier term.
 fn expiry(rng: &mut Rng, machine: &Machine) -> Command {
     let (id, granted_at) = machine.view().leases().iter().next().map_or((1, 1), |(id, lease)| (id, lease.granted_at));
     Command::LeaseExpire { id, granted_at: granted_at - u64::from(rng.one_in(4)), term: 1 - u64::from(rng.one_in(4)) }
@@ -112,7 +112,7 @@ fn remainders(rng: &mut Rng, machine: &Machine, index: u64) -> Command {
     Command::LeaseRemainders(LeaseRemainders { term: 1 - u64::from(rng.one_in(6)), number, remainders })
 }
 
-/// A decision on the first pending write, if there is one.
+/// Generates a decision on the first pending write, if any.
 fn decision(rng: &mut Rng, machine: &Machine) -> Command {
     let pending = machine.view().catalog().pending_writes(0).next();
     Command::DecideWrite(commands::decision(rng, pending.map_or(3, |(index, _)| index)))

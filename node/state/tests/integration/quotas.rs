@@ -1,4 +1,4 @@
-//! Quotas, shares and rate limits, on the state machine and on a member's meter.
+//! Tests quotas, per-user shares and rate limits, both in the state machine and in a member's `QuotaMeter`.
 
 use bytes::{Bytes, BytesMut};
 use quorate_patterns::{
@@ -266,7 +266,7 @@ fn one_caller_cannot_fill_the_tables_of_transactions_and_pending_writes() {
 }
 
 #[test]
-fn a_finished_transaction_no_longer_counts() {
+fn a_finished_transaction_no_longer_counts_against_its_quota() {
     let mut machine = cluster(ClusterVersion::SUPPORTED);
     set_quota(&mut machine, "q", "user=a transactions=1");
     let Ok(Response::Transaction { answer: TransactionAnswer::Begun { number }, .. }) =
@@ -283,7 +283,7 @@ fn a_finished_transaction_no_longer_counts() {
 }
 
 #[test]
-fn without_a_quota_one_user_leaves_a_quarter_of_the_sessions() {
+fn without_a_quota_one_user_can_take_at_most_three_quarters_of_the_sessions() {
     let mut machine = cluster(ClusterVersion::SUPPORTED);
     let share = i64::try_from(SESSIONS_MAX / 4 * 3).unwrap();
     for id in 1..=share + 2 {
@@ -298,7 +298,7 @@ fn without_a_quota_one_user_leaves_a_quarter_of_the_sessions() {
 }
 
 #[test]
-fn deleting_a_user_keeps_its_leased_keys_and_never_repeats_its_requests() {
+fn deleting_a_user_keeps_its_leased_keys_and_prevents_duplicate_requests() {
     let mut machine = cluster(ClusterVersion::SUPPORTED);
     let write = by("a", with_id(1, Put { lease: 1, ..put("a/lock", 300) }));
     for command in [by("a", grant(1)), by("a", grant(2)), write.clone()] {
@@ -316,7 +316,7 @@ fn deleting_a_user_keeps_its_leased_keys_and_never_repeats_its_requests() {
 }
 
 #[test]
-fn the_logins_of_a_consistent_user_share_a_quota_and_a_rotation_keeps_their_leases() {
+fn rotated_logins_of_a_consistent_user_share_their_quota_and_leases() {
     let (mut machine, old, new) = (cluster(ClusterVersion::SUPPORTED), "k8s_shop_00000001", "k8s_shop_00000002");
     [old, new, "k8s_shop-2_00000001"].into_iter().for_each(|login| add_user(&mut machine, login, "shop"));
     set_quota(&mut machine, "k8s_shop", "user=k8s_shop leases=1");
@@ -328,7 +328,7 @@ fn the_logins_of_a_consistent_user_share_a_quota_and_a_rotation_keeps_their_leas
 }
 
 #[test]
-fn version_0_3_records_no_holders_and_its_leases_count_against_no_user() {
+fn leases_granted_at_version_0_3_count_against_no_user() {
     let mut machine = cluster(ClusterVersion::new(0, 3));
     let entries = machine.catalog().len();
     apply(&mut machine, by("a", grant(1))).unwrap();
@@ -356,7 +356,7 @@ fn quotas_survive_a_checkpoint_and_a_restore() {
     assert_eq!((restored.catalog().quotas().len(), restored.catalog().settings("").count()), (2, 0));
 }
 
-/// What a member with this storage quota decides about a write: its delay, or its refusal.
+/// Returns the delay or the rejection that a member with this storage quota decides for a write.
 fn admit(
     meter: &mut QuotaMeter,
     machine: &Machine,
@@ -374,7 +374,7 @@ fn admit(
 }
 
 #[test]
-fn a_rate_limit_allows_a_burst_then_queues_then_refuses_but_never_refuses_a_delete() {
+fn a_rate_limit_delays_and_then_rejects_excess_writes_except_deletes() {
     let (mut machine, mut meter) = (cluster(ClusterVersion::SUPPORTED), QuotaMeter::default());
     set_quota(&mut machine, "q", "user=a prefix=a/ writes-per-second=10");
     let mut send = |now_us, write: Command| admit(&mut meter, &machine, now_us, UNLIMITED_STORE, &write).ok();
@@ -419,7 +419,7 @@ fn churn(machine: &mut Machine, store: u64, write: &Command) -> Option<QuotaRefu
 }
 
 #[test]
-fn history_is_limited_until_it_is_compacted() {
+fn a_history_quota_rejects_writes_until_compaction() {
     let mut machine = open_cluster(ClusterVersion::SUPPORTED);
     set_quota(&mut machine, "q", "prefix=a/ history-bytes=5000");
     let write = put("a/1", 1_000).into();
@@ -460,7 +460,7 @@ fn one_tenant_cannot_fill_the_store_with_history_or_leases() {
 }
 
 #[test]
-fn after_a_refusal_similar_writes_are_refused_before_the_log() {
+fn after_a_quota_rejection_similar_writes_are_rejected_before_being_proposed() {
     let (mut machine, mut meter) = (cluster(ClusterVersion::SUPPORTED), QuotaMeter::default());
     set_quota(&mut machine, "q", "prefix=a/ bytes=1000");
     let (executed, excess) = (by("a", with_id(1, put("a/1", 1_000))), by("a", put("a/2", 300)));

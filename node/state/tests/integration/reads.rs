@@ -87,7 +87,7 @@ impl Participant {
         Read { query, validation: ReadValidation::new(view, writers, self.now_ms), effects: Vec::new() }
     }
 
-    /// Lets a second pass. Returns the values of `a`, `b` and `c` in the view that answers the read.
+    /// Advances time by one second and polls the read. Returns the values of `a`, `b` and `c` in the view that answers it.
     fn poll(&mut self, read: &mut Read<'_>) -> Option<Result<String, AuthError>> {
         self.now_ms += 1_000;
         read.effects.clear();
@@ -149,7 +149,7 @@ fn a_read_that_passes_an_undecided_write_shows_no_later_write() {
 }
 
 #[test]
-fn a_commit_starts_another_round_which_holds_votes_from_version_0_4() {
+fn from_version_0_4_a_read_that_restarts_after_a_commit_delays_votes() {
     for (version, holds_votes) in [(ClusterVersion::new(0, 3), false), (ClusterVersion::V0_4, true)] {
         let (mut cluster, keys) = (Participant::new(version), a_to_c());
         cluster.prepare(id(1), writes("a"));
@@ -200,7 +200,7 @@ fn a_reported_decision_is_applied_before_the_read_is_answered() {
 }
 
 #[test]
-fn a_read_of_one_key_waits_for_one_transaction() {
+fn a_single_key_read_waits_for_at_most_one_transaction() {
     let (mut cluster, key) = (Participant::new(ClusterVersion::V0_4), range(KeyRange::one("a")));
     cluster.prepare(id(1), writes("a"));
     let mut read = cluster.read(ReadQuery::Range(&key));
@@ -225,7 +225,7 @@ fn a_waiting_read_is_denied_when_it_loses_its_permission() {
 }
 
 #[test]
-fn a_vote_waits_only_for_earlier_holds_on_keys_that_it_writes() {
+fn a_vote_is_delayed_only_by_earlier_reads_of_keys_that_it_writes() {
     let (mut cluster, mut holds) = (Participant::new(ClusterVersion::V0_4), VoteHolds::default());
     cluster.prepare(id(1), writes("a"));
     let state = cluster.state.reader().overview();
@@ -244,7 +244,7 @@ fn a_vote_waits_only_for_earlier_holds_on_keys_that_it_writes() {
 }
 
 #[test]
-fn holds_beyond_the_memory_limit_are_ignored() {
+fn vote_holds_above_the_memory_limit_are_ignored() {
     let state = Participant::new(ClusterVersion::V0_4).state.reader().overview();
     let mut holds = VoteHolds::default();
     for (read, key) in [(1, "a"), (2, "b")] {
@@ -280,7 +280,7 @@ fn a_prepared_deletion_in_the_lock_queue_blocks_a_fence_from_version_0_4() {
 }
 
 #[test]
-fn a_fenced_transaction_commits_only_if_no_other_one_deletes_its_lock() {
+fn a_fenced_transaction_commits_only_if_no_other_transaction_deletes_its_lock() {
     for deleter in [OWN, COORDINATOR] {
         let mut cluster = Participant::new(ClusterVersion::V0_4);
         let fence = lock(&mut cluster, "lock/1");

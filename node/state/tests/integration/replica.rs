@@ -21,11 +21,11 @@ const ETCD: SourceIdentity =
     SourceIdentity { kind: ReplicaSourceKind::Etcd, cluster_id: 99, incarnation: 0, dataset_id: 0 };
 const STAMP: RestoreStamp = RestoreStamp { unix_us: 1_800_000_000_000_000, nonce: 1 };
 
-/// A cluster whose ID is also its term and its replica ID.
+/// A test cluster whose ID also serves as its Raft term and its replica ID.
 struct TestSite {
     id: u64,
     machine: Machine,
-    /// Each entry's position and command, and the data after it.
+    /// Each log entry's position and command, and the revision and data hash after it.
     log: Vec<(SourcePosition, Command, DataCheck)>,
     events: Vec<Event>,
 }
@@ -151,7 +151,7 @@ impl TestSite {
 }
 
 #[test]
-fn a_replica_has_the_data_and_events_of_its_source_through_random_commands_and_switchovers() {
+fn a_replica_matches_its_source_through_random_commands_and_switchovers() {
     let mut events = 0;
     for seed in 0..12 {
         let (mut rng, mut primary) = (Rng::new(seed), TestSite::primary(1));
@@ -176,7 +176,7 @@ fn a_replica_has_the_data_and_events_of_its_source_through_random_commands_and_s
 }
 
 #[test]
-fn only_a_primary_accepts_writes_and_every_role_keeps_its_own_settings() {
+fn replicas_and_demoted_clusters_reject_writes_but_accept_settings() {
     let (mut primary, mut replica) = (TestSite::primary(1), TestSite::empty(2));
     let configure = |value| Command::Configure(vec![SettingChange::new("consistency", Some(value))]);
     primary.must(configure("causal"));
@@ -228,7 +228,7 @@ fn fences_and_request_ids_continue_after_a_switchover_and_lease_timers_restart()
 }
 
 #[test]
-fn a_lease_from_before_a_restore_stays_unrenewable_and_later_leases_stay_renewable() {
+fn a_switchover_keeps_only_leases_from_before_a_restore_unrenewable() {
     let image = RestoreImage { leases: [(6, 60)].into(), ..RestoreImage::default() };
     let mut plan = RestorePlan { stamp: STAMP, ..RestorePlan::default() };
     (plan.source.revision, plan.source.dataset_id) = (1, 5);
@@ -258,7 +258,7 @@ fn a_token_promotes_only_its_successor_only_once_and_only_with_every_write() {
     assert_eq!(new.follow(&old, None), refusal(NotEmpty), "a follower that still runs must not demote the new primary");
     new.must(put("new", 0));
 
-    // The third cluster sees its source become a replica, and then rejoins without a copy.
+    // The third cluster sees its source become a replica, and then follows the new primary without a new copy of the data.
     let fenced = old.machine.clone();
     old.follow(&new, None).unwrap();
     other.catch_up(&old);
@@ -347,7 +347,7 @@ fn a_cluster_that_loses_its_source_before_the_new_copy_fails_over_to_its_earlier
 }
 
 #[test]
-fn a_successor_that_is_still_fenced_can_decline_but_one_that_has_failed_over_cannot() {
+fn a_demoted_successor_can_decline_a_handover_unless_it_has_failed_over() {
     let mut first = TestSite::primary(1);
     let mut second = TestSite::replica_of(2, &first);
     first.hand_over_to(&mut second);
@@ -379,7 +379,7 @@ fn begin_transaction(site: &mut TestSite) -> u64 {
 }
 
 #[test]
-fn transaction_numbers_rise_across_a_switchover_and_an_open_transaction_blocks_the_next() {
+fn a_switchover_keeps_transaction_numbers_increasing_and_needs_no_open_transactions() {
     let mut old = TestSite::primary(9);
     let mut new = TestSite::replica_of(1, &old);
     old.hand_over_to(&mut new);
@@ -446,7 +446,7 @@ fn stale_entries_and_reports_change_nothing_and_a_divergence_halts_until_a_new_s
 }
 
 #[test]
-fn a_replica_halts_before_a_cluster_version_that_it_does_not_have() {
+fn a_replica_halts_if_its_source_has_a_higher_cluster_version() {
     let mut primary = TestSite::primary(1);
     let mut replica = TestSite::replica_of(2, &primary);
     let (before, newer) = (replica.followed().position, Command::ClusterVersion(ClusterVersion::new(9, 0)));
@@ -459,7 +459,7 @@ fn a_replica_halts_before_a_cluster_version_that_it_does_not_have() {
 }
 
 #[test]
-fn an_unsuitable_seed_is_refused_and_leaves_the_cluster_free_to_be_a_primary_again() {
+fn a_replica_that_rejected_an_invalid_seed_can_become_a_primary_again() {
     let (primary, mut target) = (TestSite::primary(1), TestSite::empty(2));
     let mut old = TestSite::of(1, Machine::new());
     old.must(Command::ClusterVersion(ClusterVersion::new(0, 3)));
@@ -524,7 +524,7 @@ fn etcd_revision(revision: i64, events: &[EtcdEvent]) -> EtcdChange {
 
 /// A Quorate cluster stands in for etcd here. It supplies a snapshot with every version, and then its later revisions.
 #[test]
-fn a_replica_of_etcd_has_the_same_history_wherever_the_snapshot_and_the_compactions_fall() {
+fn a_replica_of_etcd_has_the_same_history_for_any_snapshot_and_compaction_points() {
     for seed in 0..30 {
         let (mut rng, mut etcd) = (Rng::new(seed), TestSite::empty(1));
         let mut write = |etcd: &mut TestSite| {
@@ -562,7 +562,7 @@ fn a_replica_of_etcd_has_the_same_history_wherever_the_snapshot_and_the_compacti
 }
 
 #[test]
-fn etcd_leases_and_users_are_kept_and_a_cutover_keeps_the_revision() {
+fn a_cutover_from_etcd_keeps_leases_users_and_the_revision() {
     let kv = KeyValueFields {
         key: b"lock",
         create_revision: 4,

@@ -46,7 +46,7 @@ fn stage(target: &mut Machine, image: &RestoreImage, plan: RestorePlan) -> Comma
 }
 
 #[test]
-fn an_install_keeps_revisions_survives_a_checkpoint_and_happens_once() {
+fn a_restore_keeps_key_revisions_and_is_durable_and_idempotent() {
     let (mut source, mut target) = (cluster(&[("b", 0), ("a", 7), ("b", 0)]), cluster(&[]));
     let settings = ["synchronous", "failure-domain/1"].map(|name| SettingChange::new(name, Some("ALL")));
     apply(&mut source, Command::Configure(settings.into())).unwrap();
@@ -89,7 +89,7 @@ fn each_restore_gets_a_higher_revision_and_incarnation() {
 }
 
 #[test]
-fn no_old_fence_passes_after_an_overwrite() {
+fn old_fences_are_rejected_after_an_overwriting_restore() {
     let (source, mut target) = (cluster(&[("l/9", 9)]), cluster(&[("l/5", 5), ("own", 0)]));
     let plan = RestorePlan { overwrite: true, ..plan(&source, NOW_US, 0) };
     let install = stage(&mut target, &source.view().image(1), plan);
@@ -148,7 +148,7 @@ fn restored_revisions_fit_14_digits_and_exceed_those_of_release_0_3() {
     assert!(restore(ClusterVersion::V0_4, &original, NOW_US + 1).revision() > old.revision());
     assert!(restore(ClusterVersion::V0_4, &original, NOW_US + 15 * 365 * DAY_US).revision() < 10_i64.pow(14));
 
-    // In 2028, a revision that release 0.3 derives from the clock exceeds the one that version 0.4 derives.
+    // In 2028, the revision that release 0.3 derives from the clock is higher than the revision that version 0.4 derives.
     let mut current = restore(v0_3, &original, NOW_US + 365 * DAY_US);
     for day in 366..600 {
         let [earlier, later] =
@@ -160,7 +160,7 @@ fn restored_revisions_fit_14_digits_and_exceed_those_of_release_0_3() {
 }
 
 #[test]
-fn from_version_0_4_a_restore_works_under_the_corrupt_alarm_and_records_its_source() {
+fn a_version_0_4_restore_works_under_the_corrupt_alarm_and_records_its_source() {
     let (source, mut target) = (cluster(&[("a", 0), ("b", 0)]), cluster(&[]));
     let alarm = CorruptAlarm { member: 1, origin: AlarmOrigin::Administrator };
     apply(&mut target, Command::CorruptAlarm { alarm, is_raised: true }).unwrap();

@@ -75,7 +75,7 @@ fn a_snapshot_is_unaffected_by_later_writes() {
 }
 
 #[test]
-fn an_empty_store_has_a_snapshot() {
+fn an_empty_store_round_trips_through_a_snapshot() {
     let chunks: Vec<_> = Machine::new().view().snapshot_chunks(b"x").collect();
     assert_eq!(chunks.len(), 1);
     let restored = Machine::restore(chunks).unwrap();
@@ -109,7 +109,7 @@ fn a_checksum_error_names_the_corrupt_chunk() {
 }
 
 #[test]
-fn missing_doubled_swapped_and_foreign_chunks_are_refused() {
+fn missing_duplicated_reordered_and_unrelated_chunks_are_rejected() {
     let machine = large();
     let whole = chunks(&machine);
     let place = |sequence| RestoreError::Chunk { sequence, found: ChunkDamage::Misplaced };
@@ -134,7 +134,7 @@ fn missing_doubled_swapped_and_foreign_chunks_are_refused() {
 }
 
 #[test]
-fn chunks_may_be_fed_one_by_one() {
+fn a_snapshot_can_be_restored_one_chunk_at_a_time() {
     let machine = large();
     let mut restorer = Restorer::default();
     for chunk in machine.view().snapshot_chunks(b"m") {
@@ -219,7 +219,7 @@ fn a_full_run_and_its_incremental_runs_restore_the_state() {
 }
 
 #[test]
-fn a_chain_with_a_run_missing_swapped_or_foreign_is_refused() {
+fn a_chain_with_a_missing_reordered_or_unrelated_run_is_rejected() {
     let is_long = |(chain, _): &(Chain, Machine)| chain.changes.iter().any(|run| run.len() > 1);
     let (mut chain, mut machine) = (1..).map(chain_and_machine).find(is_long).unwrap();
     let mut changes = Vec::new();
@@ -263,7 +263,7 @@ fn compacting_at_the_current_revision_frees_values_deleted_in_it() {
     while machine.view().compaction_pending() {
         machine.apply(machine.applied_index() + 1, 1, None);
     }
-    // The tombstones stay for a watch that starts at this very revision.
+    // The tombstones are kept for a watch that starts at the compact revision.
     assert_eq!(machine.view().events(&KeyRange::all(), machine.revision(), 0).unwrap().events.len(), 1_000);
     assert!(machine.size_bytes() < full, "{} of {full}", machine.size_bytes());
     let chunks = chunks(&machine);

@@ -214,14 +214,14 @@ fn contract<S: Store>(seed: u64) {
 }
 
 #[test]
-fn the_tree_store_keeps_the_contract() {
+fn the_tree_store_satisfies_the_store_contract() {
     for seed in 0..60 {
         contract::<TreeStore>(seed);
     }
 }
 
 #[test]
-fn the_list_store_keeps_the_contract() {
+fn the_reference_store_satisfies_the_store_contract() {
     contract::<ListStore>(1);
 }
 

@@ -197,7 +197,7 @@ impl Clusters {
 }
 
 #[test]
-fn no_money_is_made_or_lost_between_clusters() {
+fn transfers_between_clusters_preserve_the_total_balance() {
     let (mut committed, mut aborted, mut refused) = (0, 0, 0);
     for seed in 0..60 {
         let mut rng = Rng::new(seed);
@@ -344,7 +344,7 @@ fn finished_records_are_evicted_and_their_client_ids_rejected() {
 }
 
 #[test]
-fn a_fast_client_clock_neither_blocks_other_clients_nor_allows_a_duplicate() {
+fn a_client_clock_that_is_ahead_neither_blocks_other_clients_nor_allows_a_duplicate() {
     let mut clusters = Clusters::new();
     // The results are so large that only one record fits.
     let mut execute = |id_ms: u64, now_ms: u64| {
@@ -418,7 +418,7 @@ fn a_restored_cluster_reports_its_earlier_commit() {
 }
 
 #[test]
-fn new_coordinators_are_accepted_and_finished_transactions_stay_finished() {
+fn evicting_old_coordinators_does_not_reopen_their_finished_transactions() {
     const MANY: u64 = 600;
     let mut clusters = Clusters::new();
     for coordinator in 10..10 + MANY {

@@ -63,7 +63,7 @@ fn report(view: &View, query: &UsageQuery) -> UsageReport {
     view.usage_report(view.rights(&Caller::System).unwrap(), query).unwrap()
 }
 
-/// Each entry as `NAME=KEYS`.
+/// Formats each report entry as `NAME=KEYS`.
 fn listing(report: &UsageReport) -> Vec<String> {
     report.entries.iter().map(|entry| format!("{}={}", entry.name.escape_ascii(), entry.usage.keys)).collect()
 }
@@ -106,7 +106,7 @@ fn assert_sums_match_a_scan(rng: &mut Rng, view: &View) {
 }
 
 #[test]
-fn sums_match_a_scan_through_deletes_compactions_checkpoints_and_restores() {
+fn usage_sums_match_a_full_scan_after_deletes_compactions_and_restores() {
     for seed in 0..2 {
         let (mut rng, mut machine) = (Rng::new(seed), new_machine());
         apply(&mut machine, Command::LeaseGrant { id: 1, ttl: 60 });
@@ -141,7 +141,7 @@ fn sums_match_a_scan_through_deletes_compactions_checkpoints_and_restores() {
 }
 
 #[test]
-fn large_children_are_found_among_more_children_than_a_report_compares() {
+fn a_usage_report_finds_large_children_among_very_many_small_children() {
     let mut machine = new_machine();
     (0..5_000).for_each(|number| put(&mut machine, format!("flat/{number:04}"), 0));
     put(&mut machine, "flat/3141", 9_000);
@@ -199,7 +199,7 @@ fn kubernetes_keys_are_grouped_by_resource_and_by_namespace() {
 }
 
 #[test]
-fn a_report_equals_that_of_a_store_with_only_the_readable_keys() {
+fn a_usage_report_is_unaffected_by_unreadable_keys() {
     for seed in 0..20 {
         let mut rng = Rng::new(seed);
         let (mut whole, mut visible) = (new_machine(), new_machine());

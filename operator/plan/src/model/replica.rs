@@ -11,7 +11,7 @@ use super::member::Termination;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaIntent {
     pub role: ReplicaRole,
-    /// None only if `role` is Primary.
+    /// The source to follow. It can be `None` only if `role` is Primary.
     pub source: Option<SourceIntent>,
     pub delay_ms: u64,
     pub leave_registers: bool,
@@ -41,7 +41,7 @@ impl SourceIntent {
         matches!(self, SourceIntent::Local(_) | SourceIntent::Quorate(_))
     }
 
-    /// The source as messages and the status name it.
+    /// The name of the source, for messages and the status.
     pub(crate) fn label(&self) -> String {
         match self {
             SourceIntent::Local(name) => name.clone(),
@@ -64,9 +64,9 @@ pub struct ReplicaReport {
     pub has_earlier_data: bool,
     /// The log index at which the cluster last became the primary, or 0.
     pub primary_since: u64,
-    /// The source as the follower named it.
+    /// The name of the source, as the follower reported it.
     pub source_name: String,
-    /// 0 until a follower has reached the source.
+    /// The newest revision seen at the source, or 0 until a follower has reached the source.
     pub source_revision: i64,
     /// The time since the replica last had every write of its source. It includes `delay_ms`.
     pub lag_ms: Option<u64>,
@@ -136,7 +136,7 @@ pub struct FollowerPod {
     pub termination: Termination,
     /// The pod was evicted, or its node stopped responding.
     pub is_lost: bool,
-    /// The error says why the pod does not answer.
+    /// The follower's status, or the reason why the pod did not respond.
     pub report: Result<FollowerResponse, String>,
 }
 
@@ -146,7 +146,7 @@ pub struct FollowerPod {
 pub struct FollowerResponse {
     pub phase: String,
     pub error: Option<FollowerError>,
-    /// None if the source is unreachable, or is not a Quorate cluster.
+    /// The role of the source. `None` if the source is unreachable, or is not a Quorate cluster.
     pub source: Option<SourceReport>,
 }
 
@@ -162,7 +162,7 @@ pub struct FollowerError {
 pub struct SourceReport {
     pub role: SourceRole,
     pub cluster_id: u64,
-    /// Names the source as the successor in a demotion.
+    /// The ID by which a demotion names the source as its successor.
     pub replica_id: u64,
     pub incarnation: u64,
     /// The cluster that the source follows, or 0.
@@ -202,8 +202,9 @@ pub enum RoleChange {
     Demote { successor: u64, leave_registers: bool, primary_since: u64 },
     /// Completes a switchover.
     Promote { token: String },
-    /// Promotes a replica that is still at this revision, without a handover.
+    /// Promotes a replica without a handover from its primary, provided that the replica is still at this revision.
     Failover { revision: i64 },
-    /// Lets a demoted cluster accept writes again without the consent of its successor, or a replica that has no copy yet.
+    /// Makes a cluster writable again: either a demoted cluster, without the consent of its successor, or a replica that has no copy
+    /// yet.
     Resume { token: Option<String> },
 }

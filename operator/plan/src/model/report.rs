@@ -28,7 +28,7 @@ pub enum Decision {
     Act(Step),
     /// The operator waits for a condition that normally resolves by itself.
     Wait(Waiting),
-    /// Requires manual intervention.
+    /// The operator cannot proceed without manual intervention.
     Blocked(Blocked),
 }
 
@@ -82,7 +82,7 @@ impl Operation {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Report {
     pub operation: Option<Operation>,
-    /// The member the operation is about.
+    /// The member that the operation affects.
     pub member: Option<String>,
     /// Members of the configuration that the operator did not add.
     pub foreign: Vec<MemberId>,
@@ -99,7 +99,7 @@ pub struct Report {
     pub refused: Option<String>,
     /// Whether the cluster needs a new voter. None without a confirmed leader.
     pub needs_voter: Option<bool>,
-    /// Why the step removes a learner, if it does.
+    /// If the step removes a learner, the reason for the removal.
     pub abandonment: Option<String>,
     /// Further remarks for the status, one sentence each, in a stable order.
     pub notes: Vec<String>,
@@ -140,15 +140,15 @@ pub enum Waiting {
     AuthenticationPending { why: String },
     /// The pod is still terminating.
     PodStopping { member: String },
-    /// The volume is not gone yet.
+    /// The volume is still being deleted.
     VolumeDeleting { member: String },
     /// The volume has not reached its requested size.
     VolumeGrowing { member: String, have: u64, need: u64 },
-    /// The record is not gone yet.
+    /// The record is still being deleted.
     RecordDeleting { member: String },
     /// A step failed or was undone, and will be retried.
     StepRefused { step: StepName, why: String },
-    /// Other clusters would wait for this one, with their keys locked.
+    /// Cross-cluster transactions are unfinished. If this cluster stopped, other clusters would wait for it with their keys locked.
     TransactionsOpen { in_doubt: u64, open: u64, left_ms: u64 },
     /// A recovery or restore waits for a pod.
     Recovering { what: String },
@@ -297,13 +297,13 @@ impl fmt::Display for Waiting {
 pub enum Blocked {
     /// The spec is invalid, so the operator applies no part of it.
     InvalidSpec { problems: Vec<String> },
-    /// `spec.paused` is set, and there would be something to do.
+    /// A step is due, but `spec.paused` is set.
     Paused { step: StepName },
     /// Volumes of this incarnation exist, so bootstrapping a new cluster would hide their data.
     BootstrapRefused { volumes: usize },
-    /// Too few voters have a disk left to ever elect a leader.
+    /// Too few voters still have a disk, so no leader can ever be elected.
     QuorumLost { with_disk: usize, quorum: usize },
-    /// Two members of the configuration carry one record's name.
+    /// Two members of the configuration have the same name as one record.
     AmbiguousMember { name: String },
     /// An unmanaged learner exists, and a cluster can have only one learner.
     ForeignLearner { id: MemberId },
@@ -311,17 +311,17 @@ pub enum Blocked {
     CanaryFailed { member: String, reason: String },
     /// `spec.approval` requires an approval for this step.
     ApprovalNeeded { step: StepName, hash: String },
-    /// Members are fenced by request, and there is nothing else to do.
+    /// The user has fenced these members, and no other step is due.
     MemberFenced { members: Vec<String> },
     /// A request in an annotation cannot be read.
     RequestRefused { problems: Vec<String> },
-    /// Several clusters left volumes under this name, or the selected one left none.
+    /// Several earlier clusters with this name left volumes, or the selected cluster left none.
     AdoptionAmbiguous { choices: Vec<String> },
-    /// A recovery cannot reach a plan.
+    /// A recovery cannot be planned, for the given reason.
     RecoveryBlocked { why: String },
-    /// A recovery has a plan that may lose writes.
+    /// A recovery plan may lose writes, and waits for the user's approval.
     RecoveryUnapproved { claim: String, loss: String },
-    /// The seed does not hold the data that it must start with.
+    /// The data could not be restored into the first member's volume.
     RestoreFailed { why: String },
     /// Applying `spec.replica.role` would discard data, or let two clusters accept writes.
     RoleConflict { why: String },

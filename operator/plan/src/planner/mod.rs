@@ -155,7 +155,7 @@ fn decide(pass: &mut Pass<'_>) -> Decision {
     decided.unwrap_or_else(|| pass.aside.first().cloned().map_or(Decision::Steady, Decision::Wait))
 }
 
-/// Without a leader the membership is uncertain, so only steps that cannot do harm are taken.
+/// Plans a pass while there is no leader. The membership is then uncertain, so only steps that cannot do harm are taken.
 fn without_leader(pass: &mut Pass<'_>) -> Decision {
     if let Some(decision) = heal_without_leader(pass).or_else(|| remember(pass)) {
         return decision;
@@ -164,7 +164,8 @@ fn without_leader(pass: &mut Pass<'_>) -> Decision {
     let records = pass.records();
     let answering = records.iter().filter(|r| pass.view.report(r).is_some()).count();
     let Some(report) = pass.view.configuration() else {
-        // The voters are not known. At most one member is a learner, and it may be among the lost ones.
+        // Estimate the voters from the records, because no leader reports them. At most one member is a learner, and it may be among
+        // the lost members.
         let may_vote = |r: &&MemberRecord| r.start.is_some() && !(r.retirement.is_some() && lost(r));
         let started: Vec<_> = records.iter().copied().filter(may_vote).collect();
         let with_disk = started.iter().filter(|r| !lost(r)).count();

@@ -1,4 +1,4 @@
-//! `status.replica`, the condition `Following`, and what a cluster's role means for the other conditions.
+//! Builds `status.replica` and the condition `Following`, and adjusts the other conditions for a replica.
 //!
 //! A replica refuses writes by design. `Writable` is then False, while `Ready` and `Degraded` say whether it keeps up with its source.
 
@@ -14,12 +14,12 @@ use crate::model::member_report::MemberReport;
 use crate::model::replica::{FollowerError, HaltCause, ReplicaReport, SourceIntent, SourceReport, SourceRole};
 use crate::model::report::{Decision, Waiting};
 
-/// A follower that is replaced, or that waits for an election, has caught up again within this time.
+/// After a follower pod is replaced, or after an election, the replica should have caught up again within this time.
 const INTERRUPTION_MS_MAX: u64 = 10_000;
 const LAG_MS_MAX: u64 = 30_000;
-/// The archiver of an idle cluster uploads about once a minute, and the lag of its replica grows meanwhile.
+/// The tolerated lag of a replica that follows an archive. The archiver of an idle cluster uploads only about once a minute.
 const ARCHIVE_LAG_MS_MAX: u64 = 180_000;
-/// A new follower pod that does not answer yet is no fault.
+/// How long a new follower pod may take to respond before this counts as a fault.
 const STARTUP_MS: u64 = 60_000;
 
 impl<'a> StatusFacts<'a> {
@@ -48,7 +48,7 @@ impl<'a> StatusFacts<'a> {
 
 pub(super) fn replica_status(facts: &StatusFacts<'_>) -> Option<ClusterReplicaStatus> {
     let Some(leader) = facts.leader else {
-        // The role is a committed fact, whereas the progress is unknown without a leader.
+        // Without a leader, keep the previous role, which is a committed fact, and omit the progress, which is unknown.
         let ClusterReplicaStatus { role, source, .. } = facts.input.previous?.replica.clone()?;
         return Some(ClusterReplicaStatus { role, source, ..ClusterReplicaStatus::default() });
     };
@@ -74,7 +74,7 @@ pub(super) fn replica_status(facts: &StatusFacts<'_>) -> Option<ClusterReplicaSt
     })
 }
 
-/// None for a primary without `spec.replica`.
+/// Builds the condition `Following`, or returns `None` for a primary without `spec.replica`.
 pub(super) fn following(facts: &StatusFacts<'_>) -> Option<ConditionText> {
     let Some(leader) = facts.leader else {
         let is_relevant = facts.with_replica_spec().is_some() || facts.input.previous?.replica.is_some();
@@ -144,7 +144,7 @@ fn of_replica(facts: &StatusFacts<'_>, state: &ReplicaReport) -> ConditionText {
     }
     let lag = state
         .lag_ms
-        .map_or_else(|| "its lag is not known yet".to_owned(), |ms| format!("it is {} s behind", ms / 1_000));
+        .map_or_else(|| "the lag is not known yet".to_owned(), |ms| format!("it is {} s behind", ms / 1_000));
     let may_be_archive = matches!(facts.source(), None | Some(SourceIntent::Repository { .. }));
     let lag_ms_max = if may_be_archive { ARCHIVE_LAG_MS_MAX } else { LAG_MS_MAX };
     match (state.excess_lag_ms(), failure(facts, state)) {
@@ -160,7 +160,7 @@ fn of_replica(facts: &StatusFacts<'_>, state: &ReplicaReport) -> ConditionText {
     }
 }
 
-/// The follower's error. The members also store it, which covers a follower that the operator does not run.
+/// Returns the follower's error. The members also store that error, so it is known even for a follower that the operator does not run.
 fn failure(facts: &StatusFacts<'_>, state: &ReplicaReport) -> Option<(Reason, String)> {
     let observed = facts.input.observed;
     let stored = || (!state.problem.is_empty()).then(|| (Reason::FollowerFailing, state.problem.clone()));
@@ -173,7 +173,7 @@ fn failure(facts: &StatusFacts<'_>, state: &ReplicaReport) -> Option<(Reason, St
     let with_reason = |FollowerError { reason, message }| match reason.as_str() {
         "SourceUnavailable" => (Reason::SourceUnavailable, message),
         "AccessDenied" => (Reason::AccessDenied, message),
-        "SourceChanged" => (Reason::SourceChanged, format!("it was restored or replaced; {}", reseed_remedy())),
+        "SourceChanged" => (Reason::SourceChanged, format!("the source was restored or replaced; {}", reseed_remedy())),
         _ => (Reason::FollowerFailing, message),
     };
     error.map(with_reason).or_else(stored)
@@ -189,7 +189,7 @@ pub(super) fn fault(facts: &StatusFacts<'_>) -> Option<ConditionText> {
     }
 }
 
-/// `Ready` of a replica for which the operator has nothing left to do.
+/// Builds the condition `Ready` for a replica on which the operator has no step left to take.
 pub(super) fn ready(facts: &StatusFacts<'_>) -> Option<ConditionText> {
     facts.replica().filter(|state| state.role == ObservedRole::Replica)?;
     let (status, _, message) = following(facts)?;

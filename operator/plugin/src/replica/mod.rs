@@ -1,6 +1,7 @@
 //! `kubectl quorate switchover`, `failover` and `migrate`.
 //!
-//! The first two edit `spec.replica.role` as a user would, and wait for the operators. `progress` interprets the status, and is pure.
+//! `switchover` and `failover` edit `spec.replica.role` as a user would, and wait for the operators. The `progress` module interprets
+//! the status without I/O.
 
 mod progress;
 
@@ -24,7 +25,7 @@ use crate::undo::CallerArgs;
 use crate::wait::MANAGER;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a switchover waits for both clusters to be ready before it refuses. The status is a few seconds old.
+/// How long a switchover waits for both clusters to be ready before it fails. This allows for a status that is a few seconds old.
 const READINESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Args, Clone, Debug)]
@@ -93,7 +94,7 @@ impl MigrateCommand {
     }
 }
 
-/// One of the two clusters, and the API server that has it.
+/// One of the two clusters of a switchover, with the connection to its API server.
 struct Site<'a> {
     connection: Connection,
     name: &'a str,
@@ -142,7 +143,7 @@ async fn poll<T>(timeout: Duration, probe: impl AsyncFn() -> Result<T>) -> Resul
 
 impl SwitchoverCommand {
     /// # Errors
-    /// The clusters are not ready to exchange roles, cannot be edited, or do not finish in time.
+    /// Fails if the clusters are not ready to exchange roles, cannot be edited, or do not finish in time.
     pub async fn run(&self, connect: &ConnectArgs) -> Result<()> {
         let new = Site { connection: Connection::open(connect).await?, name: &self.cluster };
         let local_source = new.read().await?.spec.replica.and_then(|replica| replica.source?.cluster_name);
@@ -166,7 +167,7 @@ impl SwitchoverCommand {
         if self.wait.no_wait {
             return Ok(print(&format!("requested; `kubectl quorate status {}` shows the progress\n", new.name))?);
         }
-        let unfinished = "the switchover is not finished, and remains requested";
+        let unfinished = "the switchover has not finished, and the request stays active";
         new.await_role(ObservedRole::Primary, self.wait.timeout).await.context(unfinished)?;
         old.await_role(ObservedRole::Replica, self.wait.timeout).await.context(unfinished)?;
         Ok(print(&format!("{} is the primary, and the former primary follows it\n", new.name))?)
@@ -175,7 +176,7 @@ impl SwitchoverCommand {
 
 impl FailoverCommand {
     /// # Errors
-    /// The cluster is not a replica, the user does not confirm, or the operator does not fail over in time.
+    /// Fails if the cluster is not a replica, the user does not confirm, or the operator does not fail over in time.
     pub async fn run(&self, connection: Connection) -> Result<()> {
         let site = Site { connection, name: &self.cluster };
         note(&progress::possible_loss(&site.read().await?).map_err(|why| anyhow!(why))?);

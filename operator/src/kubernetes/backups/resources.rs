@@ -1,7 +1,7 @@
 //! The resource requests and limits of the pods that run `quorate-backup`. Pure.
 //!
-//! A LimitRange fills in whatever a pod leaves unset. Its default limit may be below the pod's request, or too small for a backup, so a
-//! pod that stores a backup on its node always states both amounts of ephemeral storage.
+//! A LimitRange fills in any amount that a pod leaves unset. Its default limit may be below the pod's request, or too small for a
+//! backup, so a pod that stores a backup on its node always sets both the request and the limit of ephemeral storage.
 
 use quorate_api::{Resources, units};
 use quorate_plan::ValidatedCluster;
@@ -11,7 +11,8 @@ use quorate_plan::ValidatedCluster;
 const DEFAULT_REQUEST_BYTES_MAX: u64 = 2 << 30;
 /// A default quota is at most this fraction of the memory limit and of the volume.
 const CAPACITY_PER_QUOTA: u64 = 3;
-/// A backup and its verification need three times the size of the data. The rest is for the file format's overhead and for logs.
+/// Scratch space as a multiple of the quota. A backup and its verification need three times the size of the data, and the rest is for
+/// format overhead and logs.
 const SCRATCH_PER_QUOTA: u64 = 4;
 const SMALL_CPU_MILLIS: u64 = 50;
 const SMALL_MEMORY_BYTES: u64 = 64 << 20;
@@ -37,11 +38,12 @@ fn requested_bytes(cluster: &ValidatedCluster) -> u64 {
     cluster.quota_bytes.unwrap_or(quota_bytes(cluster).min(DEFAULT_REQUEST_BYTES_MAX))
 }
 
-/// For a pod that downloads or verifies the data of `clusters`, which is not empty. Every amount in `explicit` is kept.
+/// Returns the resources of a pod that downloads or verifies the data of `clusters`, which must not be empty. Amounts in `explicit`
+/// take precedence.
 pub(in crate::kubernetes) fn for_data(clusters: &[&ValidatedCluster], explicit: Option<&Resources>) -> Resources {
     let mut resources = explicit.cloned().unwrap_or_else(|| {
         let mut inherited = of_member(clusters[0]);
-        // A member needs ephemeral storage only for its logs.
+        // Do not inherit the members' ephemeral storage, which is sized only for their logs.
         (inherited.requests.ephemeral_storage, inherited.limits.ephemeral_storage) = (None, None);
         inherited
     });
@@ -55,7 +57,8 @@ pub(in crate::kubernetes) fn for_data(clusters: &[&ValidatedCluster], explicit: 
     resources
 }
 
-/// For an archiver or a scan, which never holds the data and so requests little. Every amount in `explicit` is kept.
+/// Returns the resources of an archiver or scan pod, which never holds the data and so requests little. Amounts in `explicit` take
+/// precedence.
 pub(in crate::kubernetes) fn for_streaming(cluster: &ValidatedCluster, explicit: Option<&Resources>) -> Resources {
     let Resources { mut requests, limits } = explicit.cloned().unwrap_or_else(|| {
         let mut inherited = of_member(cluster);
@@ -93,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn scratch_space_follows_the_quota_and_not_the_members_log_space() {
+    fn scratch_space_is_sized_by_the_quota_not_by_the_members_ephemeral_storage() {
         let logs = json!({"ephemeral-storage": "10Mi"});
         let mut first = cluster(json!({"requests": logs, "limits": logs}));
         assert_eq!(scratch_mib(&for_data(&[&first], None)), [Some(2_048), Some(8_192)]);

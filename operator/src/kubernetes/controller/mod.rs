@@ -39,11 +39,11 @@ const LIVE_EVERY: Duration = Duration::from_secs(25);
 /// The delay after a step, for its effects to appear.
 const AFTER_STEP: Duration = Duration::from_millis(50);
 const BACKOFF_FIRST: Duration = Duration::from_millis(500);
-/// With jitter, this is still below the ten seconds within which the status must be current.
+/// The maximum delay after a failed pass. With jitter, it is still below the ten seconds within which the status must be current.
 const BACKOFF_MAX: Duration = Duration::from_secs(6);
 /// How often to check whether another operator still manages a cluster.
 const STEPPED_BACK: Duration = Duration::from_secs(15);
-/// How often to look for deleted clusters and orphaned objects.
+/// How often to check for deleted clusters and orphaned objects.
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
 
 struct Context {
@@ -51,7 +51,7 @@ struct Context {
     members: MemberClients,
     publisher: Publisher,
     metrics: Arc<Metrics>,
-    /// By cluster UID.
+    /// The state of each cluster, by cluster UID.
     known: Mutex<HashMap<String, ClusterMemory>>,
     /// When the last sweep for deleted clusters ran.
     swept: Mutex<Instant>,
@@ -95,7 +95,7 @@ impl RequestedState {
 }
 
 impl ClusterMemory {
-    /// Whether a cached pass may be enough. It is not after the spec or an annotation has changed.
+    /// Whether a pass may use the watch cache instead of a live read. It may not after the spec or an annotation has changed.
     fn may_use_cache(&self, intent: &Intent, cluster: &ConsistentCluster, now: Instant) -> bool {
         let is_steady = |steady: &LastSteady| {
             now.duration_since(steady.at) < LIVE_EVERY && steady.requested == RequestedState::of(cluster)
@@ -186,7 +186,8 @@ async fn reconcile(cached: Arc<ConsistentCluster>, context: Arc<Context>) -> Res
     context.platform.certificates.note_in_use(intent.identity(), &pass.seen);
     context.platform.users.note(&intent, &pass.seen);
     context.note(uid, |known| {
-        // The cache disagreed with the status. It may stay wrong, for example if a label was removed, so it is not trusted yet.
+        // If the cache disagreed with the status, do not rely on it for the next pass. It may stay wrong, for example if a label was
+        // removed.
         let is_steady = is_steady(&pass) && !matches!(check_cache, CacheCheck::Outdated);
         known.steady = is_steady.then(|| LastSteady { at: started, requested: RequestedState::of(&cluster) });
     });
@@ -211,7 +212,7 @@ enum CacheCheck {
     /// The status is current, and no step is due.
     Current(Action),
     Outdated,
-    /// A live pass was due.
+    /// The cache was not used, because a live pass was due.
     Skipped,
 }
 
@@ -229,7 +230,7 @@ fn error_policy(cluster: Arc<ConsistentCluster>, error: &kube::Error, context: A
 }
 
 impl Context {
-    /// Changes and publishes nothing, because the cache may be outdated.
+    /// Runs a pass on the watch cache. It changes and publishes nothing, because the cache may be outdated.
     async fn check_cache(&self, cached: &ConsistentCluster) -> CacheCheck {
         let started = Instant::now();
         let intent = Intent::of(cached);

@@ -1,4 +1,4 @@
-//! A member with a log and a state machine, whose two peers are played by the test.
+//! A test harness: one member with a log and a state machine, whose two peers are simulated by the test.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ pub const OWN: MemberId = MemberId(1);
 pub const LEADER: MemberId = MemberId(2);
 pub const OTHER: MemberId = MemberId(3);
 
-/// The effects of an input, including those of any work that it made due.
+/// The effects of an input, including the effects of any work that became due as a result.
 #[derive(Debug, Default)]
 pub struct Told {
     pub messages: Vec<(MemberId, PeerMessage)>,
@@ -69,7 +69,7 @@ pub struct Bench {
     pub member: Member,
     now: Time,
     state: StateWriter,
-    /// The last entry this member was sent or appended itself.
+    /// The last entry that this member received or appended.
     last: LogPosition,
     committed: Vec<Entry>,
     /// The last heartbeat round that this member sent as a leader.
@@ -188,13 +188,13 @@ impl Bench {
         self.step(MemberInput::Msg { from, msg: Msg::Heartbeat { term, commit: 0, round: 1 } })
     }
 
-    /// The leader of a term sends entries without commands; they are committed and applied.
+    /// Delivers entries without commands from the leader of `term`, and commits and applies them.
     pub fn commit_from(&mut self, from: MemberId, term: Term, count: u64) -> Told {
         let payloads = (0..count).map(|_| Payload::Noop).collect();
         self.append(from, term, payloads, true)
     }
 
-    /// The leader of a term sends commands of its own; they are committed and applied.
+    /// Delivers commands from the leader of `term`, and commits and applies them.
     pub fn commit_commands(&mut self, from: MemberId, term: Term, commands: &[Command]) -> Told {
         let payload = |command| Payload::Data(encode_proposal(from, Token(0), command));
         self.append(from, term, commands.iter().map(payload).collect(), true)
@@ -223,7 +223,7 @@ impl Bench {
         self.step(MemberInput::Msg { from, msg: Msg::Append { term, prev, entries, commit } })
     }
 
-    /// The leader sends a snapshot far ahead, whose last entry is of `last_term`.
+    /// Delivers a snapshot from the leader that is far ahead of the log. Its last entry has the term `last_term`.
     pub fn install(&mut self, from: MemberId, term: Term, last_term: Term) -> Told {
         let index = self.last.index + 100;
         let mut changes = self.state.turn();

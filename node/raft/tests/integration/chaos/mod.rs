@@ -11,7 +11,7 @@ use quorate_raft::wire::Msg;
 
 use crate::net::{Flight, Net, Packet, bootstrap, id};
 
-/// Source: Steele, Lea, Flood (SplitMix64), OOPSLA 2014.
+/// A seeded random number generator. Source: Steele, Lea, Flood (SplitMix64), OOPSLA 2014.
 struct Dice(u64);
 
 impl Dice {
@@ -55,12 +55,12 @@ fn settings_of(number: u64, dice: &mut Dice) -> Settings {
 pub struct Chaos {
     pub net: Net,
     dice: Dice,
-    /// Directed links that lose everything.
+    /// Directed links that drop every message.
     cuts: Vec<(MemberId, MemberId)>,
     loss_one_in: usize,
     crash_one_in: usize,
     proposals: u64,
-    /// Duplicates that are delivered much later.
+    /// Duplicated messages that are delivered much later.
     old: Vec<Flight>,
     /// The configuration that the previous change observed.
     view: Option<ConfigId>,
@@ -115,7 +115,7 @@ impl Chaos {
             17 => self.disturb(),
             18 => self.crash(),
             _ => {
-                // A burst of work, so that the group makes progress between faults.
+                // Run several fault-free steps, so that the group makes progress between faults.
                 for _ in 0..6 {
                     self.fly();
                     let member = self.member();
@@ -321,7 +321,7 @@ pub fn run_schedule(seed: u64) -> Chaos {
     chaos
 }
 
-// Lease reads.
+// Schedules that test lease reads.
 
 /// Partitions leaders and sends lease reads to every member that considers itself the leader. Clocks drift, heartbeat
 /// responses and `TimeoutNow` arrive late, members restart with other election timeouts, and connections break. The

@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn responses_end_between_revisions() {
+    fn responses_are_split_at_revision_boundaries() {
         assert_eq!(cut(&[2, 2, 2, 3, 4], 250, false), [(3, false), (2, false)]);
         assert_eq!(cut(&[2, 3, 4], 1000, false), [(3, false)]);
         assert_eq!(cut(&[], 1000, false), []);

@@ -203,7 +203,7 @@ async fn streaming_response(
 ) -> Result<Response<Body>, Status> {
     let stopping = async move { shared.left().await };
     let mut answers = to_json::answers(body, method.output(), memory.account().clone()).boxed();
-    // This watch sends no confirmation, so only the HTTP status shows that it has begun.
+    // The transaction watch sends no initial response, so only the HTTP status shows that it has begun.
     let is_silent = method.full_name() == "quorate.v1.Transactions.Watch";
     let first = if is_silent { None } else { answers.next().await.transpose()? };
     // HTTP/1.1 has no equivalent of GOAWAY, so the stream itself reports that the member stops.
@@ -264,7 +264,8 @@ pub(crate) fn described(method: &str) -> Result<MethodDescriptor, Status> {
     found.ok_or_else(|| Status::unimplemented(format!("unknown method {method}")))
 }
 
-/// Selects the headers to forward as gRPC metadata: authorization, the timeout, Quorate's headers and prefixed ones.
+/// Selects the headers to forward as gRPC metadata: authorization, the timeout, Quorate's headers and headers with the grpc-gateway
+/// prefix.
 fn headers_of_call(given: &HeaderMap) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (name, value) in given {
@@ -338,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_route_has_a_method_and_every_public_method_a_route() {
+    fn every_route_has_a_method_and_every_public_method_has_a_route() {
         for (path, method) in CALLS {
             assert!(described(method).is_ok(), "{path}: {method}");
         }

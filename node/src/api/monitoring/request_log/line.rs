@@ -17,7 +17,8 @@ use crate::system::clock::{push_digits, push_utc};
 
 /// Longer keys and names are cut, so that a single request cannot fill a queue.
 pub(super) const TEXT_BYTES_MAX: usize = 1_024;
-/// A line lists no more keys of a transaction once it has this size. The size is lower for a denial, which any client can repeat.
+/// Once a log line reaches this size, no further keys of a transaction are listed. Denials have a lower limit, because any client can
+/// repeat them.
 const LISTED_BYTES_MAX: usize = 256 << 10;
 const DENIED_LISTED_BYTES_MAX: usize = 2 << 10;
 

@@ -15,16 +15,17 @@ const SAFE_TEXT: &[&str] = &[
     "name", "user", "users", "role", "key", "range_end", "prefix", "prefixes", "resource", "id", "gone", "source", "source_name", "version",
     "peerURLs", "peer_urls", "client_urls",
 ];
-/// The only lists of messages that are logged. The others hold data.
+/// The only repeated message fields that are logged. Other repeated fields contain user data.
 const SAFE_LISTS: &[&str] = &["limits"];
 const ITEMS_MAX: usize = 64;
 const DEPTH_MAX: usize = 2;
 
 /// Returns a JSON object, or `None` if the request has no such field.
 pub(super) fn of(record: &RequestRecord) -> Option<Value> {
-    // The name in a login may be a password in the wrong field. The handler notes the name if it belongs to a user.
+    // Do not log the fields of a login, because the user name may be a password entered in the wrong field. The handler records the
+    // name if such a user exists.
     let kind = record.method.input.as_ref().filter(|_| record.method.class != RequestClass::Login)?;
-    // The line has the keys in fields of their own.
+    // Keys are not repeated here, because the log line has separate fields for them.
     let has_keys = record.method.keys != KeyLayout::None;
     // Most writes consist only of keys and values, which spares them the reflection. The ID of a cross-cluster transaction is logged.
     let may_have_id = matches!(record.method.keys, KeyLayout::Shares(_));
@@ -61,7 +62,7 @@ fn object(kind: &MessageDescriptor, message: &[u8], has_keys: bool, depth: usize
 }
 
 fn scalar(kind: &Kind, number: u64) -> Option<Value> {
-    /// Many JSON parsers round larger numbers, such as member and lease IDs.
+    /// Integers above this value, such as member and lease IDs, are rounded by many JSON parsers.
     const EXACT_MAX: u64 = 1 << 53;
     Some(match kind {
         Kind::Bool => (number != 0).into(),

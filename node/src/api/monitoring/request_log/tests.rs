@@ -34,7 +34,7 @@ fn line_of(record: &RequestRecord) -> Value {
 }
 
 #[test]
-fn a_line_names_the_caller_the_key_and_the_result() {
+fn a_log_line_contains_the_caller_the_key_and_the_result() {
     let mut put = record(PUT, &json!({"key": base64("a\n\"b"), "value": base64("secret"), "lease": i64::MAX}));
     (put.user, put.revision, put.duration) = (Bytes::from("shop"), 12, Duration::from_micros(2_005));
     let expected = json!({
@@ -104,7 +104,7 @@ fn no_line_contains_a_value_or_a_secret() {
 }
 
 #[test]
-fn the_level_and_the_prefixes_select_only_data_requests() {
+fn the_audit_level_and_prefix_filters_apply_only_to_data_requests() {
     use AuditLogLevel::{Admin, All, Writes};
     let (inside, outside) = (json!({"key": base64("shop/1")}), json!({"key": base64("blog/1")}));
     for (operation, request, lowest_level) in [

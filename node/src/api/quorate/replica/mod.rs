@@ -130,7 +130,7 @@ impl Replica for Api {
         let command = if install {
             ReplicaCommand::Install { source, upload, parts: number, reseed }
         } else {
-            // The seed replaces the present data, so only the seed has to fit.
+            // The uploaded copy replaces the existing data, so only the copy has to fit the quota.
             let staged = overview.catalog().site().followed().filter(|followed| followed.upload.id == upload);
             self.check_replica_space(staged.map_or(0, |followed| followed.upload.bytes) + data.len() as u64)?;
             ReplicaCommand::Stage { source, upload, number, reseed, part: data }

@@ -14,7 +14,7 @@ use crate::api::request::details::ErrorDetails;
 use crate::api::request::status::of_call;
 use crate::replica::journal::unix_us;
 
-/// The number of entries that one call has in flight. A window takes one round of replication, whatever its size.
+/// The maximum number of entries that one call has in flight. Such a window takes one round of replication, regardless of its size.
 const WINDOW_ENTRIES: usize = 2_048;
 
 fn plan_of(request: pb::ReplicaApplyRequest, own: &FollowedSource) -> Result<PushPlan, Status> {
@@ -68,7 +68,7 @@ impl Api {
         let Some(after) = followed().filter(|after| after.source == source && after.halt.is_none()) else {
             return Ok(false);
         };
-        // Another follower may have pushed the same entries. For etcd, the position does not tell what it has pushed.
+        // Another follower may have pushed the same entries. With an etcd source, the position does not show which changes were pushed.
         let has_passed =
             !after.follows_etcd() && after.position.zip(end).is_some_and(|(own, end)| own.index >= end.index);
         Ok(is_complete || has_passed)

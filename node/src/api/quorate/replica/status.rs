@@ -41,7 +41,7 @@ impl Api {
     }
 }
 
-/// The fields that only a replica has.
+/// Builds the status fields that only a replica cluster has.
 fn following(followed: &FollowedSource, revision: i64) -> pb::ReplicaStatus {
     let source = followed.source.map(|SourceIdentity { kind, cluster_id, incarnation, dataset_id }| {
         let kind = if kind == ReplicaSourceKind::Etcd { Kind::Etcd } else { Kind::Quorate };

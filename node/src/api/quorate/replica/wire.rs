@@ -15,7 +15,7 @@ pub(super) fn missing(field: &str) -> Status {
     Status::invalid_argument(format!("{field} is missing: set it"))
 }
 
-/// Cuts a text that is stored only for display.
+/// Truncates a text that is stored only for display.
 pub(super) fn shortened(mut text: String) -> Bytes {
     text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
     text.into()

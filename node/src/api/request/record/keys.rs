@@ -131,8 +131,8 @@ fn visit_compare<'a>(compare: &'a [u8], outer: KeyUse<'a>, visit: KeyVisitor<'a,
     visit(KeyUse { action: KeyAction::Compare, key: bytes_of(compare, 3), range_end: bytes_of(compare, 64), ..outer });
 }
 
-/// Follows the decoder if the alternatives of a `RequestOp` are repeated, so that a client cannot hide its key behind decoys: another
-/// alternative replaces the earlier ones, and repetitions of one alternative are merged.
+/// Handles repeated alternatives of a `RequestOp` as the decoder does, so that a client cannot hide its real key from the audit log: a
+/// different alternative replaces the earlier alternatives, and repetitions of one alternative are merged.
 fn visit_operation<'a>(operation: &'a [u8], outer: KeyUse<'a>, visit: KeyVisitor<'a, '_>) {
     let alternatives = || byte_fields(operation).filter(|(number, _)| (1..=4).contains(number));
     let (mut kind, mut replaced) = (0, 0);
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_overlaps_a_prefix_if_it_can_contain_a_key_with_it() {
+    fn a_range_overlaps_a_prefix_if_it_can_contain_a_key_with_that_prefix() {
         for (key, range_end, overlaps) in [
             ("b/1", "", true),
             ("a", "", false),

@@ -59,7 +59,7 @@ pub(crate) struct RecordedMethod {
     /// The type of the request, or `None` if the client sends a stream of requests.
     pub input: Option<MessageDescriptor>,
     pub is_stream: bool,
-    /// Whether the call can last for any length of time, so that it is never slow.
+    /// Whether the call can last indefinitely, in which case it is never logged as slow.
     pub is_open_ended: bool,
     /// Whether the call counts in `quoratectl top`. A watch stream does not, because each of its watchers does.
     pub(super) is_load: bool,
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_listed_method_exists_and_all_others_are_administrative() {
+    fn every_listed_rpc_exists_and_unlisted_rpcs_are_administrative() {
         for (service, class, names) in CLASSES {
             for name in *names {
                 assert_eq!(

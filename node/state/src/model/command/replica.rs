@@ -1,6 +1,6 @@
-//! The commands that change a cluster's role, and those that feed a replica. See [`crate::replica`].
+//! The commands that change a cluster's role, and the commands that apply a source's changes to a replica. See [`crate::replica`].
 //!
-//! They carry no caller, because a batch of them may change the very credentials with which it was sent.
+//! Replica commands carry no caller, because a batch of them may change the credentials with which it was sent.
 
 use std::collections::BTreeMap;
 
@@ -39,31 +39,31 @@ pub enum ReplicaCommand {
     /// Fences a primary, if `register_epoch` is still the number of the epoch in which the proposer closed the registers. The other
     /// fields become those of the [`HandoverToken`].
     Demote { nonce: u64, successor: u64, cluster_id: u64, register_epoch: u64 },
-    /// Makes a fenced cluster the primary again. The caller has made sure that the successor will not use the token.
+    /// Makes a demoted cluster the primary again. The caller has ensured that the successor will not use the handover token.
     Resume { token: HandoverToken },
-    /// Makes a replica the primary again if it was empty and has no seed.
+    /// Turns a replica back into a primary, provided that it was empty and has not installed a copy of its source.
     Abandon,
-    /// Makes the successor the primary.
+    /// Promotes the successor that the handover token names to primary.
     Promote { token: HandoverToken },
-    /// Records that the successor will never use the token.
+    /// Records that the successor will never use the handover token.
     Decline { token: HandoverToken },
-    /// Begins a cutover from etcd, and so cancels all earlier ones.
+    /// Begins a cutover from etcd, which cancels all earlier cutovers.
     BeginCutover { cutover: u64 },
     /// Makes a replica of etcd the primary, if it is at `revision` and `cutover` is the latest.
     FinishCutover { cutover: u64, revision: i64 },
-    /// Makes a replica the primary of a new incarnation, if it is at `revision`. `cluster_id` is this cluster's.
+    /// Makes a replica the primary of a new incarnation, if it is at `revision`. `cluster_id` is the replica's own cluster ID.
     Failover { revision: i64, cluster_id: u64, stamp: RestoreStamp },
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct FollowRequest {
-    /// `None` only stops writes. A later request names the source.
+    /// The source to follow. With `None`, the cluster only stops accepting writes, and a later request names the source.
     pub source: Option<SourceIdentity>,
     pub name: Bytes,
-    /// Becomes the cluster's replica ID unless it has one. It must not be 0.
+    /// The replica ID to assign if the cluster does not have one yet. It must not be 0.
     pub replica_id: u64,
     pub ticket: Option<RejoinTicket>,
-    /// The revision at which an etcd source has the data of this fenced cluster.
+    /// The revision at which the etcd source has the same data as this demoted cluster.
     pub etcd_revision: i64,
     /// Permits discarding the data if the cluster is at this revision.
     pub discard_revision: Option<i64>,
@@ -71,22 +71,22 @@ pub struct FollowRequest {
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct FollowerReport {
-    /// Unless the replica has this source and position, only `problem` is recorded.
+    /// The source that the report is about. Unless the replica has this source and position, only `problem` is recorded.
     pub source: Option<SourceIdentity>,
     pub position: Option<SourcePosition>,
     pub check: Option<DataCheck>,
-    /// Its `source_revision` is 0 if the follower did not reach the source.
+    /// The follower's progress. `source_revision` is 0 if the follower could not reach the source.
     pub progress: SourceProgress,
     pub halt: Option<ReplicaHalt>,
     pub problem: Bytes,
 }
 
-/// One atomic change of an etcd source. The fields take effect in their order.
+/// One atomic change from an etcd source. The fields are applied in the order of their declaration.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct EtcdChange {
     /// TTLs in seconds, by lease ID.
     pub granted_leases: BTreeMap<i64, i64>,
-    /// The revision that consists of `events`. It is ignored if there are none.
+    /// The revision that `events` make up. It is ignored if there are no events.
     pub revision: i64,
     pub events: Vec<EtcdEvent>,
     pub ended_leases: Vec<i64>,
@@ -108,8 +108,8 @@ pub struct EtcdEvent {
 impl ReplicaCommand {
     /// Wraps an entry of the source's log.
     ///
-    /// Of the source's own replica commands, only those that change the role of a primary or a fenced cluster are kept. A replica never
-    /// follows another replica, so the source has refused the others or they did not affect its data.
+    /// The source's own replica commands are dropped, except for role changes of a primary or a demoted cluster. A replica never
+    /// follows another replica, so the dropped commands were rejected by the source or did not affect its data.
     pub fn entry(
         source: SourceIdentity,
         after: SourcePosition,
@@ -153,7 +153,7 @@ impl From<ReplicaCommand> for Command {
 }
 
 impl Command {
-    /// The source's command if this command replicates one, and otherwise this command.
+    /// Returns the source's command if this command wraps a replicated entry, and otherwise this command itself.
     pub fn as_on_primary(&self) -> &Command {
         match self {
             Command::Replica(wrapper) => match &**wrapper {
@@ -175,7 +175,7 @@ impl Command {
         }
     }
 
-    /// Whether the command changes only the site's part of the state, so that a cluster accepts it in every role.
+    /// Whether the command changes only state that replicas do not copy, such as settings, so that a cluster accepts it in every role.
     pub(crate) fn is_site_local(&self) -> bool {
         matches!(
             self.without_caller(),
@@ -186,7 +186,8 @@ impl Command {
                 | Command::RegisterEpoch { .. }
                 | Command::Audit { .. }
                 | Command::Auth(AuthCommand::AddTokenKey { .. })
-                // The dataset ID is data, but a fenced cluster and a replica of Quorate already have one, which this command keeps.
+                // The dataset ID is replicated data, but a demoted cluster and a replica of Quorate already have an ID, which this
+                // command does not change.
                 | Command::Restore(RestoreCommand::Identify { .. })
         )
     }
@@ -195,7 +196,7 @@ impl Command {
 /// The tag of [`ReplicaCommand::Entry`] in the layout below.
 const ENTRY: u8 = 4;
 
-/// The command inside a [`ReplicaCommand::Entry`]. Refusing another `Entry` there bounds the recursion.
+/// Encodes the command inside a [`ReplicaCommand::Entry`]. Decoding rejects a nested `Entry`, which bounds the recursion.
 impl StoredField for Box<Command> {
     fn put(&self, out: &mut BytesMut) {
         self.encode_body(out);

@@ -4,7 +4,7 @@
 //! settings, alarms, token keys and the [`ClusterSite`] record itself. Only a primary lets clients change its data.
 //!
 //! A replica of a Quorate cluster applies each entry of the source's log as the source did, with the source's index, term and
-//! [`ApplyConditions`]. Both then have the same data hash. A replica of etcd stores etcd's revisions as they are.
+//! [`ApplyConditions`]. Both clusters then have the same data hash. A replica of etcd stores etcd's revisions unchanged.
 
 mod token;
 
@@ -38,14 +38,15 @@ pub struct SourceIdentity {
     pub dataset_id: u64,
 }
 
-/// An entry in the source's log. For etcd, `index` counts the applied changes and `term` identifies the request that made the last.
+/// The position of an entry in the source's log. For etcd, `index` counts the applied changes and `term` identifies the request that
+/// made the last change.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct SourcePosition {
     pub index: u64,
     pub term: u64,
 }
 
-/// The data that the source had at one position.
+/// The revision and data hash that the source had at one position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DataCheck {
     pub revision: i64,
@@ -53,7 +54,7 @@ pub struct DataCheck {
     pub data_hash: u64,
 }
 
-/// The site's state on which the results of log entries depend. A replica tracks the source's, because its own may differ.
+/// The cluster-local state that affects the results of log entries. A replica tracks its source's values, because its own may differ.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ApplyConditions {
     pub cluster_version: ClusterVersion,
@@ -74,7 +75,7 @@ impl ApplyConditions {
 pub enum ReplicaHalt {
     /// The source no longer has the next change.
     Gap = 1,
-    /// The data differs from the source's. Only a new seed clears this.
+    /// The replica's data differs from the source's. Only installing a new copy of the source clears this state.
     Diverged = 2,
     /// The source was restored, replaced or made a replica.
     SourceChanged = 3,
@@ -92,10 +93,10 @@ pub struct SourceProgress {
     pub delay_ms: u64,
 }
 
-/// The state of the upload of a seed.
+/// The state of the upload of a seed, which is the replica's initial copy of its source.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct SeedUpload {
-    /// The upload whose parts are stored, or 0.
+    /// The ID of the upload whose parts are stored, or 0 if there is no upload.
     pub id: u64,
     pub bytes: u64,
     /// The upload that was installed last, so that a retry can be recognized.
@@ -105,24 +106,25 @@ pub struct SeedUpload {
 /// What a replica records about its source.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct FollowedSource {
-    /// `None` until a follower names the source.
+    /// The source's identity, or `None` until a follower names the source.
     pub source: Option<SourceIdentity>,
     pub name: Bytes,
-    /// `None` until a seed is installed.
+    /// The last applied position in the source's log, or `None` until the initial copy is installed.
     pub position: Option<SourcePosition>,
     pub conditions: ApplyConditions,
-    /// Set while the source is fenced at `position`.
+    /// The source's handover token, if the source is demoted as of `position`.
     pub fence: Option<HandoverToken>,
     pub progress: SourceProgress,
     pub halt: Option<ReplicaHalt>,
-    /// Explains `halt`, or is the follower's latest error.
+    /// The explanation for `halt`, or otherwise the follower's latest error.
     pub problem: Bytes,
     pub upload: SeedUpload,
-    /// An administrator agreed that the seed replaces data. Such a cluster cannot return to being a primary without a seed.
+    /// Whether an administrator allowed the source's copy to replace existing data. Such a cluster cannot become a primary again until
+    /// that copy is installed.
     pub discards_data: bool,
     /// etcd's auth revision of the stored users and roles.
     pub auth_revision: u64,
-    /// The only cutover that may promote a replica of etcd, or 0.
+    /// The ID of the only cutover that may promote a replica of etcd, or 0 if no cutover has begun.
     pub cutover: u64,
 }
 
@@ -135,7 +137,7 @@ impl FollowedSource {
         self.halt == Some(ReplicaHalt::Diverged)
     }
 
-    /// The age of the newest write that the replica is known to have, or `None` if no follower has reported one.
+    /// The age of the newest write that the replica is known to have, or `None` if no follower has reported a write.
     pub fn lag_us(&self, now_us: u64) -> Option<u64> {
         (self.progress.complete_us > 0).then(|| now_us.saturating_sub(self.progress.complete_us))
     }
@@ -155,7 +157,8 @@ pub enum ClusterRole {
     },
 }
 
-/// Describes a promotion with a token. A cluster whose data is at that token needs nothing else to follow the promoted cluster.
+/// Describes a promotion with a handover token. A cluster whose data matches that token can follow the promoted cluster without a new
+/// copy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RejoinTicket {
     pub token: HandoverToken,
@@ -177,7 +180,7 @@ impl RejoinTicket {
     }
 }
 
-/// This cluster's role, and what it remembers of earlier roles. A cluster that has always been a primary stores no such record.
+/// This cluster's role, and its record of earlier roles. A cluster that has always been a primary stores no such record.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ClusterSite {
     pub role: ClusterRole,
@@ -185,11 +188,12 @@ pub struct ClusterSite {
     pub replica_id: u64,
     /// The ID of the cluster that this cluster follows or last followed.
     pub peer_cluster_id: u64,
-    /// Counts the seeds that replaced a history instead of continuing it. Watchers of the replaced history must start again.
+    /// The number of times that a new copy of the source replaced the history instead of continuing it. Watchers of the replaced
+    /// history must restart.
     pub replaced_histories: u64,
-    /// Set from a promotion with a token until the cluster becomes a replica again.
+    /// Describes the last promotion with a handover token. It is kept until the cluster becomes a replica again.
     pub ticket: Option<RejoinTicket>,
-    /// The revision at which a promotion without a token found the cluster, so that a retry can be recognized.
+    /// The cluster's revision at its last promotion without a handover token, so that a retry can be recognized.
     pub promoted_at: Option<i64>,
     /// The index of the log entry that last made this cluster the primary, or 0 if the cluster has always been a primary.
     pub primary_since: u64,
@@ -200,12 +204,12 @@ impl ClusterSite {
         matches!(self.role, ClusterRole::Primary)
     }
 
-    /// `None` unless the cluster is a replica.
+    /// Returns the record of the followed source, or `None` if the cluster is not a replica.
     pub fn followed(&self) -> Option<&FollowedSource> {
         if let ClusterRole::Replica { followed } = &self.role { Some(followed) } else { None }
     }
 
-    /// The token of the demotion at which the data stands: the cluster's own, or that of its source.
+    /// Returns the handover token if the data is frozen by a demotion, either of this cluster or of its source.
     pub fn fence(&self) -> Option<HandoverToken> {
         match &self.role {
             ClusterRole::Primary => None,
@@ -215,7 +219,7 @@ impl ClusterSite {
     }
 
     /// # Errors
-    /// The cluster must refuse writes, lease renewals and reads that have to be current.
+    /// Fails if the cluster is not the primary and must therefore reject writes, lease renewals and reads that have to be current.
     pub fn require_primary(&self) -> Result<(), ReplicaRefusal> {
         match &self.role {
             ClusterRole::Primary => Ok(()),
@@ -225,21 +229,22 @@ impl ClusterSite {
     }
 
     /// # Errors
-    /// The cluster is a replica without a seed, so it must refuse even reads that may be stale.
+    /// Fails if the cluster is a replica without a copy of its source, which must reject even reads that may be stale.
     pub fn require_data(&self) -> Result<(), ReplicaRefusal> {
         let awaits_seed = self.followed().is_some_and(|followed| followed.position.is_none());
         if awaits_seed { Err(ReplicaRefusal::AwaitsSeed) } else { Ok(()) }
     }
 
     /// # Errors
-    /// New writes do not reach this cluster, so a watcher that must not miss them should use another cluster.
+    /// Fails if new writes do not reach this cluster, so that a watcher that must not miss them can use another cluster.
     pub fn require_updates(&self, now_us: u64) -> Result<(), ReplicaRefusal> {
         let Some(followed) = self.followed() else { return self.require_primary() };
         let has_contact = now_us.saturating_sub(followed.progress.contact_us) < CUT_OFF_AFTER_US;
         if has_contact && followed.halt.is_none() { Ok(()) } else { Err(ReplicaRefusal::IsCutOff) }
     }
 
-    /// Whether the cluster's own log entries advance compaction. Otherwise the data must stay equal to that of another cluster.
+    /// Whether the cluster's own log entries advance compaction. They must not if the data has to stay identical to another cluster's
+    /// data.
     pub fn frees_compacted_versions(&self) -> bool {
         self.is_primary() || self.followed().is_some_and(FollowedSource::follows_etcd)
     }
@@ -251,7 +256,7 @@ pub struct EtcdHistory {
     /// All stored versions, in any order. A tombstone has version 0.
     pub versions: Vec<KeyValue>,
     pub revision: i64,
-    /// At most 0 if the history was never compacted.
+    /// The compact revision, which is 0 or negative if the history was never compacted.
     pub compact_revision: i64,
     /// TTLs in seconds, by lease ID.
     pub leases: BTreeMap<i64, i64>,

@@ -1,4 +1,4 @@
-//! The token of a demotion, and its text form.
+//! The handover token that a demotion produces, and its text form.
 
 use std::fmt;
 
@@ -7,14 +7,14 @@ use crate::model::layout::layout;
 
 /// Proves that a primary has stopped accepting writes, and describes its final data. Only the successor can use it, and only once.
 ///
-/// The token prevents mistakes. It is not a secret, and the calls that take it need the root role.
+/// The token only prevents mistakes. It is not a secret, and the calls that accept it require the root role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HandoverToken {
     /// A random number that distinguishes this demotion from all others.
     pub nonce: u64,
     /// The [replica ID](super::ClusterSite::replica_id) of the successor, or 0 if the data moves to etcd.
     pub successor: u64,
-    /// The demoted cluster, and the index of the demotion in its log.
+    /// The ID of the demoted cluster, and the index of the demotion in its log.
     pub cluster_id: u64,
     pub index: u64,
     pub data_hash: u64,
@@ -30,7 +30,7 @@ impl HandoverToken {
         Some(HandoverToken { nonce, successor, cluster_id, index, data_hash })
     }
 
-    /// The text that the successor hands out once it has recorded that it will never use this token.
+    /// The receipt that the successor returns once it has recorded that it will never use this token.
     pub fn receipt(&self) -> String {
         format!("{:016x}", hash::of_numbers(&[self.nonce, self.successor, self.index]))
     }
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_parses_back_and_other_text_is_rejected() {
+    fn a_handover_token_round_trips_and_other_text_is_rejected() {
         let token = HandoverToken { nonce: u64::MAX, successor: 0, cluster_id: 0x1f, index: 7, data_hash: 9 };
         assert_eq!(HandoverToken::parse(&token.to_string()), Some(token));
         for text in ["", "1-2-3-4", "1-2-3-4-5-6", "1-2-3-4-x", "1-2--4-5"] {

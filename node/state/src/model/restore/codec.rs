@@ -93,7 +93,7 @@ impl RestoreCommand {
 }
 
 impl RestoreImage {
-    /// The `part` of a [`RestoreCommand::Stage`].
+    /// Encodes the image as the `part` of a [`RestoreCommand::Stage`].
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         put_u64(&mut out, self.keys.len() as u64);

@@ -22,7 +22,7 @@ pub enum RestoreCommand {
     Open { upload: i64, ttl: i64 },
     /// Stores an encoded [`RestoreImage`] under the lease `upload`. Part 0 discards the parts of other uploads.
     Stage { upload: i64, number: u64, part: Bytes },
-    /// Installs parts `0..parts`, which together have `keys` keys. A repeat succeeds and changes nothing.
+    /// Installs parts `0..parts`, which together have `keys` keys. Repeating the command succeeds and changes nothing.
     Install { upload: i64, parts: u64, keys: u64, plan: RestorePlan },
 }
 
@@ -52,7 +52,7 @@ impl RestoreCommand {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ImageSource {
     pub revision: i64,
-    /// 0 if the backup does not record it.
+    /// The incarnation of the backed-up cluster, or 0 if the backup does not record it.
     pub incarnation: u64,
     /// See [`crate::Catalog::dataset_id`]. 0 if the backup does not record it.
     pub dataset_id: u64,
@@ -79,16 +79,16 @@ pub struct LastRestore {
     pub time_us: u64,
 }
 
-/// The contents of a backup without older versions of keys, or one part of them.
+/// The contents of a backup without older key versions, or one part of those contents.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct RestoreImage {
     pub keys: Vec<KeyValue>,
     /// TTLs in seconds, by lease ID.
     pub leases: BTreeMap<i64, i64>,
     pub settings: BTreeMap<Bytes, Bytes>,
-    /// From [`crate::Catalog::export_transactions`]. The parts of an image are concatenated.
+    /// The transactions, from [`crate::Catalog::export_transactions`]. If the image has several parts, their bytes are concatenated.
     pub transactions: Vec<u8>,
-    /// The users and roles, from [`crate::auth::AuthImage::encode`]. The parts of an image are concatenated.
+    /// The users and roles, from [`crate::auth::AuthImage::encode`]. If the image has several parts, their bytes are concatenated.
     pub auth: Vec<u8>,
     /// A staged part may have a label only with [`crate::Feature::RecordedRestores`].
     pub label: Option<SourceLabel>,
@@ -130,7 +130,8 @@ pub fn unconfirmed_warning<'a>(settings: impl Iterator<Item = &'a str>) -> Optio
     })
 }
 
-/// Whether a setting still applies to a cluster with other members. `transactions` only marks a shutdown in progress.
+/// Whether a setting still applies to a cluster with different members. The setting `transactions` does not, because it only marks a
+/// shutdown in progress.
 pub fn is_portable_setting(name: &str) -> bool {
     !name.starts_with("failure-domain/") && !name.starts_with("registers-lost/") && name != "transactions"
 }

@@ -19,7 +19,7 @@ use super::kv::validate::Limits;
 use super::kv::{KeyRange, Txn, TxnOp};
 use super::version::KeyValue;
 
-/// The limit on open transactions that this cluster coordinates, and separately on those that it has prepared.
+/// The maximum number of open transactions that this cluster coordinates. The same limit applies separately to prepared transactions.
 pub const TRANSACTIONS_MAX: u64 = 4_096;
 /// The limit on the total size of open transactions' operations. It applies separately to coordinated and to prepared transactions.
 pub const TRANSACTION_BYTES_MAX: u64 = 32 << 20;
@@ -37,7 +37,8 @@ pub enum TransactionCommand {
         fence: Fence,
         incarnation: u64,
     },
-    /// A step in a restored cluster. [`TransactionCommand::Step`] is valid in the first incarnation only.
+    /// Advances a transaction's record in a restored cluster, because [`TransactionCommand::Step`] is valid only in the first
+    /// incarnation.
     StepAfterRestore {
         incarnation: u64,
         number: u64,
@@ -54,7 +55,7 @@ pub enum TransactionCommand {
         now_ms: u64,
         /// When the transaction began, by its coordinator's clock.
         began_ms: u64,
-        /// Whether to wait for locks that others hold.
+        /// Whether to wait for locks that other transactions hold.
         waits: bool,
         share: Txn,
         /// All participants of a three-phase transaction. Empty for two-phase commit.
@@ -79,8 +80,8 @@ pub enum TransactionCommand {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BeginTransaction {
-    /// The idempotency key. Its upper 48 bits are its creation time in milliseconds. An unknown ID that is older than the
-    /// deleted ones is refused, so no ID is executed twice.
+    /// The idempotency key. Its upper 48 bits are its creation time in milliseconds. An unknown ID that is older than the newest
+    /// evicted ID is rejected, so no transaction is executed twice.
     pub client_id: Option<u128>,
     /// Detects the reuse of an ID for a different request.
     pub request_hash: u64,
@@ -93,7 +94,7 @@ pub struct BeginTransaction {
 /// The result of a [`TransactionCommand`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TransactionAnswer {
-    /// The transaction's number. A retry gets the original one.
+    /// The transaction has begun with this number. A retry gets the original transaction's number.
     Begun {
         number: u64,
     },
@@ -155,7 +156,7 @@ impl TransactionCommand {
         }
     }
 
-    /// The incarnation in which the command was proposed. `None` if it is valid in any.
+    /// The incarnation in which the command was proposed, or `None` if the command is valid in any incarnation.
     pub(crate) fn proposed_in(&self) -> Option<u64> {
         match self {
             TransactionCommand::Begin(_) => None,
@@ -239,7 +240,7 @@ pub(crate) fn written_keys(share: &Txn) -> impl Iterator<Item = &Bytes> {
 /// The keys that a participant locks for its operations.
 ///
 /// # Errors
-/// If the operations are not supported in a cross-cluster transaction. The message suggests an alternative.
+/// Fails if the operations are not supported in a cross-cluster transaction. The message suggests an alternative.
 pub fn share_keys(share: &Txn) -> Result<Vec<Bytes>, String> {
     if !share.failure.is_empty() {
         return Err("failure: a transaction across clusters is aborted when a compare fails: leave it empty".to_owned());
@@ -266,7 +267,7 @@ pub fn share_keys(share: &Txn) -> Result<Vec<Bytes>, String> {
             TxnOp::Put(put) => lock(&KeyRange::one(put.key.clone()))?,
             TxnOp::DeleteRange(delete) => lock(&delete.range)?,
             TxnOp::Txn(_) => {
-                return Err("a transaction in a transaction cannot be promised: name its operations".to_owned());
+                return Err("a cross-cluster transaction cannot include a nested transaction: list its operations directly".to_owned());
             }
         }
     }

@@ -84,7 +84,7 @@ impl<S: Store> State<S> {
         Ok(Response::Nothing { revision: self.revision })
     }
 
-    /// Returns the new header if it changes.
+    /// Applies a change to users or roles, and returns the new auth header if it changes.
     fn change_auth(&mut self, before: &AuthStore, command: &AuthCommand) -> Result<Option<AuthHeader>, AuthError> {
         let revision = before.revision() + 1;
         match command {
@@ -110,7 +110,7 @@ impl<S: Store> State<S> {
             }
             AuthCommand::SetPassword { user, password } => {
                 let record = before.existing_user(user)?;
-                // As in etcd, a user without a password never gets one.
+                // As in etcd, a user that was created without a password can never be given a password.
                 let password = record.password.map(|_| password.clone());
                 self.put_auth(USER, user, &UserRecord { password, tokens_from: revision, roles: record.roles });
             }

@@ -131,12 +131,12 @@ impl Rights<'_> {
         permit(self.covers(access, &range.key, &|end| range.range_end != FROM_KEY && *end >= range.range_end))
     }
 
-    /// The caller needs the access to every key that is attached to the lease.
+    /// The caller must have `access` to every key that is attached to the lease.
     pub fn lease(self, access: KeyAccess, id: i64) -> Result<(), AuthError> {
         if id == 0 || self.roles.is_none() {
             return Ok(());
         }
-        // Skipping whole intervals keeps a put to a lease with many keys cheap.
+        // Skip whole permitted intervals, so that the check stays cheap for a lease with many keys.
         let mut next = self.leases.keys(id).next();
         while let Some(key) = next {
             next = match self.reach(access, key).ok_or(AuthError::PermissionDenied)? {

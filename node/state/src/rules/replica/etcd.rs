@@ -1,6 +1,6 @@
 //! Stores the history and the changes of an etcd source with their original revisions, versions and lease IDs.
 //!
-//! etcd can change one key twice in a revision, and this store cannot. Only the last change of the key is kept then.
+//! etcd can change a key twice in one revision, but this store cannot. In that case only the last change of the key is kept.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::storage::catalog::auth::{HEADER, ROLE, USER};
 use crate::storage::state::{FIRST_REVISION, NEVER_COMPACTED, State};
 use crate::storage::store::{Store, TreeStore};
 
-/// The TTL in seconds of a lease that a key names, but that had ended on etcd before the follower could ask for its TTL.
+/// The TTL in seconds for a lease that a key refers to, but that ended on etcd before the follower could query its TTL.
 const UNKNOWN_TTL: i64 = 60;
 
 impl<S: Store> State<S> {
@@ -137,7 +137,7 @@ impl<S: Store> State<S> {
         }
     }
 
-    /// Makes the users and roles equal to the image. A token stays valid if its user keeps the password.
+    /// Replaces the users and roles with those of the image. A token stays valid if its user's password is unchanged.
     pub(super) fn replace_users(&mut self, image: &AuthImage) {
         let own = self.catalog.auth().clone();
         if own.image() == *image {
@@ -158,7 +158,7 @@ impl<S: Store> State<S> {
 }
 
 impl State<TreeStore> {
-    /// The state from which a seed for a replica of etcd is written.
+    /// Builds the state from which the initial copy for a replica of etcd is written.
     pub(crate) fn from_etcd(history: EtcdHistory) -> Result<State<TreeStore>, ReplicaRefusal> {
         let EtcdHistory { versions, revision, compact_revision, leases, auth, auth_revision } = history;
         let is_valid = |kv: &KeyValue| {
@@ -209,7 +209,7 @@ fn retained_versions(mut versions: Vec<KeyValue>, compact_revision: i64) -> Vec<
         }
         retained.push(version);
     }
-    // Each version needs a position of its own, whatever sub-revisions the caller gave.
+    // Renumber the versions so that each has a unique position, regardless of the sub-revisions that the caller gave.
     retained.sort_by_key(|version| version.at());
     for revision in retained.chunk_by_mut(|a, b| a.mod_revision() == b.mod_revision()) {
         for (sub_revision, version) in (0..).zip(revision).filter(|(sub, version)| version.sub_revision() != *sub) {

@@ -16,7 +16,7 @@ use crate::storage::store::Store;
 use seed::SeedLoader;
 
 impl<S: Store> State<S> {
-    /// A change that makes the replica halt succeeds, because recording the halt is an effect.
+    /// Applies a replica command. A command that halts the replica still succeeds, because it changes the state by recording the halt.
     pub(crate) fn apply_replica_command(&mut self, command: &ReplicaCommand, load_seed: SeedLoader) -> Executed {
         if let Err(too_old) = self.require(Feature::Replicas) {
             return (Err(too_old), Vec::new());

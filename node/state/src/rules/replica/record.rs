@@ -25,7 +25,7 @@ impl FollowedSource {
 }
 
 impl<S: Store> State<S> {
-    /// The hash of the part of the state that replicas copy. It is never 0, which stands for an unknown hash.
+    /// The hash of the part of the state that replicas copy. It is never 0, because 0 means an unknown hash.
     pub(crate) fn data_hash(&self) -> u64 {
         let (first, first_sub) = self.store.first_change().unwrap_or_default();
         let numbers = [
@@ -55,7 +55,7 @@ impl<S: Store> State<S> {
     }
 
     pub(super) fn store_followed(&mut self, mut followed: FollowedSource) {
-        // An administrator may have to decide about a new halt, so a seed that was begun before it must not be installed.
+        // A new halt may need an administrator's decision, so discard any upload of the source's copy that began before it.
         if followed.halt.is_some() && self.catalog.site().followed().is_some_and(|stored| stored.halt != followed.halt)
         {
             self.discard_seed_parts(&mut followed);
@@ -73,7 +73,8 @@ impl<S: Store> State<S> {
         ensure(followed.source == Some(source), ReplicaRefusal::OtherSource).map(|()| followed)
     }
 
-    /// The compare-and-set that makes duplicate and stale followers harmless. Returns the record and the next index.
+    /// Checks that the replica is at the expected source position, so that duplicate and stale followers are harmless. Returns the
+    /// record and the next index.
     pub(super) fn followed_at(
         &self,
         source: SourceIdentity,
@@ -92,7 +93,7 @@ impl<S: Store> State<S> {
         }
     }
 
-    /// Records that following works. A seed that was being uploaded because of a halt is no longer needed.
+    /// Records that replication works again, and discards any copy of the source that was being uploaded because of a halt.
     pub(super) fn clear_halt(&mut self, followed: &mut FollowedSource) {
         if followed.halt.take().is_some() {
             self.discard_seed_parts(followed);
@@ -121,7 +122,7 @@ impl<S: Store> State<S> {
         let has_reached_source = report.progress.source_revision > 0;
         ensure(is_current || (report.halt.is_none() && !has_reached_source), ReplicaRefusal::OtherPosition)?;
         if is_current && has_reached_source {
-            // A follower whose clock is ahead must not hide later lag.
+            // Limit the reported time, so that a follower whose clock is ahead cannot hide later lag.
             let complete_us =
                 report.progress.complete_us.min(report.progress.contact_us).max(followed.progress.complete_us);
             followed.progress = SourceProgress { complete_us, ..report.progress };

@@ -50,7 +50,7 @@ impl<S: Store> State<S> {
         Ok(events)
     }
 
-    /// Applies an entry while the state has the source's index, term, cluster version and alarms in place of its own.
+    /// Applies an entry with the source's index, term, cluster version and alarms temporarily substituted for this cluster's.
     fn as_source(
         &mut self,
         followed: &mut FollowedSource,
@@ -92,7 +92,8 @@ impl<S: Store> State<S> {
             Command::RegisterEpoch { follows, .. } if *follows == followed.conditions.register_epoch => {
                 followed.conditions.register_epoch = self.applied_index;
             }
-            // These two change only the source's conditions, which are in place of this cluster's.
+            // These two commands change only the source's cluster version and alarms, which are currently substituted for this
+            // cluster's.
             Command::ClusterVersion(_) | Command::Alarm { .. } => drop(authorize_and_execute(self, command)),
             _ if command.is_site_local() || followed.fence.is_some() => {}
             _ => return Ok(authorize_and_execute(self, command).1),
@@ -118,7 +119,7 @@ impl<S: Store> State<S> {
                 self.restart_leases(self.applied_index);
                 followed.fence = None;
             }
-            // The fence stays recorded, so that this replica can still be promoted or rejoin the successor.
+            // The handover token stays recorded, so that this replica can still be promoted or follow the successor.
             ReplicaCommand::Follow { request } if self.plan_follow(followed.fence, request).is_ok() => {
                 let problem = "the source has become a replica itself: follow the new primary".to_owned();
                 return Err((ReplicaHalt::SourceChanged, problem));

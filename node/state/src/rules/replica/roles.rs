@@ -1,7 +1,7 @@
 //! Changes of a cluster's role.
 //!
-//! Two clusters are never both primaries of one incarnation: a token exists only once its cluster is fenced, it names one successor,
-//! and that successor records in its own log whether it used or declined the token.
+//! Two clusters are never both primaries of one incarnation: a handover token exists only once its cluster has stopped accepting
+//! writes, it names one successor, and that successor records in its own log whether it used or declined the token.
 
 use bytes::Bytes;
 
@@ -23,13 +23,13 @@ use crate::storage::catalog::transaction::lineage::{PastHistory, put_lineage};
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
-/// The values under which a token's nonce is stored.
+/// The values that record whether a handover token was used or declined, stored under the token's nonce.
 const USED: &[u8] = b"used";
 const DECLINED: &[u8] = b"declined";
 
 /// How a cluster begins to follow a source.
 pub(super) enum FollowStart<'a> {
-    /// The data equals the source's directly before the promotion that the ticket describes.
+    /// The cluster's data equals the source's data immediately before the promotion that the ticket describes.
     Rejoin(&'a RejoinTicket),
     /// The data equals that of the etcd source.
     RejoinEtcd,
@@ -39,8 +39,8 @@ pub(super) enum FollowStart<'a> {
 }
 
 impl<S: Store> State<S> {
-    /// Whether a cluster can become a replica without losing anything. A cluster that was ever promoted cannot, so that a follower that
-    /// still runs does not demote it.
+    /// Whether a cluster can become a replica without losing data. This is false for any cluster that was ever promoted, so that a
+    /// follower that is still running cannot demote it.
     pub(crate) fn is_unused(&self) -> bool {
         self.store.count(&KeyRange::all(), self.revision) == 0
             && self.leases.is_empty()
@@ -52,8 +52,8 @@ impl<S: Store> State<S> {
         self.catalog.open_transaction_count() + self.catalog.in_doubt_count() > 0
     }
 
-    /// Decides how a primary, or a cluster whose data stands at `fence`, begins to follow. The result depends only on the data and the
-    /// cluster version, so a replica can tell what the same request did to its source.
+    /// Decides how a primary, or a cluster whose data is frozen at the token `fence`, starts following a source. The result depends
+    /// only on the data and the cluster version, so a replica can compute the effect of the same request on its source.
     pub(super) fn plan_follow<'a>(
         &self,
         fence: Option<HandoverToken>,
@@ -89,7 +89,7 @@ impl<S: Store> State<S> {
                 FollowStart::AwaitSeed { discards_data: own.discards_data || request.discard_revision.is_some() }
             }
             Some(own) => match self.plan_follow(own.fence.filter(|_| !own.has_diverged()), request) {
-                // Only an explicit request moves a replica with data to an unrelated source.
+                // A replica with data switches to an unrelated source only if the request explicitly discards that data.
                 Ok(FollowStart::AwaitSeed { discards_data: false }) | Err(ReplicaRefusal::NotEmpty) => {
                     return Err(ReplicaRefusal::OtherSource);
                 }
@@ -133,7 +133,7 @@ impl<S: Store> State<S> {
         Ok(())
     }
 
-    /// The effect of a demotion on the data. A replica applies it too, and so derives the same token.
+    /// Applies the effect of a demotion to the data. A replica applies it too, and so derives the same handover token.
     pub(super) fn fence_data(
         &mut self,
         nonce: u64,
@@ -187,7 +187,7 @@ impl<S: Store> State<S> {
         self.catalog.get(Table::Site, &token.nonce.to_be_bytes()).map(|fate| &fate[..])
     }
 
-    /// Checks that this cluster is the token's successor and is still free to use or decline it.
+    /// Checks that this cluster is the handover token's successor and has not yet used or declined the token.
     fn check_successor(&self, token: &HandoverToken) -> Result<(), ReplicaRefusal> {
         ensure(self.token_fate(token).is_none(), ReplicaRefusal::TokenSpent)?;
         ensure(token.successor == self.catalog.site().replica_id, ReplicaRefusal::OtherSuccessor)
@@ -196,8 +196,8 @@ impl<S: Store> State<S> {
     pub(super) fn decline(&mut self, token: &HandoverToken) -> Result<(), ReplicaRefusal> {
         if self.token_fate(token) != Some(DECLINED) {
             self.check_successor(token)?;
-            // A successor that is still fenced from an earlier switchover may decline too, or both clusters would stay fenced. After a
-            // failover it may not, because its own incarnation has taken over.
+            // A successor that is still demoted from an earlier switchover may also decline the token, because otherwise both clusters
+            // would stay demoted. After a failover it may not, because it has begun its own incarnation.
             let site = self.catalog.site();
             ensure(!site.is_primary() && site.promoted_at.is_none(), ReplicaRefusal::NotReplica)?;
             self.set_entry(Table::Site, &token.nonce.to_be_bytes(), Some(Bytes::from_static(DECLINED)));
@@ -260,8 +260,8 @@ impl<S: Store> State<S> {
         Ok(())
     }
 
-    /// Restores the replica's own data, because the source may have acknowledged later writes and granted later locks. A replica that
-    /// still awaits the seed for which its own data was to be discarded restores that data.
+    /// Promotes the replica by restoring its own data into a new incarnation, because the source may have acknowledged later writes and
+    /// granted later locks. If the replica still awaits the copy that was to replace its old data, that old data is restored.
     pub(super) fn fail_over(&mut self, revision: i64, own_id: u64, stamp: RestoreStamp) -> Result<(), ReplicaRefusal> {
         let Some(followed) = self.promotable_at(revision)? else { return Ok(()) };
         let writer_id = followed.position.and(followed.source).map_or(own_id, |source| source.cluster_id);
@@ -276,7 +276,8 @@ impl<S: Store> State<S> {
         let image_source = ImageSource { revision, incarnation: self.catalog.incarnation(), dataset_id: 0 };
         let mut restored = self.clone();
         restored.discard_pending_writes();
-        // The image has the open transactions. A restore refuses to begin while the cluster has any of its own.
+        // Clear the open transactions, which the image contains, because a restore refuses to begin while the cluster has open
+        // transactions.
         restored.import_transactions(&Bytes::new());
         let plan = RestorePlan { source: image_source, stamp, bump: None, overwrite: true };
         restored.install(image, &plan).map_err(|_| ReplicaRefusal::SeedInvalid)?;
@@ -295,8 +296,8 @@ impl<S: Store> State<S> {
         });
     }
 
-    /// Moves the data from the log of the demoted cluster to the log of its successor, where the promotion has `index`. The successor
-    /// and every cluster that rejoins it apply this to the same data, so they stay equal.
+    /// Rebases the data from the demoted cluster's log onto its successor's log, in which the promotion has `index`. The successor and
+    /// every cluster that follows it apply this to the same data, so they stay identical.
     fn take_over(&mut self, token: &HandoverToken, index: u64) {
         self.restart_leases(index);
         self.record_origin(token.cluster_id);
@@ -311,9 +312,9 @@ impl<S: Store> State<S> {
         self.set_history_number(ORIGIN, self.catalog.recorded_origin().unwrap_or(cluster_id));
     }
 
-    /// Treats every lease as granted at `index`, so that the leader starts it again at its full TTL and earlier expiries no longer match.
-    /// A lease from before a restore stays unrenewable. Pending writes were never acknowledged and refer to the old log, so they are
-    /// discarded.
+    /// Treats every lease as granted at `index`, so that the leader restarts it at its full TTL and earlier expiry commands no longer
+    /// match. A lease from before a restore still cannot be renewed. Pending writes were never acknowledged and refer to the old log,
+    /// so they are discarded.
     pub(super) fn restart_leases(&mut self, index: u64) {
         self.discard_pending_writes();
         self.remove_entries(Table::LeaseRemainders, |_| true);

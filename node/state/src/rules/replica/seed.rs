@@ -12,10 +12,10 @@ use crate::storage::catalog::site::SITE_ENTRIES;
 use crate::storage::state::{BUMPED_REVISION_MAX, FIRST_REVISION, State};
 use crate::storage::store::{Store, TreeStore};
 
-/// Decodes and verifies a checkpoint that was cut into parts at any positions.
+/// A function that decodes and verifies a checkpoint that was split into parts at arbitrary offsets.
 pub(crate) type SeedLoader = fn(&[Bytes]) -> Option<State<TreeStore>>;
 
-/// The highest revision and log index of a seed. Both can then rise without overflowing.
+/// The highest revision and log index that a copy of the source may have, so that both can still increase without overflowing.
 const COUNTER_MAX: i64 = BUMPED_REVISION_MAX + BUMPED_REVISION_MAX / 2;
 
 impl<S: Store> State<S> {
@@ -73,7 +73,8 @@ impl<S: Store> State<S> {
                 true
             }
             _ => {
-                // A cluster without keys may still have issued its revisions as fences.
+                // The revision must not decrease even on a cluster without keys, because it may have issued its revisions as fencing
+                // tokens.
                 ensure(before.discards_data || seed.revision >= self.revision, ReplicaRefusal::SeedTooOld)?;
                 self.revision == FIRST_REVISION
             }
@@ -88,7 +89,8 @@ impl<S: Store> State<S> {
         Ok(())
     }
 
-    /// Checks that the seed is a state of the source, and returns the record of a replica that has installed it.
+    /// Checks that the uploaded copy is a state of the source, and returns the replica's record as it will be after installing the
+    /// copy.
     fn describe_seed(&self, source: SourceIdentity, seed: &State<TreeStore>) -> Result<FollowedSource, ReplicaRefusal> {
         let is_sound = (FIRST_REVISION..=COUNTER_MAX).contains(&seed.revision)
             && seed.applied_index <= COUNTER_MAX.cast_unsigned()
@@ -112,9 +114,9 @@ impl<S: Store> State<S> {
         Ok(FollowedSource { position, conditions: seed.own_conditions(), fence: site.fence(), ..followed })
     }
 
-    /// Takes the seed's data, and keeps the site's own part of the state except for the uploaded parts.
+    /// Replaces the data with the source's copy. The cluster-local state is kept, except for the uploaded parts.
     fn replace_data(&mut self, mut seed: State<TreeStore>, kind: ReplicaSourceKind) {
-        // The users of etcd are merged into this cluster's table, so that tokens stay valid while their passwords do.
+        // etcd's users are merged into this cluster's table, so that tokens stay valid as long as their users' passwords are unchanged.
         let etcd_users = (kind == ReplicaSourceKind::Etcd).then(|| seed.catalog.auth().image());
         let whole_auth_table = etcd_users.as_ref().map(|_| (Table::Auth, &b""[..]));
         for (table, prefix) in SITE_ENTRIES.into_iter().chain(whole_auth_table) {

@@ -1,4 +1,4 @@
-//! Replaces the state with an image. Every check comes before the first change.
+//! Replaces the state with a restore image. All checks run before the first change.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ use crate::storage::store::Store;
 impl<S: Store> State<S> {
     /// The revision at which the cluster continues, given the highest revision that the cluster or the backup has used.
     fn revision_after(&self, plan: &RestorePlan, used: i64) -> Option<i64> {
-        // A watch that has seen `used` resumes at the next revision, which must be compacted too.
+        // A watch that has seen revision `used` resumes at the next revision, so that revision must be marked as compacted too.
         let least = used.unsigned_abs() + 2;
         let from_clock = if self.require(Feature::RecordedRestores).is_ok() {
             plan.stamp.revision_above(least, plan.source.incarnation.max(self.catalog.incarnation()))
@@ -99,8 +99,8 @@ impl<S: Store> State<S> {
 
     /// Adds the keys and leases that the image does not replace, and returns the highest revision in use.
     ///
-    /// Two histories can give the same create revision to two contenders for one lock. This cluster's leased keys
-    /// therefore queue behind the backup's, in their previous order.
+    /// The cluster and the backup can have the same create revision for two contenders for one lock. This cluster's leased keys are
+    /// therefore placed after the backup's keys, in their previous order.
     fn merge_own_keys(&self, image: &mut RestoreImage, mut used: i64) -> i64 {
         let is_kept = |kv: &&KeyValue| image.keys.binary_search_by(|saved| saved.key().cmp(kv.key())).is_err();
         let mut kept: Vec<_> = self.store.scan(&KeyRange::all(), self.revision).filter(is_kept).cloned().collect();

@@ -28,10 +28,11 @@ use crate::storage::catalog::transaction::{put_usage, table_key};
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
-/// Maximum number of coordinators whose tombstones are kept. Beyond it, the least recently active coordinator becomes "silent".
+/// Maximum number of coordinators whose tombstones are kept. Above this limit, the tombstones of the least recently active coordinator
+/// are evicted.
 const COORDINATORS_MAX: u64 = 256;
-/// Maximum number of silent coordinators. For each, only the highest finished transaction number is kept, so that no finished
-/// transaction is prepared again.
+/// Maximum number of coordinators whose tombstones have been evicted. For each, only the highest finished transaction number is kept,
+/// so that no finished transaction is prepared again.
 const SILENT_MAX: u64 = 65_536;
 
 /// A transaction whose keys exceed this total size is rejected instead of waiting for locks.
@@ -52,7 +53,7 @@ impl<S: Store> State<S> {
         if self.require(Feature::CombinedGuarantees).is_ok()
             && self.catalog.prepared(message.id).is_some_and(|prepared| prepared.operations != operations)
         {
-            let why = format!("transaction {} is already prepared with a different share", message.id);
+            let why = format!("transaction {} is already prepared with different operations", message.id);
             return Err(refuse(AbortKind::InvalidShare, why));
         }
         let bytes = operations.len();
@@ -99,8 +100,8 @@ impl<S: Store> State<S> {
         self.check_byte_quotas(writes).map_err(|refused| AbortReason::new(AbortKind::NoSpace, refused.to_string()))
     }
 
-    /// Records the holder of a transaction that has begun to wait or has been prepared. A prepared transaction also reserves its bytes,
-    /// so that other writes cannot take them before it commits.
+    /// Records which user owns a transaction that has begun to wait or has been prepared. A prepared transaction also reserves its
+    /// bytes, so that other writes cannot use that quota before it commits.
     fn record_participation(&mut self, id: TransactionId, tenant: Option<&Tenant>, writes: &KeyWrites<'_>) {
         let (kind, holding) = match self.participant_state(id) {
             Some(ParticipantState::Prepared) => (IN_DOUBT, HoldingKind::Prepared),
@@ -121,7 +122,7 @@ impl<S: Store> State<S> {
     fn check_share(&self, message: Addressed, share: &Txn, keys: &[Bytes], bytes: usize) -> Result<(), AbortReason> {
         let keys_bytes: usize = keys.iter().map(Bytes::len).sum();
         if !self.catalog.usage(IN_DOUBT).has_capacity_for(bytes + keys_bytes) {
-            let why = "this cluster has too many transactions in doubt: see to their coordinators";
+            let why = "this cluster has too many transactions in doubt: check their coordinators";
             return Err(AbortReason::new(AbortKind::Unavailable, why));
         }
         if !self.may_take(message.id.coordinator) {
@@ -174,8 +175,8 @@ impl<S: Store> State<S> {
         participant::abort(self, message).map(|()| 0)
     }
 
-    /// Whether the coordinator is rejected by the coordinator limit. Its transaction can never be prepared, so it needs no
-    /// tombstone.
+    /// Whether the coordinator is rejected because there are too many coordinators. Its transaction can then never be prepared, so it
+    /// needs no tombstone.
     fn will_never_vote(&self, message: Addressed) -> bool {
         self.catalog.participation(message.id).is_none() && !self.may_take(message.id.coordinator)
     }

@@ -1,4 +1,4 @@
-//! The decoded form of the catalog's `Auth` table. The catalog keeps it in step with the entries.
+//! The decoded form of the catalog's `Auth` table. The catalog updates it whenever an entry changes.
 
 use bytes::Bytes;
 use imbl::OrdMap;
@@ -54,7 +54,7 @@ impl AuthStore {
         self.header.revision > FIRST_REVISION
     }
 
-    /// Rises with every change. As in etcd, enabling authentication does not count.
+    /// The auth revision, which increases with every change. As in etcd, enabling authentication does not increase it.
     pub fn revision(&self) -> u64 {
         self.header.revision
     }

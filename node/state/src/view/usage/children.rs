@@ -1,4 +1,4 @@
-//! Finds the children of a prefix, and the largest of them, in a bounded number of tree searches.
+//! Finds the children of a key prefix, or the largest children, in a bounded number of tree searches.
 
 use bytes::Bytes;
 
@@ -7,7 +7,7 @@ use super::readable::{KeySpan, Measure, ReadableKeys};
 /// How the keys under a prefix are divided into children. The keys of each child are consecutive.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ChildRule<'a> {
-    /// A child ends with the next separator. A separator directly after the prefix does not count.
+    /// A child's prefix ends with the next separator. A separator directly after the parent's prefix is skipped.
     Separator(&'a [u8]),
     NextByte,
     /// A child is a Kubernetes resource.
@@ -53,9 +53,9 @@ pub(super) struct KeyGroup {
 #[derive(Debug)]
 pub(super) struct FoundChildren {
     pub children: Vec<KeyGroup>,
-    /// No missing child has a larger measure.
+    /// An upper bound on the size of any child that the search missed.
     pub missing_max: u64,
-    /// Whether no child is missing, not even a child whose measure is 0.
+    /// Whether the search found every child, including children of size 0.
     pub is_complete: bool,
 }
 
@@ -80,8 +80,8 @@ impl Children<'_> {
         }
     }
 
-    /// Returns the first `steps` children. If there are more, also returns those at `steps` evenly spaced points of the running sum of
-    /// `measure`. A child that is at least as large as the distance between two points always contains one of the points.
+    /// Returns the first `steps` children. If there are more, also returns the children at `steps` evenly spaced points of the running
+    /// sum of `measure`. This finds every child that is at least as large as the distance between two points.
     pub fn search(mut self, measure: Measure, steps: usize) -> FoundChildren {
         let mut children: Vec<KeyGroup> = self.by_ref().take(steps).collect();
         let (mut offset, end) = (measure(self.rest.start), measure(self.rest.end));

@@ -20,7 +20,7 @@ use children::{ChildRule, Children, KeyGroup};
 use readable::{KeySpan, Measure, ReadableKeys};
 pub use tables::TableUsage;
 
-/// A prefix with at most this many children is ranked exactly. Deeper prefixes share this number in proportion to their size.
+/// A prefix with at most this many children is ranked exactly. Deeper prefixes share this search budget in proportion to their size.
 const SEARCH_STEPS: usize = 1_024;
 /// A report stops expanding prefixes before it exceeds this many entries.
 pub const REPORT_ENTRIES_MAX: usize = 2_000;
@@ -31,9 +31,9 @@ pub enum UsageGrouping {
     Separator(Bytes),
     /// A child is the longest prefix that its keys share.
     CommonPrefix,
-    /// Kubernetes resources, then namespaces, then objects.
+    /// Groups keys by Kubernetes resource, then by namespace, then by object.
     KubernetesResource,
-    /// Kubernetes namespaces, then resources. The order must not be [`UsageOrder::Name`].
+    /// Groups keys by Kubernetes namespace, then by resource. The order must not be [`UsageOrder::Name`].
     KubernetesNamespace,
 }
 
@@ -62,7 +62,7 @@ pub struct UsageQuery {
     pub prefix: Bytes,
     pub grouping: UsageGrouping,
     pub order: UsageOrder,
-    /// The most children that are listed for each prefix. At least 1.
+    /// The maximum number of children that are listed for each prefix. It must be at least 1.
     pub limit: usize,
     pub depth: u32,
     /// With [`UsageOrder::Name`], the key at which the first level starts.
@@ -76,20 +76,20 @@ pub struct UsageEntry {
     pub is_prefix: bool,
     pub depth: u32,
     pub usage: KeyUsage,
-    /// The part of `usage` that the listed children lack. `None` if the entry was not expanded.
+    /// The part of `usage` that belongs to children that are not listed. `None` if the entry was not expanded.
     pub unlisted: Option<KeyUsage>,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct UsageReport {
     pub total: KeyUsage,
-    /// Each entry is followed by its children.
+    /// The entries in depth-first order, so that each entry is followed by its children.
     pub entries: Vec<UsageEntry>,
-    /// The part of `total` that the entries of depth 1 lack.
+    /// The part of `total` that belongs to no listed top-level entry.
     pub unlisted: KeyUsage,
     /// With [`UsageOrder::Name`], the start of the next page.
     pub next_start: Option<Bytes>,
-    /// If not 0, children up to this size may be missing although smaller ones are listed.
+    /// If nonzero, the ranking is approximate: children up to this size may be missing even though smaller children are listed.
     pub resolution: u64,
 }
 
@@ -202,7 +202,7 @@ impl<'a> ReportBuilder<'a> {
         usize::try_from(share).unwrap_or(SEARCH_STEPS).max(least)
     }
 
-    /// Keeps the largest items, and records whether an item of size `missing_max` would have been among them.
+    /// Keeps the largest items, and records whether a missed item of size `missing_max` would have been among them.
     fn keep_largest<T>(&mut self, mut items: Vec<T>, usage: fn(&T) -> KeyUsage, missing_max: u64) -> Vec<T> {
         let measure = self.measure;
         items.sort_by_key(|item| Reverse((measure(usage(item)), usage(item).total_bytes())));
@@ -248,7 +248,7 @@ impl<'a> ReportBuilder<'a> {
         if found.is_complete {
             return (namespaces, 0);
         }
-        // The search has skipped some parts, so measure the most promising namespaces in every resource.
+        // The search skipped some keys, so measure the namespaces that are likely to be largest in every resource.
         let mut resources = self.children(root, ChildRule::Resource).search(self.measure, SEARCH_STEPS).children;
         resources.retain(|resource| resource.is_prefix);
         namespaces.sort_by_key(|(_, parts)| Reverse((self.measure)(usage_of(parts))));

@@ -11,7 +11,7 @@ use crate::storage::tree::KeyTree;
 
 pub(super) type Measure = fn(KeyUsage) -> u64;
 
-/// Consecutive readable keys. Each bound is the usage of all readable keys before that bound.
+/// A run of consecutive readable keys. Each bound is represented by the total usage of the readable keys before it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeySpan {
     pub start: KeyUsage,
@@ -33,7 +33,7 @@ struct ReadableInterval {
     through: KeyUsage,
 }
 
-/// No result of these methods depends on a key that the caller may not read.
+/// The keys that a caller may read. No method's result depends on any other key.
 #[derive(Debug)]
 pub(super) struct ReadableKeys<'a> {
     tree: &'a KeyTree,
@@ -69,7 +69,7 @@ impl<'a> ReadableKeys<'a> {
         KeySpan { start: self.before(prefix), end: if end == FROM_KEY { self.total } else { self.before(&end) } }
     }
 
-    /// `key` must be readable.
+    /// Returns the span that contains only `key`, which must be readable.
     pub fn span_of_key(&self, key: &[u8]) -> KeySpan {
         let start = self.before(key);
         KeySpan { start, end: start + self.tree.usage_of(key) }

@@ -23,7 +23,7 @@ pub struct Model {
     pub cluster_version: ClusterVersion,
     pub alarms: Vec<u64>,
     pub leases: BTreeMap<i64, Lease>,
-    /// The remaining TTL of each lease, and the number of the latest command that cleared one.
+    /// The remaining TTL of each lease, and the number of the latest command that cleared a remaining TTL.
     pub remainders: (BTreeMap<i64, u64>, u64),
     pub settings: BTreeMap<Bytes, Bytes>,
     pub register_epoch: (u64, Bytes),
@@ -352,7 +352,7 @@ impl Model {
             SortTarget::Value => kvs.sort_by_key(|kv| kv.shared_value()),
         }
         if range.sort_order == SortOrder::Descend {
-            // Equal elements stay in key order: reverse, sort stably by the reversed order.
+            // Sort by key first, so that equal elements stay in key order in the stable sort below.
             kvs.sort_by_key(|kv| kv.copy_key());
             match range.sort_target {
                 SortTarget::Key => kvs.reverse(),

@@ -15,7 +15,7 @@ use crate::model::step::ObjectStep;
 use crate::pass::{Next, Pass, act};
 use crate::view::ConfirmedLeader;
 
-/// A pod reads the credentials of a repository once. If they are refused, the pod is replaced at this age.
+/// Age at which a pod whose repository credentials are rejected is replaced, because a pod reads them only at startup.
 const RELOAD_AFTER_MS: u64 = 300_000;
 
 /// Deletes the followers of a cluster that has no source or no members. This needs no leader.
@@ -34,7 +34,7 @@ pub(crate) fn keep_follower(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) ->
         return act(deletion(live_pods(observed).next()?));
     }
     let local_source = match source {
-        // While the source is unknown, as after a restart of the operator, the existing pod stays.
+        // Keep the existing pod while the source is unknown, as it is after a restart of the operator.
         SourceIntent::Local(_) => Some(observed.followers.local_source.clone()?),
         SourceIntent::Quorate(_) | SourceIntent::Etcd(_) | SourceIntent::Repository { .. } => None,
     };
@@ -89,18 +89,19 @@ fn template(
     let discard_revision = leader.report.replica.as_ref().filter(is_requested).map(|state| state.revision);
     let endpoints_hash = short_hash(&json!([own, local_source, discard_revision]).to_string());
     let hash = format!("{}-{endpoints_hash}", settings_hash(cluster, observed));
-    // Two operators choose the same name. A pod that terminates on a dead node keeps its name, so its successor takes the next one.
+    // The name is deterministic, so concurrent operators create the same pod. A pod that is stuck terminating on a dead node keeps its
+    // name, so its successor takes the next free name.
     let name = (0..=observed.followers.pods.len())
         .map(|attempt| format!("{}-follower-{}", cluster.identity.name, short_hash(&format!("{hash}/{attempt}"))))
         .find(|name| observed.followers.pods.iter().all(|pod| pod.name != *name))?;
-    // The members' image may predate the follower's flags.
+    // Prefer the operator's image, because the members' image may be too old to support the follower's flags.
     let image = Some(&observed.objects.operator_image).filter(|image| !image.is_empty()).unwrap_or(&cluster.image);
     Some(FollowerTemplate { name, hash, image: image.clone(), own, local_source, discard_revision })
 }
 
 fn is_usable(pod: &FollowerPod, wanted: &FollowerTemplate, source: &SourceIntent, now_ms: u64) -> bool {
     let report = pod.report.as_ref().ok();
-    // A new cluster gains members during its first copy, which a new pod would begin again.
+    // Keep a pod that is making the initial copy, even though a new cluster gains members meanwhile. A new pod would restart the copy.
     let is_copying = has_settings(pod, &wanted.hash) && report.is_some_and(|report| report.phase == "Seeding");
     let needs_reload = matches!(source, SourceIntent::Repository { .. })
         && now_ms.saturating_sub(pod.created_ms) >= RELOAD_AFTER_MS
@@ -108,7 +109,8 @@ fn is_usable(pod: &FollowerPod, wanted: &FollowerTemplate, source: &SourceIntent
     (pod.hash == wanted.hash || is_copying) && !pod.is_lost && !needs_reload
 }
 
-/// The follower of the current spec. What a follower of an earlier source reports must not authorize a role change.
+/// Returns the follower pod that matches the current spec. Reports from a follower of an earlier source must not authorize a role
+/// change.
 pub(crate) fn current_follower<'a>(cluster: &ValidatedCluster, observed: &'a Observation) -> Option<&'a FollowerPod> {
     let settings = settings_hash(cluster, observed);
     live_pods(observed).find(|pod| has_settings(pod, &settings))

@@ -1,7 +1,7 @@
-//! The two requests that can lose data: a failover and a new copy. Each is an annotation that names a token from the status.
+//! The two replica requests that can lose data: a failover and a reseed. Each is an annotation whose value is a token from the status.
 //!
-//! A token depends on the generation of the spec and on the state of the data. It therefore changes when the request is carried out, and
-//! whenever the source responds, so a request that is left behind has no later effect and blocks nothing.
+//! A token depends on the generation of the spec and on the state of the data. It therefore changes when the request is executed, and
+//! whenever the source responds, so a leftover annotation has no later effect and blocks nothing.
 
 use quorate_api::replica::ReplicaRole;
 
@@ -15,7 +15,7 @@ pub(super) enum DataRequest {
 }
 
 impl DataRequest {
-    /// None unless the spec has the role to which the request applies.
+    /// Returns the token that authorizes this request, or `None` if the request does not apply to the role in the spec.
     pub fn token(self, cluster: &ValidatedCluster, leader: &MemberReport) -> Option<String> {
         let (wanted, state) = (cluster.replica.as_ref()?, leader.replica.as_ref()?);
         let (name, role) = match self {

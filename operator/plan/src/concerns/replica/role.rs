@@ -25,9 +25,10 @@ use crate::model::step::MemberStep;
 use crate::pass::{Next, Pass};
 use crate::view::ConfirmedLeader;
 
-/// Writes pause until the successor has caught up, so a primary is not demoted in favor of a replica that is further behind.
+/// Maximum replica lag at which a primary is demoted. Writes pause until the replica has caught up, so a larger lag would mean a long
+/// outage.
 const SWITCHOVER_LAG_MS_MAX: u64 = 2_000;
-/// A replica that was current more recently than this still has a live source.
+/// The source is considered alive if the replica was caught up with it more recently than this.
 const SOURCE_SILENT_MS_MIN: u64 = 10_000;
 
 enum RoleVerdict {
@@ -37,7 +38,7 @@ enum RoleVerdict {
     Drain(u64),
     Wait(String),
     Conflict(String),
-    /// The cluster can follow its source only with a new copy, for this cause.
+    /// The cluster must be reseeded before it can follow its source. The text gives the cause.
     NeedsCopy(&'static str),
 }
 
@@ -49,11 +50,11 @@ struct RoleFacts<'a> {
     leader: &'a MemberReport,
     state: &'a ReplicaReport,
     source: Option<&'a SourceReport>,
-    /// The source as messages name it.
+    /// The name of the source, for messages.
     other: String,
 }
 
-/// Takes the step that is due. Waits are left to [`await_role`], so that they never delay a repair.
+/// Returns the role change that is due, if any. Waiting is left to [`await_role`], so that it never delays a repair.
 pub(crate) fn change_role(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let verdict = verdict(pass, leader);
     matches!(verdict, RoleVerdict::Change(_)).then(|| decide(pass, leader, verdict))?
@@ -64,7 +65,8 @@ pub(crate) fn await_role(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Ne
     (!matches!(verdict, RoleVerdict::Change(_))).then(|| decide(pass, leader, verdict))?
 }
 
-/// Keeps clients away from a new or recovered cluster that is meant to be a replica, until it refuses writes.
+/// Delays the activation of a new or recovered cluster that should be a replica, so that no client connects before the cluster rejects
+/// writes.
 pub(crate) fn hold_activation(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let is_new = leader.voters().count() == 1 && !leader.report.activated;
     if !is_new || pass.cluster.replica.as_ref()?.role != ReplicaRole::Replica || !is_primary(leader.report) {
@@ -72,9 +74,9 @@ pub(crate) fn hold_activation(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) 
     }
     let verdict = verdict(pass, leader);
     match decide(pass, leader, verdict)? {
-        // Without this wait, the concerns after a postponed step would add members to the cluster.
+        // Wait while the step is postponed, because later concerns would otherwise add members to the cluster.
         Decision::Act(step) if pass.is_put_off(&step) => pass.aside.last().cloned().map(Decision::Wait),
-        // A newer image may be the remedy.
+        // While waiting, still update the member's pod template, because a newer image may be what the role change needs.
         waiting @ Decision::Wait(_) => {
             pass.record_of(leader.id()).and_then(|seed| fix_template(pass, seed)).or(Some(waiting))
         }
@@ -96,16 +98,16 @@ pub(crate) fn awaits_handover(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> b
     })
 }
 
-/// None unless the cluster is meant to be the primary, and its source does not respond.
+/// Returns the failover token if the spec makes this cluster the primary and its source does not respond.
 pub(crate) fn failover_token(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<String> {
     RoleFacts::of(pass, leader).filter(|facts| !is_primary(facts.leader) && !facts.is_source_alive())?;
     DataRequest::Failover.token(pass.cluster, leader.report)
 }
 
-/// None unless only a new copy lets the cluster follow its source.
+/// Returns the reseed token if the cluster cannot follow its source without a new copy of the data.
 pub(crate) fn reseed_token(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<String> {
     let facts = RoleFacts::of(pass, leader)?;
-    // A follower that starts after its source was replaced reports that without halting the replica.
+    // A follower that starts after its source was replaced reports the replacement as an error, without halting the replica.
     let is_replaced =
         follower_error(facts.cluster, facts.observed).is_some_and(|error| error.reason == "SourceChanged");
     let has_stopped =
@@ -200,7 +202,7 @@ fn verdict(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> RoleVerdict {
 }
 
 impl<'a> RoleFacts<'a> {
-    /// None without `spec.replica`, and below cluster version 0.4.
+    /// Collects the facts, or returns `None` if `spec.replica` is absent or the cluster version is below 0.4.
     fn of(pass: &Pass<'a>, leader: ConfirmedLeader<'a>) -> Option<RoleFacts<'a>> {
         let (cluster, observed) = (pass.cluster, pass.view.observed);
         let wanted = cluster.replica.as_ref()?;
@@ -252,7 +254,7 @@ impl<'a> RoleFacts<'a> {
         let demote = |source: &SourceReport| {
             RoleVerdict::Change(RoleChange::Demote {
                 successor: source.replica_id,
-                // Registers must not keep a second primary writable.
+                // Quorum registers must not block the demotion of a superseded primary, or two primaries would keep accepting writes.
                 leave_registers: self.wanted.leave_registers || self.is_superseded(),
                 primary_since: state.primary_since,
             })
@@ -277,7 +279,7 @@ impl<'a> RoleFacts<'a> {
         }
     }
 
-    /// The follower's error as the end of a sentence, or an empty string.
+    /// Formats the follower's error as a suffix for a message. Returns an empty string if there is no error.
     fn follower_remark(&self) -> String {
         follower_error(self.cluster, self.observed).map_or_else(String::new, |error| format!(" ({})", error.message))
     }
@@ -317,7 +319,8 @@ impl<'a> RoleFacts<'a> {
         }
     }
 
-    /// The successor may be promoted at any time, so the demotion is never undone while it responds, and never automatically.
+    /// Decides whether a demoted cluster may accept writes again. Its successor may be promoted at any time, so the demotion is never
+    /// undone automatically, nor while the successor responds.
     fn resume(&self) -> RoleVerdict {
         if self.may_fail_over() {
             return RoleVerdict::Change(RoleChange::Resume { token: self.state.token.clone() });

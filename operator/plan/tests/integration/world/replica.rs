@@ -1,6 +1,6 @@
 //! A second site, the follower that connects the two clusters, and the scenarios in which they exchange roles.
 //!
-//! The members of the model execute every role change that real members accept, so only the planner keeps these invariants:
+//! The model's members execute every role change that real members accept, so it is up to the planner to maintain these invariants:
 //!
 //! - Both clusters accept writes only if the scenario has requested a failover. This covers a new replica too.
 //! - A replica becomes the primary with every write of the other cluster, unless the scenario has requested a failover.
@@ -249,7 +249,7 @@ fn fail_over_there(world: &mut World) {
 fn planned(world: &World) -> Report {
     quorate_plan::plan(&world.intent(), &world.observe(), world.now_ms, names::seed("c1")).report
 }
-/// Sets the annotation without permitting the failover.
+/// Sets the failover annotation in a situation in which the scenario does not allow a failover.
 fn annotate_failover(world: &mut World) {
     let token = planned(world).failover_token.unwrap();
     world.asked.insert(names::ANNOTATION_FAILOVER.to_owned(), token);
