@@ -91,8 +91,8 @@ impl ScenarioReport {
     pub fn print(&self) -> Result<()> {
         println!("\n{:<58} {:<8} {:>7} {:>9} {:>9}  remark", "scenario", "result", "time", "gap", "status");
         for ScenarioResult { name, outcome, seconds, gap_ms, status_delay_ms, remark } in &self.rows {
-            let (gap, told) = (shown(*gap_ms), shown(*status_delay_ms));
-            println!("{name:<58} {:<8} {seconds:>6.1}s {gap:>9} {told:>9}  {remark}", outcome.as_str());
+            let (gap, status_delay) = (shown(*gap_ms), shown(*status_delay_ms));
+            println!("{name:<58} {:<8} {seconds:>6.1}s {gap:>9} {status_delay:>9}  {remark}", outcome.as_str());
         }
         let count = |outcome| self.rows.iter().filter(|row| row.outcome == outcome).count();
         println!(
@@ -122,9 +122,9 @@ impl ScenarioReport {
 impl ScenarioResult {
     fn markdown(&self) -> String {
         let ScenarioResult { name, outcome, seconds, gap_ms, status_delay_ms, remark } = self;
-        let (gap, told) = (shown(*gap_ms), shown(*status_delay_ms));
+        let (gap, status_delay) = (shown(*gap_ms), shown(*status_delay_ms));
         let remark = remark.replace('|', "\\|").replace('\n', " ");
-        format!("| `{name}` | {} | {seconds:.1} s | {gap} | {told} | {remark} |", outcome.as_str())
+        format!("| `{name}` | {} | {seconds:.1} s | {gap} | {status_delay} | {remark} |", outcome.as_str())
     }
 }
 

@@ -163,8 +163,8 @@ impl Bank {
     /// Creates the accounts with their initial balance.
     pub async fn open(self: &Arc<Self>) -> Result<()> {
         let full = self.everywhere(|account| put(account_key(account), START.to_string()));
-        let mut clerk = Clerk::new(self, 0);
-        while clerk.execute(Uuid::now_v7(), full.clone(), pb::Protocol::TwoPhase).await?.is_none() {
+        let mut bank_client = BankClient::new(self, 0);
+        while bank_client.execute(Uuid::now_v7(), full.clone(), pb::Protocol::TwoPhase).await?.is_none() {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
         Ok(())
@@ -173,8 +173,8 @@ impl Bank {
     /// Starts the transfer clients and the client that checks the total. They run until `end`. A task fails if it detects a violation.
     pub fn start(self: &Arc<Self>, workers: usize) -> JoinSet<Result<()>> {
         let mut tasks = JoinSet::new();
-        (0..workers).for_each(|number| drop(tasks.spawn(Clerk::new(self, number).transfer())));
-        tasks.spawn(Clerk::new(self, workers).watch_total());
+        (0..workers).for_each(|number| drop(tasks.spawn(BankClient::new(self, number).transfer())));
+        tasks.spawn(BankClient::new(self, workers).watch_total());
         tasks
     }
 
@@ -184,9 +184,9 @@ impl Bank {
         while let Some(ended) = tasks.join_next().await {
             ended.context("a worker panicked")??;
         }
-        let mut clerk = Clerk::new(self, 0);
+        let mut bank_client = BankClient::new(self, 0);
         loop {
-            if let Some(total) = clerk.total().await? {
+            if let Some(total) = bank_client.total().await? {
                 ensure!(total == self.expected(), "the total is {total}, expected {}", self.expected());
                 return Ok(total);
             }
@@ -202,15 +202,15 @@ struct Party {
 }
 
 /// A client of one coordinating cluster.
-struct Clerk {
+struct BankClient {
     bank: Arc<Bank>,
     coordinator: usize,
     client: Option<TransactionsClient<Channel>>,
 }
 
-impl Clerk {
-    fn new(bank: &Arc<Bank>, number: usize) -> Clerk {
-        Clerk { bank: bank.clone(), coordinator: number % bank.coordinators.len(), client: None }
+impl BankClient {
+    fn new(bank: &Arc<Bank>, number: usize) -> BankClient {
+        BankClient { bank: bank.clone(), coordinator: number % bank.coordinators.len(), client: None }
     }
 
     async fn connected(&mut self) -> Result<&mut TransactionsClient<Channel>> {

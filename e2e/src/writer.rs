@@ -106,11 +106,11 @@ const PROGRESS_EVERY: Duration = Duration::from_millis(500);
 
 pub async fn run(args: WriterArgs) -> Result<()> {
     let writer = Writer::start(args.clone())?;
-    let (started, mut told, mut worst_ms) = (Instant::now(), Instant::now(), 0);
+    let (started, mut last_printed, mut worst_ms) = (Instant::now(), Instant::now(), 0);
     while !args.stop_file.exists() && started.elapsed() < Duration::from_secs(args.seconds_max) {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        if told.elapsed() >= PROGRESS_EVERY {
-            told = Instant::now();
+        if last_printed.elapsed() >= PROGRESS_EVERY {
+            last_printed = Instant::now();
             let gap_ms = writer.take_gap_ms();
             worst_ms = worst_ms.max(gap_ms);
             println!("{}", writer.progress_line(gap_ms));
@@ -355,25 +355,25 @@ pub async fn check(endpoints: &[String], dir: &Path, prefix: &str, tls: &ClientT
     Ok(problems.map(|problem| problem.to_string()).collect())
 }
 
-/// Reads a prefix in pages at a single revision, and returns that revision too. The read is linearizable, unless `own_word` requests this
+/// Reads a prefix in pages at a single revision, and returns that revision too. The read is linearizable, unless `local_revision` requests this
 /// member's local state at a revision (0 for its latest).
-pub async fn read_all(endpoint: &str, prefix: &str, own_word: Option<i64>) -> Result<(i64, Vec<Kv>)> {
-    pages(connect(endpoint).await?, prefix, own_word).await
+pub async fn read_all(endpoint: &str, prefix: &str, local_revision: Option<i64>) -> Result<(i64, Vec<Kv>)> {
+    pages(connect(endpoint).await?, prefix, local_revision).await
 }
 
-async fn pages(kv: KvClient<Channel>, prefix: &str, own_word: Option<i64>) -> Result<(i64, Vec<Kv>)> {
+async fn pages(kv: KvClient<Channel>, prefix: &str, local_revision: Option<i64>) -> Result<(i64, Vec<Kv>)> {
     // Raise the message size limit, because the disk-full tests write values of 256 KiB.
     let mut kv = kv.max_decoding_message_size(1 << 30);
     let mut end = prefix.as_bytes().to_vec();
     *end.last_mut().context("the prefix is empty")? += 1;
-    let (mut start, mut revision, mut found) = (prefix.as_bytes().to_vec(), own_word.unwrap_or(0), Vec::new());
+    let (mut start, mut revision, mut found) = (prefix.as_bytes().to_vec(), local_revision.unwrap_or(0), Vec::new());
     loop {
         let request = RangeRequest {
             key: start.clone().into(),
             range_end: end.clone().into(),
             limit: PAGE_KEYS,
             revision,
-            serializable: own_word.is_some(),
+            serializable: local_revision.is_some(),
             ..RangeRequest::default()
         };
         let page = kv.range(request).await?.into_inner();

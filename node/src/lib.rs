@@ -30,7 +30,7 @@ use system::ids::random;
 pub(crate) fn run(args: Args, request_logs: api::RequestLogs) -> Result<()> {
     args.validate()?;
     #[cfg(feature = "jemalloc")]
-    system::memory::give_back_early();
+    system::memory::configure_allocator();
     let services = runtime("services", service_threads(std::thread::available_parallelism().map_or(1, usize::from)))?;
     // Peer traffic has its own thread, so that heartbeats never queue behind client requests.
     let peers = runtime("peers", 1)?;

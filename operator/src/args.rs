@@ -73,7 +73,7 @@ pub struct RunArgs {
     /// Lifetime in seconds of each cluster's certificate authority, at least that of a certificate. It is replaced after two thirds of it
     #[arg(long = "authority-lifetime", value_name = "AUTHORITY_LIFETIME")]
     #[arg(env = "QUORATE_AUTHORITY_LIFETIME", default_value_t = 5 * 365 * 86_400, value_parser = clap::value_parser!(u32).range(180..))]
-    pub authority_lifetime: u32,
+    pub ca_lifetime: u32,
     /// Write log lines as JSON
     #[arg(long, env = "QUORATE_LOG_JSON")]
     pub log_json: bool,
@@ -88,10 +88,10 @@ impl RunArgs {
         // The next CA is distributed during the last third of the current CA's lifetime. That takes at most a fifth of a leaf certificate's
         // lifetime.
         ensure!(
-            self.authority_lifetime >= self.certificate_lifetime,
+            self.ca_lifetime >= self.certificate_lifetime,
             "--authority-lifetime is {} s, shorter than the {} s of --certificate-lifetime: a CA must last at least as long as \
              the certificates that it signs",
-            self.authority_lifetime,
+            self.ca_lifetime,
             self.certificate_lifetime,
         );
         Ok(())

@@ -41,7 +41,7 @@ const AHEAD_MAX: usize = 32;
 pub struct Published {
     /// The Events published since the status was last written, newest first.
     ahead: Vec<EventDraft>,
-    told: LastPublished,
+    emitted: LastPublished,
     found: LastPublished,
 }
 
@@ -57,26 +57,26 @@ impl Published {
     /// The Events of one pass, oldest first: its step, and the differences from the stored status.
     pub fn events_of(&mut self, status: Option<&ConsistentClusterStatus>, pass: &PassResult) -> Vec<EventDraft> {
         let mut before = status.cloned().unwrap_or_default();
-        before.leader = self.told.leader.take().or(before.leader);
-        let upgrading = self.told.upgrading.unwrap_or_else(|| upgrades(&before));
-        self.told = LastPublished { leader: before.leader.clone(), upgrading: Some(upgrading) };
+        before.leader = self.emitted.leader.take().or(before.leader);
+        let upgrading = self.emitted.upgrading.unwrap_or_else(|| upgrades(&before));
+        self.emitted = LastPublished { leader: before.leader.clone(), upgrading: Some(upgrading) };
         let leader = pass.status.leader.clone().or_else(|| before.leader.clone());
         self.found = LastPublished { leader, upgrading: Some(still_upgrades(upgrading, pass)) };
-        let mut news = changes(&before, pass);
-        news.extend(upgrade_note(&self.told, &self.found, pass));
-        news.retain(|note| !self.ahead.contains(note));
+        let mut drafts = changes(&before, pass);
+        drafts.extend(upgrade_note(&self.emitted, &self.found, pass));
+        drafts.retain(|note| !self.ahead.contains(note));
         let done = match &pass.acted {
             Acted::Done(step) => step_note(step, &pass.plan.report),
             Acted::Nothing | Acted::Refused(..) => None,
         };
-        done.into_iter().chain(news).collect()
+        done.into_iter().chain(drafts).collect()
     }
 
     /// Records that the Event was delivered.
     pub fn is_published(&mut self, note: EventDraft) {
         match note.reason {
-            EventReason::LeaderChanged => self.told.leader.clone_from(&self.found.leader),
-            EventReason::UpgradeStarted | EventReason::UpgradeFinished => self.told.upgrading = self.found.upgrading,
+            EventReason::LeaderChanged => self.emitted.leader.clone_from(&self.found.leader),
+            EventReason::UpgradeStarted | EventReason::UpgradeFinished => self.emitted.upgrading = self.found.upgrading,
             _ => {}
         }
         self.ahead.truncate(AHEAD_MAX - 1);
@@ -85,7 +85,7 @@ impl Published {
 
     /// Records that the stored status is up to date.
     pub fn is_in_status(&mut self) {
-        self.told = self.found.clone();
+        self.emitted = self.found.clone();
         self.ahead.clear();
     }
 }
@@ -351,8 +351,8 @@ fn last_member(pass: &PassResult) -> Option<Option<&str>> {
     }
 }
 
-fn upgrade_note(told: &LastPublished, found: &LastPublished, pass: &PassResult) -> Option<EventDraft> {
-    match (told.upgrading, found.upgrading) {
+fn upgrade_note(emitted: &LastPublished, found: &LastPublished, pass: &PassResult) -> Option<EventDraft> {
+    match (emitted.upgrading, found.upgrading) {
         (Some(false), Some(true)) => Some(EventDraft::new(
             EventReason::UpgradeStarted,
             "members are being restarted with the changed spec, one at a time, the leader last",
@@ -502,15 +502,15 @@ mod tests {
         PassResult { seen: crate::platform::ObservedCluster::default(), plan, status, acted: Acted::Nothing }
     }
 
-    fn reasons(news: &[EventDraft]) -> Vec<&'static str> {
-        news.iter().map(|note| note.reason.as_str()).collect()
+    fn reasons(drafts: &[EventDraft]) -> Vec<&'static str> {
+        drafts.iter().map(|note| note.reason.as_str()).collect()
     }
 
     /// Publishes all Events and returns their reasons.
     fn published(tracker: &mut Published, status: &ConsistentClusterStatus, pass: &PassResult) -> Vec<&'static str> {
-        let news = tracker.events_of(Some(status), pass);
-        let reasons = reasons(&news);
-        news.into_iter().for_each(|note| tracker.is_published(note));
+        let drafts = tracker.events_of(Some(status), pass);
+        let reasons = reasons(&drafts);
+        drafts.into_iter().for_each(|note| tracker.is_published(note));
         reasons
     }
 
@@ -527,8 +527,8 @@ mod tests {
             NOTHING,
             "the Event is not repeated while the status is outdated"
         );
-        let news = tracker.events_of(Some(&old), &found(led("c", 6), Decision::Steady));
-        assert!(news[0].text.contains("c leads term 6 after b"), "{news:?}");
+        let drafts = tracker.events_of(Some(&old), &found(led("c", 6), Decision::Steady));
+        assert!(drafts[0].text.contains("c leads term 6 after b"), "{drafts:?}");
         tracker.events_of(Some(&old), &new);
         tracker.is_in_status();
         assert_eq!(published(&mut tracker, &new.status, &found(led("a", 6), Decision::Steady)), ["LeaderChanged"]);
@@ -537,19 +537,19 @@ mod tests {
     #[test]
     fn a_pass_without_a_leader_does_not_cause_a_leader_change_event() {
         let mut tracker = Published::default();
-        let (led_by_a, nobody) = (led("a", 4), ConsistentClusterStatus::default());
-        assert_eq!(published(&mut tracker, &led_by_a, &found(nobody.clone(), Decision::Steady)), NOTHING);
+        let (led_by_a, leaderless) = (led("a", 4), ConsistentClusterStatus::default());
+        assert_eq!(published(&mut tracker, &led_by_a, &found(leaderless.clone(), Decision::Steady)), NOTHING);
         tracker.is_in_status();
-        assert_eq!(published(&mut tracker, &nobody, &found(led_by_a, Decision::Steady)), NOTHING);
+        assert_eq!(published(&mut tracker, &leaderless, &found(led_by_a, Decision::Steady)), NOTHING);
         let led_by_b = found(led("b", 5), Decision::Steady);
-        let lost = tracker.events_of(Some(&nobody), &led_by_b);
+        let lost = tracker.events_of(Some(&leaderless), &led_by_b);
         assert!(lost[0].text.contains("b leads term 5 after a"), "{lost:?}");
         assert_eq!(
-            published(&mut tracker, &nobody, &led_by_b),
+            published(&mut tracker, &leaderless, &led_by_b),
             ["LeaderChanged"],
             "neither the Event nor the status was written"
         );
-        assert_eq!(published(&mut tracker, &nobody, &led_by_b), NOTHING);
+        assert_eq!(published(&mut tracker, &leaderless, &led_by_b), NOTHING);
     }
 
     #[test]
@@ -561,12 +561,12 @@ mod tests {
         let steady = ConsistentClusterStatus::default();
         let starting =
             || Decision::Wait(Waiting::MemberStarting { member: "orders-c".to_owned(), reason: "starts".to_owned() });
-        let nobody_leads = || Decision::Wait(Waiting::NoLeader { answering: 1, voters: 3 });
+        let no_leader = || Decision::Wait(Waiting::NoLeader { answering: 1, voters: 3 });
         let passes = [
             (&steady, found(upgrading.clone(), starting()), vec!["UpgradeStarted"]),
-            (&upgrading, found(steady.clone(), nobody_leads()), vec![]),
+            (&upgrading, found(steady.clone(), no_leader()), vec![]),
             (&steady, found(upgrading.clone(), starting()), vec![]),
-            (&upgrading, found(steady.clone(), nobody_leads()), vec![]),
+            (&upgrading, found(steady.clone(), no_leader()), vec![]),
             (&steady, found(steady.clone(), starting()), vec!["UpgradeFinished"]),
             (&steady, found(steady.clone(), Decision::Steady), vec![]),
         ];

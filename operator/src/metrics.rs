@@ -69,16 +69,16 @@ struct ClusterMetrics {
     uid: String,
     facts: ClusterFacts,
     /// The time of the last pass.
-    looked: Instant,
+    last_pass: Instant,
     /// When a member last answered the operator.
     heard: Instant,
     operation: Option<(String, String, Instant)>,
-    promised: Promised,
+    promised: MonotonicValues,
 }
 
 /// Values from earlier passes that must never decrease or change, which are used to detect invariant violations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Promised {
+pub struct MonotonicValues {
     pub cluster_id: Option<u64>,
     pub incarnation: u64,
     pub config_index: u64,
@@ -90,10 +90,10 @@ impl ClusterMetrics {
         ClusterMetrics {
             uid: uid.to_owned(),
             facts: ClusterFacts::default(),
-            looked: Instant::now(),
+            last_pass: Instant::now(),
             heard: Instant::now(),
             operation: None,
-            promised: Promised::default(),
+            promised: MonotonicValues::default(),
         }
     }
 }
@@ -227,7 +227,7 @@ impl Metrics {
             *known = ClusterMetrics::new(&identity.uid);
         }
         known.facts = facts(intent, pass);
-        known.looked = Instant::now();
+        known.last_pass = Instant::now();
         if !pass.seen.observation.reports.is_empty() {
             known.heard = Instant::now();
         }
@@ -276,7 +276,7 @@ impl Metrics {
         gauges.chain([&self.age, &self.lag, &self.waiting, &self.blocked]).for_each(GaugeVec::reset);
         for ((namespace, name), known) in &mut *clusters {
             let labels = [namespace.as_str(), name.as_str()];
-            if known.looked.elapsed() > HEALTH_KEPT {
+            if known.last_pass.elapsed() > HEALTH_KEPT {
                 known.facts.health = ClusterHealth::default();
             }
             for (gauge, reading) in &self.of_cluster {
@@ -412,14 +412,14 @@ impl ImpossibleReading {
 }
 
 /// Compares a pass with the earlier ones. Only a confirmed leader's report is checked for monotonicity.
-fn violations(before: &Promised, pass: &PassResult) -> Vec<ImpossibleReading> {
+fn violations(before: &MonotonicValues, pass: &PassResult) -> Vec<ImpossibleReading> {
     let reports = &pass.seen.observation.reports;
     let leads = |term: u64| reports.iter().filter(move |w| w.role == Role::Leader && w.term == term).count();
     let mut found = Vec::new();
     if reports.iter().any(|w| w.role == Role::Leader && leads(w.term) > 1) {
         found.push(ImpossibleReading::TwoLeadersOfOneTerm);
     }
-    let now = promised(Promised::default(), pass);
+    let now = promised(MonotonicValues::default(), pass);
     if now.term == 0 || now.incarnation != before.incarnation {
         return found;
     }
@@ -433,11 +433,11 @@ fn violations(before: &Promised, pass: &PassResult) -> Vec<ImpossibleReading> {
     found
 }
 
-fn promised(before: Promised, pass: &PassResult) -> Promised {
+fn promised(before: MonotonicValues, pass: &PassResult) -> MonotonicValues {
     let leader = pass.status.leader.as_ref();
     let report = leader.and_then(|l| pass.seen.observation.reports.iter().find(|w| w.member_id.to_string() == l.id));
     let newest = report.filter(|w| w.incarnation > before.incarnation || w.term >= before.term);
-    newest.map_or(before, |w| Promised {
+    newest.map_or(before, |w| MonotonicValues {
         cluster_id: Some(w.cluster_id.0),
         incarnation: w.incarnation,
         config_index: w.config_at.index,
@@ -557,7 +557,7 @@ mod tests {
     #[test]
     fn unknown_health_is_not_exported() {
         let metrics = Metrics::new();
-        let told = |status: ConditionStatus, replicas: i32| {
+        let metrics_for = |status: ConditionStatus, replicas: i32| {
             let mut pass = pass(Decision::Steady, Vec::new());
             pass.status.replicas = replicas;
             pass.status.members.clear();
@@ -582,17 +582,17 @@ mod tests {
         };
         let health =
             ["available", "writable", "ready", "leader_serving", "failover_ready", "quorum_tolerates", "voters_ready"];
-        let text = told(ConditionStatus::Unknown, 3);
+        let text = metrics_for(ConditionStatus::Unknown, 3);
         for name in health {
             assert!(!text.contains(&format!("quorate_operator_{name}{{")), "{name} is exported:\n{text}");
         }
         assert!(text.contains("quorate_operator_voters{name=\"orders\",namespace=\"shop\"} 3"), "{text}");
         assert!(text.contains("quorate_operator_pods_ready{"), "Kubernetes was asked:\n{text}");
-        let text = told(ConditionStatus::False, 3);
+        let text = metrics_for(ConditionStatus::False, 3);
         assert!(text.contains("quorate_operator_available{name=\"orders\",namespace=\"shop\"} 0"), "{text}");
         let mut clusters = metrics.clusters.lock().unwrap();
         let known = clusters.values_mut().next().unwrap();
-        known.looked =
+        known.last_pass =
             Instant::now().checked_sub(HEALTH_KEPT * 2).expect("the monotonic clock reaches back far enough");
         drop(clusters);
         assert!(!metrics.text().contains("quorate_operator_available{"), "no pass has run recently");
@@ -622,7 +622,7 @@ mod tests {
     #[test]
     fn invariant_violations_are_counted() {
         let led = |term, index| pass(Decision::Steady, vec![report(1, Role::Leader, term, index)]);
-        let before = promised(Promised::default(), &led(4, 9));
+        let before = promised(MonotonicValues::default(), &led(4, 9));
         assert_eq!(violations(&before, &led(5, 9)), []);
         assert_eq!(violations(&before, &led(3, 8)), [], "a former leader's report is not a violation");
         assert_eq!(promised(before, &led(3, 8)), before);

@@ -70,7 +70,7 @@ async fn in_span<W: Observer + Executor + Sync>(
         Decision::Act(step) => act(platform, members, intent, step, &seen).await,
         Decision::Steady | Decision::Wait(_) | Decision::Blocked(_) => Acted::Nothing,
     };
-    told(intent, PassResult { seen, plan, status: ConsistentClusterStatus::default(), acted }, previous)
+    with_status(intent, PassResult { seen, plan, status: ConsistentClusterStatus::default(), acted }, previous)
 }
 
 /// Runs one pass on cached objects. Returns None if the cache is not ready or a step is due, because steps need a live read.
@@ -91,7 +91,7 @@ pub async fn check_cache<W: Observer + Sync>(
         Decision::Steady | Decision::Wait(_) | Decision::Blocked(_) => {}
     }
     let pass = PassResult { seen, plan, status: ConsistentClusterStatus::default(), acted: Acted::Nothing };
-    Some(told(intent, pass, previous))
+    Some(with_status(intent, pass, previous))
 }
 
 fn planned(intent: &Intent, seen: &ObservedCluster) -> Plan {
@@ -99,7 +99,7 @@ fn planned(intent: &Intent, seen: &ObservedCluster) -> Plan {
     quorate_plan::plan(intent, &seen.observation, clock::now_ms(), seed)
 }
 
-fn told(intent: &Intent, mut pass: PassResult, previous: Option<&ConsistentClusterStatus>) -> PassResult {
+fn with_status(intent: &Intent, mut pass: PassResult, previous: Option<&ConsistentClusterStatus>) -> PassResult {
     pass.status = quorate_plan::status(StatusInput {
         intent,
         observed: &pass.seen.observation,

@@ -29,7 +29,7 @@ struct Try {
     /// The step without its resource versions.
     step: Step,
     /// Number of failures, plus repetitions beyond `DONE_MAX`.
-    vain: u32,
+    failed_attempts: u32,
     done: u32,
     why: String,
     is_not_expandable: bool,
@@ -38,9 +38,9 @@ struct Try {
 
 impl Try {
     fn pause(&self) -> Duration {
-        match self.vain {
+        match self.failed_attempts {
             0 => Duration::ZERO,
-            vain => PAUSE_FIRST.saturating_mul(1 << (vain - 1).min(8)).min(PAUSE_MAX),
+            failed_attempts => PAUSE_FIRST.saturating_mul(1 << (failed_attempts - 1).min(8)).min(PAUSE_MAX),
         }
     }
 
@@ -55,14 +55,20 @@ impl Tries {
         let (step, tries) = (step.without_versions(), self.0.entry(uid.to_owned()).or_default());
         tries.retain(|tried| now.duration_since(tried.at) < FORGOTTEN_AFTER);
         let known = tries.iter().position(|tried| tried.step == step).map(|at| tries.remove(at));
-        let mut tried =
-            known.unwrap_or(Try { step, vain: 0, done: 0, why: String::new(), is_not_expandable: false, at: now });
+        let mut tried = known.unwrap_or(Try {
+            step,
+            failed_attempts: 0,
+            done: 0,
+            why: String::new(),
+            is_not_expandable: false,
+            at: now,
+        });
         match outcome {
             Err(ActError::Conflict(_)) => return tries.push(tried),
-            Err(error) => (tried.vain, tried.why) = (tried.vain + 1, error.to_string()),
+            Err(error) => (tried.failed_attempts, tried.why) = (tried.failed_attempts + 1, error.to_string()),
             Ok(()) => {
                 tried.done += 1;
-                tried.vain = tried.done.saturating_sub(DONE_MAX);
+                tried.failed_attempts = tried.done.saturating_sub(DONE_MAX);
                 tried.why = format!(
                     "done {} times, and something else undid it each time; check that only one operator manages this namespace, and that \
                      no other controller changes the objects of this cluster",
@@ -134,9 +140,9 @@ mod tests {
     fn backoff_is_per_step_and_expires() {
         let (mut tries, now) = (Tries::default(), Instant::now());
         tries.note("c1", &step("a"), &Err(ActError::Failed("no".to_owned())), now);
-        let told = tries.put_off("c1", now);
-        assert_eq!((told.len(), told[0].why.as_str()), (1, "no"));
-        assert!(!told.iter().any(|tried| tried.step == step("b")));
+        let postponed = tries.put_off("c1", now);
+        assert_eq!((postponed.len(), postponed[0].why.as_str()), (1, "no"));
+        assert!(!postponed.iter().any(|tried| tried.step == step("b")));
         (0..10).for_each(|_| tries.note("c1", &step("b"), &Ok(()), now));
         assert_eq!(tries.put_off("c1", now).len(), 2);
         let later = now + FORGOTTEN_AFTER;

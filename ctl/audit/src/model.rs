@@ -81,11 +81,11 @@ impl Draft<'_> {
         match call {
             Call::Put { key, value } => self.put(key, value),
             Call::DeleteRange { key, range_end } => {
-                let doomed = self.scan(key, range_end);
-                for kv in &doomed {
+                let in_range_keys = self.scan(key, range_end);
+                for kv in &in_range_keys {
                     self.change(&kv.key, None);
                 }
-                Answer::DeleteRange { revision: self.current(), deleted: as_i64(doomed.len()) }
+                Answer::DeleteRange { revision: self.current(), deleted: as_i64(in_range_keys.len()) }
             }
             Call::Range { key, range_end, limit, .. } => {
                 let mut kvs = self.scan(key, range_end);

@@ -34,7 +34,7 @@ pub fn check_history(reader: FileReader, path: &str, fenced_key: Option<&str>) -
         }
         None => String::new(),
     };
-    let second = second_opinion(&search::check(&history))?;
+    let second = interpret_search(&search::check(&history))?;
     Ok(format!("{covered:?}\n{events} watch events\n{fenced}exhaustive search: {second}"))
 }
 
@@ -47,7 +47,7 @@ fn failed(violation: &Violation) -> CheckFailure {
 }
 
 /// Interprets the exhaustive search for a history that passed the strict check. An unfinished search is not a violation.
-fn second_opinion(verdict: &Verdict) -> Result<String, CheckFailure> {
+fn interpret_search(verdict: &Verdict) -> Result<String, CheckFailure> {
     match verdict {
         Verdict::Linearizable => Ok(verdict.to_string()),
         Verdict::TooLarge { .. } | Verdict::GaveUp => Ok(format!("undecided: {verdict}")),
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn an_unfinished_search_is_not_reported_as_a_violation() {
-        assert!(second_opinion(&Verdict::GaveUp).is_ok_and(|report| report.starts_with("undecided")));
-        assert!(second_opinion(&Verdict::Impossible { explained: 1, returned: 2 }).is_err());
+        assert!(interpret_search(&Verdict::GaveUp).is_ok_and(|report| report.starts_with("undecided")));
+        assert!(interpret_search(&Verdict::Impossible { explained: 1, returned: 2 }).is_err());
     }
 }

@@ -165,8 +165,8 @@ impl Repository {
                         "{name} is the last verified backup of history {own}: create a newer one, or use --force"
                     )));
                 }
-                let namesakes = inventory.of_history(own).filter(|backup| backup.manifest.name == name);
-                folders.extend(namesakes.map(|backup| backup.manifest.data.folder.clone()));
+                let same_name = inventory.of_history(own).filter(|backup| backup.manifest.name == name);
+                folders.extend(same_name.map(|backup| backup.manifest.data.folder.clone()));
             }
             Err(error) if error.reason == AmbiguousHistory => return Err(error),
             Err(_) => {}

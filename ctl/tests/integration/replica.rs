@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use quorate_client::proto::etcdserverpb as pb;
 use quorate_client::proto::etcdserverpb::auth_client::AuthClient;
 use quorate_client::{Client, ClientConfig, Consistency, Lock, Outcome, Reason, Watcher};
-use quorate_testbed::{OwnedProcess, TestAuthority, Testbed, wait_for};
+use quorate_testbed::{OwnedProcess, TempCa, Testbed, wait_for};
 use serde_json::Value;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -33,10 +33,10 @@ impl Site {
         Site { cluster, secret }
     }
 
-    fn with_tls(size: usize, authority: &TestAuthority) -> Site {
-        let site = Site::new(Testbed::start_tls(size, authority, &["--bcrypt-cost=4"]));
-        let client = authority.issue("client");
-        for (name, file) in [("ca.crt", authority.ca()), ("tls.crt", client.cert), ("tls.key", client.key)] {
+    fn with_tls(size: usize, test_ca: &TempCa) -> Site {
+        let site = Site::new(Testbed::start_tls(size, test_ca, &["--bcrypt-cost=4"]));
+        let client = test_ca.issue("client");
+        for (name, file) in [("ca.crt", test_ca.ca()), ("tls.crt", client.cert), ("tls.key", client.key)] {
             std::fs::copy(file, site.secret.join(name)).unwrap();
         }
         for name in ["username", "password"] {
@@ -171,8 +171,8 @@ async fn put(client: &Client, key: &str) -> i64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_writer_a_watch_and_a_lock_continue_across_a_switchover_and_back() {
-    let authority = TestAuthority::generate();
-    let (a, b) = (Site::with_tls(1, &authority), Site::with_tls(1, &authority));
+    let test_ca = TempCa::generate();
+    let (a, b) = (Site::with_tls(1, &test_ca), Site::with_tls(1, &test_ca));
     a.enable_authentication().await;
     b.fail(&format!("replica follow {} --source-password=wrong", a.as_source()), "AccessDenied");
     assert_eq!(b.status()["role"], "primary");
@@ -261,8 +261,8 @@ async fn a_replica_fills_a_log_gap_from_the_archive_and_can_then_fail_over() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "takes minutes; run it with --ignored"]
 async fn ten_switchovers_lose_nothing_while_commands_followers_and_members_are_killed() {
-    let authority = TestAuthority::generate();
-    let mut sites = [Site::with_tls(3, &authority), Site::with_tls(3, &authority)];
+    let test_ca = TempCa::generate();
+    let mut sites = [Site::with_tls(3, &test_ca), Site::with_tls(3, &test_ca)];
     sites[0].enable_authentication().await;
     let follow = |own: &Site, other: &Site| own.spawn(&format!("replica follow {}", other.as_source()));
     let first = put(&sites[0].client().await, "first").await;

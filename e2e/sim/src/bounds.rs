@@ -2,7 +2,7 @@
 
 use quorate_raft::types::{Entry, MemberId, Record};
 
-use crate::oracle::{BrokenPromise, hold};
+use crate::oracle::{SimViolation, hold};
 use crate::world::{World, WorldEvent};
 
 /// Interval between checks of the bounds.
@@ -17,27 +17,27 @@ const TERMS_PER_WINDOW: u64 = 60;
 /// Number of checkpoints after which an oversized log must have been compacted.
 const CUTS_MISSED_MAX: u64 = 3;
 /// Allowance for segments without live entries: the active segment, a spare, and segments awaiting deletion.
-const SEGMENTS_BESIDES: u64 = 8;
+const EXTRA_SEGMENTS: u64 = 8;
 /// Every batch occupies at least one block.
 const BLOCK_BYTES: u64 = 4096;
 /// Allowance for batches without entries (terms, votes, markers) between two log compactions.
 const OTHER_BATCHES: u64 = 400;
 
 impl World {
-    pub(crate) fn look(&mut self) -> Result<(), BrokenPromise> {
-        self.at(self.now + CHECK_INTERVAL_US, WorldEvent::Look);
+    pub(crate) fn check_periodically(&mut self) -> Result<(), SimViolation> {
+        self.at(self.now + CHECK_INTERVAL_US, WorldEvent::PeriodicCheck);
         for id in self.ids() {
             self.memory_is_bounded(id)?;
             self.disk_is_bounded(id)?;
         }
         self.measure_volumes();
-        self.forgetful_are_told()?;
+        self.check_lost_entries_notified()?;
         self.terms_are_bounded()?;
         self.outage_is_bounded()?;
         self.lag_is_bounded()
     }
 
-    fn memory_is_bounded(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
+    fn memory_is_bounded(&mut self, id: MemberId) -> Result<(), SimViolation> {
         let shape = &self.shape;
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         let Some(process) = member.process.as_mut() else { return Ok(()) };
@@ -70,18 +70,18 @@ impl World {
         Ok(())
     }
 
-    fn disk_is_bounded(&self, id: MemberId) -> Result<(), BrokenPromise> {
+    fn disk_is_bounded(&self, id: MemberId) -> Result<(), SimViolation> {
         let Some(member) = self.members.get(&id) else { return Ok(()) };
         let Some(process) = member.process.as_ref() else { return Ok(()) };
         let entries = process.member.node().status().last_index - process.member.node().status().compacted;
         let needed = (entries + OTHER_BATCHES) * BLOCK_BYTES * 2;
-        let limit = SEGMENTS_BESIDES * self.shape.segment_bytes + needed;
+        let limit = EXTRA_SEGMENTS * self.shape.segment_bytes + needed;
         let used = member.storage.disk.used_bytes();
         hold!(used <= limit, "I17 the log of {id} takes {used} bytes for {entries} entries, the limit is {limit}");
         Ok(())
     }
 
-    fn terms_are_bounded(&mut self) -> Result<(), BrokenPromise> {
+    fn terms_are_bounded(&mut self) -> Result<(), SimViolation> {
         let terms = self.members.values().filter_map(|m| Some(m.process.as_ref()?.member.node().term()));
         let highest = terms.max().unwrap_or_default();
         let now = self.now;
@@ -102,7 +102,7 @@ impl World {
                 && !member.paused
                 && !member.is_behind
                 && member.handling_us == 0
-                && !member.is_rotten
+                && !member.is_corrupt
                 && member.clock.is_true()
                 && member.disk_slowness <= 2
                 && !member.storage.disk.is_limited()
@@ -120,7 +120,7 @@ impl World {
         self.calm_since = None;
     }
 
-    fn outage_is_bounded(&mut self) -> Result<(), BrokenPromise> {
+    fn outage_is_bounded(&mut self) -> Result<(), SimViolation> {
         if !self.is_calm() {
             self.calm_since = None;
             return Ok(());

@@ -14,7 +14,7 @@ use quorate_state::{Caller, Command, Guard, RequestId, StateError};
 
 use crate::locks::LOCKERS;
 use crate::machine::{self, AppliedCommand};
-use crate::oracle::{BrokenPromise, hold};
+use crate::oracle::{SimViolation, hold};
 use crate::process::TokenPurpose;
 use crate::replicas::UnreportedWrites;
 use crate::rng::Rng;
@@ -26,7 +26,7 @@ const CLIENT_TIMEOUT_US: u64 = 1_500_000;
 /// The number of keys that the clients share. It is small, so that reads see other clients' writes.
 const KEYS: u64 = 12;
 /// The client number of writes whose response is ignored.
-const NOBODY: u64 = 1_000;
+const IGNORED_CLIENT: u64 = 1_000;
 /// The maximum number of times that a client resends a write.
 const SENT_AGAIN_MAX: u64 = 4;
 /// The TTL of a client's session in seconds, which is longer than any run.
@@ -151,7 +151,7 @@ impl World {
     }
 
     /// Starts a client's next call. It goes to the member that the client believes to be the leader, or else to any member.
-    pub(crate) fn client(&mut self, client: u64) -> Result<(), BrokenPromise> {
+    pub(crate) fn client(&mut self, client: u64) -> Result<(), SimViolation> {
         if self.clients_stopped {
             return Ok(());
         }
@@ -204,7 +204,7 @@ impl World {
         target: MemberId,
         call: Call,
         command: Command,
-    ) -> Result<Ticket, BrokenPromise> {
+    ) -> Result<Ticket, SimViolation> {
         let ticket = Ticket(self.token().0);
         self.at(self.now + CLIENT_TIMEOUT_US, WorldEvent::ClientTimeout { ticket });
         self.calls.invoke(ticket, who, call);
@@ -216,7 +216,7 @@ impl World {
     }
 
     /// Starts a read at the requested consistency level, using the member's own rules.
-    fn read(&mut self, client: u64, ticket: Ticket, call: Call, leader: MemberId) -> Result<(), BrokenPromise> {
+    fn read(&mut self, client: u64, ticket: Ticket, call: Call, leader: MemberId) -> Result<(), SimViolation> {
         let (level, pending_replies) = self.draw_level(client);
         let is_latest = matches!(level, ReadLevel::Latest(_));
         let Call::Range { key, range_end, revision, limit, .. } = call else { unreachable!("it is a read") };
@@ -237,14 +237,14 @@ impl World {
     }
 
     /// Sends a write to a member, for the first time or again.
-    fn propose(&mut self, ticket: Ticket, target: MemberId) -> Result<(), BrokenPromise> {
+    fn propose(&mut self, ticket: Ticket, target: MemberId) -> Result<(), SimViolation> {
         let token = self.token();
         let Some(command) = self.calls.open.get(&ticket).and_then(|open| open.command.clone()) else { return Ok(()) };
         self.ask(target, token, TokenPurpose::Write(ticket));
         self.write(target, token, command)
     }
 
-    pub(crate) fn send_again(&mut self, ticket: Ticket) -> Result<(), BrokenPromise> {
+    pub(crate) fn send_again(&mut self, ticket: Ticket) -> Result<(), SimViolation> {
         let up = self.up();
         match self.rng.pick(&up).copied() {
             _ if self.calls.call(ticket).is_none() => Ok(()),
@@ -261,7 +261,7 @@ impl World {
     }
 
     /// Opens a client's session. The cluster refuses until its version supports leases, and while its store is full.
-    fn open_session(&mut self, client: u64, target: MemberId) -> Result<(), BrokenPromise> {
+    fn open_session(&mut self, client: u64, target: MemberId) -> Result<(), SimViolation> {
         let token = self.token();
         self.ask(target, token, TokenPurpose::Session(client));
         let grant = self.as_system(Command::LeaseGrant { id: session_of(client), ttl: SESSION_TTL });
@@ -270,13 +270,13 @@ impl World {
     }
 
     /// Proposes many writes without waiting for their responses.
-    pub fn burst(&mut self, target: MemberId, count: u64) -> Result<(), BrokenPromise> {
+    pub fn burst(&mut self, target: MemberId, count: u64) -> Result<(), SimViolation> {
         for _ in 0..count {
             self.values += 1;
             let call = Call::Put { key: format!("k{}", self.rng.below(KEYS)), value: format!("v{}", self.values) };
             let token = self.token();
             let payload = encode_proposal(target, token, &self.as_system(machine::command(&call)));
-            self.calls.invoke(Ticket(token.0), NOBODY, call);
+            self.calls.invoke(Ticket(token.0), IGNORED_CLIENT, call);
             self.ask(target, token, TokenPurpose::Write(Ticket(token.0)));
             self.input(target, MemberInput::Write { token, payload })?;
         }
@@ -284,7 +284,7 @@ impl World {
     }
 
     /// Requests a compaction of old revisions.
-    pub fn compact(&mut self, target: MemberId) -> Result<(), BrokenPromise> {
+    pub fn compact(&mut self, target: MemberId) -> Result<(), SimViolation> {
         let Some(revision) = self.process(target).map(|process| process.machine.revision() - KEPT_REVISIONS) else {
             return Ok(());
         };
@@ -305,7 +305,7 @@ impl World {
     fn end_call(&mut self, ticket: Ticket, outcome: Outcome, hint: Option<MemberId>) {
         let Some(client) = self.calls.end(ticket, outcome.clone()) else { return };
         if client >= LOCKERS {
-            return self.locker_hears(client, &outcome);
+            return self.handle_locker_outcome(client, &outcome);
         }
         if let Some(state) = self.client_mut(client) {
             state.busy = None;
@@ -331,7 +331,7 @@ impl World {
     }
 
     /// Delivers the state machine's result for a command that was proposed at this member.
-    pub(crate) fn answer_write(&mut self, id: MemberId, applied: AppliedCommand) -> Result<(), BrokenPromise> {
+    pub(crate) fn answer_write(&mut self, id: MemberId, applied: AppliedCommand) -> Result<(), SimViolation> {
         let ticket = match self.process(id).and_then(|process| process.asked.remove(&applied.token)) {
             Some((_, TokenPurpose::Write(ticket))) if self.calls.call(ticket).is_some() => ticket,
             Some((_, TokenPurpose::Session(client))) => {
@@ -391,13 +391,13 @@ impl World {
                 self.not_executed(ticket);
                 Ok(())
             }
-            Err(error) => Err(BrokenPromise(format!("I13 {id} refuses a right command: {error}"))),
+            Err(error) => Err(SimViolation(format!("I13 {id} refuses a right command: {error}"))),
         }
     }
 
     /// Checks invariant I10: if a put was rolled back at `revision`, no attempt of that put has taken effect. Each put has a unique
     /// value.
-    fn check_rolled_back(&mut self, id: MemberId, call: &Call, revision: Option<i64>) -> Result<(), BrokenPromise> {
+    fn check_rolled_back(&mut self, id: MemberId, call: &Call, revision: Option<i64>) -> Result<(), SimViolation> {
         let (Call::Put { key, value }, Some(process)) = (call, self.process(id)) else { return Ok(()) };
         let versions = process.machine.view().versions();
         let made = versions.iter().find(|kv| {
@@ -408,12 +408,12 @@ impl World {
     }
 
     /// Answers the reads whose index this member has applied.
-    pub(crate) fn answer_reads(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
+    pub(crate) fn answer_reads(&mut self, id: MemberId) -> Result<(), SimViolation> {
         loop {
             let Some(process) = self.process(id) else { return Ok(()) };
             let applied = process.machine.applied();
             let Some(at) = process.reads_ready.iter().position(|(index, _)| *index <= applied) else {
-                return self.say_words(id);
+                return self.answer_queries(id);
             };
             let (_, ticket) = process.reads_ready.swap_remove(at);
             let Some(Call::Range { key, .. }) = self.calls.call(ticket).cloned() else { continue };
@@ -460,7 +460,7 @@ impl World {
     }
 
     /// Handles a client timeout. If the member is running, it learns of the cancellation, as it would from a closed connection.
-    pub(crate) fn client_gives_up(&mut self, ticket: Ticket) -> Result<(), BrokenPromise> {
+    pub(crate) fn client_gives_up(&mut self, ticket: Ticket) -> Result<(), SimViolation> {
         if self.calls.call(ticket).is_none() {
             return Ok(());
         }

@@ -8,8 +8,8 @@ use quorate_raft::io::Change;
 use quorate_raft::settings::LeaseSettings;
 use quorate_raft::types::{ConfigId, MemberId};
 
-use crate::net::{CALM, Weather, Wire};
-use crate::oracle::BrokenPromise;
+use crate::net::{CALM, NetworkConditions, Wire};
+use crate::oracle::SimViolation;
 use crate::rng::Rng;
 use crate::world::{Shape, World};
 
@@ -382,7 +382,7 @@ impl Faults {
         Faults { rng, weights, profile, until, full: Vec::new(), skip, caused: Vec::new(), number: 0 }
     }
 
-    pub fn next(&mut self, world: &mut World) -> Result<(), BrokenPromise> {
+    pub fn next(&mut self, world: &mut World) -> Result<(), SimViolation> {
         if world.now >= self.until {
             return Ok(());
         }
@@ -415,7 +415,7 @@ impl Faults {
     }
 
     #[allow(clippy::too_many_lines, reason = "a single match with short arms")]
-    fn cause(&mut self, world: &mut World, fault: Fault, rng: &mut Rng) -> Result<(), BrokenPromise> {
+    fn cause(&mut self, world: &mut World, fault: Fault, rng: &mut Rng) -> Result<(), SimViolation> {
         let ids = world.ids();
         let voters: Vec<MemberId> = world.config().voters.iter().copied().collect();
         let up = world.up();
@@ -428,7 +428,7 @@ impl Faults {
             fault,
             Fault::Demote | Fault::Remove | Fault::Swap | Fault::JointCut | Fault::BadChange | Fault::LostChange
         );
-        if shrinks && voters.iter().any(|id| world.is_rotten(*id)) {
+        if shrinks && voters.iter().any(|id| world.is_corrupt(*id)) {
             return Ok(());
         }
         match fault {
@@ -794,7 +794,7 @@ impl Faults {
     }
 }
 
-fn bad_change(world: &mut World, leader: MemberId, rng: &mut Rng) -> Result<(), BrokenPromise> {
+fn bad_change(world: &mut World, leader: MemberId, rng: &mut Rng) -> Result<(), SimViolation> {
     let config = world.config().clone();
     let new = World::add_learner(MemberId(1_000 + rng.below(9)));
     match rng.below(4) {
@@ -823,16 +823,16 @@ fn bad_change(world: &mut World, leader: MemberId, rng: &mut Rng) -> Result<(), 
     }
 }
 
-fn down(world: &mut World, id: MemberId, power: bool, rng: &mut Rng) -> Result<(), BrokenPromise> {
+fn down(world: &mut World, id: MemberId, power: bool, rng: &mut Rng) -> Result<(), SimViolation> {
     world.crash(id, power)?;
     let back = rng.between(1_000, 3_000_000);
     world.schedule_restart(id, back);
     Ok(())
 }
 
-fn weather(rng: &mut Rng) -> Weather {
+fn weather(rng: &mut Rng) -> NetworkConditions {
     let slow = rng.between(500, 80_000);
-    Weather {
+    NetworkConditions {
         loss_per_mille: rng.below(300),
         duplicate_per_mille: rng.below(150),
         corrupt_per_mille: if rng.chance(500) { rng.below(60) } else { 0 },

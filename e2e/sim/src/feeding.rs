@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use quorate_raft::types::{Index, MemberId, Term};
 use quorate_raft::wire::Msg;
 
-use crate::oracle::{BrokenPromise, hold};
+use crate::oracle::{SimViolation, hold};
 use crate::world::World;
 
 /// Maximum number of appends that may resend entries in one fault-free period. Some resends are normal, because messages that were in
@@ -29,7 +29,7 @@ pub(crate) struct Fed {
 
 impl World {
     /// Checks that an outgoing append does not resend entries too often.
-    pub(crate) fn check_fed(&mut self, from: MemberId, to: MemberId, msg: &Msg) -> Result<(), BrokenPromise> {
+    pub(crate) fn check_fed(&mut self, from: MemberId, to: MemberId, msg: &Msg) -> Result<(), SimViolation> {
         let Msg::Append { term, entries, .. } = msg else { return Ok(()) };
         let (Some(calm_since), false) = (self.calm_since, entries.is_empty()) else { return Ok(()) };
         let Some(process) = self.process(from) else { return Ok(()) };
@@ -49,7 +49,7 @@ impl World {
     }
 
     /// Checks that every member catches up while no fault is active.
-    pub(crate) fn lag_is_bounded(&self) -> Result<(), BrokenPromise> {
+    pub(crate) fn lag_is_bounded(&self) -> Result<(), SimViolation> {
         let is_due = self.calm_since.is_some_and(|since| self.now - since >= LEVEL_US);
         let leader = self.leader().and_then(|id| self.members[&id].process.as_ref());
         let (true, Some(leader)) = (is_due && self.shape.keep_entries >= KEPT_MIN, leader) else { return Ok(()) };

@@ -6,7 +6,7 @@
 
 use quorate_raft::types::{Index, MemberId};
 
-use crate::oracle::{BrokenPromise, hold};
+use crate::oracle::{SimViolation, hold};
 use crate::world::{Forgot, World, WorldEvent};
 
 /// The leader must notify the member within this time, which includes the member's restart.
@@ -15,7 +15,7 @@ const NOTIFIED_WITHIN_US: u64 = 3_000_000;
 impl World {
     /// Restarts a member with a truncated log, if no other fault is active and the leader can detect the loss. Returns whether the fault
     /// was injected.
-    pub fn forget_tail(&mut self, id: MemberId) -> Result<bool, BrokenPromise> {
+    pub fn forget_tail(&mut self, id: MemberId) -> Result<bool, SimViolation> {
         let Some(leader) = self.leader().filter(|leader| *leader != id) else { return Ok(false) };
         let is_awake = self.members.values().all(|member| !member.paused);
         let is_whole = self.net.is_calm(self.now) && is_awake && !self.config().is_joint();
@@ -68,7 +68,7 @@ impl World {
     }
 
     /// I14: a member must halt once it is notified that its log lost acknowledged entries.
-    pub(crate) fn must_have_stopped(&self, id: MemberId, held: Index) -> Result<(), BrokenPromise> {
+    pub(crate) fn must_have_stopped(&self, id: MemberId, held: Index) -> Result<(), SimViolation> {
         let Some(process) = self.members.get(&id).and_then(|member| member.process.as_ref()) else { return Ok(()) };
         let status = process.member.node().status();
         hold!(
@@ -80,7 +80,7 @@ impl World {
     }
 
     /// I14: the leader must detect the loss and notify the member in time.
-    pub(crate) fn forgetful_are_told(&self) -> Result<(), BrokenPromise> {
+    pub(crate) fn check_lost_entries_notified(&self) -> Result<(), SimViolation> {
         for (id, member) in self.members.iter().filter(|(_, member)| !member.is_dead) {
             let since = member.forgot.as_ref().map_or(self.now, |forgot| forgot.since);
             hold!(

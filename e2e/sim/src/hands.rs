@@ -4,7 +4,7 @@ use quorate_raft::Status;
 use quorate_raft::io::Change;
 use quorate_raft::types::{ConfigId, MemberId, SnapshotMeta, Time};
 
-use crate::oracle::BrokenPromise;
+use crate::oracle::SimViolation;
 use crate::world::World;
 
 impl World {
@@ -23,13 +23,13 @@ impl World {
     }
 
     /// Requests a membership change, conditional on the configuration `expect`.
-    pub fn change_at(&mut self, leader: MemberId, expect: ConfigId, change: Change) -> Result<(), BrokenPromise> {
+    pub fn change_at(&mut self, leader: MemberId, expect: ConfigId, change: Change) -> Result<(), SimViolation> {
         let token = self.token();
         self.ask_change(leader, token, Some(expect), change)
     }
 
     /// Permanently destroys a member's machine and disk.
-    pub fn lose(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
+    pub fn lose(&mut self, id: MemberId) -> Result<(), SimViolation> {
         self.crash(id, true)?;
         if let Some(member) = self.members.get_mut(&id) {
             member.is_dead = true;

@@ -7,7 +7,7 @@ use quorate_log::Boot;
 use quorate_member::check_identity;
 use quorate_raft::types::{Index, MemberId};
 
-use crate::oracle::{BrokenPromise, hold};
+use crate::oracle::{SimViolation, hold};
 use crate::world::{VolumeCopy, World};
 
 /// Maximum number of copies that are kept of one member's volume.
@@ -15,7 +15,7 @@ const COPIES_MAX: usize = 3;
 
 impl World {
     /// Whether `to` accepts messages from this boot of `from`.
-    pub(crate) fn admits(&mut self, to: MemberId, from: MemberId, boot: Boot) -> Result<bool, BrokenPromise> {
+    pub(crate) fn admits(&mut self, to: MemberId, from: MemberId, boot: Boot) -> Result<bool, SimViolation> {
         // A connection from an earlier boot is rejected by its generation alone.
         let before = self.members.get(&from).and_then(|member| member.process.as_ref());
         let before = before.filter(|process| process.boot == boot).map(|process| *process.log.lineage());
@@ -60,7 +60,7 @@ impl World {
         life: u64,
         to: MemberId,
         index: Index,
-    ) -> Result<(), BrokenPromise> {
+    ) -> Result<(), SimViolation> {
         if self.alive(from, life).is_none() {
             return Ok(());
         }
@@ -94,7 +94,7 @@ impl World {
 
     /// Restarts a member on an old copy of its volume, and returns whether it did. Skips copies from when the member was the only voter:
     /// such a member elects itself without contacting a peer, so the rollback cannot be detected.
-    pub fn restore_copy(&mut self, id: MemberId) -> Result<bool, BrokenPromise> {
+    pub fn restore_copy(&mut self, id: MemberId) -> Result<bool, SimViolation> {
         let Some(copy) = self.members.get(&id).and_then(|member| member.copies.first()) else { return Ok(false) };
         // The next boot increments the generation.
         if !copy.needs_others || !self.all_know_better(id, copy.generation + 1) {
@@ -108,7 +108,7 @@ impl World {
     }
 
     /// Restarts a member with its old ID on an empty disk, and returns whether it did.
-    pub fn lose_volume(&mut self, id: MemberId) -> Result<bool, BrokenPromise> {
+    pub fn lose_volume(&mut self, id: MemberId) -> Result<bool, SimViolation> {
         // A new directory has generation 1 when created and 2 when opened. A member that bootstrapped the cluster alone would bootstrap
         // again without contacting a peer. The node prevents that with `--await-activation`, which is not simulated.
         let founded = self.members.get(&id).is_some_and(|member| member.storage.founded_alone());
@@ -129,13 +129,13 @@ impl World {
         member.lost = Some(std::mem::take(&mut member.durable));
         member.copies.clear();
         member.under_way.clear();
-        member.is_rotten = true;
+        member.is_corrupt = true;
         let back = self.rng.between(1_000, 500_000);
         self.schedule_restart(id, back);
     }
 
     /// Starts a duplicate process from a copy taken during the previous boot. Every peer must reject it.
-    pub fn start_twin(&mut self, id: MemberId) -> Result<bool, BrokenPromise> {
+    pub fn start_twin(&mut self, id: MemberId) -> Result<bool, SimViolation> {
         let nonce = self.rng.next_u64();
         let Some(member) = self.members.get_mut(&id).filter(|member| member.lost.is_none()) else { return Ok(false) };
         let Some(boot) = member.process.as_ref().map(|process| process.boot) else { return Ok(false) };
@@ -159,7 +159,7 @@ impl World {
     }
 
     /// Checks that a member refuses to start on another member's volume or on a volume of another cluster.
-    pub fn misplace_volume(&mut self, id: MemberId, other: MemberId) -> Result<(), BrokenPromise> {
+    pub fn misplace_volume(&mut self, id: MemberId, other: MemberId) -> Result<(), SimViolation> {
         let seeds = (self.rng.next_u64(), self.rng.next_u64());
         let (Some(own), Some(others)) = (self.members.get(&id), self.members.get(&other)) else { return Ok(()) };
         let swapped = others.storage.fork(seeds.0).is_refused_as(own.storage.identity());

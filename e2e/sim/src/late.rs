@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use quorate_member::MemberInput;
 use quorate_raft::types::MemberId;
 
-use crate::oracle::BrokenPromise;
+use crate::oracle::SimViolation;
 use crate::world::{World, WorldEvent};
 
 /// The inputs that wait for a driver, by priority.
@@ -68,7 +68,7 @@ impl World {
         self.at(self.now + took, WorldEvent::Work { member: id, life });
     }
 
-    pub(crate) fn work(&mut self, id: MemberId, life: u64) -> Result<(), BrokenPromise> {
+    pub(crate) fn work(&mut self, id: MemberId, life: u64) -> Result<(), SimViolation> {
         let Some(member) = self.members.get_mut(&id).filter(|member| member.life == life) else { return Ok(()) };
         if member.paused {
             member.is_behind = false;
@@ -83,7 +83,7 @@ impl World {
     }
 
     /// Delivers a client request to the driver, with the same delay as other inputs.
-    pub(crate) fn request(&mut self, id: MemberId, input: MemberInput) -> Result<(), BrokenPromise> {
+    pub(crate) fn request(&mut self, id: MemberId, input: MemberInput) -> Result<(), SimViolation> {
         let life = self.members.get(&id).map_or(0, |member| member.life);
         self.handle(WorldEvent::Request { member: id, life, input: Box::new(input) })
     }

@@ -3,7 +3,7 @@
 //! The member under test decides when to serve a read. The bound is computed independently, from the state that the client has already seen
 //! and from the writes acknowledged before the read's staleness limit.
 
-use quorate_member::{Consistency, ReadDefaults, ReadLevel, ReadWish};
+use quorate_member::{Consistency, ReadDefaults, ReadLevel, RequestedConsistency};
 
 use crate::rng::Rng;
 use crate::world::World;
@@ -11,7 +11,7 @@ use crate::world::World;
 /// Staleness limits for bounded reads.
 const AGES_US: [u64; 4] = [0, 20_000, 200_000, 2_000_000];
 
-fn draw_wish(rng: &mut Rng, newest: u64) -> ReadWish {
+fn draw_wish(rng: &mut Rng, newest: u64) -> RequestedConsistency {
     let consistency = match rng.below(10) {
         0 => Some(Consistency::Sequential),
         1 => Some(Consistency::Causal),
@@ -21,7 +21,7 @@ fn draw_wish(rng: &mut Rng, newest: u64) -> ReadWish {
         _ => None,
     };
     let seen = Some(newest).filter(|_| rng.chance(700));
-    ReadWish { consistency, is_serializable: rng.chance(50), seen }
+    RequestedConsistency { consistency, is_serializable: rng.chance(50), seen }
 }
 
 impl World {

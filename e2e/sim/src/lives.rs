@@ -12,7 +12,7 @@ use quorate_raft::types::{Entry, Index, MemberId, Payload, Recovered, SnapshotMe
 use crate::clients::Ticket;
 use crate::late::Waiting;
 use crate::machine::SimMachine;
-use crate::oracle::BrokenPromise;
+use crate::oracle::SimViolation;
 use crate::process::{Process, TokenPurpose};
 use crate::storage::SimLog;
 use crate::watch::Watch;
@@ -87,7 +87,7 @@ impl Process {
             asked: BTreeMap::new(),
             given_up: BTreeSet::new(),
             reads_ready: Vec::new(),
-            words_ready: Vec::new(),
+            queries_ready: Vec::new(),
             lessor: Lessor::default(),
         }
     }
@@ -95,12 +95,12 @@ impl Process {
 
 impl World {
     /// Rebuilds a corrupt log from its intact parts and from peers' entries. The next start verifies the result.
-    fn repair(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
+    fn repair(&mut self, id: MemberId) -> Result<(), SimViolation> {
         let Some(member) = self.members.get(&id) else { return Ok(()) };
         let mut repair = member.storage.repair();
         for _ in 0..REPAIR_ROUNDS_MAX {
             let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
-            match member.storage.look(&mut repair) {
+            match member.storage.examine(&mut repair) {
                 Ok(RepairStatus::NeedsEntries(wanted)) => {
                     for (first, last) in wanted.iter().map(|wanted| (wanted.first, wanted.last)) {
                         let entries = self.others_entries(id, first, last);
@@ -117,7 +117,7 @@ impl World {
                             return Ok(());
                         }
                         Err(error) => {
-                            return Err(BrokenPromise(format!("I13 {id} cannot write its repaired log: {error}")));
+                            return Err(SimViolation(format!("I13 {id} cannot write its repaired log: {error}")));
                         }
                     }
                     break;
@@ -148,7 +148,7 @@ impl World {
     }
 
     /// Kills a process. With `power`, unflushed writes may be lost. Otherwise they survive in the page cache.
-    pub fn crash(&mut self, id: MemberId, power: bool) -> Result<(), BrokenPromise> {
+    pub fn crash(&mut self, id: MemberId, power: bool) -> Result<(), SimViolation> {
         let now = self.now;
         self.disturb();
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
@@ -162,9 +162,9 @@ impl World {
         if was_lying {
             // Stop dropping flushes before the crash. Recovery can detect a dropped flush only if the newest metadata slot records it
             // as durable.
-            member.storage.disk.own_up();
+            member.storage.disk.persist_false_flushes();
         }
-        member.storage.disk.lie_about(None);
+        member.storage.disk.fake_flushes_of(None);
         let under_way = process.flushing.clone().unwrap_or_default();
         let asked: Vec<TokenPurpose> = process.asked.values().map(|(_, asked)| *asked).collect();
         let tickets: Vec<Ticket> = process.reads_ready.into_iter().map(|(_, ticket)| ticket).collect();
@@ -191,7 +191,7 @@ impl World {
         Ok(())
     }
 
-    pub fn restart(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
+    pub fn restart(&mut self, id: MemberId) -> Result<(), SimViolation> {
         let now = self.now;
         let (seed, nonce) = (self.rng.next_u64(), self.rng.next_u64());
         self.draw_settings(id);
@@ -217,7 +217,7 @@ impl World {
         let (meta, machine) = member.storage.engine.clone();
         let settings = MemberSettings {
             first_token: OWN_TOKENS + (nonce >> 2),
-            patience: TIME_ALLOWED,
+            timeouts: TIME_ALLOWED,
             ..MemberSettings::of(cfg.election_us.0)
         };
         let time = member.clock.read(now);
@@ -240,7 +240,7 @@ impl World {
     }
 
     /// Opens a member's log. Returns `None` if the member cannot start, temporarily or permanently.
-    fn open_log(&mut self, id: MemberId, nonce: u64) -> Result<Option<(SimLog, Recovered)>, BrokenPromise> {
+    fn open_log(&mut self, id: MemberId, nonce: u64) -> Result<Option<(SimLog, Recovered)>, SimViolation> {
         let Some(member) = self.members.get_mut(&id).filter(|member| member.process.is_none() && !member.is_dead)
         else {
             return Ok(None);
@@ -266,18 +266,18 @@ impl World {
                 self.count("read error");
                 self.schedule_restart(id, 100_000);
             }
-            Err(LogError::Corrupt { .. }) if member.is_rotten && !member.was_repaired => {
+            Err(LogError::Corrupt { .. }) if member.is_corrupt && !member.was_repaired => {
                 member.storage.disk.process_crash();
                 member.was_repaired = true;
                 self.repair(id)?;
             }
-            Err(LogError::Corrupt { .. } | LogError::LostVote { .. }) if member.is_rotten => {
+            Err(LogError::Corrupt { .. } | LogError::LostVote { .. }) if member.is_corrupt => {
                 member.is_dead = true;
                 self.count("rot refused");
                 self.say(|| format!("{id} refuses to start: its disk is damaged"));
             }
             Err(error) if error.verdict() == ErrorVerdict::Retry => self.schedule_restart(id, 200_000),
-            Err(error) => return Err(BrokenPromise(format!("I1 {id} cannot start again: {error}"))),
+            Err(error) => return Err(SimViolation(format!("I1 {id} cannot start again: {error}"))),
         }
         Ok(None)
     }
@@ -301,7 +301,7 @@ impl World {
         }
     }
 
-    pub(crate) fn resume(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
+    pub(crate) fn resume(&mut self, id: MemberId) -> Result<(), SimViolation> {
         let now = self.now;
         self.disturb();
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
@@ -338,7 +338,7 @@ impl World {
     }
 
     /// Crashes the process, and crashes it again during recovery.
-    pub fn crash_in_recovery(&mut self, id: MemberId, power: bool) -> Result<(), BrokenPromise> {
+    pub fn crash_in_recovery(&mut self, id: MemberId, power: bool) -> Result<(), SimViolation> {
         self.crash(id, power)?;
         if let Some(member) = self.members.get_mut(&id) {
             member.storage.die_at_start(&mut self.rng);
@@ -347,7 +347,7 @@ impl World {
     }
 
     /// Crashes the process and injects a read error into its next start.
-    pub fn fail_read_at_start(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
+    pub fn fail_read_at_start(&mut self, id: MemberId) -> Result<(), SimViolation> {
         self.crash(id, false)?;
         if let Some(member) = self.members.get_mut(&id) {
             member.read_fails = true;
@@ -358,14 +358,14 @@ impl World {
     /// Makes flushes of log segments report success without persisting anything.
     pub fn lie(&mut self, id: MemberId) {
         if let Some(member) = self.members.get_mut(&id).filter(|m| m.process.is_some()) {
-            member.storage.disk.lie_about(Some("wal-"));
+            member.storage.disk.fake_flushes_of(Some("wal-"));
             member.is_lying = true;
-            member.is_rotten = true;
+            member.is_corrupt = true;
         }
     }
 
     /// Exposes a dropped flush: records it as durable in the newest metadata slot, then cuts power. The member must refuse to start.
-    pub(crate) fn lie_shows(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
+    pub(crate) fn lie_shows(&mut self, id: MemberId) -> Result<(), SimViolation> {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         let Some(process) = member.process.as_mut() else { return Ok(()) };
         if let Err(error) = process.log.seal_tail() {
@@ -384,7 +384,7 @@ impl World {
         if let Some(member) = self.members.get_mut(&id) {
             member.rate_before = member.rate_before.map(|_| 1000);
             if member.is_lying {
-                member.storage.disk.own_up();
+                member.storage.disk.persist_false_flushes();
                 member.is_lying = false;
             }
             member.storage.disk.heal();
@@ -416,7 +416,7 @@ impl World {
     }
 
     /// Corrupts durable data on a member's disk and restarts it. The member must either refuse to start or have lost nothing.
-    pub fn rot(&mut self, id: MemberId) -> Result<bool, BrokenPromise> {
+    pub fn rot(&mut self, id: MemberId) -> Result<bool, SimViolation> {
         let Some(member) = self.members.get_mut(&id) else { return Ok(false) };
         let Some(process) = member.process.as_mut() else { return Ok(false) };
         // Corruption of an unsealed last batch looks like a torn write, so the batch is discarded. This is a known limitation.
@@ -430,7 +430,7 @@ impl World {
         self.crash(id, false)?;
         if let Some(member) = self.members.get_mut(&id) {
             let what = member.storage.rot(&mut self.rng);
-            member.is_rotten = true;
+            member.is_corrupt = true;
             self.count(what);
         }
         self.restart(id)?;

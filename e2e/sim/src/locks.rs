@@ -11,7 +11,7 @@ use quorate_raft::types::{Index, MemberId, Term, Token};
 use quorate_state::{Command, Fence, Guard, HolderLimit, KeyRange, Put, Range, RequestId};
 
 use crate::machine;
-use crate::oracle::{BrokenPromise, hold};
+use crate::oracle::{SimViolation, hold};
 use crate::process::TokenPurpose;
 use crate::rng::Rng;
 use crate::transactions::FederationAnswer;
@@ -60,7 +60,7 @@ pub(crate) struct Locker {
 
 /// A lease or lock query that may be answered only after a quorum confirms the leader in the current term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum LeaderWord {
+pub(crate) enum LeaderQuery {
     /// Asks which locker holds the lock.
     Turn {
         locker: usize,
@@ -83,7 +83,7 @@ pub(crate) enum LeaderWord {
 
 /// A lease deadline that is guaranteed once its renewal succeeds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct LeasePromise {
+pub(crate) struct LeaseDeadline {
     locker: usize,
     lease: i64,
     until: u64,
@@ -110,7 +110,7 @@ fn lock_key(lease: i64) -> String {
 
 impl World {
     /// Runs a locker's next step.
-    pub(crate) fn locker(&mut self, number: usize) -> Result<(), BrokenPromise> {
+    pub(crate) fn locker(&mut self, number: usize) -> Result<(), SimViolation> {
         if self.clients_stopped {
             return Ok(());
         }
@@ -135,12 +135,12 @@ impl World {
                 let put = Put { key: key.clone().into(), lease, ..Put::default() };
                 self.locker_writes(number, target, Call::Put { key, value: String::new() }, put.into())
             }
-            LockStage::InLine { .. } => self.ask_leader(target, LeaderWord::Turn { locker: number }),
+            LockStage::InLine { .. } => self.ask_leader(target, LeaderQuery::Turn { locker: number }),
             LockStage::Holding { token } => self.write_as_holder(number, target, token),
         }
     }
 
-    fn ask_for_lease(&mut self, number: usize, target: MemberId, lease: i64) -> Result<(), BrokenPromise> {
+    fn ask_for_lease(&mut self, number: usize, target: MemberId, lease: i64) -> Result<(), SimViolation> {
         let ttl = self.rng.pick(&TTLS).copied().and_then(|ttl| i64::try_from(ttl).ok()).unwrap_or(1);
         let Some(locker) = self.lockers.get_mut(number) else { return Ok(()) };
         locker.lease = lease;
@@ -158,20 +158,14 @@ impl World {
         }
     }
 
-    fn locker_writes(
-        &mut self,
-        number: usize,
-        to: MemberId,
-        call: Call,
-        command: Command,
-    ) -> Result<(), BrokenPromise> {
+    fn locker_writes(&mut self, number: usize, to: MemberId, call: Call, command: Command) -> Result<(), SimViolation> {
         if let Some(locker) = self.lockers.get_mut(number) {
             locker.is_busy = true;
         }
         self.write_once(LOCKERS + number as u64, to, call, command).map(drop)
     }
 
-    fn write_as_holder(&mut self, number: usize, target: MemberId, token: i64) -> Result<(), BrokenPromise> {
+    fn write_as_holder(&mut self, number: usize, target: MemberId, token: i64) -> Result<(), SimViolation> {
         let Some(locker) = self.lockers.get_mut(number) else { return Ok(()) };
         locker.writes += 1;
         let (key, writes) = (lock_key(locker.lease), locker.writes);
@@ -190,7 +184,7 @@ impl World {
     }
 
     /// Handles the outcome of a locker's write.
-    pub(crate) fn locker_hears(&mut self, client: u64, outcome: &Outcome) {
+    pub(crate) fn handle_locker_outcome(&mut self, client: u64, outcome: &Outcome) {
         let number = usize::try_from(client - LOCKERS).unwrap_or(usize::MAX);
         let Some(locker) = self.lockers.get_mut(number) else { return };
         locker.is_busy = false;
@@ -215,11 +209,11 @@ impl World {
 
     // Lease and lock queries, which only the leader answers.
 
-    fn keep_alive(&mut self, number: usize, target: MemberId) -> Result<(), BrokenPromise> {
+    fn keep_alive(&mut self, number: usize, target: MemberId) -> Result<(), SimViolation> {
         let lease = self.lockers.get(number).map_or(0, |locker| locker.lease);
         let asked = self.now;
         let Some(term) = self.term_served(target) else { return Ok(()) };
-        self.ask_leader(target, LeaderWord::KeepAlive { locker: number, lease, asked, term })
+        self.ask_leader(target, LeaderQuery::KeepAlive { locker: number, lease, asked, term })
     }
 
     /// Returns the term in which this member believes that it is the serving leader.
@@ -229,9 +223,9 @@ impl World {
     }
 
     /// Runs the leader's periodic check for expired leases.
-    pub(crate) fn check_lease_expiry(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
+    pub(crate) fn check_lease_expiry(&mut self, id: MemberId) -> Result<(), SimViolation> {
         match self.term_served(id) {
-            Some(term) => self.ask_leader(id, LeaderWord::Expired { term }),
+            Some(term) => self.ask_leader(id, LeaderQuery::Expired { term }),
             None => {
                 self.process(id).into_iter().for_each(|process| process.lessor.rest(process.member.node().term()));
                 Ok(())
@@ -239,30 +233,30 @@ impl World {
         }
     }
 
-    pub(crate) fn ask_leader(&mut self, id: MemberId, word: LeaderWord) -> Result<(), BrokenPromise> {
+    pub(crate) fn ask_leader(&mut self, id: MemberId, word: LeaderQuery) -> Result<(), SimViolation> {
         let token = self.token();
         self.ask(id, token, TokenPurpose::Leader(word));
         self.request(id, MemberInput::Read { token, level: ReadLevel::Latest(ReadMode::Index) })
     }
 
     /// Answers the quorum-confirmed queries whose read index this member has applied.
-    pub(crate) fn say_words(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
+    pub(crate) fn answer_queries(&mut self, id: MemberId) -> Result<(), SimViolation> {
         loop {
             let Some(process) = self.process(id) else { return Ok(()) };
             let applied = process.machine.applied();
-            let ready = |(index, _): &(Index, LeaderWord)| *index <= applied;
-            let Some(at) = process.words_ready.iter().position(ready) else { return Ok(()) };
-            let (_, word) = process.words_ready.swap_remove(at);
-            self.say_word(id, word)?;
+            let ready = |(index, _): &(Index, LeaderQuery)| *index <= applied;
+            let Some(at) = process.queries_ready.iter().position(ready) else { return Ok(()) };
+            let (_, word) = process.queries_ready.swap_remove(at);
+            self.answer_query(id, word)?;
         }
     }
 
-    fn say_word(&mut self, id: MemberId, word: LeaderWord) -> Result<(), BrokenPromise> {
+    fn answer_query(&mut self, id: MemberId, word: LeaderQuery) -> Result<(), SimViolation> {
         let served = self.term_served(id);
         let Some(process) = self.process(id) else { return Ok(()) };
         let (now, overview) = (process.latest, process.machine.reader().overview());
         match word {
-            LeaderWord::Turn { locker } => {
+            LeaderQuery::Turn { locker } => {
                 let (line, view) = (process.machine.line(LINE), process.machine.view());
                 let Some(locker) = self.lockers.get_mut(locker) else { return Ok(()) };
                 let LockStage::InLine { token } = locker.stage else { return Ok(()) };
@@ -279,17 +273,17 @@ impl World {
                     }
                 }
             }
-            LeaderWord::Latest { call } => {
+            LeaderQuery::Latest { call } => {
                 let view = process.machine.view();
                 self.answered_calls.push((call, FederationAnswer::Latest(view)));
             }
-            LeaderWord::KeepAlive { locker, lease, asked, term } => {
-                if served != Some(term) || !process.lessor.look(now, term, &overview) {
+            LeaderQuery::KeepAlive { locker, lease, asked, term } => {
+                if served != Some(term) || !process.lessor.advance_clock(now, term, &overview) {
                     return Ok(());
                 }
                 let Some(Renewal { time, command }) = process.lessor.renew(lease) else { return Ok(()) };
                 let until = asked + time.remaining.unsigned_abs() * SECOND_US;
-                let promise = LeasePromise { locker, lease, until };
+                let promise = LeaseDeadline { locker, lease, until };
                 let Some(command) = command else {
                     self.promise(promise);
                     return Ok(());
@@ -298,8 +292,8 @@ impl World {
                 self.renewals.insert(token, (command.clone(), promise));
                 self.write_remainders(id, token, Command::LeaseRemainders(command))?;
             }
-            LeaderWord::Expired { term } => {
-                if served != Some(term) || !process.lessor.look(now, term, &overview) {
+            LeaderQuery::Expired { term } => {
+                if served != Some(term) || !process.lessor.advance_clock(now, term, &overview) {
                     return Ok(());
                 }
                 let (ended, noted) = (process.lessor.expire(ENDED_AT_ONCE), process.lessor.note());
@@ -317,14 +311,14 @@ impl World {
         Ok(())
     }
 
-    fn promise(&mut self, LeasePromise { locker, lease, until }: LeasePromise) {
+    fn promise(&mut self, LeaseDeadline { locker, lease, until }: LeaseDeadline) {
         if let Some(locker) = self.lockers.get_mut(locker).filter(|locker| locker.lease == lease) {
             locker.promised = locker.promised.max(until);
             self.count("leases renewed");
         }
     }
 
-    fn write_remainders(&mut self, id: MemberId, token: Token, command: Command) -> Result<(), BrokenPromise> {
+    fn write_remainders(&mut self, id: MemberId, token: Token, command: Command) -> Result<(), SimViolation> {
         self.ask(id, token, TokenPurpose::Remainders);
         self.request(id, MemberInput::Write { token, payload: encode_proposal(id, token, &command) })
     }
@@ -342,7 +336,7 @@ impl World {
     // Invariant checks.
 
     /// I9: a lease must not expire before its guaranteed deadline.
-    pub(crate) fn check_expiry(&self, client: u64, call: &Call) -> Result<(), BrokenPromise> {
+    pub(crate) fn check_expiry(&self, client: u64, call: &Call) -> Result<(), SimViolation> {
         let lease = match call {
             Call::DeleteRange { key, .. } if client == EXPIRIES => {
                 key.strip_prefix(LINE).and_then(|name| name.split('.').next())

@@ -121,7 +121,8 @@ impl SimMachine {
             self.change(entry, None);
             return None;
         };
-        let proposal = decode_proposal(data.clone()).expect("every committed command was encoded by a simulated client");
+        let proposal =
+            decode_proposal(data.clone()).expect("every committed command was encoded by a simulated client");
         let Proposal { origin, token, command } = proposal;
         let Applied { outcome, events, .. } = self.change(entry, Some(&command));
         Some(AppliedCommand { origin, token, outcome, events })

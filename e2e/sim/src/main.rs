@@ -165,7 +165,7 @@ impl Sum {
     fn add(&mut self, outcome: RunOutcome) {
         self.seeds += 1;
         self.simulated_us += outcome.simulated_us;
-        self.counted_us += if outcome.counts_honestly { outcome.simulated_us } else { 0 };
+        self.counted_us += if outcome.is_under_load { outcome.simulated_us } else { 0 };
         self.operations += outcome.operations;
         self.faults += outcome.faults.len() as u64;
         self.most_terms = self.most_terms.max(outcome.most_terms);

@@ -27,7 +27,7 @@ struct Link {
 
 /// Temporary conditions that apply to the whole network.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Weather {
+pub struct NetworkConditions {
     pub loss_per_mille: u64,
     pub duplicate_per_mille: u64,
     pub corrupt_per_mille: u64,
@@ -39,7 +39,7 @@ pub struct Weather {
 }
 
 /// A quiet local network.
-pub const CALM: Weather = Weather {
+pub const CALM: NetworkConditions = NetworkConditions {
     loss_per_mille: 0,
     duplicate_per_mille: 0,
     corrupt_per_mille: 0,
@@ -93,7 +93,7 @@ pub struct Net {
     /// For each link, when it finishes transmitting the queued appends and when the last of them arrives.
     busy_until: BTreeMap<(MemberId, MemberId), (u64, u64)>,
     pub wire: Option<Wire>,
-    pub weather: Weather,
+    pub weather: NetworkConditions,
     rng: Rng,
     pub lost: u64,
     pub duplicated: u64,

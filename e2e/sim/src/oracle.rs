@@ -9,13 +9,13 @@ use quorate_raft::types::{
 
 /// An invariant violation. The text names the invariant, the members and the values involved.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BrokenPromise(pub String);
+pub struct SimViolation(pub String);
 
 /// Fails the run with the given message unless the condition holds.
 macro_rules! hold {
     ($condition:expr, $($text:tt)*) => {
         if !$condition {
-            return Err($crate::oracle::BrokenPromise(format!($($text)*)));
+            return Err($crate::oracle::SimViolation(format!($($text)*)));
         }
     };
 }
@@ -44,7 +44,7 @@ impl DurableRecords {
     }
 
     /// Applies one durable record. Checks that terms never decrease and that a vote never changes within a term (I5).
-    pub fn follow(&mut self, who: MemberId, record: &Record) -> Result<(), BrokenPromise> {
+    pub fn follow(&mut self, who: MemberId, record: &Record) -> Result<(), SimViolation> {
         match record {
             Record::HardState(hard) => {
                 hold!(
@@ -99,7 +99,7 @@ impl DurableRecords {
     }
 
     /// Applies every record of a batch.
-    pub fn follow_all(&mut self, who: MemberId, batch: &[(WriteSeq, Record)]) -> Result<(), BrokenPromise> {
+    pub fn follow_all(&mut self, who: MemberId, batch: &[(WriteSeq, Record)]) -> Result<(), SimViolation> {
         batch.iter().try_for_each(|(_, record)| self.follow(who, record))
     }
 
@@ -114,7 +114,7 @@ impl DurableRecords {
         who: MemberId,
         found: &Recovered,
         under_way: &[(WriteSeq, Record)],
-    ) -> Result<(), BrokenPromise> {
+    ) -> Result<(), SimViolation> {
         if self.equals(found) {
             return Ok(());
         }
@@ -131,7 +131,7 @@ impl DurableRecords {
     }
 
     /// Checks that the in-memory log, term and vote match the disk. No write may be in flight.
-    pub fn check_memory(&self, who: MemberId, node: &Node) -> Result<(), BrokenPromise> {
+    pub fn check_memory(&self, who: MemberId, node: &Node) -> Result<(), SimViolation> {
         let same = node.entries().eq(self.entries.iter());
         let status = node.status();
         hold!(
@@ -184,14 +184,14 @@ impl Oracle {
     }
 
     /// Checks election safety (invariant I5): a term has at most one leader. Source: Raft thesis, figure 3.2.
-    pub fn leader(&mut self, term: Term, who: MemberId) -> Result<(), BrokenPromise> {
+    pub fn leader(&mut self, term: Term, who: MemberId) -> Result<(), SimViolation> {
         let first = *self.leaders.entry(term).or_insert(who);
         hold!(first == who, "I5 two leaders in term {term}: {first} and {who}");
         Ok(())
     }
 
     /// I5: leader completeness, and election by a majority of the newest configuration. Source: Raft thesis §3.6.3, figure 3.2.
-    pub fn elected(&self, node: &Node) -> Result<(), BrokenPromise> {
+    pub fn elected(&self, node: &Node) -> Result<(), SimViolation> {
         let (id, term) = (node.id(), node.term());
         // Compare by commit term: a stale leader may lack an older entry that was committed in a later term.
         let before = self.committed_in.partition_point(|committed_in| *committed_in < term);
@@ -226,7 +226,7 @@ impl Oracle {
     }
 
     /// I5, log matching: entries with the same index and term are equal, and so are their predecessors. Source: Raft thesis, figure 3.2.
-    pub fn stored(&mut self, who: MemberId, entry: &Entry, term_before: Option<Term>) -> Result<(), BrokenPromise> {
+    pub fn stored(&mut self, who: MemberId, entry: &Entry, term_before: Option<Term>) -> Result<(), SimViolation> {
         let print = fingerprint(entry);
         let Some(term_before) = term_before else { return Ok(()) };
         let first = *self.stored.entry((entry.index, entry.term)).or_insert((print, term_before));
@@ -267,7 +267,7 @@ impl Oracle {
     }
 
     /// I5 (state machine safety) and I6: all members commit the same entry at each index. Returns true if the entry is newly committed.
-    pub fn commit(&mut self, who: MemberId, term: Term, entry: &Entry) -> Result<bool, BrokenPromise> {
+    pub fn commit(&mut self, who: MemberId, term: Term, entry: &Entry) -> Result<bool, SimViolation> {
         let at = usize::try_from(entry.index - 1).expect("simulated log indexes fit in usize");
         if let Some(known) = self.committed.get(at) {
             hold!(
@@ -311,7 +311,7 @@ impl Oracle {
     }
 
     /// I5: a committed entry is durable on a quorum of the newest configuration in the leader's log.
-    pub fn on_a_quorum(entry: &Entry, config: &Membership, holders: &BTreeSet<MemberId>) -> Result<(), BrokenPromise> {
+    pub fn on_a_quorum(entry: &Entry, config: &Membership, holders: &BTreeSet<MemberId>) -> Result<(), SimViolation> {
         let half =
             |voters: &BTreeSet<MemberId>| voters.is_empty() || voters.intersection(holders).count() > voters.len() / 2;
         hold!(
@@ -326,7 +326,7 @@ impl Oracle {
     }
 
     /// I2: a command that was reported as definitely not executed must never commit.
-    pub fn refused(&mut self, who: MemberId, token: Token) -> Result<(), BrokenPromise> {
+    pub fn refused(&mut self, who: MemberId, token: Token) -> Result<(), SimViolation> {
         let is_true = !self.executed.contains(&(who, token));
         hold!(is_true, "I2 {who} says that {token:?} was certainly not executed, and it is committed");
         self.refused.insert((who, token));
@@ -334,7 +334,7 @@ impl Oracle {
     }
 
     /// I3: members with the same applied index have the same state.
-    pub fn applied(&mut self, who: MemberId, index: Index, hash: u64) -> Result<(), BrokenPromise> {
+    pub fn applied(&mut self, who: MemberId, index: Index, hash: u64) -> Result<(), SimViolation> {
         let first = *self.hashes.entry(index).or_insert(hash);
         hold!(first == hash, "I3 the state of {who} at {index} hashes to {hash:x}, elsewhere to {first:x}");
         Ok(())
@@ -352,7 +352,7 @@ fn fingerprint(entry: &Entry) -> u64 {
 
 /// Checks invariant I6: membership changes happen one at a time, quorums of successive configurations intersect, and a removed ID is
 /// never reused.
-fn successive(old: &Membership, new: &Membership) -> Result<(), BrokenPromise> {
+fn successive(old: &Membership, new: &Membership) -> Result<(), SimViolation> {
     hold!(!new.voters.is_empty(), "I6 a configuration without voters: {new:?}");
     let back: Vec<_> = new.members.keys().filter(|id| old.removed.contains(id)).collect();
     hold!(back.is_empty(), "I6 removed members came back: {back:?}");

@@ -17,10 +17,10 @@ use quorate_raft::wire::Msg;
 
 use crate::clients::Ticket;
 use crate::feeding::Fed;
-use crate::locks::LeaderWord;
+use crate::locks::LeaderQuery;
 use crate::machine::SimMachine;
 use crate::net::{self, Damaged};
-use crate::oracle::{BrokenPromise, Oracle, hold};
+use crate::oracle::{Oracle, SimViolation, hold};
 use crate::storage::SimLog;
 use crate::watch::{self, Watch};
 use crate::world::{World, WorldEvent};
@@ -55,7 +55,7 @@ pub(crate) enum TokenPurpose {
     Session(u64),
     /// The grant of a locker's lease, with its deadline if granted.
     Lease(i64, u64),
-    Leader(LeaderWord),
+    Leader(LeaderQuery),
     /// An update of the leases' remaining times, or a renewal.
     Remainders,
     Compaction,
@@ -117,7 +117,7 @@ pub(crate) struct Process {
     pub(crate) given_up: BTreeSet<Token>,
     pub(crate) reads_ready: Vec<(Index, Ticket)>,
     /// Queries for which a quorum has confirmed the leader.
-    pub(crate) words_ready: Vec<(Index, LeaderWord)>,
+    pub(crate) queries_ready: Vec<(Index, LeaderQuery)>,
     pub(crate) lessor: Lessor,
 }
 
@@ -144,7 +144,7 @@ impl World {
         }
     }
 
-    pub(crate) fn wake(&mut self, id: MemberId, life: u64) -> Result<(), BrokenPromise> {
+    pub(crate) fn wake(&mut self, id: MemberId, life: u64) -> Result<(), SimViolation> {
         let now = self.now;
         let Some(member) = self.members.get_mut(&id).filter(|m| m.life == life) else { return Ok(()) };
         let clock = member.clock;
@@ -175,7 +175,7 @@ impl World {
     }
 
     /// Passes one input to the member and executes the resulting effects.
-    pub fn input(&mut self, id: MemberId, input: MemberInput) -> Result<(), BrokenPromise> {
+    pub fn input(&mut self, id: MemberId, input: MemberInput) -> Result<(), SimViolation> {
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
             let now = self.now;
@@ -218,7 +218,7 @@ impl World {
         id: MemberId,
         effect: MemberEffect,
         inputs: &mut VecDeque<MemberInput>,
-    ) -> Result<(), BrokenPromise> {
+    ) -> Result<(), SimViolation> {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         let persisted = member.storage.engine.0.index;
         let Some(process) = member.process.as_mut() else { return Ok(()) };
@@ -253,12 +253,12 @@ impl World {
             }
             MemberEffect::Commit { entries } => self.commit(id, entries)?,
             MemberEffect::ReadAt { token, index } => self.read_at(id, token, index)?,
-            MemberEffect::Tell { to, message } => self.tell(id, to, message, inputs),
+            MemberEffect::SendPeerMessage { to, message } => self.send_peer(id, to, message, inputs),
             MemberEffect::Changed { token, .. } => self.ended(id, token, "changes committed")?,
             MemberEffect::Transferred { token } => self.ended(id, token, "transfers done")?,
             MemberEffect::Replicated { token, report } => self.replicated(id, token, report)?,
             MemberEffect::Fail { token, error } => self.failed(id, token, &error)?,
-            MemberEffect::Limits(_) | MemberEffect::SendClientsAway | MemberEffect::End => {}
+            MemberEffect::Limits(_) | MemberEffect::DisconnectClients | MemberEffect::End => {}
             MemberEffect::SendSnapshot { to, term } => {
                 if let Some(process) = self.members.get_mut(&id).and_then(|member| member.process.as_mut()) {
                     process.has_sent_snapshot = true;
@@ -272,7 +272,7 @@ impl World {
         Ok(())
     }
 
-    fn core_event(&mut self, id: MemberId, event: RaftEvent) -> Result<(), BrokenPromise> {
+    fn core_event(&mut self, id: MemberId, event: RaftEvent) -> Result<(), SimViolation> {
         self.say(|| format!("{id} {event:?}"));
         let Some(member) = self.members.get(&id) else { return Ok(()) };
         let Some(process) = member.process.as_ref() else { return Ok(()) };
@@ -316,7 +316,7 @@ impl World {
                 }
             }
             RaftEvent::Reverted { held, last_index } => {
-                let is_true = member.lost.is_some() || member.is_rotten || member.is_lying || member.forgot.is_some();
+                let is_true = member.lost.is_some() || member.is_corrupt || member.is_lying || member.forgot.is_some();
                 hold!(
                     is_true,
                     "I1 {id} is falsely reported to have lost entries: its log ends at {last_index}, and it acknowledged {held}"
@@ -332,7 +332,7 @@ impl World {
     }
 
     /// Sends a Raft message. Returns false if it was dropped and the sender is notified.
-    fn send(&mut self, from: MemberId, to: MemberId, msg: Msg) -> Result<bool, BrokenPromise> {
+    fn send(&mut self, from: MemberId, to: MemberId, msg: Msg) -> Result<bool, SimViolation> {
         let member = &self.members[&from];
         if let Some(process) = &member.process {
             watch::leaves(from, to, &msg, process.member.node(), &member.durable)?;
@@ -364,7 +364,7 @@ impl World {
     }
 
     /// Sends a peer message, which arrives at most once after an arbitrary delay. Only some send failures are reported to the sender.
-    fn tell(&mut self, from: MemberId, to: MemberId, message: PeerMessage, inputs: &mut VecDeque<MemberInput>) {
+    fn send_peer(&mut self, from: MemberId, to: MemberId, message: PeerMessage, inputs: &mut VecDeque<MemberInput>) {
         let Some(boot) = self.process(from).map(|process| process.boot) else { return };
         let kind = match message {
             PeerMessage::Forward { .. } => "forwarded writes",
@@ -393,7 +393,7 @@ impl World {
     }
 
     /// Corrupts a frame in transit. The receiver must reject it, and then resets the connection.
-    fn damaged(&mut self, from: MemberId, to: MemberId, msg: &Msg) -> Result<(), BrokenPromise> {
+    fn damaged(&mut self, from: MemberId, to: MemberId, msg: &Msg) -> Result<(), SimViolation> {
         let (damaged, read) = self.net.damage(msg, false);
         hold!(damaged != Damaged::Accepted, "I13 {to} decodes a corrupted frame of {msg:?} as {read:?}");
         self.count("corrupted frame");
@@ -418,7 +418,7 @@ impl World {
 
     // Committing and applying entries.
 
-    fn commit(&mut self, id: MemberId, entries: Vec<Entry>) -> Result<(), BrokenPromise> {
+    fn commit(&mut self, id: MemberId, entries: Vec<Entry>) -> Result<(), SimViolation> {
         let term = self.process(id).map_or(0, |process| process.member.node().term());
         for entry in &entries {
             if self.oracle.commit(id, term, entry)? {
@@ -444,7 +444,7 @@ impl World {
     }
 
     /// Applies all queued entries, as the apply thread does.
-    pub(crate) fn apply(&mut self, id: MemberId, life: u64) -> Result<(), BrokenPromise> {
+    pub(crate) fn apply(&mut self, id: MemberId, life: u64) -> Result<(), SimViolation> {
         let Some(process) = self.alive(id, life) else { return Ok(()) };
         process.is_applying = false;
         let entries: Vec<Entry> = process.to_apply.drain(..).collect();
@@ -481,7 +481,7 @@ impl World {
     }
 
     /// Checks that a committed entry is durable on a quorum. Runs at the first member that reports the entry as committed.
-    fn check_quorum(&mut self, id: MemberId, entry: &Entry) -> Result<(), BrokenPromise> {
+    fn check_quorum(&mut self, id: MemberId, entry: &Entry) -> Result<(), SimViolation> {
         let Some(process) = self.members.get(&id).and_then(|m| m.process.as_ref()) else { return Ok(()) };
         hold!(
             process.watch.leads(process.member.node()),
@@ -533,7 +533,7 @@ impl World {
         }
     }
 
-    pub(crate) fn check_stall(&mut self, id: MemberId, life: u64, flush: u64) -> Result<(), BrokenPromise> {
+    pub(crate) fn check_stall(&mut self, id: MemberId, life: u64, flush: u64) -> Result<(), SimViolation> {
         let stalled = self.alive(id, life).is_some_and(|p| p.flushing.is_some() && p.flush_number == flush);
         if stalled {
             self.count("disk stall");
@@ -543,7 +543,7 @@ impl World {
         Ok(())
     }
 
-    pub(crate) fn flushed(&mut self, id: MemberId, life: u64, flush: u64) -> Result<(), BrokenPromise> {
+    pub(crate) fn flushed(&mut self, id: MemberId, life: u64, flush: u64) -> Result<(), SimViolation> {
         let Some(member) = self.members.get_mut(&id).filter(|m| m.life == life) else { return Ok(()) };
         let Some(process) = member.process.as_mut().filter(|p| p.flush_number == flush) else { return Ok(()) };
         let Some(batch) = process.flushing.take() else { return Ok(()) };
@@ -584,7 +584,7 @@ impl World {
         for (_, to, msg) in released {
             self.send(id, to, msg)?;
         }
-        if self.members.get(&id).is_some_and(|m| m.is_lying && m.storage.disk.has_lied()) {
+        if self.members.get(&id).is_some_and(|m| m.is_lying && m.storage.disk.has_false_flushes()) {
             return self.lie_shows(id);
         }
         self.tend_log(id)?;
@@ -592,7 +592,7 @@ impl World {
     }
 
     /// Occasionally runs the log thread's background work.
-    fn tend_log(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
+    fn tend_log(&mut self, id: MemberId) -> Result<(), SimViolation> {
         let draw = self.rng.below(TEND_EVERY);
         let Some(process) = self.process(id) else { return Ok(()) };
         let done = match draw {
@@ -607,7 +607,7 @@ impl World {
     }
 
     /// Terminates the process after a failed flush. The machine keeps running.
-    pub(crate) fn log_failed(&mut self, id: MemberId, error: &LogError) -> Result<(), BrokenPromise> {
+    pub(crate) fn log_failed(&mut self, id: MemberId, error: &LogError) -> Result<(), SimViolation> {
         let back = self.rng.between(1_000, 2_000_000);
         self.schedule_restart(id, back);
         if self.members.get(&id).is_some_and(|member| member.storage.disk.is_crashed()) {
@@ -616,7 +616,7 @@ impl World {
             return self.crash(id, power);
         }
         let LogError::Io { operation, source, .. } = error else {
-            return Err(BrokenPromise(format!("I1 the log of {id} rejects a write from the Raft node: {error}")));
+            return Err(SimViolation(format!("I1 the log of {id} rejects a write from the Raft node: {error}")));
         };
         // A full disk must not be fatal: space for essential records is reserved, and other writes wait for free space.
         let is_full = quorate_log::is_shortage(source);
@@ -627,7 +627,7 @@ impl World {
     }
 
     /// Starts a checkpoint when one is due, never beyond the local durable index. The member keeps running while it is written.
-    fn maybe_persist(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
+    fn maybe_persist(&mut self, id: MemberId) -> Result<(), SimViolation> {
         let every = self.shape.persist_every;
         let (low, high) = self.shape.persist_us;
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
@@ -653,7 +653,7 @@ impl World {
         id: MemberId,
         life: u64,
         image: (SnapshotMeta, SimMachine),
-    ) -> Result<(), BrokenPromise> {
+    ) -> Result<(), SimViolation> {
         let Some(member) = self.members.get_mut(&id).filter(|m| m.life == life) else { return Ok(()) };
         let Some(process) = member.process.as_mut() else { return Ok(()) };
         process.persisting = false;
@@ -682,7 +682,7 @@ impl World {
         to: MemberId,
         term: Term,
         inputs: &mut VecDeque<MemberInput>,
-    ) -> Result<(), BrokenPromise> {
+    ) -> Result<(), SimViolation> {
         let member = &self.members[&id];
         let Some(process) = member.process.as_ref() else { return Ok(()) };
         let (meta, machine) = process.image();
@@ -706,7 +706,7 @@ impl World {
     }
 
     /// Corrupts or drops one snapshot chunk.
-    fn damage_chunks(&mut self, chunks: &mut Vec<Bytes>) -> Result<(), BrokenPromise> {
+    fn damage_chunks(&mut self, chunks: &mut Vec<Bytes>) -> Result<(), SimViolation> {
         let at = usize::try_from(self.rng.below(chunks.len() as u64)).expect("an index fits");
         if chunks.len() > 1 && self.rng.chance(300) {
             chunks.remove(at);
@@ -730,7 +730,7 @@ impl World {
         life: u64,
         is_whole: bool,
         image: (SnapshotMeta, Vec<Bytes>),
-    ) -> Result<(), BrokenPromise> {
+    ) -> Result<(), SimViolation> {
         let (meta, chunks) = image;
         // If chunks are corrupt or missing, the receiver keeps its current state.
         let machine = match SimMachine::restore(chunks) {
@@ -760,7 +760,7 @@ impl World {
     }
 
     /// Starts installing the staged snapshot.
-    fn install(&mut self, id: MemberId, meta: SnapshotMeta) -> Result<(), BrokenPromise> {
+    fn install(&mut self, id: MemberId, meta: SnapshotMeta) -> Result<(), SimViolation> {
         let wait = self.rng.between(100, 30_000);
         let now = self.now;
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
@@ -779,7 +779,7 @@ impl World {
     }
 
     /// Handles a snapshot installation that has become durable.
-    pub(crate) fn installed(&mut self, id: MemberId, life: u64, index: Index) -> Result<(), BrokenPromise> {
+    pub(crate) fn installed(&mut self, id: MemberId, life: u64, index: Index) -> Result<(), SimViolation> {
         let Some(member) = self.members.get_mut(&id).filter(|m| m.life == life) else { return Ok(()) };
         let Some(process) = member.process.as_mut() else { return Ok(()) };
         let Some((meta, image)) = process.installing.take() else { return Ok(()) };
@@ -799,7 +799,7 @@ impl World {
 
     // Request outcomes.
 
-    fn read_at(&mut self, id: MemberId, token: Token, index: Index) -> Result<(), BrokenPromise> {
+    fn read_at(&mut self, id: MemberId, token: Token, index: Index) -> Result<(), SimViolation> {
         let Some(process) = self.process(id) else { return Ok(()) };
         let term = process.member.node().term();
         let is_leader = process.member.node().is_leader();
@@ -812,7 +812,7 @@ impl World {
                     "I2 {id} reads at {index} in term {term}, but {committed} was committed before the request"
                 );
             }
-            Some((_, TokenPurpose::Leader(word))) => process.words_ready.push((index, word)),
+            Some((_, TokenPurpose::Leader(word))) => process.queries_ready.push((index, word)),
             _ => {}
         }
         if is_leader {
@@ -843,7 +843,7 @@ impl World {
         }
     }
 
-    pub(crate) fn lease_ends(&mut self, id: MemberId, life: u64) -> Result<(), BrokenPromise> {
+    pub(crate) fn lease_ends(&mut self, id: MemberId, life: u64) -> Result<(), SimViolation> {
         let now = self.now;
         let Some(member) = self.members.get_mut(&id).filter(|member| member.life == life) else { return Ok(()) };
         let time = member.clock.read(now);
@@ -856,7 +856,7 @@ impl World {
     }
 
     /// I7: while a leader lease is valid, a majority of each voter set refuses to vote. Source: Ongaro's thesis §6.4.1.
-    fn check_lease(&self, id: MemberId) -> Result<(), BrokenPromise> {
+    fn check_lease(&self, id: MemberId) -> Result<(), SimViolation> {
         let Some(process) = self.members.get(&id).and_then(|m| m.process.as_ref()) else { return Ok(()) };
         if self.shape.leases.is_none() || !process.member.node().is_leader() {
             return Ok(());
@@ -883,7 +883,7 @@ impl World {
     }
 
     /// Handles a completed membership change or leadership transfer.
-    fn ended(&mut self, id: MemberId, token: Token, what: &'static str) -> Result<(), BrokenPromise> {
+    fn ended(&mut self, id: MemberId, token: Token, what: &'static str) -> Result<(), SimViolation> {
         hold!(!self.must_refuse.contains(&token), "I6 {id} accepted an invalid membership change: {token:?}");
         let asked = self.process(id).and_then(|process| process.asked.remove(&token));
         hold!(asked.is_some(), "I2 {id} answers {token:?} twice: {what}");
@@ -892,7 +892,7 @@ impl World {
     }
 
     /// Handles a failed request.
-    fn failed(&mut self, id: MemberId, token: Token, error: &CallError) -> Result<(), BrokenPromise> {
+    fn failed(&mut self, id: MemberId, token: Token, error: &CallError) -> Result<(), SimViolation> {
         self.say(|| format!("{id} fails {token:?}: {error}"));
         let may_be_made = *error == CallError::Unknown && self.must_refuse.contains(&token);
         hold!(!may_be_made, "I6 {id} started an invalid membership change");
@@ -933,13 +933,13 @@ impl World {
             Some((_, TokenPurpose::Compaction | TokenPurpose::Change | TokenPurpose::Transfer)) => {}
             Some((_, TokenPurpose::Remainders)) => drop(self.renewals.remove(&token)),
             None if self.process(id).is_some_and(|process| process.given_up.remove(&token)) => {}
-            None => return Err(BrokenPromise(format!("I2 {id} answers {token:?} twice: {error}"))),
+            None => return Err(SimViolation(format!("I2 {id} answers {token:?} twice: {error}"))),
         }
         Ok(())
     }
 
     /// Checks that every request older than `age_us` to a running process has an outcome.
-    pub fn check_answered(&self, age_us: u64) -> Result<(), BrokenPromise> {
+    pub fn check_answered(&self, age_us: u64) -> Result<(), SimViolation> {
         for (id, member) in &self.members {
             let Some(process) = member.process.as_ref() else { continue };
             // A read may be waiting for an entry that a member without a leader never receives.
@@ -947,7 +947,7 @@ impl World {
                 |asked: &TokenPurpose| if matches!(asked, TokenPurpose::Read(_, None)) { ENTRY_WITHIN_US } else { 0 };
             let is_lost = |(at, asked): &(u64, TokenPurpose)| at + age_us + wait_us(asked) < self.now;
             if let Some((token, (since, asked))) = process.asked.iter().find(|(_, waiting)| is_lost(waiting)) {
-                return Err(BrokenPromise(format!(
+                return Err(SimViolation(format!(
                     "I18 {id} has not answered {token:?} ({asked:?}) for {} µs; {}",
                     self.now - since,
                     self.describe()

@@ -2,7 +2,7 @@
 //! The name is for people who read the report.
 
 /// The ID, name and description of each invariant.
-pub const PROMISES: [(&str, &str, &str); 19] = [
+pub const INVARIANTS: [(&str, &str, &str); 19] = [
     ("I1", "AcknowledgedWritesSurvive", "acknowledged writes and votes are durable and survive a crash"),
     ("I2", "OneOrderOfCalls", "responses are linearizable: they match one order of calls that respects real time"),
     ("I3", "EqualStates", "members that have applied the same entries hold the same state"),
@@ -51,7 +51,7 @@ pub const PROMISES: [(&str, &str, &str); 19] = [
 /// Formats a violation, followed by a line that describes the violated invariant.
 pub fn described(violation: &str) -> String {
     let short = violation.split(' ').next();
-    match PROMISES.iter().find(|(known, _, _)| Some(*known) == short) {
+    match INVARIANTS.iter().find(|(known, _, _)| Some(*known) == short) {
         Some((_, name, promise)) => format!("{violation}\n  violated invariant: {name}: {promise}"),
         None => violation.to_owned(),
     }

@@ -7,7 +7,7 @@ use quorate_log::{SalvagedLog, salvage_log};
 use quorate_member::salvage::{position, salvage};
 use quorate_state::{KeyRange, KeyValue, KeyValueFields, Machine, Range, RestorePlan, StateError, View};
 
-use crate::oracle::{BrokenPromise, hold};
+use crate::oracle::{SimViolation, hold};
 use crate::world::{SimMember, World};
 
 /// Returns the keys as a client sees them at a revision. Revision 0 means the newest.
@@ -18,25 +18,26 @@ fn keys_at(view: &View, revision: i64) -> Result<Vec<KeyValue>, StateError> {
 
 impl SimMember {
     fn has_sound_disk(&self) -> bool {
-        !(self.is_dead || self.is_rotten || self.is_lying) && self.lost.is_none() && self.forgot.is_none()
+        !(self.is_dead || self.is_corrupt || self.is_lying) && self.lost.is_none() && self.forgot.is_none()
     }
 }
 
 impl World {
     /// I1: every committed write that a member has acknowledged can be recovered from that member's disk alone.
-    pub(crate) fn check_recovery(&mut self) -> Result<(), BrokenPromise> {
+    pub(crate) fn check_recovery(&mut self) -> Result<(), SimViolation> {
         for id in self.ids() {
             let member = &self.members[&id];
             if member.has_sound_disk() && member.durable.last_index() > 0 {
-                self.recover(member).map_err(|broken| BrokenPromise(format!("{} (recovery from {id})", broken.0)))?;
+                self.recover(member).map_err(|broken| SimViolation(format!("{} (recovery from {id})", broken.0)))?;
                 self.count("recoveries from one disk");
             }
         }
         Ok(())
     }
 
-    fn recover(&self, member: &SimMember) -> Result<(), BrokenPromise> {
-        let failed = |error: &dyn std::fmt::Display| BrokenPromise(format!("I1 recovery rejects an intact disk: {error}"));
+    fn recover(&self, member: &SimMember) -> Result<(), SimViolation> {
+        let failed =
+            |error: &dyn std::fmt::Display| SimViolation(format!("I1 recovery rejects an intact disk: {error}"));
         let mut disk = member.storage.disk.fork(self.now);
         disk.power_loss(Survival::Subset);
         let mut expected = member.storage.engine.1.clone();
@@ -55,7 +56,10 @@ impl World {
         }
         let (held, view) = (expected.applied(), &salvaged.view);
         hold!(salvaged.last_index >= held, "I1 entries up to {held} were held, {} recovered", salvaged.last_index);
-        hold!(view.catalog().pending_writes(0).next().is_none(), "I1 a pending write is still undecided after recovery");
+        hold!(
+            view.catalog().pending_writes(0).next().is_none(),
+            "I1 a pending write is still undecided after recovery"
+        );
         let recovered = keys_at(view, expected.revision());
         let is_intact = recovered == Err(StateError::Compacted) || recovered == keys_at(&expected.view(), 0);
         hold!(is_intact, "I1 the recovered keys differ from those committed up to {held}");

@@ -20,7 +20,7 @@ use quorate_register::{
 };
 use quorate_state::{Command, Feature, View};
 
-use crate::oracle::{BrokenPromise, hold};
+use crate::oracle::{SimViolation, hold};
 use crate::process::TokenPurpose;
 use crate::rng::Rng;
 use crate::world::{World, WorldEvent};
@@ -45,7 +45,7 @@ const BYTES_MAX: u64 = 1 << 20;
 #[derive(Clone, Debug)]
 pub(crate) enum RegisterEvent {
     Client { client: usize },
-    Look { member: MemberId, life: u64 },
+    PeriodicCheck { member: MemberId, life: u64 },
     Asked(AskUnderway),
     Flushed { member: MemberId, life: u64 },
     Replied { call: u64, from: MemberId, to: MemberId, boot: Boot, round: u64, reply: Reply },
@@ -72,7 +72,7 @@ struct SimRegisterWorker {
     /// The newest epoch that this member knows.
     epoch: Arc<Epoch>,
     /// The newest epoch from the log that this replica has made durable.
-    told: u64,
+    durable_epoch: u64,
     waiting: Vec<AskUnderway>,
     flushing: Vec<AskUnderway>,
     handover: Option<(Arc<Epoch>, Handover)>,
@@ -111,16 +111,16 @@ fn clock(at: MemberId, now: u64) -> Time {
     Time(now + at.0 * 3 % 5 * SKEW_US)
 }
 
-fn epoch_of(view: &View) -> Result<Epoch, BrokenPromise> {
+fn epoch_of(view: &View) -> Result<Epoch, SimViolation> {
     let Some((number, bytes)) = view.catalog().register_epoch() else { return Ok(Epoch::default()) };
-    epoch::decode_whole(number, bytes).map_err(|error| BrokenPromise(format!("I13 epoch {number}: {error}")))
+    epoch::decode_whole(number, bytes).map_err(|error| SimViolation(format!("I13 epoch {number}: {error}")))
 }
 
 impl RegisterEvent {
     fn receiver(&self) -> Option<MemberId> {
         match self {
             RegisterEvent::Client { .. } => None,
-            RegisterEvent::Look { member, .. }
+            RegisterEvent::PeriodicCheck { member, .. }
             | RegisterEvent::Flushed { member, .. }
             | RegisterEvent::Wake { member, .. } => Some(*member),
             RegisterEvent::Asked(question) => Some(question.ask.to),
@@ -156,14 +156,14 @@ impl SimRegisters {
         self.numbers
     }
 
-    fn open(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
+    fn open(&mut self, id: MemberId) -> Result<(), SimViolation> {
         let (disk_seed, salt) = (self.rng.next_u64(), self.rng.next_u64());
         let worker = self.workers.entry(id).or_insert_with(|| SimRegisterWorker {
             disk: FaultyDisk::new(disk_seed),
             durable_replica: None,
             has_file: false,
             epoch: Arc::default(),
-            told: 0,
+            durable_epoch: 0,
             waiting: Vec::new(),
             flushing: Vec::new(),
             handover: None,
@@ -171,9 +171,9 @@ impl SimRegisters {
         let owner = RegisterOwner { cluster_id: 1, member_id: id.0, salt };
         let durable_replica = DurableReplica::open(worker.disk.clone(), owner, BYTES_MAX, !worker.has_file);
         let durable_replica =
-            durable_replica.map_err(|error| BrokenPromise(format!("I1 {id} does not find {error}")))?;
+            durable_replica.map_err(|error| SimViolation(format!("I1 {id} does not find {error}")))?;
         // Until it hears from a leader, the member knows only the epoch on its disk.
-        (worker.has_file, worker.told, worker.epoch) = (true, 0, durable_replica.replica().epoch().clone());
+        (worker.has_file, worker.durable_epoch, worker.epoch) = (true, 0, durable_replica.replica().epoch().clone());
         worker.durable_replica = Some(durable_replica);
         Ok(())
     }
@@ -236,12 +236,12 @@ impl World {
     }
 
     /// Opens the replica of a newly started member. A member whose volume was replaced serves no registers.
-    pub(crate) fn open_registers(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
+    pub(crate) fn open_registers(&mut self, id: MemberId) -> Result<(), SimViolation> {
         let Some(member) = self.members.get(&id).filter(|member| !member.is_gone()) else { return Ok(()) };
         let life = member.life;
         let Some(registers) = self.registers.as_mut() else { return Ok(()) };
         registers.open(id)?;
-        self.register_later(0, RegisterEvent::Look { member: id, life });
+        self.register_later(0, RegisterEvent::PeriodicCheck { member: id, life });
         Ok(())
     }
 
@@ -249,14 +249,14 @@ impl World {
         self.registers.iter_mut().for_each(|registers| registers.close(id, power));
     }
 
-    pub(crate) fn register_event(&mut self, event: RegisterEvent) -> Result<(), BrokenPromise> {
+    pub(crate) fn register_event(&mut self, event: RegisterEvent) -> Result<(), SimViolation> {
         if event.receiver().and_then(|id| self.members.get(&id)).is_some_and(|member| member.paused) {
             self.register_later(STOPPED_US, event);
             return Ok(());
         }
         match event {
             RegisterEvent::Client { client } => self.register_client(client),
-            RegisterEvent::Look { member, life } => self.follow_epochs(member, life),
+            RegisterEvent::PeriodicCheck { member, life } => self.follow_epochs(member, life),
             RegisterEvent::Asked(question) => {
                 let (from, to) = (question.from, question.ask.to);
                 if from == to || self.admits(to, from, question.boot)? {
@@ -272,9 +272,9 @@ impl World {
                 if let Some(call) = self.registers.as_mut().and_then(|registers| registers.calls.get_mut(&call)) {
                     call.operation.hear(from, round, reply);
                 }
-                self.register_call_goes_on(call)
+                self.advance_register_call(call)
             }
-            RegisterEvent::Wake { call, .. } => self.register_call_goes_on(call),
+            RegisterEvent::Wake { call, .. } => self.advance_register_call(call),
         }
     }
 
@@ -305,7 +305,7 @@ impl World {
         }
     }
 
-    fn registers_flushed(&mut self, id: MemberId, life: u64) -> Result<(), BrokenPromise> {
+    fn registers_flushed(&mut self, id: MemberId, life: u64) -> Result<(), SimViolation> {
         let Some(boot) = self.alive(id, life).map(|process| process.boot) else { return Ok(()) };
         let worker = self.registers.as_mut().and_then(|registers| registers.workers.get_mut(&id));
         let Some((worker, mut durable_replica)) =
@@ -318,7 +318,7 @@ impl World {
         let replies = durable_replica.answer(&asked);
         worker.learn(durable_replica.replica().epoch());
         worker.durable_replica = Some(durable_replica);
-        let replies = replies.map_err(|error| BrokenPromise(format!("I18 {id} cannot write {error}")))?;
+        let replies = replies.map_err(|error| SimViolation(format!("I18 {id} cannot write {error}")))?;
         for (AskUnderway { call, from, ask, .. }, reply) in questions.into_iter().zip(replies) {
             self.post(id, from, &RegisterEvent::Replied { call, from: id, to: from, boot, round: ask.round, reply });
         }
@@ -330,9 +330,9 @@ impl World {
 
     /// Returns the number of committed entries and the newest epoch among them.
     fn newest_epoch(&self) -> (usize, Arc<Epoch>) {
-        let (looked, mut newest) =
+        let (scanned, mut newest) =
             self.registers.as_ref().map(|registers| registers.newest.clone()).unwrap_or_default();
-        for entry in &self.oracle.committed[looked..] {
+        for entry in &self.oracle.committed[scanned..] {
             let Payload::Data(data) = &entry.payload else { continue };
             if let Some(Proposal { command: Command::RegisterEpoch { follows, epoch }, .. }) =
                 decode_proposal(data.clone())
@@ -368,7 +368,7 @@ impl World {
     }
 
     /// Persists the log's current epoch on a member. The leader also proposes the next epoch and copies registers to new members.
-    fn follow_epochs(&mut self, id: MemberId, life: u64) -> Result<(), BrokenPromise> {
+    fn follow_epochs(&mut self, id: MemberId, life: u64) -> Result<(), SimViolation> {
         let latest_epoch = self.newest_epoch();
         let Some(process) = self.alive(id, life) else { return Ok(()) };
         let (boot, view, status) = (process.boot, process.machine.view(), process.member.node().status());
@@ -378,15 +378,15 @@ impl World {
         registers.newest = latest_epoch;
         let wait = registers.rng.between(CHECK_INTERVAL_US.0, CHECK_INTERVAL_US.1);
         let Some(worker) = registers.workers.get_mut(&id) else { return Ok(()) };
-        let has_changes = newest.number > worker.told;
+        let has_changes = newest.number > worker.durable_epoch;
         let is_handing_over = worker.handover.is_some();
         if has_changes {
-            worker.told = newest.number;
+            worker.durable_epoch = newest.number;
             worker.learn(&newest);
             let asked = Asked { epoch: newest.clone(), question: RegisterQuestion::Epoch };
             self.register_asked(AskUnderway { call: 0, from: id, boot, ask: Ask { to: id, round: 0, asked } });
         }
-        self.register_later(wait, RegisterEvent::Look { member: id, life });
+        self.register_later(wait, RegisterEvent::PeriodicCheck { member: id, life });
         let config = &status.committed_config.config;
         if !is_leader || is_handing_over || config.is_joint() || view.require(Feature::Registers).is_err() {
             return Ok(());
@@ -404,7 +404,7 @@ impl World {
         }
     }
 
-    fn begin_epoch(&mut self, id: MemberId, follows: u64, next: &Epoch) -> Result<(), BrokenPromise> {
+    fn begin_epoch(&mut self, id: MemberId, follows: u64, next: &Epoch) -> Result<(), SimViolation> {
         let mut epoch = BytesMut::new();
         next.encode(&mut epoch);
         let token = self.token();
@@ -413,7 +413,7 @@ impl World {
         self.request(id, MemberInput::Write { token, payload: encode_proposal(id, token, &command) })
     }
 
-    fn begin_handover_tasks(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
+    fn begin_handover_tasks(&mut self, id: MemberId) -> Result<(), SimViolation> {
         loop {
             let Some(registers) = self.registers.as_mut() else { return Ok(()) };
             let handover = registers.workers.get_mut(&id).and_then(|worker| worker.handover.as_mut());
@@ -424,7 +424,7 @@ impl World {
         }
     }
 
-    fn handover_goes_on(&mut self, id: MemberId, outcome: Result<Done, Unreached>) -> Result<(), BrokenPromise> {
+    fn advance_handover(&mut self, id: MemberId, outcome: Result<Done, Unreached>) -> Result<(), SimViolation> {
         let Some(registers) = self.registers.as_mut() else { return Ok(()) };
         let Some(worker) = registers.workers.get_mut(&id) else { return Ok(()) };
         let Some((epoch, handover)) = worker.handover.as_mut() else { return Ok(()) };
@@ -446,7 +446,7 @@ impl World {
 
     // Client calls.
 
-    fn register_client(&mut self, client: usize) -> Result<(), BrokenPromise> {
+    fn register_client(&mut self, client: usize) -> Result<(), SimViolation> {
         let (now, up) = (self.now, self.up());
         let Some(registers) = self.registers.as_mut().filter(|_| !self.clients_stopped) else { return Ok(()) };
         let (wait, at) = (registers.rng.between(PAUSE_US.0, PAUSE_US.1), registers.rng.pick(&up).copied());
@@ -458,7 +458,7 @@ impl World {
         at.filter(|_| !is_busy).map_or(Ok(()), |at| self.call_register(client, at, key, writes))
     }
 
-    fn call_register(&mut self, client: usize, at: MemberId, key: &str, writes: bool) -> Result<(), BrokenPromise> {
+    fn call_register(&mut self, client: usize, at: MemberId, key: &str, writes: bool) -> Result<(), SimViolation> {
         let now = self.now;
         let Some(registers) = self.registers.as_mut() else { return Ok(()) };
         let epoch = registers.workers.get(&at).map(|worker| worker.epoch.clone()).unwrap_or_default();
@@ -486,16 +486,16 @@ impl World {
         (at, epoch): (MemberId, Arc<Epoch>),
         task: Task,
         purpose: CallPurpose,
-    ) -> Result<(), BrokenPromise> {
+    ) -> Result<(), SimViolation> {
         let ends_at = clock(at, self.now).after(CALL_US);
         let Some(registers) = self.registers.as_mut() else { return Ok(()) };
         let operation = Operation::begin(epoch, task, registers.rng.next_u64(), ends_at);
         registers.calls.insert(number, OpenRegisterCall { at, operation, purpose, wakes_at: 0 });
-        self.register_call_goes_on(number)
+        self.advance_register_call(number)
     }
 
     /// Sends a call's pending requests and handles its outcome, if it has one.
-    fn register_call_goes_on(&mut self, number: u64) -> Result<(), BrokenPromise> {
+    fn advance_register_call(&mut self, number: u64) -> Result<(), SimViolation> {
         let now = self.now;
         let call = self.registers.as_mut().and_then(|registers| registers.calls.get_mut(&number));
         let Some(call) = call else { return Ok(()) };
@@ -521,14 +521,14 @@ impl World {
                 registers.ended(number, outcome);
                 Ok(())
             }
-            CallPurpose::Handover => self.handover_goes_on(at, outcome),
+            CallPurpose::Handover => self.advance_handover(at, outcome),
         }
     }
 
     // Invariant checks.
 
     /// I18 and I2: after all faults are healed, every register is readable and its history is linearizable.
-    pub(crate) fn check_registers(&mut self) -> Result<(), BrokenPromise> {
+    pub(crate) fn check_registers(&mut self) -> Result<(), SimViolation> {
         // Registers are unavailable until all members support them.
         if self.newest_epoch().1.number == 0 {
             return Ok(());
@@ -545,13 +545,13 @@ impl World {
             }
         }
         let Some(registers) = self.registers.as_ref() else { return Ok(()) };
-        let covered = registers::check(&registers.history).map_err(|error| BrokenPromise(format!("I2 {error}")))?;
+        let covered = registers::check(&registers.history).map_err(|error| SimViolation(format!("I2 {error}")))?;
         *self.counts.entry("register writes").or_default() += covered.writes as u64;
         *self.counts.entry("register reads").or_default() += covered.reads as u64;
         Ok(())
     }
 
-    fn reads_register(&mut self, key: &str) -> Result<bool, BrokenPromise> {
+    fn reads_register(&mut self, key: &str) -> Result<bool, SimViolation> {
         let running: Vec<MemberId> = self.states().into_iter().map(|(id, _, _)| id).collect();
         let at = self.registers.as_mut().and_then(|registers| registers.rng.pick(&running).copied());
         at.map_or(Ok(()), |at| self.call_register(READER, at, key, false))?;

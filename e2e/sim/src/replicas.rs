@@ -13,7 +13,7 @@ use quorate_raft::types::{Index, MemberId, Membership, Payload, Token};
 use quorate_state::{ClusterVersion, Command, PendingWrite, Response, StateError};
 
 use crate::machine::AppliedCommand;
-use crate::oracle::{BrokenPromise, hold};
+use crate::oracle::{SimViolation, hold};
 use crate::process::TokenPurpose;
 use crate::world::{SimMember, World};
 
@@ -52,7 +52,7 @@ pub(crate) struct UnreportedWrites(BTreeMap<(MemberId, Index), (ExecutedWrite, A
 
 /// Invariant I10: a client gets "applied but not replicated" only if its request wrote data. It gets success only if the replication
 /// policy is met or the request wrote nothing.
-fn check_outcome(outcome: &WriteOutcome, result: AttemptResult, is_met: bool) -> Result<(), BrokenPromise> {
+fn check_outcome(outcome: &WriteOutcome, result: AttemptResult, is_met: bool) -> Result<(), SimViolation> {
     let is_true = match outcome {
         WriteOutcome::Done { .. } | WriteOutcome::ResponseLost { .. } => {
             result == AttemptResult::OnlyRead || (result == AttemptResult::Written && is_met)
@@ -82,7 +82,7 @@ impl SimMember {
 impl World {
     /// Proposes a client's write. Once the cluster version allows it, some writes are proposed as pending writes, which can be rolled
     /// back.
-    pub(crate) fn write(&mut self, target: MemberId, token: Token, command: Command) -> Result<(), BrokenPromise> {
+    pub(crate) fn write(&mut self, target: MemberId, token: Token, command: Command) -> Result<(), SimViolation> {
         let can_keep =
             self.process(target).is_some_and(|process| process.machine.version() >= ClusterVersion::SUPPORTED);
         // Lease commands are never pending.
@@ -95,7 +95,7 @@ impl World {
         self.request(target, MemberInput::Write { token, payload: encode_proposal(target, token, &command) })
     }
 
-    fn write_pending(&mut self, target: MemberId, token: Token, command: Command) -> Result<(), BrokenPromise> {
+    fn write_pending(&mut self, target: MemberId, token: Token, command: Command) -> Result<(), SimViolation> {
         let kept = self.token();
         self.ask(target, kept, TokenPurpose::Kept(token));
         self.count("writes proposed as pending");
@@ -128,7 +128,7 @@ impl World {
         id: MemberId,
         command: &Command,
         applied: &AppliedCommand,
-    ) -> Result<(), BrokenPromise> {
+    ) -> Result<(), SimViolation> {
         let index = self.process(id).map_or(0, |process| process.machine.applied());
         let is_met = match applied.outcome() {
             Ok(Response::Decided(decided)) => {
@@ -154,7 +154,7 @@ impl World {
     }
 
     /// Queries which replicas have some of the entries that were just applied.
-    pub(crate) fn ask_replicas(&mut self, id: MemberId, entries: Vec<Index>) -> Result<(), BrokenPromise> {
+    pub(crate) fn ask_replicas(&mut self, id: MemberId, entries: Vec<Index>) -> Result<(), SimViolation> {
         for index in entries.into_iter().filter(|index| index.is_multiple_of(ASKED_EVERY)) {
             let token = self.token();
             self.ask(id, token, TokenPurpose::Replicas(index));
@@ -170,10 +170,10 @@ impl World {
         id: MemberId,
         token: Token,
         report: Option<ReplicationReport>,
-    ) -> Result<(), BrokenPromise> {
+    ) -> Result<(), SimViolation> {
         let asked = self.process(id).and_then(|process| process.asked.remove(&token));
         let Some((_, TokenPurpose::Replicas(index))) = asked else {
-            return Err(BrokenPromise(format!("I2 {id} answers {token:?} twice: replicas")));
+            return Err(SimViolation(format!("I2 {id} answers {token:?} twice: replicas")));
         };
         if let Some((write, result)) = self.calls.unreported.0.remove(&(id, index)) {
             let is_met = report.as_ref().is_some_and(ReplicationReport::is_met);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::faults::{self, Faults, Profile};
-use crate::oracle::BrokenPromise;
+use crate::oracle::SimViolation;
 use crate::registers::SimRegisters;
 use crate::rng::Rng;
 use crate::switchover::Sites;
@@ -33,7 +33,7 @@ pub struct RunOutcome {
     pub simulated_us: u64,
     pub operations: u64,
     /// Whether the run had enough calls and faults for its simulated time to be counted.
-    pub counts_honestly: bool,
+    pub is_under_load: bool,
     pub counts: BTreeMap<&'static str, u64>,
     pub trace_hash: u64,
     /// The largest number of terms that began within ten seconds.
@@ -102,7 +102,7 @@ fn run_federation(seed: u64, mut rng: Rng, workload: FederationWorkload, duratio
         profile: "transactions",
         simulated_us,
         operations: begun,
-        counts_honestly: true,
+        is_under_load: true,
         counts,
         trace_hash,
         lasted_us: simulated_us,
@@ -168,7 +168,7 @@ pub fn run(seed: u64, options: &Options) -> RunOutcome {
         profile: profile.name(),
         simulated_us,
         operations,
-        counts_honestly: enough_calls && enough_faults,
+        is_under_load: enough_calls && enough_faults,
         counts,
         trace_hash: world.trace_hash(),
         most_terms: world.most_terms,
@@ -180,15 +180,15 @@ pub fn run(seed: u64, options: &Options) -> RunOutcome {
 }
 
 /// Reports a panic as a violation, because it means that the code under test detected a broken invariant.
-fn guarded(body: impl FnOnce() -> Result<(), BrokenPromise>) -> Result<(), BrokenPromise> {
+fn guarded(body: impl FnOnce() -> Result<(), SimViolation>) -> Result<(), SimViolation> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(body)).unwrap_or_else(|panic| {
         let text =
             panic.downcast_ref::<String>().cloned().or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).to_owned()));
-        Err(BrokenPromise(format!("panic: {}", text.unwrap_or_default())))
+        Err(SimViolation(format!("panic: {}", text.unwrap_or_default())))
     })
 }
 
-fn life(world: &mut World, faults: &mut Faults, rng: &mut Rng, until: u64) -> Result<(), BrokenPromise> {
+fn life(world: &mut World, faults: &mut Faults, rng: &mut Rng, until: u64) -> Result<(), SimViolation> {
     world.start()?;
     world.schedule_fault(1_000_000);
     world.run(until, &mut |world| faults.next(world))?;
@@ -202,7 +202,7 @@ fn life(world: &mut World, faults: &mut Faults, rng: &mut Rng, until: u64) -> Re
 }
 
 /// Ends every fault. A random minority may stay down permanently.
-pub(crate) fn heal(world: &mut World, rng: &mut Rng) -> Result<(), BrokenPromise> {
+pub(crate) fn heal(world: &mut World, rng: &mut Rng) -> Result<(), SimViolation> {
     world.net.heal();
     world.forget_links();
     for id in world.ids() {
@@ -222,7 +222,7 @@ pub(crate) fn heal(world: &mut World, rng: &mut Rng) -> Result<(), BrokenPromise
     spare.map_or(Ok(()), |id| world.crash(id, true))
 }
 
-fn serve(world: &mut World) -> Result<(), BrokenPromise> {
+fn serve(world: &mut World) -> Result<(), SimViolation> {
     let before = world.acknowledged();
     let serve_us = if world.shape.mixed_timeouts { SERVE_MIXED_US } else { SERVE_US };
     let limit = world.now + serve_us;
@@ -233,14 +233,14 @@ fn serve(world: &mut World) -> Result<(), BrokenPromise> {
             return Ok(());
         }
     }
-    Err(BrokenPromise(format!(
+    Err(SimViolation(format!(
         "I18 healed, but only {} writes acknowledged within {serve_us} µs; {}",
         world.acknowledged() - before,
         world.describe()
     )))
 }
 
-pub(crate) fn converge(world: &mut World) -> Result<(), BrokenPromise> {
+pub(crate) fn converge(world: &mut World) -> Result<(), SimViolation> {
     world.stop_clients();
     let limit = world.now + CONVERGE_US;
     while world.now < limit {
@@ -252,7 +252,7 @@ pub(crate) fn converge(world: &mut World) -> Result<(), BrokenPromise> {
             return Ok(());
         }
     }
-    Err(BrokenPromise(format!(
+    Err(SimViolation(format!(
         "I3 members did not converge after all faults were healed: {:?}; {}",
         world.states(),
         world.describe()

@@ -92,8 +92,8 @@ impl Storage {
     ///
     /// # Errors
     /// Fails if the log cannot be rebuilt, even with entries from peers.
-    pub fn look(&mut self, repair: &mut Repair) -> Result<RepairStatus, LogError> {
-        repair.look(&mut self.disk, Some(&self.identity))
+    pub fn examine(&mut self, repair: &mut Repair) -> Result<RepairStatus, LogError> {
+        repair.examine(&mut self.disk, Some(&self.identity))
     }
 
     /// Writes the repaired log.

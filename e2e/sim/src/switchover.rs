@@ -14,7 +14,7 @@ use bytes::Bytes;
 use quorate_state::replica::{FollowRequest, HandoverToken, ReplicaCommand};
 use quorate_state::{Applied, Command, Event, RestoreCommand, StateError};
 
-use crate::oracle::{BrokenPromise, hold};
+use crate::oracle::{SimViolation, hold};
 use crate::rng::Rng;
 use cluster::SiteCluster;
 
@@ -98,14 +98,18 @@ impl Sites {
         self.acknowledged.len() as u64
     }
 
-    pub(crate) fn run(&mut self) -> Result<(), BrokenPromise> {
+    pub(crate) fn run(&mut self) -> Result<(), SimViolation> {
         while self.step < FAULTY_STEPS {
             self.take_step()?;
         }
         self.has_faults = false;
         while self.step < FAULTY_STEPS + STRAGGLER_STEPS || !self.is_settled() {
             let roles = || self.clusters.iter().map(SiteCluster::site).collect::<Vec<_>>();
-            hold!(self.step < FAULTY_STEPS + SETTLING_STEPS, "I18 the clusters did not converge on one primary: {:?}", roles());
+            hold!(
+                self.step < FAULTY_STEPS + SETTLING_STEPS,
+                "I18 the clusters did not converge on one primary: {:?}",
+                roles()
+            );
             self.take_step()?;
         }
         (0..SITES).try_for_each(|site| self.check_writes(site))
@@ -134,7 +138,7 @@ impl Sites {
         })
     }
 
-    fn take_step(&mut self) -> Result<(), BrokenPromise> {
+    fn take_step(&mut self) -> Result<(), SimViolation> {
         self.step += 1;
         self.act()?;
         while let Some(due) = self.in_flight.first_entry().filter(|due| due.key().0 <= self.step) {
@@ -177,7 +181,7 @@ impl Sites {
     }
 
     /// Commits a command, and checks every invariant that it could break.
-    fn commit(&mut self, site: usize, command: &Command) -> Result<Applied, BrokenPromise> {
+    fn commit(&mut self, site: usize, command: &Command) -> Result<Applied, SimViolation> {
         let before = self.clusters[site].site().clone();
         let applied = self.clusters[site].commit(Some(command));
         if self.trace {
@@ -189,7 +193,11 @@ impl Sites {
         if !applied.events.is_empty() {
             hold!(before.is_primary() || matches!(command, Command::Replica(_)), "I22 {before:?} accepted {command:?}");
             let first = self.events.entry(applied.revision).or_insert_with(|| applied.events.clone());
-            hold!(*first == applied.events, "I23 the events of revision {} are different on cluster {site}", applied.revision);
+            hold!(
+                *first == applied.events,
+                "I23 the events of revision {} are different on cluster {site}",
+                applied.revision
+            );
         }
         if let (Command::LeaseExpire { id, .. }, Ok(_)) = (command, &applied.outcome) {
             let (now_us, promised_us) = (self.now_us(), self.promised_us.remove(id).unwrap_or_default());
@@ -232,7 +240,7 @@ impl Sites {
     }
 
     /// Checks that every acknowledged write was executed exactly once, at the revision that was returned to its writer.
-    fn check_writes(&self, site: usize) -> Result<(), BrokenPromise> {
+    fn check_writes(&self, site: usize) -> Result<(), SimViolation> {
         let view = self.clusters[site].machine.view();
         for (number, revision) in (1..).zip(&self.acknowledged) {
             let found = view.get(&written_key(number)).map(|kv| (kv.mod_revision(), kv.version()));

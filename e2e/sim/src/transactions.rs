@@ -19,7 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_member::{MemberInput, ReadLevel, encode_proposal};
 use quorate_patterns::doubt::{ASK_EVERY_MS, DoubtMove, after_asking};
-use quorate_patterns::drive::{Drive, DueQuestion, PREPARE_TIMEOUT_MS, ParticipantWord};
+use quorate_patterns::drive::{Drive, DueQuestion, PREPARE_TIMEOUT_MS, ParticipantResponse};
 use quorate_patterns::visibility::WriterReport;
 use quorate_patterns::{
     AbortKind, AbortReason, Addressed, Ballot, ClusterHistory, Enlisted, Fate, NoVote, ParticipantState, Protocol,
@@ -34,8 +34,8 @@ use quorate_state::{
 };
 
 use crate::faults::{self, Faults, Profile};
-use crate::locks::LeaderWord;
-use crate::oracle::{BrokenPromise, hold};
+use crate::locks::LeaderQuery;
+use crate::oracle::{SimViolation, hold};
 use crate::process::TokenPurpose;
 use crate::rng::Rng;
 use crate::run::{converge, heal};
@@ -71,16 +71,16 @@ pub(crate) enum FederationAnswer {
 }
 
 impl World {
-    fn transact(&mut self, target: MemberId, call: u64, command: &Command) -> Result<Token, BrokenPromise> {
+    fn transact(&mut self, target: MemberId, call: u64, command: &Command) -> Result<Token, SimViolation> {
         let token = self.token();
         self.ask(target, token, TokenPurpose::Transaction(call));
         let payload = encode_proposal(target, token, command);
         self.request(target, MemberInput::Write { token, payload }).map(|()| token)
     }
 
-    fn request_view(&mut self, target: MemberId, call: u64, level: ReadLevel) -> Result<(), BrokenPromise> {
+    fn request_view(&mut self, target: MemberId, call: u64, level: ReadLevel) -> Result<(), SimViolation> {
         let token = self.token();
-        self.ask(target, token, TokenPurpose::Leader(LeaderWord::Latest { call }));
+        self.ask(target, token, TokenPurpose::Leader(LeaderQuery::Latest { call }));
         self.request(target, MemberInput::Read { token, level })
     }
 
@@ -142,7 +142,7 @@ enum FederationRequest {
 
 /// The purpose of a call between clusters, which determines how its response is handled.
 #[derive(Clone, Copy, Debug)]
-enum Errand {
+enum RemoteCallKind {
     Question {
         number: u64,
         ask: DueQuestion,
@@ -171,7 +171,7 @@ struct FederationCall {
     from: usize,
     by: Leadership,
     to: usize,
-    errand: Errand,
+    call_kind: RemoteCallKind,
     until: u64,
     request: FederationRequest,
 }
@@ -279,15 +279,15 @@ impl Federation {
         }
     }
 
-    pub(crate) fn trace(&mut self, is_told: bool) {
-        self.clusters.iter_mut().for_each(|cluster| cluster.world.trace = is_told);
+    pub(crate) fn trace(&mut self, is_traced: bool) {
+        self.clusters.iter_mut().for_each(|cluster| cluster.world.trace = is_traced);
     }
 
     /// Runs the workload and the faults for this long, and then lets the clusters settle.
     ///
     /// # Errors
     /// Fails with the first invariant violation.
-    pub(crate) fn run(&mut self, faulty_us: u64, report: &mut FederationReport) -> Result<(), BrokenPromise> {
+    pub(crate) fn run(&mut self, faulty_us: u64, report: &mut FederationReport) -> Result<(), SimViolation> {
         let began = self.now;
         let lived = self.live(faulty_us);
         for Federated { world, .. } in &self.clusters {
@@ -301,7 +301,7 @@ impl Federation {
         lived
     }
 
-    fn live(&mut self, faulty_us: u64) -> Result<(), BrokenPromise> {
+    fn live(&mut self, faulty_us: u64) -> Result<(), SimViolation> {
         for cluster in &mut self.clusters {
             cluster.world.start()?;
         }
@@ -339,7 +339,7 @@ impl Federation {
         self.check_history()
     }
 
-    fn check_history(&mut self) -> Result<(), BrokenPromise> {
+    fn check_history(&mut self) -> Result<(), SimViolation> {
         for (at, Federated { world, users, .. }) in self.clusters.iter_mut().enumerate() {
             history::replay(&world.oracle.committed, |proposal, applied| {
                 self.history.record_entry(at, proposal, applied);
@@ -356,7 +356,7 @@ impl Federation {
     }
 
     /// Creates the accounts, and returns once they exist in every cluster.
-    fn open_accounts(&mut self) -> Result<(), BrokenPromise> {
+    fn open_accounts(&mut self) -> Result<(), SimViolation> {
         let range = |number| KeyRange::one(account(number));
         let compares =
             vec![Compare { range: range(0), result: CompareResult::Equal, target: CompareTarget::Version(0) }];
@@ -383,7 +383,7 @@ impl Federation {
         Ok(())
     }
 
-    fn tick(&mut self) -> Result<(), BrokenPromise> {
+    fn tick(&mut self) -> Result<(), SimViolation> {
         self.now += CHECK_INTERVAL_US;
         for Federated { world, faults, .. } in &mut self.clusters {
             world.run(self.now, &mut |world| if self.has_faults { faults.next(world) } else { Ok(()) })?;
@@ -454,13 +454,13 @@ impl Federation {
         &mut self,
         (from, by): (usize, Leadership),
         (to, target): (usize, Option<MemberId>),
-        errand: Errand,
+        call_kind: RemoteCallKind,
         request: FederationRequest,
     ) {
         self.sequence += 1;
         let call = self.sequence;
         let letter = Letter::Request { call, to, target, request: request.clone() };
-        self.calls.insert(call, FederationCall { from, by, to, errand, until: self.now + ANSWER_US, request });
+        self.calls.insert(call, FederationCall { from, by, to, call_kind, until: self.now + ANSWER_US, request });
         self.carry(from, to, letter);
     }
 
@@ -491,7 +491,7 @@ impl Federation {
         call: u64,
         (to, target): (usize, Option<MemberId>),
         request: FederationRequest,
-    ) -> Result<(), BrokenPromise> {
+    ) -> Result<(), SimViolation> {
         let world = &self.clusters[to].world;
         let up = world.up();
         let leader = world.leader().filter(|leader| up.contains(leader) && self.rng.chance(700));
@@ -505,7 +505,7 @@ impl Federation {
                 leaders
                     .values_mut()
                     .flat_map(|leader| leader.drives.values_mut())
-                    .for_each(|one| one.drive.hear_from_afar());
+                    .for_each(|one| one.drive.reset_backoff());
                 world.request_view(target, call, ReadLevel::LINEARIZABLE)
             }
             FederationRequest::Inspect(_) => world.request_view(target, call, ReadLevel::LINEARIZABLE),
@@ -549,45 +549,45 @@ impl Federation {
     }
 
     /// Handles the reply to a call, where `None` means a timeout. Only the first reply to each call is used.
-    fn hear(&mut self, number: u64, reply: Option<FederationReply>) -> Result<(), BrokenPromise> {
-        let Some(FederationCall { from, by, errand, .. }) = self.calls.remove(&number) else { return Ok(()) };
+    fn hear(&mut self, number: u64, reply: Option<FederationReply>) -> Result<(), SimViolation> {
+        let Some(FederationCall { from, by, call_kind, .. }) = self.calls.remove(&number) else { return Ok(()) };
         let answer = match &reply {
             Some(FederationReply::Transaction(answer)) => answer.clone(),
             Some(FederationReply::Report(_)) | None => None,
         };
-        self.say(|| format!("call {number} of cluster {from} ends for {errand:?}: {reply:?}"));
+        self.say(|| format!("call {number} of cluster {from} ends for {call_kind:?}: {reply:?}"));
         let (now_ms, random) = (self.now / 1_000, self.rng.next_u64());
-        if let (Errand::Read { number, ticket }, Some(FederationReply::Report(report))) = (errand, &reply)
+        if let (RemoteCallKind::Read { number, ticket }, Some(FederationReply::Report(report))) = (call_kind, &reply)
             && let Some(read) = self.validation_of(number)
         {
             read.record(ticket, report.clone(), now_ms);
         }
         let wall_ms = self.wall_ms(from, by.0);
         let Some(leader) = self.clusters[from].leaders.get_mut(&by) else { return Ok(()) };
-        match errand {
-            Errand::Question { number, ask } => {
+        match call_kind {
+            RemoteCallKind::Question { number, ask } => {
                 let word = word_of(answer)?;
                 // Simulate a database that asks to be prepared last. Discarding the real vote is harmless, because Prepare can be
                 // repeated.
-                let word = if ask.may_defer && random % 16 == 0 { ParticipantWord::Deferred } else { word };
+                let word = if ask.may_defer && random % 16 == 0 { ParticipantResponse::Deferred } else { word };
                 let Some(driven) = leader.drives.get_mut(&number) else { return Ok(()) };
                 if let Some(victim) = driven.drive.hear(ask, word, &mut leader.waits, now_ms, random) {
                     let command = TransactionCommand::Step { number: victim.id.number, step: victim.abort_step() };
                     self.count("transactions that gave way");
-                    self.write((from, by), (place(victim.id.coordinator), None), Errand::Nothing, command);
+                    self.write((from, by), (place(victim.id.coordinator), None), RemoteCallKind::Nothing, command);
                 }
             }
-            Errand::Step { number } => {
+            RemoteCallKind::Step { number } => {
                 leader.drives.get_mut(&number).into_iter().for_each(|driven| driven.is_stepping = false);
             }
-            Errand::Fate(id) => {
+            RemoteCallKind::Fate(id) => {
                 let fate = match reply {
                     Some(FederationReply::Report(WriterReport::Coordinator(fate))) => Some(fate),
                     _ => None,
                 };
                 self.settle((from, by), id, fate, wall_ms);
             }
-            Errand::TakeOver(id) => {
+            RemoteCallKind::TakeOver(id) => {
                 let Some(TransactionAnswer::TakenOver(Some(ballot))) = answer else {
                     leader.doubts.remove(&id);
                     return Ok(());
@@ -595,15 +595,15 @@ impl Federation {
                 self.count("transactions decided without their coordinator");
                 self.decide_with_others((from, by), id, ballot);
             }
-            Errand::Acceptor { id, at } => {
+            RemoteCallKind::Acceptor { id, at } => {
                 if let (Some(Some(deciding)), Some(TransactionAnswer::Acceptor(Ok(answer)))) =
                     (leader.doubts.get_mut(&id), answer)
                 {
                     deciding.takeover.hear(at, answer);
                 }
             }
-            Errand::Decision => drop(word_of(answer)?),
-            Errand::Read { .. } | Errand::Nothing => {}
+            RemoteCallKind::Decision => drop(word_of(answer)?),
+            RemoteCallKind::Read { .. } | RemoteCallKind::Nothing => {}
         }
         Ok(())
     }
@@ -612,10 +612,10 @@ impl Federation {
         &mut self,
         from: (usize, Leadership),
         to: (usize, Option<MemberId>),
-        errand: Errand,
+        call_kind: RemoteCallKind,
         command: TransactionCommand,
     ) {
-        self.send(from, to, errand, FederationRequest::Write(Box::new(Command::Transaction(command))));
+        self.send(from, to, call_kind, FederationRequest::Write(Box::new(Command::Transaction(command))));
     }
 
     // The periodic work of leaders.
@@ -664,16 +664,16 @@ impl Federation {
             if driven.is_stepping {
                 continue;
             }
-            let moves = driven.drive.look(&record, now_ms);
+            let moves = driven.drive.poll_actions(&record, now_ms);
             driven.is_stepping = moves.step.is_some();
             for ask in moves.asks {
                 let to = place(record.participants[ask.at].history);
                 let command = self.question(TransactionId { coordinator: history(at), number }, &record, ask);
-                self.write((at, by), (to, None), Errand::Question { number, ask }, command);
+                self.write((at, by), (to, None), RemoteCallKind::Question { number, ask }, command);
             }
             if let Some(step) = moves.step {
                 let command = TransactionCommand::Step { number, step };
-                self.write((at, by), (at, Some(by.0)), Errand::Step { number }, command);
+                self.write((at, by), (at, Some(by.0)), RemoteCallKind::Step { number }, command);
             }
         }
     }
@@ -731,7 +731,7 @@ impl Federation {
                 self.send(
                     (at, by),
                     (place(id.coordinator), None),
-                    Errand::Fate(*id),
+                    RemoteCallKind::Fate(*id),
                     FederationRequest::Fate(*id, own),
                 );
             }
@@ -746,10 +746,10 @@ impl Federation {
         let (whom, value) = match takeover.next() {
             TakeoverMove::AskForPromises(whom) => (whom, None),
             TakeoverMove::AskToAccept { commits, whom } => (whom, Some(commits)),
-            TakeoverMove::Tell { commits } => {
+            TakeoverMove::Announce { commits } => {
                 for to in acceptors {
                     let command = TransactionCommand::decide(Addressed { id, to: *to, own: *to }, commits);
-                    self.write(from, (place(*to), None), Errand::Decision, command);
+                    self.write(from, (place(*to), None), RemoteCallKind::Decision, command);
                 }
                 return true;
             }
@@ -761,7 +761,7 @@ impl Federation {
                 None => TransactionCommand::Promise { message, ballot },
                 Some(commits) => TransactionCommand::Accept { message, ballot, commits },
             };
-            self.write(from, (place(acceptors[at]), None), Errand::Acceptor { id, at }, command);
+            self.write(from, (place(acceptors[at]), None), RemoteCallKind::Acceptor { id, at }, command);
         }
         false
     }
@@ -775,7 +775,7 @@ impl Federation {
         let old: Vec<TransactionId> = waiting.filter(|(_, one)| is_old(one.since_ms)).map(|(id, _)| id).collect();
         for id in old {
             let command = TransactionCommand::Abort(Addressed { id, to: ClusterHistory::default(), own });
-            self.write((at, by), (at, Some(by.0)), Errand::Nothing, command);
+            self.write((at, by), (at, Some(by.0)), RemoteCallKind::Nothing, command);
         }
     }
 
@@ -793,10 +793,20 @@ impl Federation {
         match next {
             DoubtMove::End { commits } => {
                 self.count("transactions settled by asking");
-                self.write((at, by), (at, Some(by.0)), Errand::Decision, TransactionCommand::decide(message, commits));
+                self.write(
+                    (at, by),
+                    (at, Some(by.0)),
+                    RemoteCallKind::Decision,
+                    TransactionCommand::decide(message, commits),
+                );
             }
             DoubtMove::TakeOver => {
-                self.write((at, by), (at, Some(by.0)), Errand::TakeOver(id), TransactionCommand::TakeOver(message));
+                self.write(
+                    (at, by),
+                    (at, Some(by.0)),
+                    RemoteCallKind::TakeOver(id),
+                    TransactionCommand::TakeOver(message),
+                );
             }
             DoubtMove::Wait => {}
         }
@@ -835,7 +845,7 @@ impl Federation {
     }
 
     /// I19: a transaction is committed in all of its clusters, or in none.
-    fn check_agreement(&mut self) -> Result<(), BrokenPromise> {
+    fn check_agreement(&mut self) -> Result<(), SimViolation> {
         let views = self.views();
         let (mut committed, mut aborted) = (0, 0);
         for (coordinator, view) in views.iter().enumerate().filter_map(|(at, view)| Some((at, view.as_ref()?))) {
@@ -874,16 +884,16 @@ impl Federation {
 }
 
 /// Converts a participant's response to the form in which the coordinator handles it.
-fn word_of(answer: Option<TransactionAnswer>) -> Result<ParticipantWord, BrokenPromise> {
+fn word_of(answer: Option<TransactionAnswer>) -> Result<ParticipantResponse, SimViolation> {
     Ok(match answer {
-        Some(TransactionAnswer::Voted(Ok(_))) => ParticipantWord::Voted(Vote::Yes(Bytes::new())),
-        Some(TransactionAnswer::Voted(Err(NoVote::Waiting { holder, .. }))) => ParticipantWord::Behind(holder),
-        Some(TransactionAnswer::Voted(Err(why))) => ParticipantWord::Voted(Vote::No(why.into())),
-        Some(TransactionAnswer::Ended(Ok(revision))) => ParticipantWord::Done(revision),
-        Some(TransactionAnswer::Ended(Err(why))) => return Err(BrokenPromise(format!("I19 {why}"))),
-        Some(TransactionAnswer::Acceptor(Ok(answer))) => ParticipantWord::Acceptor(answer),
+        Some(TransactionAnswer::Voted(Ok(_))) => ParticipantResponse::Voted(Vote::Yes(Bytes::new())),
+        Some(TransactionAnswer::Voted(Err(NoVote::Waiting { holder, .. }))) => ParticipantResponse::Behind(holder),
+        Some(TransactionAnswer::Voted(Err(why))) => ParticipantResponse::Voted(Vote::No(why.into())),
+        Some(TransactionAnswer::Ended(Ok(revision))) => ParticipantResponse::Done(revision),
+        Some(TransactionAnswer::Ended(Err(why))) => return Err(SimViolation(format!("I19 {why}"))),
+        Some(TransactionAnswer::Acceptor(Ok(answer))) => ParticipantResponse::Acceptor(answer),
         Some(TransactionAnswer::Acceptor(Err(_)))
         | Some(TransactionAnswer::Begun { .. } | TransactionAnswer::Stepped(_) | TransactionAnswer::TakenOver(_))
-        | None => ParticipantWord::Silence,
+        | None => ParticipantResponse::Silence,
     })
 }

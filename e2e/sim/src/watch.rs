@@ -10,7 +10,7 @@ use quorate_raft::types::{Index, MemberId, Membership, Term, Time};
 use quorate_raft::wire::Msg;
 use quorate_raft::{Node, Settings};
 
-use crate::oracle::{BrokenPromise, DurableRecords, hold};
+use crate::oracle::{DurableRecords, SimViolation, hold};
 
 /// The observer's state for one process.
 #[derive(Debug)]
@@ -134,7 +134,7 @@ impl Watch {
     }
 
     /// Checks a message when it is emitted, even if it is held until a write is durable.
-    pub fn emitted(&mut self, now: Time, to: MemberId, msg: &Msg, node: &Node) -> Result<(), BrokenPromise> {
+    pub fn emitted(&mut self, now: Time, to: MemberId, msg: &Msg, node: &Node) -> Result<(), SimViolation> {
         let id = self.id;
         if let Msg::AppendReject { term, .. } | Msg::HeartbeatReply { term, .. } = msg
             && *term == node.term()
@@ -177,7 +177,7 @@ impl Watch {
     }
 
     /// Checks that a member does not vote shortly after leader contact or after starting.
-    fn check_may_vote(&self, now: Time, to: MemberId) -> Result<(), BrokenPromise> {
+    fn check_may_vote(&self, now: Time, to: MemberId) -> Result<(), SimViolation> {
         let (id, since_start) = (self.id, now.since(self.started));
         hold!(since_start >= self.start_refusal_us, "I5 {id} votes for {to} only {since_start} µs after its start");
         if let Some(contact) = self.contact {
@@ -199,7 +199,7 @@ impl Watch {
     }
 
     /// Checks that a leader commits only entries of its own term by counting replicas.
-    pub fn committed(&self, upto: (Index, Term), node: &Node) -> Result<(), BrokenPromise> {
+    pub fn committed(&self, upto: (Index, Term), node: &Node) -> Result<(), SimViolation> {
         let (id, term) = (self.id, node.term());
         // Skip a former leader that has moved to a later term and now follows another leader.
         if node.is_leader() || (self.has_led && term == self.term_before) {
@@ -209,11 +209,11 @@ impl Watch {
     }
 
     /// Checks the member's state after it has processed an input.
-    pub fn after(&mut self, now: Time, node: &Node) -> Result<(), BrokenPromise> {
+    pub fn after(&mut self, now: Time, node: &Node) -> Result<(), SimViolation> {
         let id = self.id;
         if let Some(stale) = self.to_answer {
             let term = node.term();
-            return Err(BrokenPromise(format!(
+            return Err(SimViolation(format!(
                 "I5 {id} did not reply to the stale leader {stale} with its term {term}"
             )));
         }
@@ -271,7 +271,7 @@ impl Watch {
     }
 
     /// Checks that truncating a configuration entry also reverts the configuration.
-    pub fn truncated(&self, node: &Node) -> Result<(), BrokenPromise> {
+    pub fn truncated(&self, node: &Node) -> Result<(), SimViolation> {
         let (id, status) = (self.id, node.status());
         let at = status.newest_config.at;
         hold!(
@@ -284,7 +284,7 @@ impl Watch {
     }
 
     /// Checks a configuration that the leader has appended.
-    pub fn config_appended(&self, now: Time, config: &Membership, node: &Node) -> Result<(), BrokenPromise> {
+    pub fn config_appended(&self, now: Time, config: &Membership, node: &Node) -> Result<(), SimViolation> {
         let id = self.id;
         let uncommitted = node
             .entries()
@@ -320,7 +320,7 @@ pub fn leaves(
     msg: &Msg,
     node: &Node,
     durable: &DurableRecords,
-) -> Result<(), BrokenPromise> {
+) -> Result<(), SimViolation> {
     match msg {
         Msg::VoteReply { term, granted: true } => {
             let kept = durable.hard.term > *term || (durable.hard.term == *term && durable.hard.vote == Some(to));

@@ -8,7 +8,7 @@ use quorate_audit::{KeyChange, history::WatchLog};
 use quorate_raft::types::MemberId;
 
 use crate::machine::AppliedCommand;
-use crate::oracle::BrokenPromise;
+use crate::oracle::SimViolation;
 use crate::rng::Rng;
 use crate::world::{World, WorldEvent};
 
@@ -89,7 +89,7 @@ impl World {
     }
 
     /// Reconnects a watcher if needed, delivers missed events, and occasionally sends a progress notification.
-    pub(crate) fn watcher_looks(&mut self, at: usize) -> Result<(), BrokenPromise> {
+    pub(crate) fn poll_watcher(&mut self, at: usize) -> Result<(), SimViolation> {
         self.watcher_later(at);
         let mut watcher = std::mem::replace(&mut self.watchers[at], SimWatcher::new(0, Rng::new(0)));
         self.serve_watcher(&mut watcher);

@@ -21,10 +21,10 @@ use quorate_state::LeaseRemainders;
 
 use crate::clients::{Calls, Client, Ticket};
 use crate::late::Waiting;
-use crate::locks::{self, LeasePromise, Locker};
+use crate::locks::{self, LeaseDeadline, Locker};
 use crate::machine::SimMachine;
 use crate::net::{Net, Wire};
-use crate::oracle::{BrokenPromise, DurableRecords, Oracle};
+use crate::oracle::{DurableRecords, Oracle, SimViolation};
 use crate::process::{Process, TokenPurpose};
 use crate::registers::{RegisterEvent, SimRegisters};
 use crate::rng::Rng;
@@ -144,7 +144,7 @@ pub(crate) enum WorldEvent {
         watcher: usize,
     },
     /// The periodic check of resource and availability bounds.
-    Look,
+    PeriodicCheck,
     Register(Box<RegisterEvent>),
     /// A directed link is cut or restored.
     Link {
@@ -213,7 +213,7 @@ impl WorldEvent {
             | WorldEvent::SendAgain { .. }
             | WorldEvent::Locker { .. }
             | WorldEvent::Watcher { .. }
-            | WorldEvent::Look
+            | WorldEvent::PeriodicCheck
             | WorldEvent::Register(_)
             | WorldEvent::Link { .. }
             | WorldEvent::Eager { .. }
@@ -303,7 +303,7 @@ pub struct SimMember {
     /// Whether the member has failed permanently and must be replaced.
     pub is_dead: bool,
     /// Whether corruption was injected into the member's disk.
-    pub(crate) is_rotten: bool,
+    pub(crate) is_corrupt: bool,
     /// The batch that was being written at the last crash.
     pub(crate) under_way: Vec<(WriteSeq, Record)>,
 }
@@ -353,7 +353,7 @@ pub struct World {
     pub(crate) clients: Vec<Client>,
     pub(crate) lockers: Vec<Locker>,
     /// Lease renewals that take effect when their log entries are applied.
-    pub(crate) renewals: BTreeMap<Token, (LeaseRemainders, LeasePromise)>,
+    pub(crate) renewals: BTreeMap<Token, (LeaseRemainders, LeaseDeadline)>,
     /// Responses to other clusters that have not been collected yet.
     pub(crate) answered_calls: Vec<(u64, FederationAnswer)>,
     pub(crate) clients_stopped: bool,
@@ -467,20 +467,20 @@ impl World {
             is_behind: false,
             handling_us: 0,
             is_dead: false,
-            is_rotten: false,
+            is_corrupt: false,
             under_way: Vec::new(),
         };
         self.members.insert(id, member);
     }
 
     /// Starts every member and every client.
-    pub fn start(&mut self) -> Result<(), BrokenPromise> {
+    pub fn start(&mut self) -> Result<(), SimViolation> {
         for id in self.ids() {
             self.restart(id)?;
         }
         self.start_watchers();
         self.start_register_clients();
-        self.at(self.now, WorldEvent::Look);
+        self.at(self.now, WorldEvent::PeriodicCheck);
         for client in 0..self.shape.clients {
             let wait = self.rng.below(self.shape.think_us);
             self.at(self.now + wait, WorldEvent::Client { client });
@@ -546,8 +546,8 @@ impl World {
     pub fn run(
         &mut self,
         until: u64,
-        faults: &mut dyn FnMut(&mut World) -> Result<(), BrokenPromise>,
-    ) -> Result<(), BrokenPromise> {
+        faults: &mut dyn FnMut(&mut World) -> Result<(), SimViolation>,
+    ) -> Result<(), SimViolation> {
         while let Some(Reverse((when, number))) = self.queue.peek().copied() {
             if when > until {
                 break;
@@ -558,7 +558,7 @@ impl World {
             };
             self.handled += 1;
             if self.handled > EVENTS_MAX {
-                return Err(BrokenPromise(format!("I17 more than {EVENTS_MAX} events: a loop; {}", self.describe())));
+                return Err(SimViolation(format!("I17 more than {EVENTS_MAX} events: a loop; {}", self.describe())));
             }
             self.queue.pop();
             self.now = when;
@@ -572,12 +572,12 @@ impl World {
         Ok(())
     }
 
-    pub(crate) fn handle(&mut self, event: WorldEvent) -> Result<(), BrokenPromise> {
+    pub(crate) fn handle(&mut self, event: WorldEvent) -> Result<(), SimViolation> {
         self.on_time(event).map_or(Ok(()), |event| self.take(event))
     }
 
     /// Handles an event immediately.
-    pub(crate) fn take(&mut self, event: WorldEvent) -> Result<(), BrokenPromise> {
+    pub(crate) fn take(&mut self, event: WorldEvent) -> Result<(), SimViolation> {
         match event {
             WorldEvent::Wake { member, life } => self.wake(member, life),
             WorldEvent::Deliver { from, to, boot, msg } => {
@@ -623,8 +623,8 @@ impl World {
                 self.snapshot_arrives(from, to, term, life, is_whole, *image)
             }
             WorldEvent::Persisted { member, life, image } => self.persisted(member, life, *image),
-            WorldEvent::Watcher { watcher } => self.watcher_looks(watcher),
-            WorldEvent::Look => self.look(),
+            WorldEvent::Watcher { watcher } => self.poll_watcher(watcher),
+            WorldEvent::PeriodicCheck => self.check_periodically(),
             WorldEvent::Register(event) => self.register_event(*event),
             WorldEvent::Link { from, to, cut } => {
                 if cut {
@@ -721,7 +721,7 @@ impl World {
     }
 
     /// Requests a membership change from `id`, conditional on its committed configuration.
-    pub fn change(&mut self, id: MemberId, change: Change) -> Result<(), BrokenPromise> {
+    pub fn change(&mut self, id: MemberId, change: Change) -> Result<(), SimViolation> {
         let Some(process) = self.process(id) else { return Ok(()) };
         let expect = Some(process.member.node().status().committed_config.at);
         let token = self.token();
@@ -734,14 +734,14 @@ impl World {
         id: MemberId,
         expect: Option<ConfigId>,
         change: Change,
-    ) -> Result<(), BrokenPromise> {
+    ) -> Result<(), SimViolation> {
         let token = self.token();
         self.must_refuse.insert(token);
         self.ask_change(id, token, expect, change)
     }
 
     /// Removes or demotes a random member immediately after an election.
-    fn eager_change(&mut self, leader: MemberId) -> Result<(), BrokenPromise> {
+    fn eager_change(&mut self, leader: MemberId) -> Result<(), SimViolation> {
         let members: Vec<MemberId> = self.config().members.keys().copied().collect();
         let Some(id) = self.rng.pick(&members).copied() else { return Ok(()) };
         let change = if self.rng.chance(500) { Change::Demote { id } } else { Change::Remove { id } };
@@ -774,8 +774,8 @@ impl World {
         self.members.values().any(|member| member.lost.is_some() && !member.is_dead)
     }
 
-    pub fn is_rotten(&self, id: MemberId) -> bool {
-        self.members.get(&id).is_some_and(|member| member.is_rotten)
+    pub fn is_corrupt(&self, id: MemberId) -> bool {
+        self.members.get(&id).is_some_and(|member| member.is_corrupt)
     }
 
     pub fn is_dead(&self, id: MemberId) -> bool {
@@ -788,7 +788,7 @@ impl World {
         token: Token,
         expect: Option<ConfigId>,
         change: Change,
-    ) -> Result<(), BrokenPromise> {
+    ) -> Result<(), SimViolation> {
         let is_wrong = self.must_refuse.contains(&token);
         let Some(expect) = self.after_registers(id, expect, &change).or(is_wrong.then_some(expect)) else {
             self.count("membership changes delayed by registers");
@@ -800,7 +800,7 @@ impl World {
         self.input(id, MemberInput::Change { token, expect, change })
     }
 
-    pub fn transfer(&mut self, id: MemberId, to: MemberId) -> Result<(), BrokenPromise> {
+    pub fn transfer(&mut self, id: MemberId, to: MemberId) -> Result<(), SimViolation> {
         let token = self.token();
         self.ask(id, token, TokenPurpose::Transfer);
         self.disturb();
@@ -808,7 +808,7 @@ impl World {
     }
 
     /// Starts a new member on an empty disk and asks `leader` to add it as a learner.
-    pub fn join(&mut self, leader: MemberId) -> Result<(), BrokenPromise> {
+    pub fn join(&mut self, leader: MemberId) -> Result<(), SimViolation> {
         let id = MemberId(self.next_id);
         self.next_id += 1;
         self.add_member(id, SnapshotMeta::default());
@@ -854,7 +854,7 @@ impl World {
     }
 
     /// I1, I2 and I4: the client history is linearizable, no acknowledged write is missing, and watchers received the correct events.
-    pub fn check_history(&mut self) -> Result<(), BrokenPromise> {
+    pub fn check_history(&mut self) -> Result<(), SimViolation> {
         let mut reference = SimMachine::new();
         let changes = self.oracle.committed.iter().filter_map(|entry| reference.apply(entry));
         let history = History {
@@ -867,10 +867,10 @@ impl World {
         let history = History { final_revision: Some(reference.revision()), ..history };
         let fenced = quorate_audit::fences::check(&history.changes, locks::STOCK);
         *self.counts.entry("fenced writes").or_default() +=
-            fenced.map_err(|error| BrokenPromise(format!("I9 {error}")))? as u64;
-        quorate_audit::strict::check(&history).map_err(|error| BrokenPromise(format!("I2 {error}")))?;
+            fenced.map_err(|error| SimViolation(format!("I9 {error}")))? as u64;
+        quorate_audit::strict::check(&history).map_err(|error| SimViolation(format!("I2 {error}")))?;
         let events = quorate_audit::watch_rules::check(&history);
-        let events = events.map_err(|error| BrokenPromise(format!("I4 {error}")))?;
+        let events = events.map_err(|error| SimViolation(format!("I4 {error}")))?;
         *self.counts.entry("watch events").or_default() += events as u64;
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
-use quorate_testbed::{LOOPBACK, MemberPorts, OwnedProcess, TestAuthority, TestbedMember, free_port, initial_cluster};
+use quorate_testbed::{LOOPBACK, MemberPorts, OwnedProcess, TempCa, TestbedMember, free_port, initial_cluster};
 
 use super::programs::BenchPrograms;
 
@@ -31,7 +31,7 @@ impl BenchCluster {
 
     /// Starts three members of quorate-node or etcd, whose clients and peers must present a certificate of `ca`. Each member runs
     /// under the command `wrapper`, if that is not empty.
-    pub fn with_mutual_tls(program: &Path, dir: &Path, ca: &TestAuthority, wrapper: &[&str]) -> Result<BenchCluster> {
+    pub fn with_mutual_tls(program: &Path, dir: &Path, ca: &TempCa, wrapper: &[&str]) -> Result<BenchCluster> {
         let member = |n| {
             let mut member = TestbedMember::new(program, dir, &format!("m{n}"), LOOPBACK, MemberPorts::free());
             member.serves_admin = false;

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
-use quorate_testbed::{LOOPBACK, OwnedProcess, TestAuthority, TestIdentity, free_port};
+use quorate_testbed::{LOOPBACK, OwnedProcess, TempCa, TestIdentity, free_port};
 use serde::Deserialize;
 
 use super::OtherServerArgs;
@@ -105,7 +105,7 @@ struct GoLoadTarget {
 
 struct GoClientBench<'a> {
     options: &'a GoClientOptions,
-    ca: TestAuthority,
+    ca: TempCa,
     client: TestIdentity,
 }
 
@@ -182,7 +182,7 @@ pub fn run(options: &GoClientOptions, programs: &BenchPrograms) -> Result<()> {
     let (other, cores) = (options.other.program()?, std::thread::available_parallelism()?.get() as f64);
     let is_selected = |row: &&GoClientRow| options.rows.is_empty() || options.rows.iter().any(|name| name == row.name);
     let rows: Vec<&GoClientRow> = ROWS.iter().filter(is_selected).collect();
-    let ca = TestAuthority::generate();
+    let ca = TempCa::generate();
     let bench = GoClientBench { options, client: ca.issue("client"), ca };
     let (dir, mut chart_rows) =
         (std::env::temp_dir().join(format!("quorate-bench-{}", std::process::id())), Vec::new());

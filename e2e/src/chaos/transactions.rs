@@ -484,8 +484,10 @@ impl Trial {
         }
         ensure!(self.bank.totals() > 0, "no consistent read of all accounts succeeded during the transfers");
         let made = self.compare_clusters().await?;
-        let told = self.bank.describe();
-        Ok(format!("the total is still {total}; {made} transfers, all atomic; {writes} other writes, 0 lost; {told}"))
+        let summary = self.bank.describe();
+        Ok(format!(
+            "the total is still {total}; {made} transfers, all atomic; {writes} other writes, 0 lost; {summary}"
+        ))
     }
 
     /// Checks that each transfer is in all of its clusters or in none, that this matches its client's result, and that the transfers

@@ -70,8 +70,8 @@ struct HostedMember {
 pub async fn run(args: HostArgs) -> Result<()> {
     let mut orders = BufReader::new(tokio::io::stdin()).lines();
     let mut members = BTreeMap::<String, HostedMember>::new();
-    let mut look = tokio::time::interval(POLL_INTERVAL);
-    look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut ticker = tokio::time::interval(POLL_INTERVAL);
+    ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             line = orders.next_line() => match line? {
@@ -79,7 +79,7 @@ pub async fn run(args: HostArgs) -> Result<()> {
                 // End of input. The members are killed when their handles are dropped.
                 None => return Ok(()),
             },
-            _ = look.tick() => tell(&mut members).await?,
+            _ = ticker.tick() => report_changes(&mut members).await?,
         }
     }
 }
@@ -113,14 +113,14 @@ fn signal(members: &BTreeMap<String, HostedMember>, id: &str, signal: rustix::pr
     }
 }
 
-async fn tell(members: &mut BTreeMap<String, HostedMember>) -> Result<()> {
-    let mut told = Vec::new();
+async fn report_changes(members: &mut BTreeMap<String, HostedMember>) -> Result<()> {
+    let mut host_reports = Vec::new();
     for (id, member) in members.iter_mut() {
         if member.child.try_wait()?.is_some() {
-            told.push(HostReport::Ended { id: id.clone() });
+            host_reports.push(HostReport::Ended { id: id.clone() });
         }
     }
-    for gone in &told {
+    for gone in &host_reports {
         if let HostReport::Ended { id } = gone {
             members.remove(id);
         }
@@ -131,11 +131,11 @@ async fn tell(members: &mut BTreeMap<String, HostedMember>) -> Result<()> {
         if now != member.is_ready {
             member.is_ready = now;
             let id = id.clone();
-            told.push(if now { HostReport::Ready { id } } else { HostReport::NotReady { id } });
+            host_reports.push(if now { HostReport::Ready { id } } else { HostReport::NotReady { id } });
         }
     }
     let mut out = tokio::io::stdout();
-    for line in told {
+    for line in host_reports {
         out.write_all(format!("{}\n", serde_json::to_string(&line)?).as_bytes()).await?;
     }
     Ok(out.flush().await?)

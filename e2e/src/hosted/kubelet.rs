@@ -59,7 +59,7 @@ pub struct Kubelet {
     /// The host process is killed when this handle is dropped.
     _host: Child,
     orders: ChildStdin,
-    told: Lines<BufReader<ChildStdout>>,
+    host_reports: Lines<BufReader<ChildStdout>>,
 }
 
 /// A request to the running kubelet.
@@ -73,7 +73,7 @@ impl Kubelet {
     pub async fn start(api: KubeApi, namespace: String, mut host: Command) -> Result<Kubelet> {
         let mut host = host.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
         let orders = host.stdin.take().context("the host's stdin is not piped")?;
-        let told = BufReader::new(host.stdout.take().context("the host's stdout is not piped")?).lines();
+        let host_reports = BufReader::new(host.stdout.take().context("the host's stdout is not piped")?).lines();
         let kubelet = Kubelet {
             api,
             namespace,
@@ -82,7 +82,7 @@ impl Kubelet {
             addresses: 0,
             _host: host,
             orders,
-            told,
+            host_reports,
         };
         kubelet.register().await?;
         Ok(kubelet)
@@ -114,8 +114,8 @@ impl Kubelet {
 
     /// Runs until the future is dropped or the host exits.
     pub async fn run(mut self, mut asked: tokio::sync::mpsc::UnboundedReceiver<KubeletRequest>) -> Result<()> {
-        let mut look = tokio::time::interval(POLL_INTERVAL);
-        look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut ticker = tokio::time::interval(POLL_INTERVAL);
+        ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let api = self.api.clone();
         let _renewing = tokio::task::JoinSet::from_iter([async move {
             loop {
@@ -129,7 +129,7 @@ impl Kubelet {
         let mut pods = std::pin::pin!(self.pods());
         loop {
             tokio::select! {
-                line = self.told.next_line() => {
+                line = self.host_reports.next_line() => {
                     let line = line?.context("the host process exited")?;
                     self.hear(serde_json::from_str(&line).context(line)?).await?;
                 }
@@ -140,7 +140,7 @@ impl Kubelet {
                     // The watcher restarts automatically.
                     Err(error) => eprintln!("[hosted] the pod watch failed: {error}"),
                 },
-                _ = look.tick() => {
+                _ = ticker.tick() => {
                     for (_, pod) in std::mem::take(&mut self.late) {
                         self.try_care(pod).await;
                     }
@@ -328,14 +328,14 @@ impl Kubelet {
     /// Updates the pod's status. A failed update is retried on the next tick.
     async fn report(&mut self, id: &str) {
         let Some(pod) = self.pods.get(id) else { return };
-        let written = self.tell(pod).await;
+        let written = self.write_status(pod).await;
         if let Err(error) = &written {
             eprintln!("[hosted] {}: {error:#}", pod.name);
         }
         self.pods.entry(id.to_owned()).and_modify(|pod| pod.is_reported = written.is_ok());
     }
 
-    async fn tell(&self, pod: &KnownPod) -> Result<()> {
+    async fn write_status(&self, pod: &KnownPod) -> Result<()> {
         let now = Timestamp::now().to_string();
         let word = |is: bool| if is { "True" } else { "False" };
         let condition = |kind: &str, is: bool| json!({"type": kind, "status": word(is), "lastTransitionTime": now});

@@ -96,8 +96,8 @@ impl HostedSuite {
     async fn prepare(&mut self) -> Result<()> {
         let nodes = self.api.items("/api/v1/nodes").await?;
         let name = |node: &Value| node["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-        let plane = "node-role.kubernetes.io/control-plane";
-        let worker = nodes.iter().find(|node| node["metadata"]["labels"].get(plane).is_none());
+        let control_plane = "node-role.kubernetes.io/control-plane";
+        let worker = nodes.iter().find(|node| node["metadata"]["labels"].get(control_plane).is_none());
         let worker = worker.context("the cluster has no worker node")?;
         self.node = name(worker);
         let addresses = worker["status"]["addresses"].as_array().into_iter().flatten();
@@ -151,7 +151,7 @@ impl HostedSuite {
 
         let before = self.edits(count, "11m").await?;
         ask.send(KubeletRequest::Freeze { cluster: WEDGED.to_owned() }).ok().context("the fake kubelet stopped")?;
-        self.wedge_is_told().await?;
+        self.await_unavailable().await?;
         let beside = self.edits(count, "12m").await?;
         ask.send(KubeletRequest::Thaw { cluster: WEDGED.to_owned() }).ok().context("the fake kubelet stopped")?;
         println!(
@@ -170,7 +170,7 @@ impl HostedSuite {
 
     async fn all_ready(&self, count: usize, limit: Duration) -> Result<()> {
         let since = Instant::now();
-        let mut told = 0;
+        let mut last_printed = 0;
         poll::until("all clusters to be ready", limit, Duration::from_secs(5), async || {
             let all = self.api.items(&self.path()).await?;
             let is_ready = |c: &&Value| {
@@ -179,8 +179,8 @@ impl HostedSuite {
                     && c["metadata"]["generation"] == c["status"]["observedGeneration"]
             };
             let ready = all.iter().filter(is_ready).count();
-            if ready >= told + count.div_ceil(10) {
-                told = ready;
+            if ready >= last_printed + count.div_ceil(10) {
+                last_printed = ready;
                 eprintln!("[hosted] {ready} of {count} ready after {} s", since.elapsed().as_secs());
             }
             ensure!(ready == count, "{ready} of {count} are ready");
@@ -207,7 +207,7 @@ impl HostedSuite {
         Ok(since.elapsed())
     }
 
-    async fn wedge_is_told(&self) -> Result<()> {
+    async fn await_unavailable(&self) -> Result<()> {
         poll::until("the hung cluster to be reported as unavailable", Duration::from_secs(60), POLL, async || {
             let status = self.api.get(&format!("{}/{WEDGED}", self.path())).await?["status"].clone();
             ensure!(condition(&status, "Available") != "True", "{}", conditions(&status));
@@ -252,14 +252,14 @@ impl HostedSuite {
     async fn print_evidence(&self) {
         let namespace = &self.args.namespace;
         let operator = &self.args.operator_namespace;
-        let looks: [&[&str]; 3] = [
+        let queries: [&[&str]; 3] = [
             &["-n", namespace, "get", "cc,pods", "-o", "wide"],
             &["-n", namespace, "get", "events", "--sort-by=.lastTimestamp"],
             &["-n", operator, "logs", "deployment/quorate-operator", "--tail=40"],
         ];
-        for look in looks {
-            match self.kubectl(look).await {
-                Ok(text) => eprintln!("$ kubectl {}\n{}", look.join(" "), tail(&text, 60)),
+        for query in queries {
+            match self.kubectl(query).await {
+                Ok(text) => eprintln!("$ kubectl {}\n{}", query.join(" "), tail(&text, 60)),
                 Err(error) => eprintln!("{error:#}"),
             }
         }

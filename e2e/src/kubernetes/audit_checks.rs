@@ -35,7 +35,7 @@ pub async fn prove(cluster: &Cluster, evidence: &Evidence, report: &mut Scenario
 struct AuditedRequests {
     operators: Vec<audit::AuditedRequest>,
     asked: Vec<timeline::SpecEdit>,
-    heard: Vec<double_outage::Heard>,
+    heard: Vec<double_outage::PodReadinessReport>,
 }
 
 fn log(cluster: &Cluster, from: u64) -> Result<AuditedRequests> {

@@ -280,7 +280,7 @@ impl Cluster {
     /// Prints diagnostics after a failure.
     pub async fn print_evidence(&self) {
         let operator = self.args.operator_namespace.as_str();
-        let looks: [&[&str]; 5] = [
+        let queries: [&[&str]; 5] = [
             &["-n", &self.args.namespace, "get", "cc,sts,pods,pvc,svc,endpointslices,pdb", "-o", "wide"],
             &["-n", &self.args.namespace, "get", "qcc", "-o", "yaml"],
             &["-n", &self.args.namespace, "get", "events", "--sort-by=.lastTimestamp"],
@@ -295,9 +295,9 @@ impl Cluster {
                 "--prefix",
             ],
         ];
-        for look in looks {
-            match self.kubectl(look, None).await {
-                Ok(text) => eprintln!("$ kubectl {}\n{text}", look.join(" ")),
+        for query in queries {
+            match self.kubectl(query, None).await {
+                Ok(text) => eprintln!("$ kubectl {}\n{text}", query.join(" ")),
                 Err(error) => eprintln!("{error:#}"),
             }
         }

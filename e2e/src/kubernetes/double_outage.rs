@@ -13,7 +13,7 @@ use super::timeline::{
 
 /// A pod readiness report from the kubelet, or from the node controller if the node is lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Heard {
+pub struct PodReadinessReport {
     pub at: Timestamp,
     /// The member, as `namespace/StatefulSet name`.
     pub member: String,
@@ -23,12 +23,12 @@ pub struct Heard {
 }
 
 /// Extracts the readiness reports of member pods, oldest first.
-pub fn heard(requests: &[AuditedRequest]) -> Vec<Heard> {
+pub fn heard(requests: &[AuditedRequest]) -> Vec<PodReadinessReport> {
     let of_pods = requests.iter().filter(|r| r.resource == "pods" && r.subresource == "status" && r.succeeded());
     let heard = |r: &AuditedRequest| {
         let conditions = r.body.pointer("/status/conditions").and_then(Value::as_array)?;
         let ready = conditions.iter().find(|c| c["type"] == "Ready")?;
-        Some(Heard {
+        Some(PodReadinessReport {
             at: r.at,
             member: format!("{}/{}", r.namespace, r.name.strip_suffix("-0")?),
             uid: r.body.pointer("/metadata/uid")?.as_str()?.to_owned(),
@@ -92,7 +92,7 @@ impl<'a> PodHistory<'a> {
     }
 
     /// Applies a readiness report. If it ends an outage, returns the time at which the outage began.
-    fn hear(&mut self, heard: &'a Heard) -> Option<Timestamp> {
+    fn hear(&mut self, heard: &'a PodReadinessReport) -> Option<Timestamp> {
         self.newest = Some(&heard.uid);
         if !heard.is_ready {
             let was_ready = self.ready == Some(&heard.uid);
@@ -123,14 +123,14 @@ impl<'a> PodHistory<'a> {
 }
 
 enum TimelineItem<'a> {
-    Heard(&'a Heard),
+    PodReadinessReport(&'a PodReadinessReport),
     Line(&'a MemberLogLine),
 }
 
 impl TimelineItem<'_> {
     fn at(&self) -> Timestamp {
         match self {
-            TimelineItem::Heard(heard) => heard.at,
+            TimelineItem::PodReadinessReport(heard) => heard.at,
             TimelineItem::Line(line) => line.at,
         }
     }
@@ -143,9 +143,12 @@ struct Pods<'a> {
 }
 
 impl<'a> Pods<'a> {
-    fn new(heard: &'a [Heard], lines: &[&'a MemberLogLine]) -> Pods<'a> {
-        let mut timeline_items: Vec<_> =
-            heard.iter().map(TimelineItem::Heard).chain(lines.iter().map(|line| TimelineItem::Line(line))).collect();
+    fn new(heard: &'a [PodReadinessReport], lines: &[&'a MemberLogLine]) -> Pods<'a> {
+        let mut timeline_items: Vec<_> = heard
+            .iter()
+            .map(TimelineItem::PodReadinessReport)
+            .chain(lines.iter().map(|line| TimelineItem::Line(line)))
+            .collect();
         timeline_items.sort_by_key(TimelineItem::at);
         Pods { timeline_items: timeline_items.into_iter().peekable(), pods: BTreeMap::new(), longest_ms: 0 }
     }
@@ -154,7 +157,7 @@ impl<'a> Pods<'a> {
         while let Some(item) = self.timeline_items.next_if(|item| item.at() <= at) {
             let now = item.at();
             let since = match item {
-                TimelineItem::Heard(heard) => self.pods.entry(&heard.member).or_default().hear(heard),
+                TimelineItem::PodReadinessReport(heard) => self.pods.entry(&heard.member).or_default().hear(heard),
                 TimelineItem::Line(line) => self.pods.entry(&line.member).or_default().read(line),
             };
             let ms = since.map_or(0, |since| i64::try_from(now.duration_since(since).as_millis()).unwrap_or(i64::MAX));
@@ -166,7 +169,7 @@ impl<'a> Pods<'a> {
 /// Checks every disruption of a running voter. No other voter may be down because of the operator, for whatever reason, and the remaining
 /// voters must have a ready quorum. Disruptions that a user requested (fencing, or stopping the whole cluster) are exempt.
 pub fn check(
-    heard: &[Heard],
+    heard: &[PodReadinessReport],
     lines: &[MemberLogLine],
     disruptions: &[MemberDisruption],
     asked: &[SpecEdit],
@@ -228,22 +231,22 @@ mod tests {
     use crate::kubernetes::timeline::fixture::{A, B, SECOND, START, at, edit, logs};
     use crate::kubernetes::timeline::{ANNOTATION_FENCE, asked};
 
-    fn told(second: &str, member: &str, uid: &str, is_ready: bool) -> Heard {
+    fn readiness(second: &str, member: &str, uid: &str, is_ready: bool) -> PodReadinessReport {
         let at = format!("2026-11-25T07:00:{second}Z").parse().unwrap();
-        Heard { at, member: member.to_owned(), uid: uid.to_owned(), is_ready }
+        PodReadinessReport { at, member: member.to_owned(), uid: uid.to_owned(), is_ready }
     }
 
     const C: &str = "n/orders-ccccc";
     const THIRD: &str =
         "2026-11-25T07:00:00.060000Z  INFO quorate_node: started member=3c cluster_id=\"9f\" generation=1";
 
-    fn all_ready() -> Vec<Heard> {
-        [(A, "a1"), (B, "b1"), (C, "c1")].map(|(member, uid)| told("02", member, uid, true)).to_vec()
+    fn all_ready() -> Vec<PodReadinessReport> {
+        [(A, "a1"), (B, "b1"), (C, "c1")].map(|(member, uid)| readiness("02", member, uid, true)).to_vec()
     }
 
     fn judge_by(
         lines: &[MemberLogLine],
-        later: &[Heard],
+        later: &[PodReadinessReport],
         disruptions: &[MemberDisruption],
         edits: &[AuditedRequest],
     ) -> OutageReport {
@@ -251,7 +254,7 @@ mod tests {
         check(&heard, lines, disruptions, &asked(edits))
     }
 
-    fn judge(later: &[Heard], disruptions: &[MemberDisruption], edits: &[AuditedRequest]) -> OutageReport {
+    fn judge(later: &[PodReadinessReport], disruptions: &[MemberDisruption], edits: &[AuditedRequest]) -> OutageReport {
         judge_by(&logs(&[(A, START), (B, SECOND), (C, THIRD)]), later, disruptions, edits)
     }
 
@@ -267,12 +270,12 @@ mod tests {
         let early = judge(&[], &two, &[]);
         assert_eq!((early.taken_down, faults(&early)), (2, (1, 1)), "{early:?}");
         // A terminating pod keeps serving for a while and may still be reported as ready.
-        let ending = [told("11", A, "a1", true), told("13", A, "a1", false)];
+        let ending = [readiness("11", A, "a1", true), readiness("13", A, "a1", false)];
         assert_eq!(faults(&judge(&ending, &two, &[])), (1, 1));
-        let back = [told("13", A, "a1", false), told("17", A, "a2", true), told("29", B, "b2", true)];
+        let back = [readiness("13", A, "a1", false), readiness("17", A, "a2", true), readiness("29", B, "b2", true)];
         let verdict = judge(&back, &two, &[]);
         assert_eq!((faults(&verdict), verdict.longest_ms), ((0, 0), 9_000), "{verdict:?}");
-        let late = [told("21", A, "a2", true)];
+        let late = [readiness("21", A, "a2", true)];
         assert_eq!(faults(&judge(&late, &two, &[])), (1, 1));
         // The kubelet probes every few seconds, so the member's log shows recovery earlier.
         let began = START.lines().next().expect("it starts").replace("07:00:00.000001", "07:00:12");
@@ -281,14 +284,14 @@ mod tests {
                 "2026-11-25T07:00:{second}Z  INFO quorate_node::driver: became follower term=2 leader=Some(2b)"
             );
             let lines = logs(&[(A, START), (B, SECOND), (C, THIRD), (A, &began), (A, &heard)]);
-            let unready = [told("13", A, "a2", false), told("16", A, "a2", false)];
+            let unready = [readiness("13", A, "a2", false), readiness("16", A, "a2", false)];
             faults(&judge_by(&lines, &unready, &two, &[]))
         };
         assert_eq!(by_log("15"), (0, 0));
         // The new pod has never been ready, so even a late unready report is ignored.
         let heard = "2026-11-25T07:00:13Z  INFO quorate_node::driver: became follower term=2 leader=Some(2b)";
         let lines = logs(&[(A, START), (B, SECOND), (C, THIRD), (A, &began), (A, heard)]);
-        let slow = [told("12", A, "a2", false), told("19.5", A, "a2", false), told("21", A, "a2", true)];
+        let slow = [readiness("12", A, "a2", false), readiness("19.5", A, "a2", false), readiness("21", A, "a2", true)];
         assert_eq!(faults(&judge_by(&lines, &slow, &two, &[])), (0, 0));
         assert_eq!(by_log("11.5"), (1, 1), "the log line came from the old process");
         assert_eq!(by_log("21"), (1, 1));
@@ -296,18 +299,19 @@ mod tests {
 
     #[test]
     fn quorum_must_remain_regardless_of_why_other_voters_are_down() {
-        let gone = [told("05", B, "b1", false)];
+        let gone = [readiness("05", B, "b1", false)];
         let verdict = judge(&gone, &[at("10", A, DisruptionKind::Evict)], &[]);
         assert_eq!((verdict.taken_down, faults(&verdict)), (1, (0, 1)), "{verdict:?}");
         // The member recovers only briefly.
-        let crashing = [told("13", A, "a1", false), told("17", A, "a2", true), told("19", A, "a2", false)];
+        let crashing =
+            [readiness("13", A, "a1", false), readiness("17", A, "a2", true), readiness("19", A, "a2", false)];
         let verdict = judge(&crashing, &[at("10", A, DisruptionKind::Evict), at("20", B, DisruptionKind::Evict)], &[]);
         assert_eq!(faults(&verdict), (0, 1), "{verdict:?}");
     }
 
     #[test]
     fn disrupting_a_down_member_is_exempt_but_it_still_counts_as_down() {
-        let gone = [told("05", B, "b1", false)];
+        let gone = [readiness("05", B, "b1", false)];
         let verdict = judge(&gone, &[at("10", B, DisruptionKind::DeletePod), at("20", C, DisruptionKind::Evict)], &[]);
         assert_eq!((verdict.taken_down, verdict.others, faults(&verdict)), (1, 1, (1, 1)), "{verdict:?}");
         let again = judge(&[], &[at("10", A, DisruptionKind::Evict), at("11", A, DisruptionKind::DeletePod)], &[]);
@@ -356,6 +360,6 @@ mod tests {
             patch("writer", body("True"), 200),
             patch("orders-aaaaa-0", json!({"metadata": {"uid": "a1"}, "status": {"phase": "Running"}}), 200),
         ];
-        assert_eq!(heard(&all), [told("03", A, "a1", true), told("03", A, "a1", false)]);
+        assert_eq!(heard(&all), [readiness("03", A, "a1", true), readiness("03", A, "a1", false)]);
     }
 }

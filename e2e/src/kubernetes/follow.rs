@@ -59,7 +59,7 @@ pub struct Follower {
     dir: PathBuf,
     pub leaders: Leaders,
     /// Aborts the background task when dropped.
-    _look: JoinSet<()>,
+    _discovery: JoinSet<()>,
 }
 
 impl Follower {
@@ -67,8 +67,8 @@ impl Follower {
         std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let path = format!("/api/v1/pods?labelSelector={selector}");
         let leaders = Leaders::default();
-        let _look = JoinSet::from_iter([look(api, path, dir.to_path_buf(), leaders.clone())]);
-        Ok(Follower { dir: dir.to_path_buf(), leaders, _look })
+        let _discovery = JoinSet::from_iter([discover_pods(api, path, dir.to_path_buf(), leaders.clone())]);
+        Ok(Follower { dir: dir.to_path_buf(), leaders, _discovery })
     }
 
     /// Every line so far, as (`namespace/pod`, line).
@@ -93,7 +93,7 @@ struct FollowedPod {
     uid: String,
 }
 
-async fn look(api: KubeApi, path: String, dir: PathBuf, leaders: Leaders) {
+async fn discover_pods(api: KubeApi, path: String, dir: PathBuf, leaders: Leaders) {
     let known = Arc::new(Mutex::new(BTreeSet::new()));
     let mut tasks = JoinSet::new();
     loop {
@@ -160,8 +160,8 @@ async fn read_on(
             continue;
         }
         *last = Some(at);
-        if let Some(told) = timeline::line(member, text) {
-            take_note(leaders, cluster.clone(), member, &told.event, at);
+        if let Some(parsed) = timeline::line(member, text) {
+            take_note(leaders, cluster.clone(), member, &parsed.event, at);
         }
         append(file, &format!("{text}\n")).await?;
     }

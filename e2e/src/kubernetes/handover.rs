@@ -273,22 +273,22 @@ mod tests {
             let lines = logs(&[(A, START), (B, SECOND)]);
             check(&lines, &[at(second, A, DisruptionKind::Stop)], &asked(edits)).violations.len()
         };
-        let told = |second: &str, verb: &str, code: u64| AuditedRequest {
+        let audited = |second: &str, verb: &str, code: u64| AuditedRequest {
             verb: verb.to_owned(),
             code,
             ..edit(second, serde_json::Value::Null)
         };
-        let gone = told("09.0", "delete", 200);
+        let gone = audited("09.0", "delete", 200);
         assert_eq!(verdict(std::slice::from_ref(&gone), "10.0"), 0);
         assert_eq!(verdict(std::slice::from_ref(&gone), "08.0"), 1, "not yet");
         assert_eq!(verdict(&[], "10.0"), 1);
-        assert_eq!(verdict(&[told("09.0", "delete", 404)], "10.0"), 1, "it was refused");
+        assert_eq!(verdict(&[audited("09.0", "delete", 404)], "10.0"), 1, "it was refused");
         // The deletion does not affect an earlier or later cluster of the same name.
-        let again = [told("00.0", "create", 201), told("20.0", "delete", 200)];
+        let again = [audited("00.0", "create", 201), audited("20.0", "delete", 200)];
         assert_eq!(verdict(&again, "10.0"), 1);
         assert_eq!(verdict(&again, "21.0"), 0);
         assert_eq!(
-            verdict(&[gone, told("11.0", "patch", 201)], "12.0"),
+            verdict(&[gone, audited("11.0", "patch", 201)], "12.0"),
             0,
             "earlier leaderships belong to the previous cluster"
         );

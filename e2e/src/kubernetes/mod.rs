@@ -50,7 +50,7 @@ restored, and the status does not say so.
 ";
 
 /// The text below the table that `--table` writes.
-const PROMISES: &str = include_str!("promises.md");
+const GUARANTEES: &str = include_str!("promises.md");
 
 #[derive(Args, Debug, Clone)]
 pub struct KubernetesArgs {
@@ -136,7 +136,7 @@ pub async fn run(args: KubernetesArgs) -> Result<()> {
         cluster.print_evidence().await;
     }
     if let Some(path) = &cluster.args.table {
-        let page = format!("{TABLE_HEAD}{}{PROMISES}", report.markdown());
+        let page = format!("{TABLE_HEAD}{}{GUARANTEES}", report.markdown());
         std::fs::write(path, page)?;
     }
     let printed = report.print();
@@ -221,11 +221,11 @@ async fn one(
         })
         .await;
     tokio::time::sleep(LOG_DELAY).await;
-    let told = evidence.truth.take();
-    report.measured(evidence.gap_ms.load(Ordering::SeqCst), told.worst());
+    let lags = evidence.truth.take();
+    report.measured(evidence.gap_ms.load(Ordering::SeqCst), lags.worst());
     // The status cannot be current without an operator or an API server.
     if !row.is_blind {
-        delays.merge(&told);
+        delays.merge(&lags);
     }
     outcome
 }
@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn documented_guarantees_cite_existing_scenarios_and_files() {
-        let names = || PROMISES.split('`').skip(1).step_by(2);
+        let names = || GUARANTEES.split('`').skip(1).step_by(2);
         let is_known = |name: &str| {
             let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../");
             FRAME.contains(&name)

@@ -79,11 +79,11 @@ async fn watch(api: KubeApi, namespace: String, leaders: Leaders, delays: Arc<Mu
             shown = (term_of(&found["status"]), seen);
         }
         now.extend(leader(&found["status"], shown, &leaders, &format!("{namespace}/{NAME}")));
-        let mut told = delays.lock().expect("the lock is not poisoned");
+        let mut lags = delays.lock().expect("the lock is not poisoned");
         untrue.retain(|(kind, what), since| {
             let still = now.iter().any(|(k, w, _)| k == kind && w == what);
             if !still {
-                told.add(kind, u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX));
+                lags.add(kind, u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX));
             }
             still
         });

@@ -390,13 +390,13 @@ mod tests {
 
     #[test]
     fn edits_of_a_previous_cluster_with_the_same_name_are_ignored() {
-        let told =
+        let audited =
             |second: &str, verb: &str, code, body| AuditedRequest { verb: verb.to_owned(), code, ..edit(second, body) };
         let fenced = json!({"metadata": {"annotations": {ANNOTATION_FENCE: "orders-aaaaa"}}, "spec": {"replicas": 0}});
         let all = asked(&[
-            told("01", "create", 201, fenced),
-            told("02", "delete", 200, Value::Null),
-            told("03", "create", 201, json!({"spec": {}})),
+            audited("01", "create", 201, fenced),
+            audited("02", "delete", 200, Value::Null),
+            audited("03", "create", 201, json!({"spec": {}})),
         ]);
         let wishes = |second: &str| SpecHistory::at(&all, "n/orders", at(second, A, DisruptionKind::Evict).at);
         assert!(wishes("01.5").all_stop && wishes("01.5").fences(A));

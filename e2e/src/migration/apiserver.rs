@@ -6,7 +6,7 @@ use anyhow::{Result, bail, ensure};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, ListParams, ObjectMeta, PostParams, WatchEvent};
-use quorate_testbed::{TestAuthority, free_port};
+use quorate_testbed::{TempCa, free_port};
 use tokio::process::Command;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -20,13 +20,8 @@ use crate::{kube_apiserver, poll};
 const LOCK_TTL: u64 = 15;
 const TOKEN: &str = "migration-test";
 
-fn start_server(
-    args: &MigrationArgs,
-    rig: &MigrationRig,
-    authority: &TestAuthority,
-) -> Result<(LoggedProcess, kube::Client)> {
-    let (identity, port, tokens) =
-        (authority.issue("kube-apiserver"), free_port(), rig.quorate.dir().join("tokens.csv"));
+fn start_server(args: &MigrationArgs, rig: &MigrationRig, test_ca: &TempCa) -> Result<(LoggedProcess, kube::Client)> {
+    let (identity, port, tokens) = (test_ca.issue("kube-apiserver"), free_port(), rig.quorate.dir().join("tokens.csv"));
     std::fs::write(&tokens, format!("{TOKEN},admin,1,system:masters\n"))?;
     let mut command = Command::from(kube_apiserver::command(&args.kube_apiserver, &rig.address.url, port, &identity));
     command.arg("--etcd-compaction-interval=20s").arg("--token-auth-file").arg(tokens);
@@ -61,9 +56,9 @@ async fn watch(client: kube::Client, from: String, seen: mpsc::UnboundedSender<u
 }
 
 pub async fn run(args: &MigrationArgs) -> Result<String> {
-    let (rig, authority) = (MigrationRig::start(args, 1, 3).await?, TestAuthority::generate());
+    let (rig, test_ca) = (MigrationRig::start(args, 1, 3).await?, TempCa::generate());
     rig.fill(rig.etcd_url(), "/filler/", args.keys).await?;
-    let (mut server, client) = start_server(args, &rig, &authority)?;
+    let (mut server, client) = start_server(args, &rig, &test_ca)?;
     let objects = Api::<ConfigMap>::namespaced(client.clone(), "default");
     let ready = async || Ok(client.request_text(http::Request::get("/readyz").body(Vec::new())?).await?);
     poll::until("kube-apiserver", HANG_LIMIT, POLL * 10, ready).await?;

@@ -83,7 +83,11 @@ impl KillRun {
         }
         drop(held);
         let status = command.wait().await?;
-        ensure!(status.success() || count == piece, "the command failed although no process was killed:\n{}", command.output());
+        ensure!(
+            status.success() || count == piece,
+            "the command failed although no process was killed:\n{}",
+            command.output()
+        );
         if victim != KillVictim::CommandAndGuard {
             let progress = self.clients.writer.makes_progress().await;
             progress.with_context(|| format!("writes did not resume automatically:\n{}", command.output()))?;

@@ -8,20 +8,20 @@ use rcgen::{
 use tempfile::TempDir;
 
 #[derive(Debug)]
-pub struct TestAuthority {
+pub struct TempCa {
     dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// The PEM files of one certificate. They exist until their `TestAuthority` is dropped.
+/// The PEM files of one certificate. They exist until their `TempCa` is dropped.
 #[derive(Debug, Clone)]
 pub struct TestIdentity {
     pub cert: PathBuf,
     pub key: PathBuf,
 }
 
-impl TestAuthority {
-    pub fn generate() -> TestAuthority {
+impl TempCa {
+    pub fn generate() -> TempCa {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "test CA");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -29,9 +29,9 @@ impl TestAuthority {
         let key = KeyPair::generate().expect("a key");
         let pem = params.self_signed(&key).expect("a CA certificate").pem();
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let authority = TestAuthority { dir, issuer: Issuer::new(params, key) };
-        std::fs::write(authority.ca(), pem).expect("the CA certificate is written");
-        authority
+        let test_ca = TempCa { dir, issuer: Issuer::new(params, key) };
+        std::fs::write(test_ca.ca(), pem).expect("the CA certificate is written");
+        test_ca
     }
 
     pub fn ca(&self) -> PathBuf {

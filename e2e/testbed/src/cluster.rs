@@ -8,7 +8,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::{LOOPBACK, MemberPorts, TestAuthority, TestbedMember, free_port, initial_cluster, program, wait_for};
+use crate::{LOOPBACK, MemberPorts, TempCa, TestbedMember, free_port, initial_cluster, program, wait_for};
 
 /// Long Raft timeouts, so that CPU contention on a busy machine does not trigger an election.
 const TIMEOUTS: [&str; 2] = ["--election-timeout=1000", "--heartbeat-interval=100"];
@@ -30,10 +30,10 @@ impl Testbed {
         Testbed::configure(size, "http", flags).launch()
     }
 
-    /// Like [`Testbed::start`], with a client port that requires a certificate from `authority`.
-    pub fn start_tls(size: usize, authority: &TestAuthority, flags: &[&str]) -> Testbed {
-        let server = authority.issue("server");
-        let tls = [("cert-file", server.cert), ("key-file", server.key), ("trusted-ca-file", authority.ca())]
+    /// Like [`Testbed::start`], with a client port that requires a certificate from `test_ca`.
+    pub fn start_tls(size: usize, test_ca: &TempCa, flags: &[&str]) -> Testbed {
+        let server = test_ca.issue("server");
+        let tls = [("cert-file", server.cert), ("key-file", server.key), ("trusted-ca-file", test_ca.ca())]
             .map(|(flag, path)| format!("--{flag}={}", path.display()));
         let flags = [&tls.each_ref().map(String::as_str)[..], &["--client-cert-auth"], flags].concat();
         Testbed::configure(size, "https", &flags).launch()

@@ -14,7 +14,7 @@ pub mod s3;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-pub use certificates::{TestAuthority, TestIdentity};
+pub use certificates::{TempCa, TestIdentity};
 pub use cluster::Testbed;
 pub use member::{TestbedMember, initial_cluster};
 pub use ports::{MemberPorts, free_port};

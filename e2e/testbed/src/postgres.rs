@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use crate::{free_port, wait_for};
 
 /// The user ID that PostgreSQL runs as when the tests run as root, which PostgreSQL refuses.
-const NOBODY: u32 = 65534;
+const UNPRIVILEGED_UID: u32 = 65534;
 
 static PROGRAMS: LazyLock<PathBuf> = LazyLock::new(|| {
     installed().unwrap_or_else(|| {
@@ -40,7 +40,7 @@ pub fn output(command: &mut Command) -> Result<String, String> {
 
 fn give_to_server(path: &Path) {
     if geteuid().is_root() {
-        chown(path, Some(NOBODY), Some(NOBODY)).unwrap();
+        chown(path, Some(UNPRIVILEGED_UID), Some(UNPRIVILEGED_UID)).unwrap();
     }
 }
 
@@ -69,7 +69,7 @@ impl Postgres {
         let mut command = Command::new(PROGRAMS.join(program));
         command.current_dir(&self.dir).env_clear().env("PGPORT", self.port.to_string());
         if geteuid().is_root() {
-            command.uid(NOBODY).gid(NOBODY);
+            command.uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID);
         }
         command
     }

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::{TestAuthority, free_port, wait_for};
+use crate::{TempCa, free_port, wait_for};
 
 pub const BUCKET: &str = "backups";
 pub const ACCESS_KEY: &str = "quorate-test";
@@ -43,13 +43,13 @@ impl S3Server {
         S3Server::launch(None)
     }
 
-    pub fn start_tls(authority: &TestAuthority) -> S3Server {
-        S3Server::launch(Some(authority))
+    pub fn start_tls(test_ca: &TempCa) -> S3Server {
+        S3Server::launch(Some(test_ca))
     }
 
-    fn launch(authority: Option<&TestAuthority>) -> S3Server {
+    fn launch(test_ca: Option<&TempCa>) -> S3Server {
         let (program, dir) = (program(), tempfile::tempdir().expect("a temporary directory"));
-        if let Some(identity) = authority.map(|authority| authority.issue("s3")) {
+        if let Some(identity) = test_ca.map(|test_ca| test_ca.issue("s3")) {
             fs::copy(identity.cert, dir.path().join("public.crt")).expect("a certificate");
             fs::copy(identity.key, dir.path().join("private.key")).expect("a key");
         }
@@ -60,8 +60,8 @@ impl S3Server {
         command.args(["server", "--quiet", "--address", &address, "--certs-dir"]).arg(dir.path());
         command.arg(dir.path().join("data")).stdin(Stdio::null());
         let child = command.stdout(log.try_clone().expect("a log file")).stderr(log).spawn().expect("MinIO starts");
-        let endpoint = format!("{}://{address}", if authority.is_some() { "https" } else { "http" });
-        let mut server = S3Server { child, endpoint, ca: authority.map(TestAuthority::ca), dir };
+        let endpoint = format!("{}://{address}", if test_ca.is_some() { "https" } else { "http" });
+        let mut server = S3Server { child, endpoint, ca: test_ca.map(TempCa::ca), dir };
         wait_for("the S3 server", || {
             let exit = server.child.try_wait().expect("its status");
             assert_eq!(exit, None, "MinIO exited: {:?}", fs::read_to_string(server.dir.path().join("log")));

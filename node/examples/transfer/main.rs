@@ -150,10 +150,10 @@ async fn run(args: &Args, dir: &std::path::Path) -> Result<(i64, i64)> {
 }
 
 /// Reads the total periodically. Returns only if it has changed.
-async fn watch_total(bank: &Bank, before: i64, tell: impl Fn(i64)) -> Result<i64> {
+async fn watch_total(bank: &Bank, before: i64, report_total: impl Fn(i64)) -> Result<i64> {
     loop {
         let total = bank.total().await?;
-        tell(total);
+        report_total(total);
         if total != before {
             return Ok(total);
         }

@@ -303,11 +303,11 @@ impl FaultyDisk {
         self.0.borrow_mut().fail_next_write = true;
     }
     /// Makes flushes of files with this name prefix report success but persist nothing, like a volatile write cache.
-    pub fn lie_about(&self, prefix: Option<&str>) {
+    pub fn fake_flushes_of(&self, prefix: Option<&str>) {
         self.0.borrow_mut().lying = prefix.map(str::to_owned);
     }
     /// Persists the sectors that were falsely reported as flushed.
-    pub fn own_up(&self) {
+    pub fn persist_false_flushes(&self) {
         let mut state = self.0.borrow_mut();
         for inode in state.inodes.values_mut() {
             for sector in std::mem::take(&mut inode.lying) {
@@ -316,7 +316,7 @@ impl FaultyDisk {
         }
     }
     /// Whether any sector is marked clean but has not reached the device.
-    pub fn has_lied(&self) -> bool {
+    pub fn has_false_flushes(&self) -> bool {
         self.0.borrow().inodes.values().any(|inode| !inode.lying.is_empty())
     }
     /// Whether the machine crashed during an operation and has not been restarted.

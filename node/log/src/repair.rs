@@ -45,12 +45,12 @@ pub struct RepairNote {
     pub what: String,
 }
 
-/// The result of [`Repair::look`].
+/// The result of [`Repair::examine`].
 #[derive(Debug)]
 pub enum RepairStatus {
     /// No durable data is damaged.
     Intact,
-    /// The repair needs entries from another member. Pass them to [`Repair::offer`], then call [`Repair::look`] again.
+    /// The repair needs entries from another member. Pass them to [`Repair::offer`], then call [`Repair::examine`] again.
     NeedsEntries(Vec<MissingEntries>),
     /// [`Repair::write`] can repair every damaged file.
     Repairable(Vec<RepairNote>),
@@ -88,7 +88,7 @@ impl Repair {
         Repair { is_in_use: true, ..Repair::new(options, hints) }
     }
 
-    /// The owner of the log, known after [`Repair::look`].
+    /// The owner of the log, known after [`Repair::examine`].
     pub fn identity(&self) -> Option<DirectoryOwner> {
         self.identity
     }
@@ -107,7 +107,11 @@ impl Repair {
     ///
     /// # Errors
     /// Returns `Corrupt` if some damage cannot be repaired, even with entries from other members.
-    pub fn look<D: Disk>(&mut self, disk: &mut D, expected: Option<&DirectoryOwner>) -> Result<RepairStatus, LogError> {
+    pub fn examine<D: Disk>(
+        &mut self,
+        disk: &mut D,
+        expected: Option<&DirectoryOwner>,
+    ) -> Result<RepairStatus, LogError> {
         let options = self.options;
         self.rebuilt.clear();
         let names = disk.list().map_err(failed("listing", "."))?;
@@ -128,7 +132,7 @@ impl Repair {
             next = ids.get(position + 1).map(|id| read_segment(disk, *id)).transpose()?;
             let after = next.as_ref().map(|bytes| After::of(bytes, *id + 1, &known));
             let (name, lost_before) = (segment_name(*id), known.lost.len());
-            let mut walk = MendingWalk {
+            let mut walk = SegmentRepair {
                 name: name.clone(),
                 id: *id,
                 bytes: &mut bytes,
@@ -446,12 +450,12 @@ enum After {
         held: Option<BatchEntries>,
     },
     /// The next segment exists, but its header is unreadable too.
-    Mute,
+    UnreadableHeader,
 }
 
 impl After {
     fn of(bytes: &[u8], id: u64, known: &KnownLog<'_>) -> After {
-        let Some(header) = find_header(bytes, id, known, None) else { return After::Mute };
+        let Some(header) = find_header(bytes, id, known, None) else { return After::UnreadableHeader };
         let held = bytes.get(BLOCK_BYTES..).and_then(|rest| BatchHeader::decode(rest, &header));
         let held = held.map(|(batch, _)| batch.held_before);
         After::Says { first_seq: header.first_seq, chain: header.chain, held }
@@ -496,7 +500,7 @@ fn find_header(bytes: &[u8], id: u64, known: &KnownLog<'_>, before: Option<&End>
 }
 
 /// The in-memory repair of one segment.
-struct MendingWalk<'a, 'k> {
+struct SegmentRepair<'a, 'k> {
     name: String,
     id: u64,
     bytes: &'a mut Vec<u8>,
@@ -521,7 +525,7 @@ enum LostKind {
     Header { end: Option<usize>, crc: u32, held: BatchEntries, term_max: Term },
 }
 
-impl MendingWalk<'_, '_> {
+impl SegmentRepair<'_, '_> {
     fn bad(&self, at: usize, what: impl Into<String>) -> LogError {
         corrupt(&self.name, at as u64, what)
     }
@@ -585,11 +589,11 @@ impl MendingWalk<'_, '_> {
         });
         let after_seq = match after {
             Some(After::Says { first_seq, .. }) => Some(*first_seq),
-            Some(After::Mute) | None => None,
+            Some(After::UnreadableHeader) | None => None,
         };
         let is_promised = later.is_some()
             || after_seq.is_some_and(|first_seq| first_seq > expected)
-            || matches!(after, Some(After::Mute)) && own.is_some()
+            || matches!(after, Some(After::UnreadableHeader)) && own.is_some()
             || after.is_none() && self.known.newest.durable_seq >= expected;
         if !is_promised {
             return Ok(None);
@@ -625,7 +629,7 @@ impl MendingWalk<'_, '_> {
 
     /// Rebuilds one batch in place, or records which entries are needed to do so.
     fn rebuild(&mut self, lost: &Lost, segment: &SegmentHeader) -> Result<(usize, End), LogError> {
-        let (held, crc, room_end) = match &lost.kind {
+        let (held, crc, space_end) = match &lost.kind {
             LostKind::Body { header, crc } => {
                 let len = batch_len_bytes(header.body_bytes as usize);
                 (header.held, *crc, Some(lost.at + len))
@@ -633,13 +637,13 @@ impl MendingWalk<'_, '_> {
             LostKind::Header { end, crc, held, .. } => (*held, *crc, *end),
         };
         let after = End { seq: lost.seq, chain: crc, held };
-        if let Some(end) = room_end.filter(|end| *end > self.bytes.len()) {
+        if let Some(end) = space_end.filter(|end| *end > self.bytes.len()) {
             return Err(
                 self.bad(lost.at, format!("batch {} extends to byte {end}, past the end of the file", lost.seq))
             );
         }
         if let Some((block, records)) = BodySearch::run(self, lost, segment) {
-            let end = room_end.unwrap_or(lost.at + block.len());
+            let end = space_end.unwrap_or(lost.at + block.len());
             if lost.at + block.len() > end.min(self.bytes.len()) {
                 return Err(self.bad(lost.at, "the rebuilt batch is longer than the original"));
             }
@@ -668,7 +672,7 @@ impl MendingWalk<'_, '_> {
             wanted: (held.first_index != 0 && missing).then_some(wanted),
             why,
         });
-        let end = match room_end {
+        let end = match space_end {
             Some(end) => end,
             // The damaged batch is the last one of a finished segment, so it may extend to the end of the file.
             None => self.bytes.len(),
@@ -720,7 +724,7 @@ struct BodyDraft {
 }
 
 impl BodySearch<'_> {
-    fn run(walk: &MendingWalk<'_, '_>, lost: &Lost, segment: &SegmentHeader) -> Option<(Vec<u8>, Vec<StoredRecord>)> {
+    fn run(walk: &SegmentRepair<'_, '_>, lost: &Lost, segment: &SegmentHeader) -> Option<(Vec<u8>, Vec<StoredRecord>)> {
         let known = &*walk.known;
         let start = lost.at + HEADER_BYTES;
         let (held, body_bytes, end, terms) = match &lost.kind {
@@ -874,12 +878,13 @@ impl BodySearch<'_> {
                 break;
             }
         }
-        let told = self.found.get(head + 5..head + 9).and_then(|four| four.try_into().ok()).map(u32::from_le_bytes);
+        let stored_count =
+            self.found.get(head + 5..head + 9).and_then(|four| four.try_into().ok()).map(u32::from_le_bytes);
         let mut counts: Vec<usize> = (1..=entries.len()).rev().collect();
         counts.sort_by_key(|count| {
-            let is_told = told == u32::try_from(*count).ok();
+            let is_stored_count = stored_count == u32::try_from(*count).ok();
             let goes_on = self.as_found(ends[count - 1]).is_some();
-            (!is_told, !goes_on)
+            (!is_stored_count, !goes_on)
         });
         for count in counts {
             if self.with_record(draft, &Record::Append(entries[..count].to_vec()), true) {

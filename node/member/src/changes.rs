@@ -18,9 +18,10 @@ impl Member {
     ) {
         self.requests.insert(token, Request::Change { since: now });
         match self.node().leader().filter(|leader| *leader != self.node().id()) {
-            Some(to) => {
-                out.push(MemberEffect::Tell { to, message: PeerMessage::Change { number: token.0, expect, change } })
-            }
+            Some(to) => out.push(MemberEffect::SendPeerMessage {
+                to,
+                message: PeerMessage::Change { number: token.0, expect, change },
+            }),
             None => self.step_core(now, core::Input::Change { token, expect, change }, out),
         }
     }

@@ -28,7 +28,7 @@ pub enum Consistency {
 
 /// The consistency that a client requests for one read.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct ReadWish {
+pub struct RequestedConsistency {
     pub consistency: Option<Consistency>,
     /// etcd's flag for a read from the member's local state.
     pub is_serializable: bool,
@@ -96,8 +96,8 @@ impl ReadLevel {
     }
 }
 
-impl ReadWish {
-    /// Whether [`ReadWish::level`] depends on the cluster's settings.
+impl RequestedConsistency {
+    /// Whether [`RequestedConsistency::level`] depends on the cluster's settings.
     pub fn uses_defaults(&self) -> bool {
         self.is_serializable || self.consistency.is_some()
     }
@@ -133,18 +133,24 @@ mod tests {
     #[test]
     fn a_weak_default_level_applies_only_to_serializable_reads() {
         let defaults = ReadDefaults { serializable: Consistency::Eventual, follower_reads: true };
-        let of = |wish: ReadWish| wish.level(defaults);
-        assert_eq!(of(ReadWish::default()), LATEST);
-        assert_eq!(of(ReadWish { seen: Some(7), ..ReadWish::default() }), LATEST);
-        assert_eq!(of(ReadWish { is_serializable: true, ..ReadWish::default() }), ReadLevel::From { from: 0 });
+        let of = |wish: RequestedConsistency| wish.level(defaults);
+        assert_eq!(of(RequestedConsistency::default()), LATEST);
+        assert_eq!(of(RequestedConsistency { seen: Some(7), ..RequestedConsistency::default() }), LATEST);
+        assert_eq!(
+            of(RequestedConsistency { is_serializable: true, ..RequestedConsistency::default() }),
+            ReadLevel::From { from: 0 }
+        );
         let strong = ReadDefaults { serializable: Consistency::Linearizable, follower_reads: true };
-        assert_eq!(ReadWish { is_serializable: true, ..ReadWish::default() }.level(strong), LATEST);
+        assert_eq!(
+            RequestedConsistency { is_serializable: true, ..RequestedConsistency::default() }.level(strong),
+            LATEST
+        );
     }
 
     #[test]
     fn an_explicit_read_level_overrides_the_default() {
         let level = |consistency, seen, follower_reads| {
-            let wish = ReadWish { consistency: Some(consistency), is_serializable: true, seen };
+            let wish = RequestedConsistency { consistency: Some(consistency), is_serializable: true, seen };
             wish.level(ReadDefaults { follower_reads, ..ReadDefaults::default() })
         };
         assert_eq!(level(Consistency::Linearizable, None, true), LATEST);

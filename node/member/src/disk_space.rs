@@ -195,16 +195,16 @@ impl Member {
         self.space.full.note(now, own, false);
         self.space.quota.see(self.overview.applied_index(), self.overview.size_bytes());
         self.update_limits(out);
-        let mut tell = |to, is_full| {
-            out.push(MemberEffect::Tell { to, message: PeerMessage::DiskSpace { is_low, is_full } });
+        let mut send_report = |to, is_full| {
+            out.push(MemberEffect::SendPeerMessage { to, message: PeerMessage::DiskSpace { is_low, is_full } });
         };
         if !self.node().is_leader() {
             let is_full = self.space.quota.is_exceeded();
-            return self.node().leader().into_iter().for_each(|leader| tell(leader, is_full));
+            return self.node().leader().into_iter().for_each(|leader| send_report(leader, is_full));
         }
         let is_full = self.space.limits.is_full;
         if std::mem::replace(&mut self.space.has_reported_full, is_full) || is_full {
-            self.config.members.keys().filter(|id| **id != own).for_each(|id| tell(*id, is_full));
+            self.config.members.keys().filter(|id| **id != own).for_each(|id| send_report(*id, is_full));
         }
     }
 

@@ -13,10 +13,10 @@ use quorate_log::{Boot, LINEAGE_MAX, Lineage};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum IdentityError {
     #[error(
-        "its data directory is at generation {told}, but {seen} was seen before: an old copy, or its disk was lost; \
+        "its data directory is at generation {claimed}, but {seen} was seen before: an old copy, or its disk was lost; \
          replace it under a new id"
     )]
-    StaleCopy { told: u64, seen: u64 },
+    StaleCopy { claimed: u64, seen: u64 },
     #[error(
         "two data directories at generation {generation} with one id: a copy, or its disk was lost; replace it under \
          a new id"
@@ -30,17 +30,17 @@ pub fn is_beyond_lineage(seen: Boot, before: &Lineage) -> bool {
     before.boots().nth(LINEAGE_MAX - 1).is_some_and(|oldest| seen.generation < oldest.generation)
 }
 
-/// Checks a member's current start (`told`) and its earlier starts (`before`) against the newest start on record (`seen`).
+/// Checks a member's current start (`claimed`) and its earlier starts (`before`) against the newest start on record (`seen`).
 ///
 /// # Errors
 /// Fails if the directory is a copy. A copy is not detected if it was made after `seen`, or if `before` lacks that generation.
-pub fn check_identity(seen: Option<Boot>, told: Boot, before: &Lineage) -> Result<(), IdentityError> {
+pub fn check_identity(seen: Option<Boot>, claimed: Boot, before: &Lineage) -> Result<(), IdentityError> {
     let Some(seen) = seen else { return Ok(()) };
-    if seen.generation > told.generation {
-        return Err(IdentityError::StaleCopy { told: told.generation, seen: seen.generation });
+    if seen.generation > claimed.generation {
+        return Err(IdentityError::StaleCopy { claimed: claimed.generation, seen: seen.generation });
     }
     // A missing generation is not evidence of a copy, because a start whose meta slot was damaged is not in the lineage.
-    let then = if seen.generation == told.generation { Some(told) } else { before.at(seen.generation) };
+    let then = if seen.generation == claimed.generation { Some(claimed) } else { before.at(seen.generation) };
     match then {
         Some(then) if then.nonce != seen.nonce => Err(IdentityError::Duplicate { generation: seen.generation }),
         Some(_) | None => Ok(()),
@@ -66,7 +66,7 @@ mod tests {
             copy = copy.after(boot(generation, 99));
         }
         assert_eq!(check_identity(seen, boot(20, 99), &copy), Err(IdentityError::Duplicate { generation: 3 }));
-        assert_eq!(check_identity(seen, boot(2, 99), &original), Err(IdentityError::StaleCopy { told: 2, seen: 3 }));
+        assert_eq!(check_identity(seen, boot(2, 99), &original), Err(IdentityError::StaleCopy { claimed: 2, seen: 3 }));
         assert_eq!(check_identity(seen, boot(3, 99), &original), Err(IdentityError::Duplicate { generation: 3 }));
     }
 

@@ -140,7 +140,7 @@ pub enum MemberEffect {
     },
     /// Sends a message to a peer. If a `Forward` cannot be sent, the caller must pass back a `NotLeading` refusal. Other messages can
     /// be lost silently.
-    Tell {
+    SendPeerMessage {
         to: MemberId,
         message: PeerMessage,
     },
@@ -182,7 +182,7 @@ pub enum MemberEffect {
     Limits(GrowthLimits),
     Event(RaftEvent),
     /// Asks clients to reconnect to other members.
-    SendClientsAway,
+    DisconnectClients,
     /// The shutdown is complete, and the process can exit.
     End,
 }

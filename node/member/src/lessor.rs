@@ -1,6 +1,6 @@
 //! Decides when leases expire, given the time, the term and the state.
 //!
-//! Only the leader runs the countdowns. It confirms its leadership and calls [`Lessor::look`] before every other call. Three rules
+//! Only the leader runs the countdowns. It confirms its leadership and calls [`Lessor::advance_clock`] before every other call. Three rules
 //! keep a lease from expiring early:
 //!
 //! - A new leader does not know about earlier renewals, so it starts from the full TTL unless the log records a remainder.
@@ -30,7 +30,7 @@ use quorate_state::{
 };
 
 const SECOND_US: u64 = 1_000_000;
-/// The maximum time by which the lease clock advances between two calls of [`Lessor::look`].
+/// The maximum time by which the lease clock advances between two calls of [`Lessor::advance_clock`].
 const STEP_US_MAX: u64 = SECOND_US;
 /// An expiry that has not taken effect after this time is assumed lost and is issued again.
 const LOST_AFTER_US: u64 = 10 * SECOND_US;
@@ -87,7 +87,7 @@ pub struct Lessor {
     leases: Leases,
     catalog: Catalog,
     version: ClusterVersion,
-    looked: Time,
+    advanced_at: Time,
     /// The lease clock, which starts at zero in each term.
     clock_us: u64,
     countdowns: BTreeMap<i64, Countdown>,
@@ -102,17 +102,18 @@ pub struct Lessor {
 impl Lessor {
     /// Advances the clock and picks up granted and revoked leases. Returns false if `term` is over, in which case the caller
     /// must not act as the leader.
-    pub fn look(&mut self, now: Time, term: Term, overview: &Overview) -> bool {
+    pub fn advance_clock(&mut self, now: Time, term: Term, overview: &Overview) -> bool {
         if term < self.term {
             return false;
         }
         // `rest` sets `self.term` in advance, so on the first call of a term the two terms can be equal.
         if term > self.term || self.applied == 0 {
             let previous_term_us = self.followed.map_or(0, |(_, since)| now.since(since));
-            *self = Lessor { term, followed: Some((term, now)), previous_term_us, looked: now, ..Lessor::default() };
+            *self =
+                Lessor { term, followed: Some((term, now)), previous_term_us, advanced_at: now, ..Lessor::default() };
         }
-        self.clock_us += now.since(self.looked).min(STEP_US_MAX);
-        self.looked = self.looked.max(now);
+        self.clock_us += now.since(self.advanced_at).min(STEP_US_MAX);
+        self.advanced_at = self.advanced_at.max(now);
         // Ignore older states. Calls can arrive out of order, and a lease that is missing from an older state must not be treated as
         // revoked.
         if overview.applied_index() > self.applied {
@@ -129,7 +130,7 @@ impl Lessor {
         true
     }
 
-    /// Whether [`Lessor::look`] has been called in this term. The leases in the first state of a term count as inherited from the
+    /// Whether [`Lessor::advance_clock`] has been called in this term. The leases in the first state of a term count as inherited from the
     /// previous leader.
     pub fn has_started(&self, term: Term) -> bool {
         self.term == term && self.applied > 0
@@ -148,7 +149,7 @@ impl Lessor {
         }
     }
 
-    /// Drops the countdowns because this member is not the leader of `term`, unless they belong to a later term. [`Lessor::look`] then
+    /// Drops the countdowns because this member is not the leader of `term`, unless they belong to a later term. [`Lessor::advance_clock`] then
     /// rejects callers that still act for an ended term.
     pub fn rest(&mut self, term: Term) {
         if self.term <= term && (!self.leases.is_empty() || self.applied > 0) {

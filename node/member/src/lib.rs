@@ -90,7 +90,7 @@ mod stopping;
 pub use batches::{BATCH_SIZE_BUCKETS, BatchLimits, BatchSizes};
 pub use carried::{CarriedError, SeenState, SessionToken, fence_text, parse_fence, parse_request_id};
 pub use cluster_version::PeerVersions;
-pub use consistency::{Consistency, ReadDefaults, ReadLevel, ReadWish};
+pub use consistency::{Consistency, ReadDefaults, ReadLevel, RequestedConsistency};
 pub use disk_space::{DiskSpaceReports, GrowthLimits, OwnSpace};
 pub use identity::{IdentityError, check_identity, is_beyond_lineage};
 pub use io::{CallError, ChangeAnswer, ForwardRefusal, MemberEffect, MemberInput, PeerMessage};

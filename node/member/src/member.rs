@@ -30,7 +30,7 @@ pub struct MemberSettings {
     /// The first token for the member's own requests. It must be at least [`OWN_TOKENS`], and far from the tokens used before a
     /// restart, whose entries may still be applied.
     pub first_token: u64,
-    pub patience: RequestTimeouts,
+    pub timeouts: RequestTimeouts,
     pub batches: BatchLimits,
     pub space: OwnSpace,
     /// The highest cluster version that this member proposes as the leader.
@@ -44,7 +44,7 @@ impl MemberSettings {
             incarnation: 1,
             election_us,
             first_token: OWN_TOKENS,
-            patience: RequestTimeouts::of(election_us),
+            timeouts: RequestTimeouts::of(election_us),
             batches: BatchLimits::default(),
             space: OwnSpace::default(),
             version_max: ClusterVersion::SUPPORTED,
@@ -330,11 +330,11 @@ impl Member {
         match &event {
             RaftEvent::BecameLeader { .. } => {
                 self.watching.begin(now);
-                self.asking.hurry(now);
+                self.asking.retry_now(now);
                 self.inherit_growth(now, out);
             }
             RaftEvent::BecameFollower { leader: Some(_), .. } => {
-                self.asking.hurry(now);
+                self.asking.retry_now(now);
                 self.report_space(now, out);
             }
             RaftEvent::LeaderReady { term, .. } => (self.serving, self.serving_since) = (Some(*term), now),
@@ -348,7 +348,7 @@ impl Member {
             _ => {}
         }
         // Any event may mean that requests waiting for a leader can now proceed.
-        self.retry.hurry(now);
+        self.retry.retry_now(now);
         out.push(MemberEffect::Event(event));
     }
 

@@ -36,7 +36,7 @@ pub struct ReplicaLags {
 
 impl ReplicaLags {
     /// Updates the lags from the Raft status. `status.progress` is empty unless this member is the leader.
-    pub fn look(&mut self, now: Time, status: &Status) {
+    pub fn observe(&mut self, now: Time, status: &Status) {
         self.examine(now, (status.term, status.last_index), &status.progress);
     }
 
@@ -93,7 +93,7 @@ pub struct Elections {
 }
 
 impl Elections {
-    pub fn look(&mut self, now: Time, term: Term) {
+    pub fn observe(&mut self, now: Time, term: Term) {
         let before = self.term.replace(term);
         if before.is_none_or(|before| term <= before) {
             return;

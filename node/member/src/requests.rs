@@ -204,7 +204,7 @@ impl Retry {
     }
 
     /// Retries immediately and resets the backoff.
-    pub(crate) fn hurry(&mut self, now: Time) {
+    pub(crate) fn retry_now(&mut self, now: Time) {
         self.due = self.due.map(|_| now);
         self.pause_us = 0;
     }
@@ -251,7 +251,7 @@ impl Member {
 
     /// Fails the requests that have timed out. The error says whether they may still take effect.
     pub(crate) fn expire(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
-        let least_us = self.settings.patience.leaderless_us;
+        let least_us = self.settings.timeouts.leaderless_us;
         let of_clients = self.requests.range(..Token(OWN_TOKENS));
         let old = of_clients.take_while(|(_, request)| request.since().is_some_and(|at| now.since(at) >= least_us));
         let expired: Vec<(Token, CallError)> =
@@ -266,7 +266,7 @@ impl Member {
     /// `leaderless_us`.
     fn why_expired(&self, now: Time, request: &Request) -> Option<CallError> {
         let waited_us = now.since(request.since()?);
-        let is_over = waited_us >= self.settings.patience.whole_us;
+        let is_over = waited_us >= self.settings.timeouts.whole_us;
         let is_leaderless = self.node().leader().is_none();
         match request {
             Request::Write(write) if !write.has_caller => None,
@@ -389,7 +389,10 @@ impl Member {
         match (leader, self.requests.get_mut(&token)) {
             (Some(to), Some(Request::Write(write))) => {
                 write.state = WriteState::Forwarded { term };
-                out.push(MemberEffect::Tell { to, message: PeerMessage::Forward { number: token.0, term, payload } });
+                out.push(MemberEffect::SendPeerMessage {
+                    to,
+                    message: PeerMessage::Forward { number: token.0, term, payload },
+                });
             }
             _ => self.wait_for_leader(now, token),
         }
@@ -404,7 +407,10 @@ impl Member {
 
     fn refuse_forward(&mut self, token: Token, refusal: ForwardRefusal, out: &mut Vec<MemberEffect>) {
         if let Some(Request::ForwardedWrite { origin: to, number, term, .. }) = self.requests.remove(&token) {
-            out.push(MemberEffect::Tell { to, message: PeerMessage::ForwardRefused { number, term, refusal } });
+            out.push(MemberEffect::SendPeerMessage {
+                to,
+                message: PeerMessage::ForwardRefused { number, term, refusal },
+            });
         }
     }
 
@@ -449,7 +455,7 @@ impl Member {
                 let (to, number) = (*origin, *number);
                 self.requests.remove(&token);
                 let answer = self.change_answer(outcome);
-                out.push(MemberEffect::Tell { to, message: PeerMessage::ChangeAnswer { number, answer } });
+                out.push(MemberEffect::SendPeerMessage { to, message: PeerMessage::ChangeAnswer { number, answer } });
             }
             Some(Request::Transfer { .. }) => {
                 self.requests.remove(&token);
@@ -457,7 +463,7 @@ impl Member {
             }
             Some(Request::HandOver) => {
                 self.requests.remove(&token);
-                self.send_clients_away(now, out);
+                self.disconnect_clients(now, out);
             }
             Some(Request::OwnCommand(command)) => {
                 let undecided = match command {

@@ -32,7 +32,7 @@ impl Member {
             return;
         }
         for to in self.config.members.keys().filter(|id| **id != self.node().id()) {
-            out.push(MemberEffect::Tell { to: *to, message: PeerMessage::SealedIndexes(indexes.clone()) });
+            out.push(MemberEffect::SendPeerMessage { to: *to, message: PeerMessage::SealedIndexes(indexes.clone()) });
         }
         self.sealed_report = SealedReport { indexes, sent_at: now };
     }

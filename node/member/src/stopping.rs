@@ -33,7 +33,7 @@ impl Member {
         if self.stopping.due.is_some() {
             return out.push(MemberEffect::End);
         }
-        let Some(to) = self.node().successor() else { return self.send_clients_away(now, out) };
+        let Some(to) = self.node().successor() else { return self.disconnect_clients(now, out) };
         let token = self.next_token();
         self.requests.insert(token, Request::HandOver);
         self.stopping.due = Some(now.after(self.settings.election_us + HAND_OVER_US + DRAIN_US));
@@ -42,9 +42,9 @@ impl Member {
 
     /// Asks clients to disconnect. Requests are still served until they have, because a client would not retry a write that a stopping
     /// member rejected.
-    pub(crate) fn send_clients_away(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
+    pub(crate) fn disconnect_clients(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         self.stopping.due = Some(now.after(DRAIN_US));
-        out.push(MemberEffect::SendClientsAway);
+        out.push(MemberEffect::DisconnectClients);
     }
 
     /// Returns when the stopping member exits, which is as soon as no caller is waiting.

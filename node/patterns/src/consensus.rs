@@ -146,7 +146,7 @@ pub enum TakeoverMove {
         whom: Vec<usize>,
     },
     /// Send the decision to all participants.
-    Tell {
+    Announce {
         commits: bool,
     },
     /// Another proposer has a higher ballot. Wait, and take over again if that proposer reaches no decision.
@@ -184,7 +184,7 @@ impl Takeover {
     pub fn next(&self) -> TakeoverMove {
         let silent = |have: &dyn Fn(&usize) -> bool| (0..self.acceptors).filter(|at| !have(at)).collect();
         match (self.decided, self.value) {
-            (Some(commits), _) => TakeoverMove::Tell { commits },
+            (Some(commits), _) => TakeoverMove::Announce { commits },
             (None, _) if self.is_outbid => TakeoverMove::GiveWay,
             (None, Some(commits)) => {
                 TakeoverMove::AskToAccept { commits, whom: silent(&|at| self.accepts.contains(at)) }

@@ -44,20 +44,20 @@ pub struct NamedCluster {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Whereabouts {
+enum AcceptorReachability {
     Answers(ClusterHistory),
     Silent,
     /// No participant name resolves to this cluster.
     Unknown,
 }
 
-fn whereabouts(cluster: u64, own: ClusterHistory, named: &[NamedCluster]) -> Whereabouts {
+fn whereabouts(cluster: u64, own: ClusterHistory, named: &[NamedCluster]) -> AcceptorReachability {
     let is_it = |found: &ClusterHistory| found.cluster == cluster;
     if let Some(found) = named.iter().filter_map(|one| one.now).chain([own]).find(is_it) {
-        return Whereabouts::Answers(found);
+        return AcceptorReachability::Answers(found);
     }
     let may_be_it = |one: &NamedCluster| one.now.is_none() && one.before.as_ref().is_none_or(is_it);
-    if named.iter().any(may_be_it) { Whereabouts::Silent } else { Whereabouts::Unknown }
+    if named.iter().any(may_be_it) { AcceptorReachability::Silent } else { AcceptorReachability::Unknown }
 }
 
 /// The number of acceptors that can never vote again. A restored acceptor has lost its Paxos promises and accepts nothing for its
@@ -68,26 +68,28 @@ fn count_lost(acceptors: &[ClusterHistory], own: ClusterHistory, named: &[NamedC
     let mut nameless = given_up().filter(|one| one.before.is_none()).count();
     let is_lost = |one: &&ClusterHistory| match whereabouts(one.cluster, own, named) {
         // A member that is still replaying its log reports an earlier incarnation.
-        Whereabouts::Answers(now) if now.incarnation < one.incarnation => {
+        AcceptorReachability::Answers(now) if now.incarnation < one.incarnation => {
             named.iter().any(|other| other.is_given_up && other.now == Some(now))
         }
-        Whereabouts::Answers(now) => now != **one,
-        Whereabouts::Silent if named.iter().any(|other| other.before.is_some_and(|it| it.cluster == one.cluster)) => {
+        AcceptorReachability::Answers(now) => now != **one,
+        AcceptorReachability::Silent
+            if named.iter().any(|other| other.before.is_some_and(|it| it.cluster == one.cluster)) =>
+        {
             given_up().any(|other| other.before.is_some_and(|it| it.cluster == one.cluster))
         }
-        Whereabouts::Silent => {
+        AcceptorReachability::Silent => {
             let is_one = nameless > 0;
             nameless -= usize::from(is_one);
             is_one
         }
-        Whereabouts::Unknown => false,
+        AcceptorReachability::Unknown => false,
     };
     acceptors.iter().filter(is_lost).count()
 }
 
 /// Why a manual decision is refused: other clusters may have decided differently, or may still do so.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum PersonRefused {
+pub enum ManualDecisionRefused {
     #[error("coordinator_is_gone: the coordinating cluster {0:x} still responds: omit this option")]
     CoordinatorAnswers(u64),
     #[error(
@@ -113,7 +115,7 @@ pub enum PersonRefused {
 
 /// An administrator's decision about a transaction in doubt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PersonsWord {
+pub struct ManualDecision {
     pub commits: bool,
     pub coordinator_is_gone: bool,
 }
@@ -123,30 +125,30 @@ pub struct PersonsWord {
 ///
 /// # Errors
 /// Fails if a reachable cluster knows the outcome or can still decide it.
-pub fn may_person_decide(
+pub fn check_manual_decision(
     id: TransactionId,
     prepared: &Participation,
     own: ClusterHistory,
-    word: PersonsWord,
+    word: ManualDecision,
     named: &[NamedCluster],
-) -> Result<(), PersonRefused> {
+) -> Result<(), ManualDecisionRefused> {
     let coordinator = id.coordinator.cluster;
     match (whereabouts(coordinator, own, named), word.coordinator_is_gone) {
-        (Whereabouts::Answers(_), true) => return Err(PersonRefused::CoordinatorAnswers(coordinator)),
-        (Whereabouts::Unknown, true) => return Err(PersonRefused::CoordinatorUnknown(coordinator)),
-        (Whereabouts::Silent | Whereabouts::Unknown, false) => {
-            return Err(PersonRefused::CoordinatorSilent(coordinator));
+        (AcceptorReachability::Answers(_), true) => return Err(ManualDecisionRefused::CoordinatorAnswers(coordinator)),
+        (AcceptorReachability::Unknown, true) => return Err(ManualDecisionRefused::CoordinatorUnknown(coordinator)),
+        (AcceptorReachability::Silent | AcceptorReachability::Unknown, false) => {
+            return Err(ManualDecisionRefused::CoordinatorSilent(coordinator));
         }
-        (Whereabouts::Answers(_), false) | (Whereabouts::Silent, true) => {}
+        (AcceptorReachability::Answers(_), false) | (AcceptorReachability::Silent, true) => {}
     }
     let Some(acceptor) = &prepared.acceptor else { return Ok(()) };
     let (all, gone) = (acceptor.acceptors.len(), count_lost(&acceptor.acceptors, own, named));
     if is_majority(all - gone, all) {
-        return Err(PersonRefused::ParticipantsDecide { gone, all });
+        return Err(ManualDecisionRefused::ParticipantsDecide { gone, all });
     }
     match acceptor.accepted {
         Some((_, accepted)) if accepted != word.commits => {
-            Err(PersonRefused::Accepted(if accepted { "commit" } else { "abort" }))
+            Err(ManualDecisionRefused::Accepted(if accepted { "commit" } else { "abort" }))
         }
         Some(_) | None => Ok(()),
     }
@@ -184,8 +186,8 @@ mod tests {
         let restored = named(Some(ClusterHistory { incarnation: 2, ..history(3) }), None, false);
         let two = prepared(None);
         let may = |prepared, is_gone, named: &[NamedCluster]| {
-            let word = PersonsWord { commits: false, coordinator_is_gone: is_gone };
-            may_person_decide(id, prepared, history(1), word, named)
+            let word = ManualDecision { commits: false, coordinator_is_gone: is_gone };
+            check_manual_decision(id, prepared, history(1), word, named)
         };
         assert_eq!(may(&two, true, &[answers(2), silent(9)]), Ok(()));
         assert_eq!(
@@ -193,21 +195,25 @@ mod tests {
             Ok(()),
             "the unidentified cluster may be the coordinator"
         );
-        assert_eq!(may(&two, true, &[silent(2), answers(9)]), Err(PersonRefused::CoordinatorAnswers(9)));
-        assert_eq!(may(&two, true, &[silent(2), answers(3)]), Err(PersonRefused::CoordinatorUnknown(9)));
+        assert_eq!(may(&two, true, &[silent(2), answers(9)]), Err(ManualDecisionRefused::CoordinatorAnswers(9)));
+        assert_eq!(may(&two, true, &[silent(2), answers(3)]), Err(ManualDecisionRefused::CoordinatorUnknown(9)));
         assert_eq!(
             may(&two, false, &[answers(9)]),
             Ok(()),
             "the coordinator was restored and does not know the outcome"
         );
-        assert_eq!(may(&two, false, &[silent(9)]), Err(PersonRefused::CoordinatorSilent(9)), "it may know");
-        assert_eq!(may(&two, false, &[answers(2)]), Err(PersonRefused::CoordinatorSilent(9)), "another one says so");
+        assert_eq!(may(&two, false, &[silent(9)]), Err(ManualDecisionRefused::CoordinatorSilent(9)), "it may know");
+        assert_eq!(
+            may(&two, false, &[answers(2)]),
+            Err(ManualDecisionRefused::CoordinatorSilent(9)),
+            "another one says so"
+        );
 
         let acceptors = [1, 2, 3].map(history).to_vec();
         let three =
             |accepted| prepared(Some(Acceptor { acceptors: acceptors.clone(), accepted, ..Acceptor::default() }));
         let free = three(None);
-        let refused = |gone| Err(PersonRefused::ParticipantsDecide { gone, all: 3 });
+        let refused = |gone| Err(ManualDecisionRefused::ParticipantsDecide { gone, all: 3 });
         assert_eq!(may(&free, true, &[silent(9), answers(2), answers(3)]), refused(0));
         assert_eq!(
             may(&free, true, &[silent(9), silent(2), silent(3)]),
@@ -229,7 +235,7 @@ mod tests {
         assert_eq!(may(&free, false, &[answers(9), given_up(2), given_up(3)]), Ok(()), "they can never decide");
         let accepted = three(Some((Ballot::default(), true)));
         let all_gone = [silent(9), given_up(2), given_up(3)];
-        assert_eq!(may(&accepted, true, &all_gone), Err(PersonRefused::Accepted("commit")));
+        assert_eq!(may(&accepted, true, &all_gone), Err(ManualDecisionRefused::Accepted("commit")));
     }
 
     #[test]

@@ -23,7 +23,7 @@ const LOCK_POLL_MAX_MS: u64 = 50;
 
 /// The result of one request to a participant.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ParticipantWord {
+pub enum ParticipantResponse {
     Voted(Vote),
     /// The participant has not voted, because it is waiting for a lock that the given transaction holds.
     Behind(TransactionAge),
@@ -44,7 +44,7 @@ pub struct DueQuestion {
     pub question: Question,
     /// For a prepare request, whether the participant may wait for locks.
     pub waits: bool,
-    /// For a prepare request, whether the participant may respond with [`ParticipantWord::Deferred`].
+    /// For a prepare request, whether the participant may respond with [`ParticipantResponse::Deferred`].
     pub may_defer: bool,
 }
 
@@ -54,7 +54,7 @@ pub struct DriveMoves {
     pub asks: Vec<DueQuestion>,
     /// A step to propose. The record shows whether it was applied.
     pub step: Option<CoordinatorStep>,
-    /// The latest time at which to call [`Drive::look`] again.
+    /// The latest time at which to call [`Drive::poll_actions`] again.
     pub wake_ms: u64,
 }
 
@@ -89,7 +89,7 @@ impl Drive {
     }
 
     /// Returns the actions that are due for the committed record.
-    pub fn look(&mut self, record: &TransactionRecord, now_ms: u64) -> DriveMoves {
+    pub fn poll_actions(&mut self, record: &TransactionRecord, now_ms: u64) -> DriveMoves {
         let deadline_ms = self.began_ms + PREPARE_TIMEOUT_MS;
         let NextMoves { step, questions } = next(record, &self.attempt, now_ms >= deadline_ms);
         self.asked.retain(|at, asked| questions.contains(&(*at, asked.question)));
@@ -123,7 +123,7 @@ impl Drive {
     pub fn hear(
         &mut self,
         DueQuestion { at, question, .. }: DueQuestion,
-        word: ParticipantWord,
+        word: ParticipantResponse,
         waits: &mut WaitGraph,
         now_ms: u64,
         random: u64,
@@ -133,26 +133,26 @@ impl Drive {
         asked.is_out = false;
         waits.end(self.age);
         match word {
-            ParticipantWord::Deferred => drop(self.attempt.deferred.insert(at)),
-            ParticipantWord::Voted(vote) => self.attempt.hear_vote(at, vote),
-            ParticipantWord::Done(revision) => drop(self.attempt.done.insert(at, revision)),
-            ParticipantWord::Behind(holder) => {
+            ParticipantResponse::Deferred => drop(self.attempt.deferred.insert(at)),
+            ParticipantResponse::Voted(vote) => self.attempt.hear_vote(at, vote),
+            ParticipantResponse::Done(revision) => drop(self.attempt.done.insert(at, revision)),
+            ParticipantResponse::Behind(holder) => {
                 asked.again_ms = now_ms + ((now_ms - self.began_ms) / 8).clamp(LOCK_POLL_MIN_MS, LOCK_POLL_MAX_MS);
                 waits.wait(self.age, holder);
                 return waits.victim(self.age);
             }
             // A rejected ballot means that a participant is taking over, and a later response will report its decision.
-            ParticipantWord::Silence | ParticipantWord::Acceptor(AcceptorAnswer::Outbid(_)) => {
+            ParticipantResponse::Silence | ParticipantResponse::Acceptor(AcceptorAnswer::Outbid(_)) => {
                 asked.again_ms = now_ms + pause_ms(asked.failures, random);
                 asked.failures += 1;
             }
-            ParticipantWord::Acceptor(answer) => self.attempt.hear_acceptor(at, answer),
+            ParticipantResponse::Acceptor(answer) => self.attempt.hear_acceptor(at, answer),
         }
         None
     }
 
     /// Resets all retry backoff after a message from another cluster, which suggests that failed links work again.
-    pub fn hear_from_afar(&mut self) {
+    pub fn reset_backoff(&mut self) {
         for asked in self.asked.values_mut().filter(|asked| asked.failures > 0) {
             (asked.failures, asked.again_ms) = (0, 0);
         }
@@ -195,7 +195,10 @@ mod tests {
 
     fn started() -> (Drive, WaitGraph) {
         let mut drive = Drive::new(TransactionId::default(), &record(TransactionState::Initiated), TERM, 1_000);
-        assert_eq!(drive.look(&record(TransactionState::Initiated), 1_000).step, Some(CoordinatorStep::Prepare));
+        assert_eq!(
+            drive.poll_actions(&record(TransactionState::Initiated), 1_000).step,
+            Some(CoordinatorStep::Prepare)
+        );
         (drive, WaitGraph::default())
     }
 
@@ -211,17 +214,17 @@ mod tests {
     fn each_participant_has_one_request_in_flight_and_retries_back_off() {
         let (mut drive, mut waits) = started();
         let preparing = record(TransactionState::Preparing);
-        assert_eq!(asked(&drive.look(&preparing, 1_000)), [(0, true), (1, true)]);
-        assert_eq!(asked(&drive.look(&preparing, 1_050)), []);
-        drive.hear(ask(1, Question::Prepare), ParticipantWord::Silence, &mut waits, 1_100, 0);
-        let moves = drive.look(&preparing, 1_100);
+        assert_eq!(asked(&drive.poll_actions(&preparing, 1_000)), [(0, true), (1, true)]);
+        assert_eq!(asked(&drive.poll_actions(&preparing, 1_050)), []);
+        drive.hear(ask(1, Question::Prepare), ParticipantResponse::Silence, &mut waits, 1_100, 0);
+        let moves = drive.poll_actions(&preparing, 1_100);
         assert_eq!((asked(&moves), moves.wake_ms), (vec![], 2_100));
-        assert_eq!(asked(&drive.look(&preparing, 2_100)), [(1, false)], "the lock wait time has elapsed");
-        drive.hear(ask(1, Question::Prepare), ParticipantWord::Silence, &mut waits, 2_100, 0);
-        assert_eq!(drive.look(&preparing, 2_100).wake_ms, 4_100);
-        drive.hear_from_afar();
-        assert_eq!(asked(&drive.look(&preparing, 2_101)), [(1, false)]);
-        let late = drive.look(&preparing, 1_000 + PREPARE_TIMEOUT_MS).step;
+        assert_eq!(asked(&drive.poll_actions(&preparing, 2_100)), [(1, false)], "the lock wait time has elapsed");
+        drive.hear(ask(1, Question::Prepare), ParticipantResponse::Silence, &mut waits, 2_100, 0);
+        assert_eq!(drive.poll_actions(&preparing, 2_100).wake_ms, 4_100);
+        drive.reset_backoff();
+        assert_eq!(asked(&drive.poll_actions(&preparing, 2_101)), [(1, false)]);
+        let late = drive.poll_actions(&preparing, 1_000 + PREPARE_TIMEOUT_MS).step;
         let why = AbortReason::new(AbortKind::Unavailable, "no vote in time from a, b").with_participant("a");
         assert_eq!(late, Some(CoordinatorStep::Abort { why }));
     }
@@ -230,11 +233,20 @@ mod tests {
     fn a_participant_can_defer_once_and_is_asked_again_after_the_other_votes() {
         let (mut drive, mut waits) = started();
         let preparing = record(TransactionState::Preparing);
-        assert!(drive.look(&preparing, 1_000).asks.iter().all(|ask| ask.may_defer));
-        drive.hear(ask(1, Question::Prepare), ParticipantWord::Deferred, &mut waits, 1_001, 0);
-        assert_eq!(asked(&drive.look(&preparing, 1_001)), []);
-        drive.hear(ask(0, Question::Prepare), ParticipantWord::Voted(Vote::Yes(Bytes::new())), &mut waits, 1_002, 0);
-        assert_eq!(drive.look(&preparing, 1_002).asks, [DueQuestion { waits: true, ..ask(1, Question::Prepare) }]);
+        assert!(drive.poll_actions(&preparing, 1_000).asks.iter().all(|ask| ask.may_defer));
+        drive.hear(ask(1, Question::Prepare), ParticipantResponse::Deferred, &mut waits, 1_001, 0);
+        assert_eq!(asked(&drive.poll_actions(&preparing, 1_001)), []);
+        drive.hear(
+            ask(0, Question::Prepare),
+            ParticipantResponse::Voted(Vote::Yes(Bytes::new())),
+            &mut waits,
+            1_002,
+            0,
+        );
+        assert_eq!(
+            drive.poll_actions(&preparing, 1_002).asks,
+            [DueQuestion { waits: true, ..ask(1, Question::Prepare) }]
+        );
     }
 
     #[test]
@@ -242,41 +254,41 @@ mod tests {
         let (mut drive, mut waits) = started();
         let preparing = record(TransactionState::Preparing);
         for (now_ms, interval_ms) in [(1_000, LOCK_POLL_MIN_MS), (3_000, LOCK_POLL_MAX_MS)] {
-            drive.look(&preparing, now_ms);
-            drive.hear(ask(0, Question::Prepare), ParticipantWord::Behind(drive.age), &mut waits, now_ms, 0);
-            assert_eq!(drive.look(&preparing, now_ms).wake_ms, now_ms + interval_ms);
+            drive.poll_actions(&preparing, now_ms);
+            drive.hear(ask(0, Question::Prepare), ParticipantResponse::Behind(drive.age), &mut waits, now_ms, 0);
+            assert_eq!(drive.poll_actions(&preparing, now_ms).wake_ms, now_ms + interval_ms);
         }
     }
 
     #[test]
     fn responses_to_obsolete_requests_are_ignored() {
         let (mut drive, mut waits) = started();
-        drive.look(&record(TransactionState::Preparing), 1_000);
-        drive.look(&record(TransactionState::Aborting), 1_000);
+        drive.poll_actions(&record(TransactionState::Preparing), 1_000);
+        drive.poll_actions(&record(TransactionState::Aborting), 1_000);
         for at in [0, 1] {
             drive.hear(
                 ask(at, Question::Prepare),
-                ParticipantWord::Voted(Vote::Yes(Bytes::new())),
+                ParticipantResponse::Voted(Vote::Yes(Bytes::new())),
                 &mut waits,
                 1_000,
                 0,
             );
-            drive.hear(ask(at, Question::Commit), ParticipantWord::Done(7), &mut waits, 1_000, 0);
+            drive.hear(ask(at, Question::Commit), ParticipantResponse::Done(7), &mut waits, 1_000, 0);
         }
-        assert_eq!(drive.look(&record(TransactionState::Aborting), 1_000).step, None);
-        drive.hear(ask(0, Question::Abort), ParticipantWord::Done(0), &mut waits, 1_000, 0);
-        drive.hear(ask(1, Question::Abort), ParticipantWord::Done(0), &mut waits, 1_000, 0);
+        assert_eq!(drive.poll_actions(&record(TransactionState::Aborting), 1_000).step, None);
+        drive.hear(ask(0, Question::Abort), ParticipantResponse::Done(0), &mut waits, 1_000, 0);
+        drive.hear(ask(1, Question::Abort), ParticipantResponse::Done(0), &mut waits, 1_000, 0);
         let finish = Some(CoordinatorStep::Finish { revisions: vec![0, 0] });
-        assert_eq!(drive.look(&record(TransactionState::Aborting), 1_000).step, finish);
+        assert_eq!(drive.poll_actions(&record(TransactionState::Aborting), 1_000).step, finish);
     }
 
     #[test]
     fn a_mutual_wait_is_detected_and_cleared_when_one_transaction_ends() {
         let (mut drive, mut waits) = started();
-        drive.look(&record(TransactionState::Preparing), 1_000);
+        drive.poll_actions(&record(TransactionState::Preparing), 1_000);
         let younger = TransactionAge { began_ms: 5, id: TransactionId { number: 9, ..TransactionId::default() } };
         waits.wait(younger, drive.age);
-        let victim = drive.hear(ask(0, Question::Prepare), ParticipantWord::Behind(younger), &mut waits, 1_000, 0);
+        let victim = drive.hear(ask(0, Question::Prepare), ParticipantResponse::Behind(younger), &mut waits, 1_000, 0);
         assert_eq!(victim.map(|victim| victim.id), Some(younger.id));
         drive.end(&mut waits);
         assert_eq!(waits.victim(younger), None);

@@ -185,7 +185,7 @@ pub fn prepare<T: ParticipantTables>(
         return Err(NoVote::Ended);
     }
     let age = TransactionAge { began_ms: intent.began_ms, id };
-    if let Some((key, holder)) = who_comes_first(tables, age, intent.keys) {
+    if let Some((key, holder)) = find_blocker(tables, age, intent.keys) {
         return Err(wait_or_refuse(tables, message, &intent, key, holder));
     }
     if let Err(why) = check(tables) {
@@ -212,13 +212,13 @@ pub fn prepare<T: ParticipantTables>(
 pub fn still_waits<T: LockTables>(tables: &T, id: TransactionId) -> Option<NoVote> {
     let waiting = tables.participation(id).filter(|known| known.state == ParticipantState::Active)?;
     let age = TransactionAge { began_ms: waiting.began_ms, id };
-    let (key, holder) = who_comes_first(tables, age, &waiting.keys)?;
+    let (key, holder) = find_blocker(tables, age, &waiting.keys)?;
     Some(NoVote::Waiting { key, holder })
 }
 
 /// Finds a transaction that holds one of the keys, or an older transaction that waits for one of them. Younger transactions never
 /// overtake older transactions.
-fn who_comes_first<T: LockTables>(tables: &T, age: TransactionAge, keys: &[Bytes]) -> Option<(Bytes, TransactionAge)> {
+fn find_blocker<T: LockTables>(tables: &T, age: TransactionAge, keys: &[Bytes]) -> Option<(Bytes, TransactionAge)> {
     let held = keys.iter().find_map(|key| Some((key.clone(), tables.lock_holder(key)?)));
     if let Some((key, id)) = held {
         let began_ms = tables.participation(id).map_or(0, |holder| holder.began_ms);
@@ -298,7 +298,7 @@ pub fn commit<T: ParticipantTables>(
         ParticipantState::Prepared => {
             known.keys.iter().for_each(|key| tables.set_lock(key, None));
             let revision = carry_out(tables, &known);
-            bury(tables, id, Participation { state: ParticipantState::Committed, revision, ..known });
+            add_tombstone(tables, id, Participation { state: ParticipantState::Committed, revision, ..known });
             Ok(revision)
         }
     }
@@ -332,14 +332,14 @@ pub fn abort<T: ParticipantTables>(tables: &mut T, message: Addressed) -> Result
                 }
                 known.keys.iter().for_each(|key| tables.set_lock(key, None));
             }
-            bury(tables, id, Participation { state: ParticipantState::Aborted, ..known });
+            add_tombstone(tables, id, Participation { state: ParticipantState::Aborted, ..known });
             Ok(())
         }
     }
 }
 
 /// Stores a tombstone, and evicts the oldest tombstone if there are too many for this coordinator.
-fn bury<T: ParticipantTables>(tables: &mut T, id: TransactionId, ended: Participation) {
+fn add_tombstone<T: ParticipantTables>(tables: &mut T, id: TransactionId, ended: Participation) {
     let tombstone = Participation { keys: Vec::new(), operations: Bytes::new(), acceptor: None, ..ended };
     tables.set_participation(id, Some(tombstone));
     let mut note = tables.coordinator(id.coordinator);

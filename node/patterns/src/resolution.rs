@@ -6,7 +6,7 @@
 use crate::abort::{AbortKind, AbortReason};
 use crate::consensus::{Ballot, is_majority};
 use crate::coordinator::{CoordinatorStep, Enlisted, Fate, Protocol, TransactionRecord};
-use crate::doubt::{NamedCluster, PersonRefused, PersonsWord, may_person_decide};
+use crate::doubt::{ManualDecision, ManualDecisionRefused, NamedCluster, check_manual_decision};
 use crate::id::{ClusterHistory, TransactionId};
 use crate::participant::Participation;
 
@@ -70,7 +70,7 @@ pub enum ResolutionRefused {
     #[error("can still be finished by participant {0:?}, which is reachable: remove it from `gone`")]
     NotGone(String),
     #[error("cannot be resolved: {0}")]
-    Unsafe(#[from] PersonRefused),
+    Unsafe(#[from] ManualDecisionRefused),
 }
 
 /// The decision that the clusters have recorded. `None` if they have recorded no decision, or if manual decisions conflict.
@@ -126,9 +126,9 @@ impl ParticipantCase<'_> {
             (Fate::Undecided, _) => return Err(ResolutionRefused::Undecided),
             (Fate::Unknowable, commits) => commits.ok_or(ResolutionRefused::DecisionRequired)?,
         };
-        let word = PersonsWord { commits, coordinator_is_gone: request.coordinator_is_gone };
+        let word = ManualDecision { commits, coordinator_is_gone: request.coordinator_is_gone };
         let named: Vec<_> = self.named.iter().copied().chain(self.successors()).collect();
-        may_person_decide(self.id, self.prepared, self.own, word, &named)?;
+        check_manual_decision(self.id, self.prepared, self.own, word, &named)?;
         check_accepted(self.evidence, commits)?;
         Ok(commits)
     }
@@ -148,10 +148,10 @@ impl ParticipantCase<'_> {
 fn check_accepted<'a>(
     evidence: impl IntoIterator<Item = &'a TransactionEvidence>,
     commits: bool,
-) -> Result<(), PersonRefused> {
+) -> Result<(), ManualDecisionRefused> {
     match evidence.into_iter().filter_map(|one| one.accepted).max() {
         Some((_, accepted)) if accepted != commits => {
-            Err(PersonRefused::Accepted(if accepted { "commit" } else { "abort" }))
+            Err(ManualDecisionRefused::Accepted(if accepted { "commit" } else { "abort" }))
         }
         Some(_) | None => Ok(()),
     }
@@ -181,7 +181,7 @@ impl CoordinatorCase<'_> {
     pub fn resolve(&self, request: &ResolutionRequest) -> Result<(bool, Vec<CoordinatorStep>), ResolutionRefused> {
         let is_restored = self.id.coordinator != self.own;
         if request.coordinator_is_gone && !is_restored {
-            return Err(PersonRefused::CoordinatorAnswers(self.own.cluster).into());
+            return Err(ManualDecisionRefused::CoordinatorAnswers(self.own.cluster).into());
         }
         let mut names = Vec::new();
         for (one, evidence) in self.participants().filter(|(one, _)| request.gone.contains(&one.name)) {
@@ -247,7 +247,7 @@ impl CoordinatorCase<'_> {
         Ok((commits, CoordinatorStep::Impose { commits, why: "resolved manually".to_owned() }))
     }
 
-    fn check_majority_lost(&self, request: &ResolutionRequest) -> Result<(), PersonRefused> {
+    fn check_majority_lost(&self, request: &ResolutionRequest) -> Result<(), ManualDecisionRefused> {
         let lost = self.participants().filter(|(one, evidence)| {
             let cannot_vote = |evidence: &TransactionEvidence| {
                 let (now, before) = (evidence.history, one.history);
@@ -258,6 +258,6 @@ impl CoordinatorCase<'_> {
             request.gone.contains(&one.name) || evidence.is_some_and(cannot_vote)
         });
         let (gone, all) = (lost.count(), self.record.participants.len());
-        if is_majority(all - gone, all) { Err(PersonRefused::ParticipantsDecide { gone, all }) } else { Ok(()) }
+        if is_majority(all - gone, all) { Err(ManualDecisionRefused::ParticipantsDecide { gone, all }) } else { Ok(()) }
     }
 }

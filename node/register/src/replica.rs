@@ -285,12 +285,12 @@ mod tests {
     #[test]
     fn a_full_replica_rejects_growth_but_accepts_smaller_values() {
         let mut replica = Replica::default();
-        let room = register_bytes(b"k", b"1234");
-        assert_eq!(take(&mut replica, &asked(1, store("k", 1, "1234")), room).0, Reply::Done);
-        assert_eq!(take(&mut replica, &asked(1, store("k", 2, "12345")), room), (Reply::Full, 0));
-        assert_eq!(take(&mut replica, &asked(1, store("j", 1, "")), room).0, Reply::Full);
+        let quota_bytes = register_bytes(b"k", b"1234");
+        assert_eq!(take(&mut replica, &asked(1, store("k", 1, "1234")), quota_bytes).0, Reply::Done);
+        assert_eq!(take(&mut replica, &asked(1, store("k", 2, "12345")), quota_bytes), (Reply::Full, 0));
+        assert_eq!(take(&mut replica, &asked(1, store("j", 1, "")), quota_bytes).0, Reply::Full);
         assert_eq!(take(&mut replica, &asked(1, store("k", 2, "")), 0).0, Reply::Done);
-        assert_eq!(replica.size_bytes(), room - 4);
+        assert_eq!(replica.size_bytes(), quota_bytes - 4);
         let held = Stamped { tag: Tag { counter: 1, nonce: 1 }, value: "1234".into() };
         assert!(held.has_capacity_for(b"") && held.has_capacity_for(b"4321") && !held.has_capacity_for(b"12345"));
         assert!(!Stamped::default().has_capacity_for(b""), "a new key needs space even for an empty value");

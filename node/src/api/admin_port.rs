@@ -15,9 +15,9 @@ use crate::tls::{Listener, ListenerGroup, Mode};
 const REMEDY: &str = "require certificates with --admin-trusted-ca-file, or listen on loopback";
 
 /// Whether other hosts can connect to any of the sockets without a certificate.
-fn is_exposed(plane: &ListenerGroup, sockets: &[(Listener, Mode)]) -> io::Result<bool> {
+fn is_exposed(group: &ListenerGroup, sockets: &[(Listener, Mode)]) -> io::Result<bool> {
     for (socket, mode) in sockets {
-        let needs_certificate = *mode == Mode::Required && plane.verifies_callers();
+        let needs_certificate = *mode == Mode::Required && group.verifies_callers();
         if !needs_certificate && !socket.is_local()? {
             return Ok(true);
         }

@@ -53,6 +53,7 @@ use crate::features::transactions::{Transactions, VoteHoldService};
 use crate::features::watch::Hub;
 use crate::replica::handle::{Handle, NodeStatus};
 use crate::system::connections::Connections;
+use crate::system::tasks;
 use crate::tls::{self, AcceptGate, Listener, Mode, Tls};
 
 use etcd::cluster;
@@ -318,12 +319,12 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
     let shared = handle.shared.clone();
     let connections = listeners.connections;
     let api = Api::new(handle, services, options, tls.clone(), connections.clone());
-    let probing = tokio::spawn(health::probe(api.clone()));
+    let probing = tasks::spawn(health::probe(api.clone()));
     let (handle, accept_gate) = AcceptGate::closed();
-    tokio::spawn(open(api.clone(), handle));
-    tokio::spawn(cluster::ask_for_vote(api.clone()));
-    tokio::spawn(api.0.transactions.clone().coordinate());
-    tokio::spawn(api.0.transactions.clone().settle_doubts());
+    tasks::spawn(open(api.clone(), handle));
+    tasks::spawn(cluster::ask_for_vote(api.clone()));
+    tasks::spawn(api.0.transactions.clone().coordinate());
+    tasks::spawn(api.0.transactions.clone().settle_doubts());
     // Base64 encodes three bytes as four.
     let json_bytes_max = api.options().max_request_bytes / 3 * 4 + REQUEST_OVERHEAD_BYTES;
     let gateway = Arc::new(GatewayOptions { json_bytes_max, allowed_origins: api.options().allowed_origins.clone() });
@@ -332,7 +333,7 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
     let admin = admin_port::routes(&api, &listeners.admin, &listeners.client)?;
     let metrics = with_http(Routes::default(), &api);
     let (mut clients, mut others) = (Vec::new(), Vec::new());
-    for (what, routes, plane, sockets) in [
+    for (what, routes, group, sockets) in [
         ("clients", client, &tls.client, listeners.client),
         ("admin", admin, &tls.admin, listeners.admin),
         ("metrics", metrics, &tls.client, listeners.metrics),
@@ -351,20 +352,20 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
             } else {
                 (AcceptGate::open(), &connections.others)
             };
-            let incoming = tls::incoming(socket, (plane.clone(), mode), KEEPALIVE_EVERY, accept_gate, slots.clone());
+            let incoming = tls::incoming(socket, (group.clone(), mode), KEEPALIVE_EVERY, accept_gate, slots.clone());
             if is_for_clients {
-                clients.push(tokio::spawn(serve_on(
+                clients.push(tasks::spawn(serve_on(
                     incoming,
                     routes,
                     CONNECTION_BYTES,
                     async move { shared.left().await },
                 )));
             } else {
-                others.push(tokio::spawn(serve_on(incoming, routes, 0, std::future::pending())));
+                others.push(tasks::spawn(serve_on(incoming, routes, 0, std::future::pending())));
             }
         }
     }
-    others.push(tokio::spawn(async move { Ok(probing.await?) }));
+    others.push(tasks::spawn(async move { Ok(probing.await?) }));
     tokio::select! {
         gone = try_join_all(clients.into_iter().map(|client| async { client.await? })) => gone.map(drop),
         (ended, _, _) = select_all(others) => ended?,
@@ -444,5 +445,5 @@ fn client_routes(api: &Api) -> Routes {
 }
 
 fn with_http(routes: Routes, api: &Api) -> Routes {
-    Routes::from(routes.into_axum_router().merge(http::router(api.clone())).fallback(http::nothing_there)).prepare()
+    Routes::from(routes.into_axum_router().merge(http::router(api.clone())).fallback(http::unknown_path)).prepare()
 }

@@ -79,9 +79,10 @@ impl Authenticator {
         let (scheme, ttl_ms) = match &settings.token {
             TokenType::Simple => (TokenScheme::Simple(Box::new(SimpleSigner::generate()?)), millis(settings.token_ttl)),
             #[cfg(feature = "jwt")]
-            TokenType::Jwt(options) => {
-                (TokenScheme::Jwt(Box::new(JwtKeys::load(options).map_err(|error| error.context("--auth-token"))?)), millis(options.ttl))
-            }
+            TokenType::Jwt(options) => (
+                TokenScheme::Jwt(Box::new(JwtKeys::load(options).map_err(|error| error.context("--auth-token"))?)),
+                millis(options.ttl),
+            ),
         };
         let cache = TokenCache::new(if matches!(scheme, TokenScheme::Simple(_)) { ttl_ms } else { 0 });
         let passwords = PasswordPool::start(settings.bcrypt_cost)?;

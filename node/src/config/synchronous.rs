@@ -147,7 +147,7 @@ impl OwnTerms {
     /// Shortens the timeout to 90% of the client's, so that the client still learns which replicas lack its write and
     /// whether it was rolled back. `etcdctl` waits five seconds by default, the same as the default setting.
     fn answered_within(&self, set: Duration) -> Duration {
-        self.client_waits.map_or(set, |patience| set.min(patience * 9 / 10)).max(TIMEOUTS.0)
+        self.client_waits.map_or(set, |client_timeout| set.min(client_timeout * 9 / 10)).max(TIMEOUTS.0)
     }
 
     /// Returns an override that would have no effect under this policy. It is rejected, because the client relies on it.
@@ -229,11 +229,11 @@ mod tests {
         let timeout = |own| {
             WriteTerms::of(&set, own).expect("the options are valid").expect("the write waits for replicas").timeout
         };
-        let patient = |client_waits| OwnTerms { client_waits: Some(client_waits), ..OwnTerms::default() };
-        assert_eq!(timeout(patient(Duration::from_secs(5))), Duration::from_millis(4_500));
-        assert_eq!(timeout(patient(Duration::from_secs(60))), TIMEOUT_DEFAULT);
-        assert_eq!(timeout(patient(Duration::ZERO)), TIMEOUTS.0);
-        let own = OwnTerms { timeout: Some(Duration::from_secs(9)), ..patient(Duration::from_secs(5)) };
+        let with_client_timeout = |client_waits| OwnTerms { client_waits: Some(client_waits), ..OwnTerms::default() };
+        assert_eq!(timeout(with_client_timeout(Duration::from_secs(5))), Duration::from_millis(4_500));
+        assert_eq!(timeout(with_client_timeout(Duration::from_secs(60))), TIMEOUT_DEFAULT);
+        assert_eq!(timeout(with_client_timeout(Duration::ZERO)), TIMEOUTS.0);
+        let own = OwnTerms { timeout: Some(Duration::from_secs(9)), ..with_client_timeout(Duration::from_secs(5)) };
         assert_eq!(timeout(own), Duration::from_secs(9));
     }
 

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use anyhow::{Context, Result, bail, ensure};
 
 /// Returns the `host:port` of a peer or client URL, in a form that can be resolved.
-pub(crate) fn authority(url: &str) -> Result<String> {
+pub(crate) fn host_and_port(url: &str) -> Result<String> {
     let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
     let rest = rest.with_context(|| {
         format!("URL {url:?} starts neither with http:// nor with https://: write https://HOST:PORT")
@@ -32,7 +32,7 @@ pub(crate) fn parse_cluster(text: &str) -> Result<BTreeMap<String, Vec<String>>>
     for pair in text.split(',').map(str::trim).filter(|p| !p.is_empty()) {
         let (name, url) =
             pair.split_once('=').with_context(|| format!("--initial-cluster: {pair:?} is not NAME=PEER-URL"))?;
-        authority(url).with_context(|| format!("--initial-cluster: member {name:?}"))?;
+        host_and_port(url).with_context(|| format!("--initial-cluster: member {name:?}"))?;
         members.entry(name.to_owned()).or_default().push(url.to_owned());
     }
     ensure!(!members.is_empty(), "--initial-cluster is empty: write NAME=PEER-URL for each member");
@@ -48,7 +48,7 @@ mod tests {
         for (url, wanted) in
             [("https://[10.0.0.1]:2379/", "10.0.0.1:2379"), ("http://[::1]:2379", "[::1]:2379"), ("http://h:1", "h:1")]
         {
-            assert_eq!(authority(url).expect("valid"), wanted);
+            assert_eq!(host_and_port(url).expect("valid"), wanted);
         }
     }
 }

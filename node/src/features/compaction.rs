@@ -52,7 +52,7 @@ impl Compactor {
     }
 
     /// Records the current revision and returns the revision to compact to, if any.
-    fn look(&mut self, now: Instant, revision: i64) -> Option<i64> {
+    fn sample(&mut self, now: Instant, revision: i64) -> Option<i64> {
         match self.retention {
             Retention::Revisions(kept) => Some(revision - kept).filter(|upto| *upto > 0),
             Retention::Time(kept) => {
@@ -90,13 +90,13 @@ fn leads(handle: &Handle) -> bool {
 }
 
 /// Compacts according to `retention` while this member is the leader.
-pub(crate) async fn by_itself(handle: Handle, retention: Retention) {
+pub(crate) async fn run_automatic(handle: Handle, retention: Retention) {
     let mut compactor = Compactor::new(retention);
     loop {
         let view = handle.overview();
         // Compacting to revision 1 would free nothing.
         let upto =
-            compactor.look(Instant::now(), view.revision()).filter(|upto| *upto > view.compact_revision().max(1));
+            compactor.sample(Instant::now(), view.revision()).filter(|upto| *upto > view.compact_revision().max(1));
         if let Some(revision) = upto.filter(|_| leads(&handle) && view.catalog().site().is_primary()) {
             match handle.propose(&Command::Compact { revision }).await {
                 Ok(_) => tracing::info!(revision, "automatic compaction succeeded"),
@@ -139,7 +139,7 @@ mod tests {
         let step = compactor.sample_interval();
         for tick in 0..100_u32 {
             // The revision rises by one with each tick.
-            let upto = compactor.look(begin + step * tick, i64::from(tick) + 1);
+            let upto = compactor.sample(begin + step * tick, i64::from(tick) + 1);
             assert_eq!(
                 upto,
                 (tick >= SAMPLES_PER_PERIOD).then(|| i64::from(tick - SAMPLES_PER_PERIOD) + 1),
@@ -165,7 +165,7 @@ mod tests {
     #[test]
     fn revision_retention_counts_back_from_the_newest_revision() {
         let mut compactor = Compactor::new(Retention::Revisions(100));
-        assert_eq!(compactor.look(Instant::now(), 100), None);
-        assert_eq!(compactor.look(Instant::now(), 150), Some(50));
+        assert_eq!(compactor.sample(Instant::now(), 100), None);
+        assert_eq!(compactor.sample(Instant::now(), 150), Some(50));
     }
 }

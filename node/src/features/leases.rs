@@ -52,7 +52,7 @@ impl LeaseManager {
             return None;
         }
         let mut lessor = self.lock();
-        lessor.look(clock::now(), term, &overview).then(|| act(&mut lessor))
+        lessor.advance_clock(clock::now(), term, &overview).then(|| act(&mut lessor))
     }
 
     pub(crate) async fn answer(&self, question: LeaseQuestion) -> LeaseAnswer {

@@ -19,6 +19,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, broadcast, mpsc, watch};
 
 use crate::replica::handle::{EventBatch, Handle};
+use crate::system::tasks;
 use index::WatcherIndex;
 pub use queue::{QueuedItem, Sink};
 
@@ -253,7 +254,7 @@ impl Hub {
             subscriptions,
         });
         let running = hub.clone();
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             while let Some(batches) = subscribed.recv().await {
                 running.dispatch_while_watched(batches).await;
             }
@@ -263,8 +264,8 @@ impl Hub {
 
     async fn dispatch_while_watched(&self, mut batches: broadcast::Receiver<Arc<EventBatch>>) {
         let mut seen = 0;
-        let mut look = tokio::time::interval(SNAPSHOT_CHECK_INTERVAL);
-        look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut check_interval = tokio::time::interval(SNAPSHOT_CHECK_INTERVAL);
+        check_interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while self.act(WatchState::keep_subscription) {
             tokio::select! {
                 biased;
@@ -274,7 +275,7 @@ impl Hub {
                     Err(RecvError::Lagged(_)) => {}
                     Err(RecvError::Closed) => return,
                 },
-                _ = look.tick() => {
+                _ = check_interval.tick() => {
                     // The batches up to `seen` have had a whole interval to arrive, so any that are still missing will
                     // never come.
                     let overview = self.handle.overview();

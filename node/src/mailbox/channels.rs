@@ -44,7 +44,7 @@ pub enum DriverInput {
     Peer {
         from: MemberId,
         inputs: Vec<PeerInput>,
-        room: OwnedSemaphorePermit,
+        buffer_permit: OwnedSemaphorePermit,
     },
     SnapshotReady {
         from: MemberId,
@@ -86,11 +86,11 @@ impl std::fmt::Debug for DriverInput {
 }
 
 /// The largest forwarded write that may wait for a batch to fill.
-const PATIENT_BYTES_MAX: usize = 64 << 10;
+const BATCHED_BYTES_MAX: usize = 64 << 10;
 
 /// How soon the driver must handle an input.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Haste {
+pub(crate) enum InputUrgency {
     AtOnce,
     /// The input consists only of this many writes. They may wait for their batch to fill.
     Writes(usize),
@@ -99,19 +99,19 @@ pub(crate) enum Haste {
 }
 
 impl DriverInput {
-    pub(crate) fn haste(&self) -> Haste {
+    pub(crate) fn urgency(&self) -> InputUrgency {
         match self {
-            DriverInput::Member(MemberInput::Write { .. }) => Haste::Writes(1),
-            DriverInput::Read { level: ReadLevel::Latest(_), .. } => Haste::Read,
+            DriverInput::Member(MemberInput::Write { .. }) => InputUrgency::Writes(1),
+            DriverInput::Read { level: ReadLevel::Latest(_), .. } => InputUrgency::Read,
             DriverInput::Peer { inputs, .. } => {
                 // Large writes do not wait, because they hold their connection's buffer quota until they are handled.
                 let may_wait = |input: &PeerInput| match input {
-                    PeerInput::Message(PeerMessage::Forward { payload, .. }) => payload.len() <= PATIENT_BYTES_MAX,
+                    PeerInput::Message(PeerMessage::Forward { payload, .. }) => payload.len() <= BATCHED_BYTES_MAX,
                     _ => false,
                 };
-                if inputs.iter().all(may_wait) { Haste::Writes(inputs.len()) } else { Haste::AtOnce }
+                if inputs.iter().all(may_wait) { InputUrgency::Writes(inputs.len()) } else { InputUrgency::AtOnce }
             }
-            _ => Haste::AtOnce,
+            _ => InputUrgency::AtOnce,
         }
     }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use quorate_member::{CallError, ReadLevel, WakeCondition};
 use quorate_raft::io::ReadMode;
 
-use crate::mailbox::channels::{DriverInput, Haste};
+use crate::mailbox::channels::{DriverInput, InputUrgency};
 
 /// The sending side of the driver's queues.
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ pub(crate) struct Inputs(Arc<Mailbox>);
 struct Mailbox {
     queues: Mutex<Queues>,
     /// Signaled when the driver's wakeup condition is met.
-    bell: Condvar,
+    wakeup: Condvar,
 }
 
 #[derive(Debug, Default)]
@@ -53,13 +53,15 @@ struct Arrived {
 
 impl Arrived {
     fn of(input: &DriverInput) -> Arrived {
-        match input.haste() {
-            Haste::AtOnce => Arrived { pressing: 1, ..Arrived::default() },
-            Haste::Writes(writes) => Arrived { writes, ..Arrived::default() },
-            Haste::Read if matches!(input, DriverInput::Read { level: ReadLevel::Latest(ReadMode::Lease), .. }) => {
+        match input.urgency() {
+            InputUrgency::AtOnce => Arrived { pressing: 1, ..Arrived::default() },
+            InputUrgency::Writes(writes) => Arrived { writes, ..Arrived::default() },
+            InputUrgency::Read
+                if matches!(input, DriverInput::Read { level: ReadLevel::Latest(ReadMode::Lease), .. }) =>
+            {
                 Arrived { lease_reads: 1, ..Arrived::default() }
             }
-            Haste::Read => Arrived { reads: 1, ..Arrived::default() },
+            InputUrgency::Read => Arrived { reads: 1, ..Arrived::default() },
         }
     }
 
@@ -79,7 +81,7 @@ impl Arrived {
 }
 
 impl Queues {
-    fn is_worth(&self, condition: WakeCondition) -> bool {
+    fn satisfies(&self, condition: WakeCondition) -> bool {
         let (a, b) = (self.urgent_arrived, self.requests_arrived);
         let has_reads = a.reads + b.reads >= self.reads_min.max(1) || a.lease_reads + b.lease_reads > 0;
         a.pressing + b.pressing > 0 || a.writes + b.writes >= condition.writes.max(1) || condition.reads && has_reads
@@ -114,19 +116,19 @@ impl Inbox {
             queues.urgent_arrived.add(arrived);
             queues.urgent.push(input);
         }
-        let rings = queues.awaited.is_some_and(|condition| queues.is_worth(condition));
-        if rings {
+        let should_notify = queues.awaited.is_some_and(|condition| queues.satisfies(condition));
+        if should_notify {
             queues.awaited = None;
         }
         drop(queues);
-        if rings {
-            self.0.bell.notify_one();
+        if should_notify {
+            self.0.wakeup.notify_one();
         }
         Ok(())
     }
 
     /// Sends an input, and discards it if the driver has stopped. For threads that stop with the driver.
-    pub(crate) fn tell(&self, input: impl Into<DriverInput>) {
+    pub(crate) fn post(&self, input: impl Into<DriverInput>) {
         let _ = self.send(input);
     }
 }
@@ -147,11 +149,11 @@ impl Inputs {
     pub(crate) fn wait(&self, limit: Duration, condition: WakeCondition, reads_min: usize) {
         let mut queues = self.0.lock();
         queues.reads_min = reads_min;
-        if queues.is_worth(condition) {
+        if queues.satisfies(condition) {
             return;
         }
         queues.awaited = Some(condition);
-        let waited = self.0.bell.wait_timeout_while(queues, limit, |queues| queues.awaited.is_some());
+        let waited = self.0.wakeup.wait_timeout_while(queues, limit, |queues| queues.awaited.is_some());
         waited.unwrap_or_else(PoisonError::into_inner).0.awaited = None;
     }
 
@@ -211,9 +213,9 @@ mod tests {
     fn urgent_inputs_bypass_requests_and_always_wake_the_driver() {
         let (inbox, inputs) = channel();
         for number in 0..3 {
-            inbox.tell(MemberInput::GiveUp { token: Token(number) });
+            inbox.post(MemberInput::GiveUp { token: Token(number) });
         }
-        inbox.tell(MemberInput::DiskStalled);
+        inbox.post(MemberInput::DiskStalled);
         assert!(is_woken(&inputs, WakeCondition::AT_ONCE));
         assert!(matches!(inputs.urgent()[..], [DriverInput::Member(MemberInput::DiskStalled)]));
         for wanted in 0..3 {
@@ -222,12 +224,12 @@ mod tests {
             );
         }
         // `request` does not return urgent inputs, and they must still end the next wait, regardless of its condition.
-        inbox.tell(MemberInput::DiskStalled);
+        inbox.post(MemberInput::DiskStalled);
         assert!(inputs.request().is_none());
-        inbox.tell(MemberInput::DiskStalled);
+        inbox.post(MemberInput::DiskStalled);
         assert!(is_woken(&inputs, WakeCondition { writes: 100, reads: false, due: None }));
         assert_eq!(inputs.urgent().len(), 2);
-        inbox.tell(MemberInput::DiskStalled);
+        inbox.post(MemberInput::DiskStalled);
         // The driver stops with an input still queued. Later sends must fail instead of waiting forever.
         drop(inputs);
         assert!(inbox.send(MemberInput::DiskStalled).is_err());
@@ -241,26 +243,29 @@ mod tests {
         {
             let (inbox, inputs) = channel();
             for mode in modes {
-                inbox.tell(DriverInput::Read { level: ReadLevel::Latest(*mode), sender: oneshot::channel().0 });
+                inbox.post(DriverInput::Read { level: ReadLevel::Latest(*mode), sender: oneshot::channel().0 });
             }
             inputs.wait(Duration::ZERO, WakeCondition::AT_ONCE, 3);
-            assert_eq!(inputs.0.lock().is_worth(WakeCondition::AT_ONCE), expected, "{modes:?}");
+            assert_eq!(inputs.0.lock().satisfies(WakeCondition::AT_ONCE), expected, "{modes:?}");
         }
     }
 
     #[test]
     fn the_driver_wakes_only_when_its_condition_is_met() {
         let (inbox, inputs) = channel();
-        let is_worth = |condition| inputs.0.lock().is_worth(condition);
-        let company = WakeCondition { writes: 3, reads: false, due: None };
-        (1..=2).for_each(|number| inbox.tell(write(number)));
-        inbox.tell(DriverInput::Read { level: ReadLevel::Latest(ReadMode::Index), sender: oneshot::channel().0 });
-        assert!(!is_worth(company));
-        assert!(is_worth(WakeCondition { reads: true, ..company }) && is_worth(WakeCondition { writes: 2, ..company }));
+        let satisfies = |condition| inputs.0.lock().satisfies(condition);
+        let full_batch = WakeCondition { writes: 3, reads: false, due: None };
+        (1..=2).for_each(|number| inbox.post(write(number)));
+        inbox.post(DriverInput::Read { level: ReadLevel::Latest(ReadMode::Index), sender: oneshot::channel().0 });
+        assert!(!satisfies(full_batch));
+        assert!(
+            satisfies(WakeCondition { reads: true, ..full_batch })
+                && satisfies(WakeCondition { writes: 2, ..full_batch })
+        );
         let waiting = std::thread::spawn({
             let inputs = Inputs(inputs.0.clone());
             move || {
-                let is_woken = is_woken(&inputs, company);
+                let is_woken = is_woken(&inputs, full_batch);
                 // Dropping this second receiver would close the queues.
                 std::mem::forget(inputs);
                 is_woken
@@ -269,11 +274,11 @@ mod tests {
         while inputs.0.lock().awaited.is_none() {
             std::thread::yield_now();
         }
-        inbox.tell(write(3));
+        inbox.post(write(3));
         assert!(waiting.join().expect("the thread does not panic"), "the third write should wake the driver");
         while inputs.request().is_some() {}
-        assert!(!is_worth(WakeCondition::AT_ONCE), "inputs that were taken no longer cause a wakeup");
-        inbox.tell(MemberInput::GiveUp { token: Token(1) });
-        assert!(is_worth(company), "other inputs wake the driver at once");
+        assert!(!satisfies(WakeCondition::AT_ONCE), "inputs that were taken no longer cause a wakeup");
+        inbox.post(MemberInput::GiveUp { token: Token(1) });
+        assert!(satisfies(full_batch), "other inputs wake the driver at once");
     }
 }

@@ -280,7 +280,7 @@ impl Applier {
         let (overview, index) = (published.overview.clone(), published.overview.applied_index());
         if index != before {
             let answered = pending_replies.answers.iter().map(|(token, _)| *token).collect();
-            self.inbox.tell(MemberInput::Applied { overview, answered });
+            self.inbox.post(MemberInput::Applied { overview, answered });
         }
         for (token, applied) in pending_replies.answers {
             self.shared.waiters.answer(token, Ok(applied));
@@ -290,9 +290,9 @@ impl Applier {
             let _ = self.shared.events.send(Arc::new(batch));
         }
         self.shared.published_revision.store(published.overview.revision(), Ordering::Relaxed);
-        for news in pending_replies.transactions {
+        for notice in pending_replies.transactions {
             // Sending fails only if there are no subscribers.
-            let _ = self.shared.transactions.send(news);
+            let _ = self.shared.transactions.send(notice);
         }
         self.answer_reads(index);
     }
@@ -322,7 +322,7 @@ impl Applier {
     /// Applies nothing more and makes the driver exit with this message.
     fn stop(&mut self, why: String) {
         self.is_too_old = true;
-        self.inbox.tell(DriverInput::TooOld { why });
+        self.inbox.post(DriverInput::TooOld { why });
     }
 
     fn install(&mut self, state: &mut StateWriter, staged: Staged) {
@@ -335,7 +335,7 @@ impl Applier {
         let machine = match staged.adopt() {
             Ok(machine) => machine,
             Err(error) => {
-                self.inbox.tell(DriverInput::WriteFailed { error: format!("cannot adopt a snapshot: {error}") });
+                self.inbox.post(DriverInput::WriteFailed { error: format!("cannot adopt a snapshot: {error}") });
                 return;
             }
         };
@@ -360,8 +360,8 @@ impl Applier {
         (self.pace, self.is_idle_checkpoint) = (CheckpointPace::default(), false);
         // Sending fails only if there are no subscribers.
         let _ = self.shared.transactions.send(TransactionNotice::Jumped);
-        self.inbox.tell(MemberInput::Installed { overview });
-        self.inbox.tell(MemberInput::Persisted { meta });
+        self.inbox.post(MemberInput::Installed { overview });
+        self.inbox.post(MemberInput::Persisted { meta });
         self.answer_reads(index);
     }
 

@@ -27,14 +27,14 @@ pub(crate) fn run(
         }
         let meta = checkpoint.meta.clone();
         match snapshots.write(checkpoint) {
-            Ok(true) => inbox.tell(MemberInput::Persisted { meta }),
+            Ok(true) => inbox.post(MemberInput::Persisted { meta }),
             Ok(false) => {}
             // Not fatal: the log is kept longer, and the next checkpoint is attempted when due.
             Err(error) if is_shortage(&error) => tracing::error!(
                 index = meta.index,
                 "no space for a checkpoint, so the log keeps growing: free or grow the volume, or raise the limit: {error:#}"
             ),
-            Err(error) => inbox.tell(DriverInput::WriteFailed { error: format!("checkpoint: {error:#}") }),
+            Err(error) => inbox.post(DriverInput::WriteFailed { error: format!("checkpoint: {error:#}") }),
         }
         let _ = apply.send(ApplyInput::CheckpointDone);
     }

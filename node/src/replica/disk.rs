@@ -15,9 +15,9 @@ pub struct DiskHealth {
     /// Number of completed scrub passes over the finished segments.
     pub scrub_passes: AtomicU64,
     pub scrub_bytes: AtomicU64,
-    /// Number of damaged segments found. `rot_mended` counts the segments that were repaired.
-    pub rot_found: AtomicU64,
-    pub rot_mended: AtomicU64,
+    /// Number of damaged segments found. `repaired_segments` counts the segments that were repaired.
+    pub damaged_segments: AtomicU64,
+    pub repaired_segments: AtomicU64,
 }
 
 impl DiskHealth {
@@ -57,7 +57,7 @@ impl DiskHealth {
     }
     /// Damaged segments that are not repaired. They remain until the next start repairs them or they are removed.
     pub fn rot_open(&self) -> u64 {
-        self.rot_found.load(Ordering::Relaxed).saturating_sub(self.rot_mended.load(Ordering::Relaxed))
+        self.damaged_segments.load(Ordering::Relaxed).saturating_sub(self.repaired_segments.load(Ordering::Relaxed))
     }
 }
 

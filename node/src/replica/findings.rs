@@ -80,8 +80,8 @@ impl AuditFindings {
     pub(crate) fn note(&self, violation: &AuditViolation) {
         tracing::error!(kind = violation.kind.name(), "the auditor found a violation: {}", violation.text);
         self.violations[violation.kind as usize].fetch_add(1, Ordering::Relaxed);
-        let told = Some((clock::now(), violation.text.clone()));
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = told;
+        let latest = Some((clock::now(), violation.text.clone()));
+        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = latest;
     }
 
     pub(crate) fn note_hash(&self, index: Index, hash: u64) {

@@ -65,7 +65,7 @@ impl Handle {
 
     /// How long a request is held before it is answered with [`CallError::Timeout`].
     pub fn request_timeout(&self) -> Duration {
-        Duration::from_micros(self.shared.patience.whole_us)
+        Duration::from_micros(self.shared.timeouts.whole_us)
     }
 
     fn is_leaderless(&self) -> bool {
@@ -79,7 +79,7 @@ impl Handle {
 
     /// How long a request waits while there is no leader. A normal election takes much less.
     pub fn leaderless_timeout(&self) -> Duration {
-        Duration::from_micros(self.shared.patience.leaderless_us)
+        Duration::from_micros(self.shared.timeouts.leaderless_us)
     }
 
     pub fn flushes(&self) -> &Durations {

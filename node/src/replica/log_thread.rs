@@ -52,7 +52,7 @@ pub(crate) fn run<D: Disk>(
     let mut thread = LogThread { log, began, shared, is_sealed: true, measured: Time(0) };
     if let Err(error) = thread.serve(batches, inbox) {
         // Include the source chain, so that the message has the operating system's error.
-        inbox.tell(DriverInput::WriteFailed { error: format!("{:#}", anyhow::Error::from(error)) });
+        inbox.post(DriverInput::WriteFailed { error: format!("{:#}", anyhow::Error::from(error)) });
     }
 }
 
@@ -83,7 +83,7 @@ impl<D: Disk> LogThread<'_, D> {
             if !self.append(&batch)? {
                 return Ok(());
             }
-            inbox.tell(MemberInput::Written { upto });
+            inbox.post(MemberInput::Written { upto });
             // Do this after the acknowledgement, so that it can delay only the next batch.
             let _busy = self.began.begin();
             self.log.prepare_next_segment()?;
@@ -115,14 +115,14 @@ impl<D: Disk> LogThread<'_, D> {
     fn append(&mut self, batch: &[(WriteSeq, Record)]) -> Result<bool, LogError> {
         let start = clock::now();
         let _busy = self.began.begin();
-        let mut is_told = false;
+        let mut is_logged = false;
         loop {
             match self.log.append(batch) {
                 Ok(()) => break,
                 Err(error) if error.verdict() == ErrorVerdict::Retry => {
-                    if !is_told {
+                    if !is_logged {
                         tracing::error!("a write is waiting for disk space: {error}");
-                        is_told = true;
+                        is_logged = true;
                     }
                     self.measure()?;
                     // Removing an obsolete segment may free enough space.
@@ -135,7 +135,7 @@ impl<D: Disk> LogThread<'_, D> {
                 Err(error) => return Err(error),
             }
         }
-        if is_told {
+        if is_logged {
             tracing::info!("the log write that waited for disk space is durable");
         }
         self.shared.flushes.record(clock::now().since(start));
@@ -147,15 +147,15 @@ impl<D: Disk> LogThread<'_, D> {
 /// Notifies the driver while a disk operation takes longer than `stall_us`. The notification repeats, because the driver acts only if a
 /// write is waiting, and a write may arrive later. The warning is logged once per stall.
 pub(crate) fn watch(began: &FlushBegan, stall_us: u64, inbox: &Inbox) {
-    let mut told = 0;
+    let mut reported = 0;
     loop {
         std::thread::sleep(Duration::from_micros(stall_us / 5));
         let start = began.0.load(Ordering::Acquire);
         if start == 0 || clock::now().0.saturating_sub(start) <= stall_us {
             continue;
         }
-        if start != told {
-            told = start;
+        if start != reported {
+            reported = start;
             tracing::warn!("the disk has not answered for {} ms", stall_us / 1_000);
         }
         if inbox.send(MemberInput::DiskStalled).is_err() {
@@ -180,8 +180,8 @@ mod tests {
         assert!(inputs.next(Duration::from_millis(100)).is_none(), "an idle disk is not a stall");
         let busy = began.begin();
         for _ in 0..3 {
-            let told = inputs.next(LONG).expect("the stall is reported again");
-            assert!(matches!(told, DriverInput::Member(MemberInput::DiskStalled)));
+            let reported = inputs.next(LONG).expect("the stall is reported again");
+            assert!(matches!(reported, DriverInput::Member(MemberInput::DiskStalled)));
         }
         drop(busy);
         // Reports that were sent before the stall ended may still arrive.

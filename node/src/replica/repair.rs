@@ -28,20 +28,20 @@ const ROUND_PAUSE: Duration = Duration::from_millis(500);
 /// The scrub's read rate, which is a fraction of a slow disk's throughput.
 const SCRUB_BYTES_PER_SECOND: u64 = 8 << 20;
 /// How often the scrub checks whether the process is exiting.
-const SCRUB_NAP: Duration = Duration::from_millis(200);
+const SCRUB_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Damage that neither a restart nor another member can repair. It is reported, so that the operator can replace the
 /// member without waiting for a timeout.
 #[derive(Debug, thiserror::Error)]
 #[error("data that this member needs is permanently lost")]
-pub(crate) struct LostForGood;
+pub(crate) struct PermanentLoss;
 
 /// Marks an error as permanent if a retry cannot fix it.
-pub(crate) fn for_good(error: LogError) -> anyhow::Error {
+pub(crate) fn mark_if_permanent(error: LogError) -> anyhow::Error {
     let is_final =
         matches!(error, LogError::Corrupt { .. } | LogError::LostVote { .. } | LogError::CheckpointBehind { .. });
     let error = anyhow::Error::new(error);
-    if is_final { error.context(LostForGood) } else { error }
+    if is_final { error.context(PermanentLoss) } else { error }
 }
 
 /// Whether an error from opening the log is corruption that may be repairable.
@@ -55,7 +55,7 @@ pub(crate) async fn at_start(
     mut disk: RealDisk,
     options: &Options,
     hints: Vec<SnapshotMeta>,
-    plane: &ListenerGroup,
+    peer_tls: &ListenerGroup,
     urls: &[String],
     token_hash: u64,
     found: LogError,
@@ -63,14 +63,14 @@ pub(crate) async fn at_start(
     tracing::error!("{found}; trying to repair it from the intact data and from other members");
     let mut repair = Repair::new(*options, hints);
     for round in 0..ROUNDS_MAX {
-        match repair.look(&mut disk, None).map_err(for_good).context("the log cannot be repaired")? {
+        match repair.examine(&mut disk, None).map_err(mark_if_permanent).context("the log cannot be repaired")? {
             // The read error was transient.
             RepairStatus::Intact if found.is_of_reading() => return Ok(disk),
             // This kind of damage cannot be repaired.
-            RepairStatus::Intact => return Err(for_good(found)),
+            RepairStatus::Intact => return Err(mark_if_permanent(found)),
             RepairStatus::Repairable(rewritten) => {
                 repair.write(&mut disk)?;
-                tell(&rewritten);
+                log_repairs(&rewritten);
                 return Ok(disk);
             }
             RepairStatus::NeedsEntries(_) if urls.is_empty() => break,
@@ -81,7 +81,7 @@ pub(crate) async fn at_start(
                 let identity = repair.identity().expect("an inspected log has an identity");
                 let hello = hello(identity, token_hash);
                 for range in &wanted {
-                    repair.offer(ask(urls, plane, &hello, *range).await);
+                    repair.offer(ask(urls, peer_tls, &hello, *range).await);
                 }
             }
         }
@@ -94,15 +94,15 @@ fn hello(identity: DirectoryOwner, token_hash: u64) -> Hello {
         cluster_id: identity.cluster_id,
         incarnation: identity.incarnation,
         member: quorate_raft::types::MemberId(identity.member_id),
-        ..Hello::of_nobody(ConnectionPurpose::Repair, token_hash)
+        ..Hello::anonymous(ConnectionPurpose::Repair, token_hash)
     }
 }
 
 /// Fetches the range from every member. Their entries can differ, and the log's checksums decide.
-async fn ask(urls: &[String], plane: &ListenerGroup, hello: &Hello, range: MissingEntries) -> Vec<Entry> {
+async fn ask(urls: &[String], peer_tls: &ListenerGroup, hello: &Hello, range: MissingEntries) -> Vec<Entry> {
     let mut entries = Vec::new();
     for url in urls {
-        match transport::ask_entries(url, plane, hello, range).await {
+        match transport::ask_entries(url, peer_tls, hello, range).await {
             Ok(given) => entries.extend(given),
             Err(error) => tracing::info!("no entries from {url}: {error:#}"),
         }
@@ -110,7 +110,7 @@ async fn ask(urls: &[String], plane: &ListenerGroup, hello: &Hello, range: Missi
     entries
 }
 
-fn tell(rewritten: &[RepairNote]) {
+fn log_repairs(rewritten: &[RepairNote]) {
     for RepairNote { file, offset_bytes, what } in rewritten {
         tracing::warn!("repaired {file} at byte {offset_bytes}: {what}; the damaged file is kept beside it");
     }
@@ -147,7 +147,7 @@ impl Scrubber {
     fn sleep(&self, pause: Duration) -> bool {
         let mut left = pause;
         while !left.is_zero() && !self.shared.is_ending() {
-            let nap = left.min(SCRUB_NAP);
+            let nap = left.min(SCRUB_POLL_INTERVAL);
             std::thread::sleep(nap);
             left -= nap;
         }
@@ -173,13 +173,13 @@ impl Scrubber {
                 }
                 Err(LogError::Corrupt { file, offset_bytes, what }) => {
                     if known_bad.insert(file.clone()) {
-                        health.rot_found.fetch_add(1, Ordering::Relaxed);
+                        health.damaged_segments.fetch_add(1, Ordering::Relaxed);
                     }
                     tracing::error!("rot: {file} is damaged at byte {offset_bytes}: {what}");
-                    match self.mend(&mut disk) {
+                    match self.repair_damage(&mut disk) {
                         Ok(()) => {
                             if known_bad.remove(&file) {
-                                health.rot_mended.fetch_add(1, Ordering::Relaxed);
+                                health.repaired_segments.fetch_add(1, Ordering::Relaxed);
                             }
                         }
                         Err(error) => tracing::error!("{file} is not repaired yet: {error:#}"),
@@ -191,22 +191,22 @@ impl Scrubber {
     }
 
     /// Repairs damaged segments with entries that this member or another member still has in memory.
-    fn mend(&self, disk: &mut RealDisk) -> Result<()> {
+    fn repair_damage(&self, disk: &mut RealDisk) -> Result<()> {
         let hints = vec![];
         let mut repair = Repair::of_finished_segments(self.options, hints);
         for _ in 0..2 {
-            match repair.look(disk, Some(&self.identity))? {
+            match repair.examine(disk, Some(&self.identity))? {
                 RepairStatus::Intact => return Ok(()),
                 RepairStatus::Repairable(rewritten) => {
                     repair.write(disk)?;
-                    tell(&rewritten);
+                    log_repairs(&rewritten);
                     return Ok(());
                 }
                 RepairStatus::NeedsEntries(wanted) => {
                     for range in wanted {
                         repair.offer(self.own_entries(range)?);
                         let hello = Hello { purpose: ConnectionPurpose::Repair, ..self.local.hello.clone() };
-                        repair.offer(self.runtime.block_on(ask(&self.urls(), &self.local.plane, &hello, range)));
+                        repair.offer(self.runtime.block_on(ask(&self.urls(), &self.local.peer_tls, &hello, range)));
                     }
                 }
             }

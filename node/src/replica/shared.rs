@@ -42,7 +42,7 @@ pub(crate) struct Shared {
     /// Callers that wait for the replicas of a write. `None` means that no leader reported them.
     pub replicas: Waiters<Option<ReplicationReport>>,
     pub numbers: AtomicU64,
-    pub patience: RequestTimeouts,
+    pub timeouts: RequestTimeouts,
     pub election_timeout: Duration,
     pub flushes: Durations,
     pub traffic: Arc<Traffic>,
@@ -114,7 +114,7 @@ impl Shared {
             waiters: Waiters::default(),
             replicas: Waiters::default(),
             numbers: AtomicU64::new(1),
-            patience: RequestTimeouts::of(150_000),
+            timeouts: RequestTimeouts::of(150_000),
             election_timeout: Duration::from_millis(150),
             flushes: Durations::default(),
             traffic: Arc::default(),

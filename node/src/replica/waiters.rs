@@ -70,7 +70,7 @@ pub(super) struct GiveUp<'a, T> {
 impl<T> Drop for GiveUp<'_, T> {
     fn drop(&mut self) {
         if self.waiters.lock().remove(&self.token).is_some() {
-            self.inbox.tell(MemberInput::GiveUp { token: self.token });
+            self.inbox.post(MemberInput::GiveUp { token: self.token });
         }
     }
 }

@@ -12,7 +12,7 @@ use quorate_state::history::FIRST_INCARNATION;
 use tokio::sync::watch;
 
 use crate::config::args::{Args, ClusterState, TOKEN_DEFAULT};
-use crate::config::urls::{authority, parse_cluster};
+use crate::config::urls::{host_and_port, parse_cluster};
 use crate::hash;
 use crate::replica::repair;
 use crate::tls::ListenerGroup;
@@ -42,7 +42,7 @@ fn sorted(urls: &[String]) -> Vec<&str> {
 
 /// The member ID, cluster ID and initial configuration. Members with the same flags compute the same cluster ID and
 /// configuration.
-pub(super) fn founded(args: &Args) -> Result<(MemberId, u64, Membership)> {
+pub(super) fn initial_identity(args: &Args) -> Result<(MemberId, u64, Membership)> {
     let members = parse_cluster(&args.initial_cluster)?;
     let token = args.initial_cluster_token.as_str();
     let own = members.get(&args.name).with_context(|| {
@@ -88,7 +88,7 @@ async fn looked_up(urls: &[String]) -> Option<Vec<BTreeSet<SocketAddr>>> {
 }
 
 /// Whether two URL lists resolve to the same member, whether they use IP addresses, short names or full names.
-async fn are_one_place(some: &[String], others: &[String]) -> bool {
+async fn resolve_to_same_member(some: &[String], others: &[String]) -> bool {
     if sorted(some) == sorted(others) {
         return true;
     }
@@ -105,15 +105,15 @@ async fn are_one_place(some: &[String], others: &[String]) -> bool {
 async fn own_urls(args: &Args, members: &BTreeMap<String, Vec<String>>) -> Vec<String> {
     let announced = &args.initial_advertise_peer_urls;
     match members.get(&args.name).filter(|named| *named != announced) {
-        Some(named) if are_one_place(named, announced).await => [announced.as_slice(), named].concat(),
+        Some(named) if resolve_to_same_member(named, announced).await => [announced.as_slice(), named].concat(),
         Some(_) | None => announced.clone(),
     }
 }
 
 /// Repairs and opens a damaged log. If the repair fails, nothing is changed and the error describes the loss.
-async fn mend(
+async fn repair_damage(
     args: &Args,
-    plane: &ListenerGroup,
+    peer_tls: &ListenerGroup,
     dir: &Path,
     options: Options,
     engine: Option<&SnapshotMeta>,
@@ -121,7 +121,7 @@ async fn mend(
 ) -> Result<OpenedDirectory> {
     // Candidate snapshot marks for the repair: the checkpoint's position and the initial configuration.
     let mut hints: Vec<SnapshotMeta> = engine.into_iter().cloned().collect();
-    if let Ok((_, _, config)) = founded(args) {
+    if let Ok((_, _, config)) = initial_identity(args) {
         let config_at = ConfigId { incarnation: FIRST_INCARNATION, term: 0, index: 0 };
         hints.push(SnapshotMeta { index: 0, term: 0, config, config_at });
     }
@@ -136,8 +136,8 @@ async fn mend(
     let joined = std::iter::once(args.join_urls.clone());
     let urls: BTreeSet<String> = named.chain(held).chain(joined).flatten().filter(|url| !own.contains(url)).collect();
     let urls: Vec<String> = urls.into_iter().collect();
-    let disk = repair::at_start(lock(dir)?, &options, hints, plane, &urls, token_hash(args), found).await?;
-    let (log, recovered) = Log::open(disk, options, None).map_err(repair::for_good)?;
+    let disk = repair::at_start(lock(dir)?, &options, hints, peer_tls, &urls, token_hash(args), found).await?;
+    let (log, recovered) = Log::open(disk, options, None).map_err(repair::mark_if_permanent)?;
     Ok(opened(log, recovered, Membership::default()))
 }
 
@@ -145,7 +145,7 @@ async fn mend(
 /// before, it cannot join, and the reason is published on `lost`.
 pub(crate) async fn open(
     args: &Args,
-    plane: &ListenerGroup,
+    peer_tls: &ListenerGroup,
     boot_nonce: u64,
     engine: Option<&SnapshotMeta>,
     lost: &watch::Sender<String>,
@@ -154,11 +154,13 @@ pub(crate) async fn open(
     let options = args.log_options(boot_nonce);
     match read(&dir, options).await? {
         Ok((log, recovered)) => Ok(opened(log, recovered, Membership::default())),
-        Err(LogError::Missing) => create(args, plane, &dir, options, lost).await,
-        Err(error) if repair::is_damage(&error) => mend(args, plane, &dir, options, engine, error)
+        Err(LogError::Missing) => create(args, peer_tls, &dir, options, lost).await,
+        Err(error) if repair::is_damage(&error) => repair_damage(args, peer_tls, &dir, options, engine, error)
             .await
             .with_context(|| format!("cannot open the log in {}", dir.display())),
-        Err(error) => Err(repair::for_good(error)).with_context(|| format!("cannot open the log in {}", dir.display())),
+        Err(error) => {
+            Err(repair::mark_if_permanent(error)).with_context(|| format!("cannot open the log in {}", dir.display()))
+        }
     }
 }
 
@@ -197,7 +199,7 @@ fn opened(log: Log<RealDisk>, recovered: Recovered, known: Membership) -> Opened
 
 async fn create(
     args: &Args,
-    plane: &ListenerGroup,
+    peer_tls: &ListenerGroup,
     dir: &Path,
     options: Options,
     lost: &watch::Sender<String>,
@@ -212,10 +214,10 @@ async fn create(
     );
     let (identity, config, known) = match args.initial_cluster_state {
         ClusterState::New => {
-            let (member, cluster_id, config) = founded(args)?;
+            let (member, cluster_id, config) = initial_identity(args)?;
             let named = config.members.get(&member).map(|info| info.peer_urls.as_slice()).unwrap_or_default();
             ensure!(
-                are_one_place(named, &args.initial_advertise_peer_urls).await,
+                resolve_to_same_member(named, &args.initial_advertise_peer_urls).await,
                 "--initial-cluster gives {:?} the peer URLs {named:?}, --initial-advertise-peer-urls says {:?}, which is another \
                  place: make them equal",
                 args.name,
@@ -226,7 +228,7 @@ async fn create(
             (identity, config.clone(), config)
         }
         ClusterState::Existing => {
-            let (identity, known) = join(args, plane, lost).await?;
+            let (identity, known) = join(args, peer_tls, lost).await?;
             (identity, Membership::default(), known)
         }
     };
@@ -239,15 +241,16 @@ async fn create(
 }
 
 /// Whether two URL lists share a host and port. The scheme is ignored.
-fn are_of_one(some: &[String], others: &[String]) -> bool {
-    let addresses = |urls: &[String]| urls.iter().filter_map(|url| authority(url).ok()).collect::<BTreeSet<String>>();
+fn share_an_address(some: &[String], others: &[String]) -> bool {
+    let addresses =
+        |urls: &[String]| urls.iter().filter_map(|url| host_and_port(url).ok()).collect::<BTreeSet<String>>();
     !addresses(some).is_disjoint(&addresses(others))
 }
 
 /// Polls the other members until one has this member in its committed configuration.
 async fn join(
     args: &Args,
-    plane: &ListenerGroup,
+    peer_tls: &ListenerGroup,
     lost: &watch::Sender<String>,
 ) -> Result<(DirectoryOwner, Membership)> {
     let members = parse_cluster(&args.initial_cluster)?;
@@ -259,15 +262,15 @@ async fn join(
             args.initial_cluster
         );
     }
-    let hello = Hello::of_nobody(ConnectionPurpose::Members, token_hash(args));
-    let mut told = String::new();
+    let hello = Hello::anonymous(ConnectionPurpose::Members, token_hash(args));
+    let mut last_logged = String::new();
     loop {
         let mut why = String::new();
         let urls = own_urls(args, &members).await;
         for url in &others {
-            match transport::ask_members(std::slice::from_ref(url), plane, &hello).await {
+            match transport::ask_members(std::slice::from_ref(url), peer_tls, &hello).await {
                 Ok(Frame::Members { cluster_id, incarnation, at: _, config, started }) => {
-                    let at = |url| config.members.iter().find(|(_, info)| are_of_one(&info.peer_urls, url));
+                    let at = |url| config.members.iter().find(|(_, info)| share_an_address(&info.peer_urls, url));
                     let own = urls.iter().find_map(|url| at(std::slice::from_ref(url)));
                     if let Some((member, _)) = own
                         && started.contains(member)
@@ -291,9 +294,9 @@ async fn join(
                 Err(error) => why = format!("{error:#}"),
             }
         }
-        if why != told {
+        if why != last_logged {
             tracing::info!("waiting to join: {why}");
-            told = why;
+            last_logged = why;
         }
         tokio::time::sleep(JOIN_PAUSE).await;
     }
@@ -320,8 +323,8 @@ mod tests {
 
     #[test]
     fn all_initial_members_compute_the_same_cluster() {
-        let (a, cluster, config) = founded(&args("a", "http://h:1")).expect("valid flags");
-        let (b, same, equal) = founded(&args("b", "http://h:2")).expect("valid flags");
+        let (a, cluster, config) = initial_identity(&args("a", "http://h:1")).expect("valid flags");
+        let (b, same, equal) = initial_identity(&args("b", "http://h:2")).expect("valid flags");
         assert_eq!((cluster, &config), (same, &equal));
         assert!(a != b && config.voters.contains(&a) && config.voters.contains(&b));
     }
@@ -329,8 +332,8 @@ mod tests {
     #[test]
     fn a_member_is_matched_by_its_address_regardless_of_the_url_scheme() {
         let urls = |url: &str| vec![url.to_owned()];
-        assert!(are_of_one(&urls("http://h:1"), &urls("https://h:1/")));
-        assert!(!are_of_one(&urls("http://h:1"), &urls("http://h:2")));
+        assert!(share_an_address(&urls("http://h:1"), &urls("https://h:1/")));
+        assert!(!share_an_address(&urls("http://h:1"), &urls("http://h:2")));
     }
 
     /// Bootstraps a single member, with `named` as its URL in `--initial-cluster` and `announced` as its advertised URL.
@@ -348,7 +351,7 @@ mod tests {
 
     #[tokio::test]
     async fn bootstrap_errors_name_the_wrong_flag() {
-        let unknown = format!("{:#}", founded(&args("d", "http://h:1")).expect_err("invalid"));
+        let unknown = format!("{:#}", initial_identity(&args("d", "http://h:1")).expect_err("invalid"));
         assert!(unknown.contains("no member named \"d\""), "{unknown}");
         let dir = tempfile::tempdir().expect("a directory");
         let elsewhere =

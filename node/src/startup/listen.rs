@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use tokio::net::{TcpListener, TcpSocket, UnixListener, UnixStream, lookup_host};
 
-use crate::config::urls::{authority, socket_path};
+use crate::config::urls::{host_and_port, socket_path};
 use crate::tls::{self, Listener, Mode};
 
 /// Connections that the kernel holds until they are accepted.
@@ -145,18 +145,18 @@ fn is_absent(error: &io::Error) -> bool {
 }
 
 async fn bind_url(flag: &str, url: &str, mode: Mode, sockets: &mut Vec<BoundSocket>) -> Result<()> {
-    let authority = authority(url)?;
+    let host_and_port = host_and_port(url)?;
     let since = Instant::now();
-    let mut is_told = false;
+    let mut is_logged = false;
     loop {
-        let refused = match bind_name(&authority, mode, sockets).await {
+        let refused = match bind_name(&host_and_port, mode, sockets).await {
             Ok(()) => return Ok(()),
             Err(refused) => refused,
         };
         if since.elapsed() >= refused.passes_within() {
             return Err(anyhow!("{flag}: cannot listen on {url}: {}", refused.words()));
         }
-        if !std::mem::replace(&mut is_told, true) {
+        if !std::mem::replace(&mut is_logged, true) {
             let seconds = refused.passes_within().as_secs();
             tracing::warn!("{flag}: cannot listen on {url} yet: {}; trying for {seconds} s", refused.words());
         }
@@ -164,9 +164,9 @@ async fn bind_url(flag: &str, url: &str, mode: Mode, sockets: &mut Vec<BoundSock
     }
 }
 
-async fn bind_name(authority: &str, mode: Mode, sockets: &mut Vec<BoundSocket>) -> Result<(), RefusedUrl> {
+async fn bind_name(host_and_port: &str, mode: Mode, sockets: &mut Vec<BoundSocket>) -> Result<(), RefusedUrl> {
     let (mut is_served, mut absent) = (false, None);
-    for address in addresses(authority).await.map_err(RefusedUrl::NoName)? {
+    for address in addresses(host_and_port).await.map_err(RefusedUrl::NoName)? {
         if let Some(socket) = sockets.iter_mut().find(|socket| socket.is_at(address)) {
             // As in etcd, an address that is listed with both http and https serves both.
             if socket.mode != mode {
@@ -192,11 +192,11 @@ async fn bind_name(authority: &str, mode: Mode, sockets: &mut Vec<BoundSocket>) 
 
 /// Resolves a host and port. `localhost` always yields both loopback addresses, regardless of the resolver, since clients may use
 /// either.
-async fn addresses(authority: &str) -> io::Result<Vec<SocketAddr>> {
-    if let Some(port) = authority.strip_prefix("localhost:").and_then(|port| port.parse().ok()) {
+async fn addresses(host_and_port: &str) -> io::Result<Vec<SocketAddr>> {
+    if let Some(port) = host_and_port.strip_prefix("localhost:").and_then(|port| port.parse().ok()) {
         return Ok(vec![(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()]);
     }
-    let mut found: Vec<SocketAddr> = lookup_host(authority).await?.collect();
+    let mut found: Vec<SocketAddr> = lookup_host(host_and_port).await?.collect();
     found.sort_unstable();
     found.dedup();
     if found.is_empty() { Err(io::Error::new(ErrorKind::NotFound, "it has no address")) } else { Ok(found) }

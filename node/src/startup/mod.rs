@@ -53,6 +53,7 @@ use crate::system::clock;
 use crate::system::connections::Connections;
 use crate::system::durations::Durations;
 use crate::system::memory::Memory;
+use crate::system::tasks;
 use crate::system::threads::spawn;
 use crate::tls::Tls;
 use crate::transport::{ConnectionPurpose, Hello, Identities, Local, Peers};
@@ -76,7 +77,7 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     }
     let tls = args.open_tls()?;
     let Some(listeners) = interrupts.unless_stopped(AllListeners::bind(&args)).await? else { return Ok(()) };
-    tokio::spawn(tls.clone().keep_fresh());
+    tasks::spawn(tls.clone().keep_fresh());
     restore::force_new_cluster(&args, &tls.peer).await?;
     // This can take long: the checkpoint may be gigabytes, or the disk may hang.
     let Some(found) = interrupts.unless_stopped(load_checkpoint(&args)).await? else { return Ok(()) };
@@ -128,7 +129,7 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     let served = async {
         let services = api::Services { leases, registers, holds, load };
         api::serve(handle, services, options, tls, listeners.api).await.context("serving ended")?;
-        inbox.tell(MemberInput::ClientsGone);
+        inbox.post(MemberInput::ClientsGone);
         std::future::pending::<Result<()>>().await
     };
     until_the_end(driver, served, interrupts, &inbox).await
@@ -141,7 +142,7 @@ fn take_directory(args: &Args) -> Result<Interrupts> {
     // Log rotation tools send these signals, whose default action would end the process.
     let _ = (signal(SignalKind::user_defined1())?, signal(SignalKind::user_defined2())?);
     let stops_within = STOPS_WITHIN + Duration::from_millis(args.election_timeout);
-    tokio::spawn(end_in_any_case(Interrupts::new()?, stops_within));
+    tasks::spawn(exit_after_deadline(Interrupts::new()?, stops_within));
     durable_file::keep_private(&args.data_dir)
         .with_context(|| format!("--data-dir {}: cannot use it", args.data_dir.display()))?;
     durable_file::reserve_space(&args.data_dir);
@@ -170,8 +171,8 @@ async fn recover(
     interrupts: &mut Interrupts,
 ) -> Result<Option<(OpenedDirectory, SnapshotMeta)>> {
     let engine = found.loaded.as_ref().map(|(meta, _)| meta);
-    let (lost, told) = tokio::sync::watch::channel(String::new());
-    let _faults = api::FaultAdmin::serve(&args.name, &told, &listeners.api.admin, &tls.admin)?;
+    let (lost, fault_text) = tokio::sync::watch::channel(String::new());
+    let _faults = api::FaultAdmin::serve(&args.name, &fault_text, &listeners.api.admin, &tls.admin)?;
     let opening = async {
         let mut opened = bootstrap::open(args, &tls.peer, boot_nonce, engine, &lost).await?;
         let at_start = adopt(args, &mut opened, engine, &found.unreadable)?;
@@ -181,7 +182,7 @@ async fn recover(
     let why = match &recovered {
         Ok(None) => return Ok(None),
         Ok(Some(_)) => why_halted(args)?,
-        Err(error) if error.is::<repair::LostForGood>() => Some(format!("{error:#}")),
+        Err(error) if error.is::<repair::PermanentLoss>() => Some(format!("{error:#}")),
         Err(_) => None,
     };
     let Some(why) = why else { return recovered };
@@ -213,14 +214,18 @@ fn adopt(
     }
     match engine {
         Some(meta) => {
-            opened.log.adopt_checkpoint(&mut opened.recovered, meta).map_err(repair::for_good)?;
+            opened.log.adopt_checkpoint(&mut opened.recovered, meta).map_err(repair::mark_if_permanent)?;
             Ok(meta.clone())
         }
         None if mark.index > 0 => {
             let dir = args.data_dir.join(layout::CHECKPOINTS);
-            let what =
-                format!("the log starts after index {}, but no checkpoint can be read in {}", mark.index, dir.display());
-            Err(anyhow::Error::new(repair::LostForGood).context(format!("{what}: replace this member under a new id")))
+            let what = format!(
+                "the log starts after index {}, but no checkpoint can be read in {}",
+                mark.index,
+                dir.display()
+            );
+            Err(anyhow::Error::new(repair::PermanentLoss)
+                .context(format!("{what}: replace this member under a new id")))
         }
         None => Ok(mark),
     }
@@ -283,7 +288,7 @@ impl Origin<'_> {
         let args = self.args;
         let promise = VotePromise::begin(args.data_dir.join("promise"), args.election_timeout * 1_000)?;
         let refusal_us = promise.refusal_us();
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             tokio::time::sleep(Duration::from_micros(refusal_us)).await;
             if let Err(error) = promise.lower() {
                 tracing::warn!(%error, "cannot lower the stored election timeout, so the next start will refuse votes for longer than necessary");
@@ -326,7 +331,7 @@ impl Origin<'_> {
             // Start at a random number, so that request numbers are not reused across runs: an entry of an earlier run may still be
             // applied.
             numbers: AtomicU64::new(self.boot_nonce >> 2),
-            patience: RequestTimeouts::of(self.args.election_timeout * 1_000),
+            timeouts: RequestTimeouts::of(self.args.election_timeout * 1_000),
             election_timeout: Duration::from_millis(self.args.election_timeout),
             flushes: Durations::default(),
             traffic: Arc::default(),
@@ -389,7 +394,7 @@ impl Origin<'_> {
             versions: Arc::default(),
             traffic: shared.traffic.clone(),
             peer_restarts: transport::PeerRestarts::default(),
-            plane: tls.peer.clone(),
+            peer_tls: tls.peer.clone(),
             handlers: transport::PeerHandlers::default(),
         })
     }
@@ -420,7 +425,7 @@ fn serve_peers(
         runtime.spawn(async move {
             match TcpListener::from_std(socket) {
                 Ok(socket) => transport::serve(socket, local, slots).await,
-                Err(error) => local.inbox.tell(DriverInput::WriteFailed { error: format!("the peer socket: {error}") }),
+                Err(error) => local.inbox.post(DriverInput::WriteFailed { error: format!("the peer socket: {error}") }),
             }
         });
     }
@@ -436,17 +441,17 @@ fn start_services(
     leases: &LeaseService,
     registers: &Registers,
 ) -> Result<()> {
-    tokio::spawn(publish(handle.clone(), args.name.clone(), args.advertise_client_urls.clone(), tls.peer.mode));
-    tokio::spawn(initialization::run(handle.clone(), local.clone(), registers.clone()));
-    tokio::spawn(compaction::finish(handle.clone()));
-    tokio::spawn(leases.durable_replica().clone().end_expired());
-    tokio::spawn(registers.clone().follow());
+    tasks::spawn(publish(handle.clone(), args.name.clone(), args.advertise_client_urls.clone(), tls.peer.mode));
+    tasks::spawn(initialization::run(handle.clone(), local.clone(), registers.clone()));
+    tasks::spawn(compaction::finish(handle.clone()));
+    tasks::spawn(leases.durable_replica().clone().end_expired());
+    tasks::spawn(registers.clone().follow());
     local.handlers.audits.set(handle.clone(), auditor::answer);
     if !args.audit_interval.is_zero() {
-        tokio::spawn(auditor::run(handle.clone(), local.clone(), args.audit_interval));
+        tasks::spawn(auditor::run(handle.clone(), local.clone(), args.audit_interval));
     }
     if let Some(retention) = args.compaction.retention()? {
-        tokio::spawn(compaction::by_itself(handle.clone(), retention));
+        tasks::spawn(compaction::run_automatic(handle.clone(), retention));
     }
     Ok(())
 }
@@ -461,7 +466,7 @@ async fn until_the_end(
     let second_signal = async {
         interrupts.next().await;
         tracing::info!("received a stop signal");
-        inbox.tell(MemberInput::Stop);
+        inbox.post(MemberInput::Stop);
         // A second signal skips the graceful shutdown.
         interrupts.next().await;
     };
@@ -478,7 +483,7 @@ async fn until_the_end(
 }
 
 /// Ends the process some time after a stop signal, even if a disk, a name server or a bug blocks the shutdown.
-async fn end_in_any_case(mut interrupts: Interrupts, within: Duration) {
+async fn exit_after_deadline(mut interrupts: Interrupts, within: Duration) {
     interrupts.next().await;
     tokio::time::sleep(within).await;
     let ms = within.as_millis();

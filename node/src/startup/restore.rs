@@ -50,7 +50,7 @@ pub(super) fn restore(args: &Args) -> Result<()> {
 }
 
 fn restore_from(args: &Args, source: &Path) -> Result<()> {
-    let (id, _, config) = bootstrap::founded(args)?;
+    let (id, _, config) = bootstrap::initial_identity(args)?;
     ensure!(
         args.initial_cluster_state == ClusterState::New && config.voters.len() == 1,
         "a restore begins with one member: list only this member in --initial-cluster, set --initial-cluster-state new, and \
@@ -65,7 +65,7 @@ fn restore_from(args: &Args, source: &Path) -> Result<()> {
 
 /// Executes `--force-new-cluster`. The flag takes effect only once, so that it cannot split the cluster later if it is left in a unit
 /// file.
-pub(super) async fn force_new_cluster(args: &Args, plane: &ListenerGroup) -> Result<()> {
+pub(super) async fn force_new_cluster(args: &Args, peer_tls: &ListenerGroup) -> Result<()> {
     let marker = args.data_dir.join(FORCED);
     if !args.force_new_cluster {
         return match fs::remove_file(&marker) {
@@ -82,7 +82,7 @@ pub(super) async fn force_new_cluster(args: &Args, plane: &ListenerGroup) -> Res
     }
     let loss = DataLoss::from_flag(args.accept_data_loss);
     let survivor = block_in_place(|| Survivor::read_with(&args.data_dir, loss)).context("--force-new-cluster")?;
-    refuse_live_quorum(args, plane, &survivor).await?;
+    refuse_live_quorum(args, peer_tls, &survivor).await?;
     let (cluster_id, id) = (survivor.owner.cluster_id, MemberId(survivor.owner.member_id));
     // If the member's address has changed, this directory may be a copy from a member that is still running.
     let old_urls = survivor.config.members.get(&id).map_or(&[][..], |info| &info.client_urls);
@@ -94,11 +94,11 @@ pub(super) async fn force_new_cluster(args: &Args, plane: &ListenerGroup) -> Res
 }
 
 /// Fails if the old cluster still has a quorum. A member reports the configuration only after a quorum has confirmed it.
-async fn refuse_live_quorum(args: &Args, plane: &ListenerGroup, survivor: &Survivor) -> Result<()> {
-    let hello = &Hello::of_nobody(ConnectionPurpose::Members, bootstrap::token_hash(args));
+async fn refuse_live_quorum(args: &Args, peer_tls: &ListenerGroup, survivor: &Survivor) -> Result<()> {
+    let hello = &Hello::anonymous(ConnectionPurpose::Members, bootstrap::token_hash(args));
     let others = survivor.config.members.iter().filter(|(id, _)| id.0 != survivor.owner.member_id);
     let probes = others.map(|(_, info)| async move {
-        let answer = tokio::time::timeout(QUORUM_PROBE, transport::ask_members(&info.peer_urls, plane, hello)).await;
+        let answer = tokio::time::timeout(QUORUM_PROBE, transport::ask_members(&info.peer_urls, peer_tls, hello)).await;
         matches!(answer, Ok(Ok(Frame::Members { cluster_id, .. })) if cluster_id == survivor.owner.cluster_id)
             .then_some(&info.name)
     });

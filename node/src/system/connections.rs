@@ -48,7 +48,7 @@ pub(crate) struct ConnectionSlots {
     pub most: usize,
     free: Arc<Semaphore>,
     refused: AtomicU64,
-    told: Mutex<Option<Instant>>,
+    last_logged: Mutex<Option<Instant>>,
 }
 
 /// A connection slot, held while the connection is open.
@@ -60,7 +60,7 @@ impl ConnectionSlots {
             most,
             free: Arc::new(Semaphore::new(most)),
             refused: AtomicU64::new(0),
-            told: Mutex::default(),
+            last_logged: Mutex::default(),
         }
     }
 
@@ -89,9 +89,9 @@ impl ConnectionSlots {
 
     /// Logs a warning, at most once per `WARNING_INTERVAL`.
     pub(crate) fn warn(&self, what: &str) {
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        if told.is_none_or(|told| told.elapsed() >= WARNING_INTERVAL) {
-            *told = Some(Instant::now());
+        let mut last_logged = self.last_logged.lock().unwrap_or_else(PoisonError::into_inner);
+        if last_logged.is_none_or(|last_logged| last_logged.elapsed() >= WARNING_INTERVAL) {
+            *last_logged = Some(Instant::now());
             tracing::warn!("{what}");
         }
     }

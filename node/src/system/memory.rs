@@ -258,7 +258,7 @@ impl Memory {
     }
 
     /// Samples the process's memory use unless that was done recently. Cheap enough to call from the driver loop.
-    pub(crate) fn look(&self, now_us: u64) {
+    pub(crate) fn sample_usage(&self, now_us: u64) {
         if now_us.saturating_sub(self.sampled_us.load(Ordering::Relaxed)) >= SAMPLE_INTERVAL_US {
             self.sampled_us.store(now_us, Ordering::Relaxed);
             self.weigh();
@@ -331,13 +331,13 @@ pub(crate) fn watch(memory: &Memory, is_ending: impl Fn() -> bool) {
 
 /// Configures jemalloc to return freed memory to the kernel promptly, even while the process is idle.
 #[cfg(feature = "jemalloc")]
-pub(crate) fn give_back_early() {
+pub(crate) fn configure_allocator() {
     use tikv_jemalloc_ctl::{Access, AsName};
     /// Freed memory returns to the kernel after about this long.
     const DECAY_MS: isize = 2_000;
-    let told = "arenas.dirty_decay_ms\0".name().write(DECAY_MS);
-    let told = told.and_then(|()| "arena.0.dirty_decay_ms\0".name().write(DECAY_MS));
-    if let Err(error) = told.and_then(|()| "background_thread\0".name().write(true)) {
+    let configured = "arenas.dirty_decay_ms\0".name().write(DECAY_MS);
+    let configured = configured.and_then(|()| "arena.0.dirty_decay_ms\0".name().write(DECAY_MS));
+    if let Err(error) = configured.and_then(|()| "background_thread\0".name().write(true)) {
         tracing::warn!("cannot configure jemalloc, so freed memory may be released slowly: {error}");
     }
 }

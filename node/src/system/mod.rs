@@ -1,4 +1,4 @@
-//! The operating system: clock, threads, log files, and memory and file descriptor limits.
+//! The operating system: clock, threads, tasks, log files, and memory and file descriptor limits.
 
 pub(crate) mod clock;
 pub(crate) mod connections;
@@ -7,4 +7,5 @@ pub(crate) mod ids;
 pub(crate) mod log_file;
 pub mod memory;
 pub(crate) mod notify;
+pub(crate) mod tasks;
 pub(crate) mod threads;

@@ -8,9 +8,9 @@ pub(crate) fn spawn<T: Send + 'static>(
     body: impl FnOnce() -> T + Send + 'static,
 ) -> Result<std::thread::JoinHandle<T>> {
     let guarded = move || {
-        let bomb = Bomb;
+        let abort_guard = AbortOnPanic;
         let value = body();
-        std::mem::forget(bomb);
+        std::mem::forget(abort_guard);
         value
     };
     std::thread::Builder::new()
@@ -19,9 +19,9 @@ pub(crate) fn spawn<T: Send + 'static>(
         .with_context(|| format!("cannot start thread {name}"))
 }
 
-struct Bomb;
+struct AbortOnPanic;
 
-impl Drop for Bomb {
+impl Drop for AbortOnPanic {
     fn drop(&mut self) {
         // The panic hook has already logged the message.
         std::process::abort();

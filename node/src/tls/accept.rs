@@ -13,6 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{ClientAddress, Listener, ListenerGroup, Mode, Served, Stream};
 use crate::system::connections::{ConnectionSlot, ConnectionSlots};
+use crate::system::tasks;
 
 /// The time limit for a whole handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -24,26 +25,26 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// A connection over the limit must send its first bytes within this time to be recognized as a health probe.
 const PROBE_FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Connections accepted beyond the connection limit, in case they are health probes.
-const HEARD_BEYOND_MAX: usize = 8;
+const EXCESS_CONNECTIONS_MAX: usize = 8;
 /// The polling interval while a connection has sent too few bytes to detect its protocol.
 const TRICKLE_PAUSE: Duration = Duration::from_millis(10);
 /// The number of bytes needed to distinguish TLS from other protocols.
-const TELLING_BYTES: usize = 3;
+const DETECTION_BYTES: usize = 3;
 
 /// Matches a TLS handshake record with version 3.x. No HTTP request starts like this. Neither does a peer connection,
 /// which starts with the length of a hello frame, below 64 KiB.
-fn is_tls(first: [u8; TELLING_BYTES]) -> bool {
+fn is_tls(first: [u8; DETECTION_BYTES]) -> bool {
     first[0] == 0x16 && first[1] == 0x03 && (1..=4).contains(&first[2])
 }
 
 /// Whether the connection starts with a ClientHello. Consumes no bytes.
 async fn begins_with_tls(stream: &TcpStream) -> io::Result<bool> {
-    let mut first = [0; TELLING_BYTES];
+    let mut first = [0; DETECTION_BYTES];
     loop {
         let seen = stream.peek(&mut first).await?;
         match seen {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-            TELLING_BYTES => return Ok(is_tls(first)),
+            DETECTION_BYTES => return Ok(is_tls(first)),
             _ if first[0] != 0x16 => return Ok(false),
             _ => tokio::time::sleep(TRICKLE_PAUSE).await,
         }
@@ -61,7 +62,7 @@ impl ListenerGroup {
                 (Mode::Disabled, true) => bail!("the caller started a TLS handshake, but TLS is disabled on this port"),
                 (Mode::Preferred | Mode::Required, true) => {
                     let secured =
-                        TlsAcceptor::from(self.loaded()?.server.clone()).accept(stream).await.map_err(plainly)?;
+                        TlsAcceptor::from(self.loaded()?.server.clone()).accept(stream).await.map_err(explain_error)?;
                     Ok(Stream::secured(secured.into(), self.revocations.as_ref())?)
                 }
             }
@@ -74,11 +75,11 @@ impl ListenerGroup {
 }
 
 /// Replaces common rustls handshake errors with messages that state the cause and the remedy.
-fn plainly(error: io::Error) -> anyhow::Error {
+fn explain_error(error: io::Error) -> anyhow::Error {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match inner {
         Some(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(wrong)))) => {
-            anyhow::anyhow!("{}", in_plain_words(&wrong.to_string()))
+            anyhow::anyhow!("{}", explain_certificate_error(&wrong.to_string()))
         }
         Some(rustls::Error::PeerIncompatible(
             PeerIncompatible::SupportedVersionsExtensionRequired | PeerIncompatible::Tls12NotOfferedOrEnabled,
@@ -102,7 +103,7 @@ fn plainly(error: io::Error) -> anyhow::Error {
 }
 
 /// Explains webpki's errors for two common mistakes in manually created certificates.
-fn in_plain_words(wrong: &str) -> &str {
+fn explain_certificate_error(wrong: &str) -> &str {
     match wrong {
         "UnsupportedCertVersion" => {
             "the caller's certificate is X.509 version 1, which is accepted only if it is within its validity period \
@@ -125,12 +126,12 @@ pub(crate) fn is_silence(error: &anyhow::Error) -> bool {
 
 /// Whether the connection uses plain HTTP/1, as health probes do. Also true if it is closed, which the next read detects.
 async fn is_probe(stream: &TcpStream) -> bool {
-    let mut first = [0; TELLING_BYTES];
+    let mut first = [0; DETECTION_BYTES];
     while let Ok(seen) = stream.peek(&mut first).await {
         match seen {
             0 => return true,
             // HTTP/2 starts with "PRI", and a TLS handshake with 0x16.
-            TELLING_BYTES => return first[0] != 0x16 && first != *b"PRI",
+            DETECTION_BYTES => return first[0] != 0x16 && first != *b"PRI",
             _ => tokio::time::sleep(TRICKLE_PAUSE).await,
         }
     }
@@ -173,15 +174,15 @@ pub(crate) type AcceptedConnections = ReceiverStream<io::Result<Served>>;
 /// overloaded member is not reported as dead.
 pub(crate) fn incoming(
     socket: Listener,
-    (plane, mode): (Arc<ListenerGroup>, Mode),
+    (group, mode): (Arc<ListenerGroup>, Mode),
     keepalive: Duration,
     accept_gate: AcceptGate,
     slots: Arc<ConnectionSlots>,
 ) -> AcceptedConnections {
     let (ready, taken) = mpsc::channel(READY_MAX);
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
-        let beyond = Arc::new(Semaphore::new(HEARD_BEYOND_MAX));
+        let beyond = Arc::new(Semaphore::new(EXCESS_CONNECTIONS_MAX));
         loop {
             let permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
             let accepted = tokio::select! {
@@ -201,22 +202,22 @@ pub(crate) fn incoming(
                 None => (beyond.clone().try_acquire_owned().ok(), true),
             };
             let Some(slot) = slot else {
-                slots.refuse(plane.role.name());
+                slots.refuse(group.role.name());
                 continue;
             };
-            let (plane, ready, accept_gate, slots) = (plane.clone(), ready.clone(), accept_gate.clone(), slots.clone());
+            let (group, ready, accept_gate, slots) = (group.clone(), ready.clone(), accept_gate.clone(), slots.clone());
             let has_capacity = permits.available_permits() >= HANDSHAKES_MAX / 2;
-            tokio::spawn(async move {
+            tasks::spawn(async move {
                 if is_beyond
                     && !tokio::time::timeout(PROBE_FIRST_BYTE_TIMEOUT, is_probe(&stream)).await.unwrap_or(false)
                 {
-                    return slots.refuse(plane.role.name());
+                    return slots.refuse(group.role.name());
                 }
                 // Connections waiting at the gate may use only half of the handshake permits, leaving the rest for probes.
                 if has_capacity {
                     accept_gate.wait(&stream).await;
                 }
-                let accepted = admit(&plane, stream, mode, address, slot).await;
+                let accepted = admit(&group, stream, mode, address, slot).await;
                 // Release the handshake permit before waiting for the server to take the connection.
                 drop(permit);
                 if let Some(served) = accepted {
@@ -229,18 +230,18 @@ pub(crate) fn incoming(
 }
 
 async fn admit(
-    plane: &ListenerGroup,
+    group: &ListenerGroup,
     stream: TcpStream,
     mode: Mode,
     address: ClientAddress,
     slot: ConnectionSlot,
 ) -> Option<Served> {
-    let accepted = plane.accepted(stream, mode).await;
-    match accepted.and_then(|stream| plane.caller(&stream).map(|caller| (stream, caller))) {
+    let accepted = group.accepted(stream, mode).await;
+    match accepted.and_then(|stream| group.caller(&stream).map(|caller| (stream, caller))) {
         Ok((stream, caller)) => Some(Served::new(stream, address, slot, caller)),
         Err(error) if is_silence(&error) => None,
         Err(error) => {
-            plane.complain(address, &format!("{error:#}"));
+            group.log_rejection(address, &format!("{error:#}"));
             None
         }
     }
@@ -291,10 +292,10 @@ mod tests {
         let (handle, accept_gate) = AcceptGate::closed();
         let socket = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = socket.local_addr().expect("bound");
-        let plane = Arc::new(ListenerGroup::plain(super::super::Role::Client));
+        let group = Arc::new(ListenerGroup::plain(super::super::Role::Client));
         let slots = Arc::new(ConnectionSlots::new(8));
         let mut served =
-            incoming(Listener::Tcp(socket), (plane, Mode::Disabled), HANDSHAKE_TIMEOUT, accept_gate, slots);
+            incoming(Listener::Tcp(socket), (group, Mode::Disabled), HANDSHAKE_TIMEOUT, accept_gate, slots);
         let said = async |bytes: &[u8]| {
             let mut dialled = TcpStream::connect(address).await.expect("connects");
             dialled.write_all(bytes).await.expect("writes");
@@ -316,11 +317,11 @@ mod tests {
         use tokio::io::AsyncReadExt;
         let socket = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = socket.local_addr().expect("bound");
-        let (plane, slots) =
+        let (group, slots) =
             (Arc::new(ListenerGroup::plain(super::super::Role::Client)), Arc::new(ConnectionSlots::new(2)));
         let mut served = incoming(
             Listener::Tcp(socket),
-            (plane, Mode::Disabled),
+            (group, Mode::Disabled),
             HANDSHAKE_TIMEOUT,
             AcceptGate::open(),
             slots.clone(),

@@ -46,8 +46,8 @@ pub(crate) use stream::Stream;
 /// How often the certificate files are checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// At most this many rejected connections are logged as warnings per interval. The rest are logged at debug level.
-const COMPLAINTS_MAX: u32 = 20;
-const COMPLAINTS_EVERY: Duration = Duration::from_secs(10);
+const REJECTION_WARNINGS_MAX: u32 = 20;
+const REJECTION_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// Warn when a certificate expires within this time.
 const ENDS_SOON_SECONDS: i64 = 24 * 3600;
 
@@ -88,7 +88,7 @@ pub struct ListenerGroup {
     pub reload_failures: AtomicU64,
     /// The number of connections rejected during the handshake.
     pub refused: AtomicU64,
-    complaints: Mutex<(Option<Instant>, u32)>,
+    rejection_warnings: Mutex<(Option<Instant>, u32)>,
 }
 
 struct CertificateFiles {
@@ -115,7 +115,7 @@ impl fmt::Debug for ListenerGroup {
 
 /// The validity period and fingerprints of the certificate in use.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Told {
+pub struct CertificateInfo {
     pub not_before: i64,
     pub not_after: i64,
     pub leaf_sha256: String,
@@ -134,7 +134,7 @@ impl ListenerGroup {
             reloads: AtomicU64::new(0),
             reload_failures: AtomicU64::new(0),
             refused: AtomicU64::new(0),
-            complaints: Mutex::default(),
+            rejection_warnings: Mutex::default(),
         }
     }
 
@@ -143,14 +143,14 @@ impl ListenerGroup {
         let content = Content::read(&paths)?;
         let loaded = files::load(&content, &paths, &rule, &protocols)?;
         let seen = Seen { used: Some(content.digest()), ..Seen::default() };
-        let plane = ListenerGroup {
+        let listener_group = ListenerGroup {
             mode,
             loaded: ArcSwapOption::from_pointee(loaded),
             source: Some(CertificateFiles { paths, rule: rule.clone(), protocols, seen: Mutex::new(seen) }),
             ..ListenerGroup::plain(rule.role)
         };
-        plane.warn_of_end();
-        Ok(plane)
+        listener_group.warn_of_end();
+        Ok(listener_group)
     }
 
     /// Loads the revocation list that `--ROLE-crl-file` names.
@@ -170,15 +170,15 @@ impl ListenerGroup {
             Ok(has_changed) => _ = self.reloads.fetch_add(u64::from(has_changed), Ordering::Relaxed),
             Err(error) => {
                 self.reload_failures.fetch_add(1, Ordering::Relaxed);
-                tracing::warn!(plane = self.role.name(), "keeping the revocation list in use: {error:#}");
+                tracing::warn!(listener_group = self.role.name(), "keeping the revocation list in use: {error:#}");
             }
         }
     }
 
-    pub fn told(&self) -> Option<Told> {
+    pub fn certificate_info(&self) -> Option<CertificateInfo> {
         let loaded = self.loaded.load();
         let loaded = loaded.as_ref()?;
-        Some(Told {
+        Some(CertificateInfo {
             not_before: loaded.facts.not_before,
             not_after: loaded.facts.not_after,
             leaf_sha256: loaded.leaf_sha256.clone(),
@@ -187,7 +187,7 @@ impl ListenerGroup {
     }
 
     /// Reloads the files if they have changed and are valid. Otherwise keeps the current certificate.
-    fn look(&self) {
+    fn reload_if_changed(&self) {
         self.reload_revocations();
         let Some(source) = &self.source else { return };
         let mut seen = source.seen.lock().unwrap_or_else(PoisonError::into_inner);
@@ -196,7 +196,7 @@ impl ListenerGroup {
             Err(error) => {
                 if !std::mem::replace(&mut seen.is_unreadable, true) {
                     self.reload_failures.fetch_add(1, Ordering::Relaxed);
-                    tracing::warn!(plane = self.role.name(), "keeping the certificate in use: {error:#}");
+                    tracing::warn!(listener_group = self.role.name(), "keeping the certificate in use: {error:#}");
                 }
                 return;
             }
@@ -208,7 +208,7 @@ impl ListenerGroup {
                 Ok(loaded) => {
                     let not_after = loaded.facts.not_after;
                     tracing::info!(
-                        plane = self.role.name(),
+                        listener_group = self.role.name(),
                         leaf = loaded.leaf_sha256,
                         trust = loaded.trust_sha256,
                         not_after,
@@ -219,7 +219,7 @@ impl ListenerGroup {
                     self.reloads.fetch_add(1, Ordering::Relaxed);
                 }
                 Err(error) => {
-                    tracing::warn!(plane = self.role.name(), "keeping the certificate in use: {error:#}");
+                    tracing::warn!(listener_group = self.role.name(), "keeping the certificate in use: {error:#}");
                     seen.unusable = digest;
                     self.reload_failures.fetch_add(1, Ordering::Relaxed);
                 }
@@ -231,11 +231,11 @@ impl ListenerGroup {
 
     /// Logs once when the certificate is about to expire, and once more when it has expired.
     fn warn_of_end(&self) {
-        let (Some(source), Some(told)) = (&self.source, self.told()) else { return };
-        let left = told.not_after - unix_seconds();
+        let (Some(source), Some(certificate_info)) = (&self.source, self.certificate_info()) else { return };
+        let left = certificate_info.not_after - unix_seconds();
         let limit = match left {
-            ..0 => told.not_after,
-            0..ENDS_SOON_SECONDS => told.not_after - ENDS_SOON_SECONDS,
+            ..0 => certificate_info.not_after,
+            0..ENDS_SOON_SECONDS => certificate_info.not_after - ENDS_SOON_SECONDS,
             _ => return,
         };
         let mut seen = source.seen.lock().unwrap_or_else(PoisonError::into_inner);
@@ -243,11 +243,11 @@ impl ListenerGroup {
             let path = source.paths.cert.display();
             match left {
                 ..0 => tracing::error!(
-                    plane = self.role.name(),
+                    listener_group = self.role.name(),
                     "the certificate in {path} has expired: renew it, no restart is needed"
                 ),
                 _ => tracing::warn!(
-                    plane = self.role.name(),
+                    listener_group = self.role.name(),
                     "the certificate in {path} expires in {left} s: renew it, no restart is needed"
                 ),
             }
@@ -255,18 +255,18 @@ impl ListenerGroup {
     }
 
     /// Counts a rejected connection and logs it, subject to a rate limit.
-    pub(crate) fn complain(&self, address: impl fmt::Display, why: &str) {
+    pub(crate) fn log_rejection(&self, address: impl fmt::Display, why: &str) {
         self.refused.fetch_add(1, Ordering::Relaxed);
-        let mut complaints = self.complaints.lock().unwrap_or_else(PoisonError::into_inner);
-        let (since, warnings) = &mut *complaints;
-        if since.is_none_or(|since| since.elapsed() >= COMPLAINTS_EVERY) {
+        let mut rejection_warnings = self.rejection_warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let (since, warnings) = &mut *rejection_warnings;
+        if since.is_none_or(|since| since.elapsed() >= REJECTION_WARNING_INTERVAL) {
             (*since, *warnings) = (Some(Instant::now()), 0);
         }
         *warnings = warnings.saturating_add(1);
-        if *warnings <= COMPLAINTS_MAX {
-            tracing::warn!(plane = self.role.name(), %address, "refused a connection: {why}");
+        if *warnings <= REJECTION_WARNINGS_MAX {
+            tracing::warn!(listener_group = self.role.name(), %address, "refused a connection: {why}");
         } else {
-            tracing::debug!(plane = self.role.name(), %address, "refused a connection: {why}");
+            tracing::debug!(listener_group = self.role.name(), %address, "refused a connection: {why}");
         }
     }
 
@@ -473,7 +473,7 @@ impl Tls {
         })
     }
 
-    pub fn planes(&self) -> [&Arc<ListenerGroup>; 3] {
+    pub fn groups(&self) -> [&Arc<ListenerGroup>; 3] {
         [&self.client, &self.peer, &self.admin]
     }
 
@@ -482,8 +482,10 @@ impl Tls {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let tls = self.clone();
-            let looked = tokio::task::spawn_blocking(move || tls.planes().into_iter().for_each(|plane| plane.look()));
-            if looked.await.is_err() {
+            let reloading = tokio::task::spawn_blocking(move || {
+                tls.groups().into_iter().for_each(|listener_group| listener_group.reload_if_changed())
+            });
+            if reloading.await.is_err() {
                 tracing::error!("reloading certificates panicked; keeping the certificates in use");
             }
         }

@@ -25,7 +25,7 @@ use super::roles::{Called, Role, Rule};
 use super::{ListenerGroup, Stream};
 
 /// Maximum CAs per cluster. More than one allows for rotation.
-const AUTHORITIES_MAX: usize = 8;
+const CAS_MAX: usize = 8;
 const CLUSTER_BYTES_MAX: usize = 253;
 /// The only service that a member of another cluster may call.
 const SERVICE: &str = "/quorate.v1.Participant/";
@@ -67,15 +67,15 @@ impl Participant {
             (1..=CLUSTER_BYTES_MAX).contains(&cluster.len()) && !cluster.starts_with('-') && !cluster.contains('/'),
             "the value must start with the other cluster's --tls-cluster name"
         );
-        let authorities: Result<Vec<CertificateDer<'static>>, _> =
+        let cas: Result<Vec<CertificateDer<'static>>, _> =
             CertificateDer::pem_slice_iter(&normalize_pem(pem.as_bytes())).collect();
-        let authorities = authorities.context("the text after the cluster name is not valid PEM")?;
+        let cas = cas.context("the text after the cluster name is not valid PEM")?;
         ensure!(
-            (1..=AUTHORITIES_MAX).contains(&authorities.len()),
-            "found {} CA certificates after the cluster name: give 1 to {AUTHORITIES_MAX}, in PEM format",
-            authorities.len()
+            (1..=CAS_MAX).contains(&cas.len()),
+            "found {} CA certificates after the cluster name: give 1 to {CAS_MAX}, in PEM format",
+            cas.len()
         );
-        let trusted = TrustStore::new(authorities).context("invalid CA certificate")?;
+        let trusted = TrustStore::new(cas).context("invalid CA certificate")?;
         let rule =
             |role| Rule { role, cluster: Some(cluster.to_owned()), common_names: Vec::new(), participants: None };
         Ok(Participant {

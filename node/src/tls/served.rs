@@ -63,7 +63,7 @@ pub(crate) struct Served {
     caller: CallRights,
     heard: Instant,
     silence_max: Duration,
-    look: Pin<Box<Sleep>>,
+    idle_timer: Pin<Box<Sleep>>,
 }
 
 impl Served {
@@ -79,14 +79,14 @@ impl Served {
         let name = leaf.and_then(|leaf| Facts::of(leaf).ok()).map(|facts| facts.common_name);
         let certificate = name.filter(|name| !name.is_empty()).map(Bytes::from);
         let origin = ConnectionOrigin::new(address, certificate);
-        let look = Box::pin(tokio::time::sleep(silence_max));
-        Served { stream, origin, _slot: slot, caller: CallRights::All, heard: Instant::now(), silence_max, look }
+        let idle_timer = Box::pin(tokio::time::sleep(silence_max));
+        Served { stream, origin, _slot: slot, caller: CallRights::All, heard: Instant::now(), silence_max, idle_timer }
     }
 
     /// Completes when nothing has been received for the idle timeout.
     fn poll_silence(&mut self, context: &mut Context<'_>) -> Poll<()> {
         loop {
-            ready!(self.look.as_mut().poll(context));
+            ready!(self.idle_timer.as_mut().poll(context));
             if self.origin.idle_exemptions.load(Ordering::Relaxed) > 0 {
                 self.heard = Instant::now();
             }
@@ -94,7 +94,7 @@ impl Served {
             if Instant::now() >= due {
                 return Poll::Ready(());
             }
-            self.look.as_mut().reset(due);
+            self.idle_timer.as_mut().reset(due);
         }
     }
 }

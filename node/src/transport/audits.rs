@@ -12,7 +12,7 @@ use crate::tls::Stream;
 
 pub(crate) async fn ask_auditor(local: &Arc<Local>, to: MemberId, question: AuditQuestion) -> Result<AuditAnswer> {
     let hello = Hello { purpose: ConnectionPurpose::Audit, to, ..local.hello.clone() };
-    let mut stream = connect(&local.urls_of(to), &local.plane, &hello).await?;
+    let mut stream = connect(&local.urls_of(to), &local.peer_tls, &hello).await?;
     write_frame(&mut stream, &Frame::AuditAsked(question)).await?;
     let Frame::AuditAnswer(answer) = read_frame(&mut stream).await? else { bail!("unexpected response frame") };
     Ok(answer)

@@ -147,7 +147,7 @@ impl Identities {
     pub(crate) fn admit(&self, hello: &Hello) -> Result<(), Refused> {
         let _noting = self.noting.lock().unwrap_or_else(PoisonError::into_inner);
         let seen = self.seen.load_full();
-        let (member, told) = (hello.member, Boot { generation: hello.generation, nonce: hello.boot_nonce });
+        let (member, presented) = (hello.member, Boot { generation: hello.generation, nonce: hello.boot_nonce });
         if seen.halted.contains(&member) {
             let generation = seen.boots.get(&member).map_or(0, |boot| boot.generation);
             return Err(Refused { why: IdentityError::Duplicate { generation }.to_string(), halts: true });
@@ -157,9 +157,9 @@ impl Identities {
         }
         let mut next = PeersSeen::clone(&seen);
         let checked =
-            match seen.starts_of(member).try_for_each(|known| check_identity(Some(known), told, &hello.before)) {
+            match seen.starts_of(member).try_for_each(|known| check_identity(Some(known), presented, &hello.before)) {
                 Ok(()) => {
-                    next.boots.insert(member, told);
+                    next.boots.insert(member, presented);
                     next.lineages.insert(member, Arc::new(hello.before));
                     next.reported.retain(|(id, _)| *id != member);
                     Ok(())

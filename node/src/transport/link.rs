@@ -18,13 +18,13 @@ use tokio::sync::mpsc;
 use super::frame::{ConnectionPurpose, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frame, Hello, IdentityMessage};
 use super::shared::SharedSocket;
 use super::{ConnectionLine, Local, Queued, Refused};
-use crate::config::urls::authority;
+use crate::config::urls::host_and_port;
 use crate::mailbox::channels::DriverInput;
 use crate::tls::{ListenerGroup, Mode, Stream};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection is closed if sent data stays unacknowledged for this long.
-const VANISHED: Duration = Duration::from_secs(4);
+const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(4);
 /// The first and the longest pause between connection attempts. The pause doubles after each attempt.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 /// The pause after a peer refuses the connection. A refusal usually persists, and frequent retries would fill both members' logs.
@@ -51,8 +51,8 @@ pub(crate) async fn write_frame(stream: &mut (impl AsyncWriteExt + Unpin), frame
 }
 
 /// Connects and completes the handshake. If the peer refuses, the error has its reason.
-pub(super) async fn connect(urls: &[String], plane: &ListenerGroup, hello: &Hello) -> Result<Stream> {
-    connect_as(urls, plane, Dialer { hello, local: None }).await
+pub(super) async fn connect(urls: &[String], peer_tls: &ListenerGroup, hello: &Hello) -> Result<Stream> {
+    connect_as(urls, peer_tls, Dialer { hello, local: None }).await
 }
 
 /// This side of a handshake.
@@ -63,11 +63,11 @@ struct Dialer<'a> {
     local: Option<&'a Arc<Local>>,
 }
 
-async fn connect_as(urls: &[String], plane: &ListenerGroup, caller: Dialer<'_>) -> Result<Stream> {
+async fn connect_as(urls: &[String], peer_tls: &ListenerGroup, caller: Dialer<'_>) -> Result<Stream> {
     let mut last = anyhow::anyhow!("no address is known");
     for url in urls {
         let connected = match addresses(url).await {
-            Ok(addresses) => connect_any(url, addresses, plane, caller).await,
+            Ok(addresses) => connect_any(url, addresses, peer_tls, caller).await,
             Err(error) => Err(error),
         };
         match connected {
@@ -80,7 +80,7 @@ async fn connect_as(urls: &[String], plane: &ListenerGroup, caller: Dialer<'_>) 
 
 /// Resolves the name on every call, because a restarted pod has a new address.
 pub(crate) async fn addresses(url: &str) -> Result<Vec<SocketAddr>> {
-    let found = tokio::time::timeout(CONNECT_TIMEOUT, lookup_host(authority(url)?)).await;
+    let found = tokio::time::timeout(CONNECT_TIMEOUT, lookup_host(host_and_port(url)?)).await;
     let found = found.with_context(|| format!("no address within {} s", CONNECT_TIMEOUT.as_secs()))??;
     Ok(found.collect())
 }
@@ -90,12 +90,12 @@ pub(crate) async fn addresses(url: &str) -> Result<Vec<SocketAddr>> {
 async fn connect_any(
     url: &str,
     addresses: Vec<SocketAddr>,
-    plane: &ListenerGroup,
+    peer_tls: &ListenerGroup,
     caller: Dialer<'_>,
 ) -> Result<Stream> {
     let mut last = anyhow::anyhow!("the host name has no address");
     for address in addresses {
-        match tokio::time::timeout(CONNECT_TIMEOUT, dial(url, address, plane, caller)).await {
+        match tokio::time::timeout(CONNECT_TIMEOUT, dial(url, address, peer_tls, caller)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => last = error,
             Err(_) => last = anyhow::anyhow!("no answer within {} s", CONNECT_TIMEOUT.as_secs()),
@@ -108,19 +108,21 @@ async fn connect_any(
 pub(super) fn tune(stream: &TcpStream) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = socket2::SockRef::from(stream);
-    socket.set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(VANISHED / 2).with_interval(VANISHED / 4))?;
-    socket.set_tcp_user_timeout(Some(VANISHED))
+    socket.set_tcp_keepalive(
+        &socket2::TcpKeepalive::new().with_time(UNACKNOWLEDGED_TIMEOUT / 2).with_interval(UNACKNOWLEDGED_TIMEOUT / 4),
+    )?;
+    socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIMEOUT))
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error("refused: {}", .0.why)]
 struct RefusedByPeer(Refused);
 
-async fn dial(url: &str, address: SocketAddr, plane: &ListenerGroup, caller: Dialer<'_>) -> Result<Stream> {
-    match introduced(url, address, plane, plane.mode, caller).await {
+async fn dial(url: &str, address: SocketAddr, peer_tls: &ListenerGroup, caller: Dialer<'_>) -> Result<Stream> {
+    match introduced(url, address, peer_tls, peer_tls.mode, caller).await {
         // A peer without TLS closes the connection instead of answering the ClientHello.
-        Err(error) if plane.mode == Mode::Preferred && is_no_tls(&error) => {
-            introduced(url, address, plane, Mode::Disabled, caller).await
+        Err(error) if peer_tls.mode == Mode::Preferred && is_no_tls(&error) => {
+            introduced(url, address, peer_tls, Mode::Disabled, caller).await
         }
         introduced => introduced,
     }
@@ -140,18 +142,18 @@ pub(crate) struct NoTls(#[source] pub io::Error);
 async fn introduced(
     url: &str,
     address: SocketAddr,
-    plane: &ListenerGroup,
+    peer_tls: &ListenerGroup,
     mode: Mode,
     caller: Dialer<'_>,
 ) -> Result<Stream> {
-    let authority = authority(url)?;
+    let host_and_port = host_and_port(url)?;
     let stream = TcpStream::connect(address).await?;
     tune(&stream)?;
     let mut stream = match mode {
         Mode::Disabled => Stream::Plain(stream),
         Mode::Preferred | Mode::Required => {
-            let host = authority.rsplit_once(':').map_or(authority.as_str(), |(host, _)| host);
-            plane.secured(stream, host).await?.map_err(NoTls)?
+            let host = host_and_port.rsplit_once(':').map_or(host_and_port.as_str(), |(host, _)| host);
+            peer_tls.secured(stream, host).await?.map_err(NoTls)?
         }
     };
     write_frame(&mut stream, &Frame::Hello(Box::new(caller.hello.clone()))).await?;
@@ -185,11 +187,11 @@ pub(super) async fn keep(
     let hello = Hello { purpose, to, ..local.hello.clone() };
     let mut restarts = local.peer_restarts.of(to);
     let mut pause = BACKOFF.0;
-    let mut told = String::new();
+    let mut last_logged = String::new();
     while !queued.is_closed() {
         let urls = local.urls_of(to);
         let connected = tokio::select! {
-            connected = connect_as(&urls, &local.plane, Dialer { hello: &hello, local: Some(&local) }) => connected,
+            connected = connect_as(&urls, &local.peer_tls, Dialer { hello: &hello, local: Some(&local) }) => connected,
             // The peer has restarted, so its name may resolve to a new address.
             () = restarts.next() => {
                 pause = BACKOFF.0;
@@ -202,7 +204,7 @@ pub(super) async fn keep(
                 tracing::info!(%to, ?purpose, "established TCP streaming connection with remote peer");
                 // The driver may have queued frames for the previous connection after it ended.
                 discard(&line, &mut queued);
-                (pause, told) = (BACKOFF.0, String::new());
+                (pause, last_logged) = (BACKOFF.0, String::new());
                 let socket = Arc::new(SharedSocket::new(stream));
                 line.stream.store(Some(socket.clone()));
                 let ended = carry(line.traffic.counted(&*socket), &line, &mut queued).await;
@@ -210,20 +212,20 @@ pub(super) async fn keep(
                 discard(&line, &mut queued);
                 tracing::debug!(%to, ?purpose, "connection ended: {ended:#}");
                 if purpose == ConnectionPurpose::Bulk {
-                    local.inbox.tell(MemberInput::PeerGone { peer: to });
+                    local.inbox.post(MemberInput::PeerGone { peer: to });
                 }
             }
             Err(error) => {
                 let text = format!("{error:#}");
-                if text != told {
+                if text != last_logged {
                     tracing::info!(%to, ?purpose, "cannot connect: {text}");
-                    told = text;
+                    last_logged = text;
                 }
                 if let Some(RefusedByPeer(refused)) = error.downcast_ref::<RefusedByPeer>() {
                     if refused.halts {
                         return local
                             .inbox
-                            .tell(DriverInput::Halt { why: format!("member {to} says: {}", refused.why) });
+                            .post(DriverInput::Halt { why: format!("member {to} says: {}", refused.why) });
                     }
                     pause = REFUSED_PAUSE;
                 }
@@ -291,9 +293,9 @@ async fn write_all(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::
 }
 
 /// Requests the configuration from the first of `urls` that accepts a connection.
-pub(crate) async fn ask_members(urls: &[String], plane: &ListenerGroup, hello: &Hello) -> Result<Frame> {
+pub(crate) async fn ask_members(urls: &[String], peer_tls: &ListenerGroup, hello: &Hello) -> Result<Frame> {
     let hello = Hello { purpose: ConnectionPurpose::Members, ..hello.clone() };
-    let mut stream = connect(urls, plane, &hello).await?;
+    let mut stream = connect(urls, peer_tls, &hello).await?;
     tokio::time::timeout(CONNECT_TIMEOUT, read_frame(&mut stream)).await.context("no answer")?
 }
 
@@ -314,7 +316,7 @@ mod tests {
             assert!(matches!(hello, Frame::Hello(_)));
             write_frame(&mut stream, &Frame::Welcome { refusal: None }).await.expect("it listens");
         });
-        let hello = Hello::of_nobody(ConnectionPurpose::Members, 0);
+        let hello = Hello::anonymous(ConnectionPurpose::Members, 0);
         let connected = connect_any(
             "http://members:2380",
             addresses,

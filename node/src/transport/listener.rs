@@ -19,6 +19,7 @@ use super::link::{read_frame, tune, write_frame};
 use super::{Local, NO_TOKEN, Refused, audits, holds, leases, load, registers, repairs, snapshots};
 use crate::mailbox::channels::{DriverInput, PeerInput};
 use crate::system::connections::ConnectionSlots;
+use crate::system::tasks;
 use crate::tls::{Stream, is_silence};
 
 /// The time for a caller to send its hello.
@@ -39,7 +40,7 @@ pub(crate) async fn serve(listener: TcpListener, local: Arc<Local>, slots: Arc<C
                     continue;
                 };
                 let local = local.clone();
-                tokio::spawn(async move {
+                tasks::spawn(async move {
                     if let Err(error) = connection(stream, address, &local).await {
                         tracing::debug!(%address, "peer connection ended: {error:#}");
                     }
@@ -56,11 +57,11 @@ pub(crate) async fn serve(listener: TcpListener, local: Arc<Local>, slots: Arc<C
 
 async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>) -> Result<()> {
     tune(&stream)?;
-    let mut stream = match local.plane.accepted(stream, local.plane.mode).await {
+    let mut stream = match local.peer_tls.accepted(stream, local.peer_tls.mode).await {
         Ok(stream) => stream,
         Err(error) => {
             if !is_silence(&error) {
-                local.plane.complain(address, &format!("{error:#}"));
+                local.peer_tls.log_rejection(address, &format!("{error:#}"));
             }
             return Err(error);
         }
@@ -110,7 +111,7 @@ async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>) 
         }
         ConnectionPurpose::Bulk => {
             let ended = messages(&mut stream, local, &hello).await;
-            local.inbox.tell(MemberInput::PeerGone { peer: hello.member });
+            local.inbox.post(MemberInput::PeerGone { peer: hello.member });
             ended
         }
     }
@@ -169,7 +170,7 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
         // This member may have dialed itself through another member's outdated address.
         let halts = hello.boot_nonce != own.boot_nonce;
         if halts {
-            local.inbox.tell(DriverInput::Halt { why: why.clone() });
+            local.inbox.post(DriverInput::Halt { why: why.clone() });
         }
         return Err(Refused { why, halts });
     }
@@ -197,7 +198,7 @@ async fn messages(stream: &mut Stream, local: &Local, hello: &Hello) -> Result<(
     let from = hello.member;
     let traffic = local.traffic.of(from);
     let mut stream = tokio::io::BufReader::with_capacity(64 << 10, traffic.counted(stream));
-    let room = Arc::new(Semaphore::new(WAITING_KIB_MAX as usize));
+    let buffer_permit = Arc::new(Semaphore::new(WAITING_KIB_MAX as usize));
     loop {
         let (mut inputs, mut bytes) = (Vec::new(), 0);
         // Frames that arrived together are passed on together, because each send may wake the driver.
@@ -217,8 +218,8 @@ async fn messages(stream: &mut Stream, local: &Local, hello: &Hello) -> Result<(
             bail!("member {from} has another data directory, or has started again");
         }
         let kib = u32::try_from(bytes / 1024 + 1).unwrap_or(u32::MAX).min(WAITING_KIB_MAX);
-        let room = room.clone().acquire_many_owned(kib).await?;
-        local.inbox.send(DriverInput::Peer { from, inputs, room })?;
+        let buffer_permit = buffer_permit.clone().acquire_many_owned(kib).await?;
+        local.inbox.send(DriverInput::Peer { from, inputs, buffer_permit })?;
     }
 }
 

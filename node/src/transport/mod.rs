@@ -88,7 +88,7 @@ pub(crate) struct Local {
     /// Tracks which process of each peer has connected, to detect restarts.
     pub peer_restarts: PeerRestarts,
     /// The TLS configuration for outgoing and incoming peer connections.
-    pub plane: Arc<ListenerGroup>,
+    pub peer_tls: Arc<ListenerGroup>,
     pub handlers: PeerHandlers,
 }
 
@@ -284,7 +284,7 @@ impl Peers {
 
     /// Sends a message to a peer. Forwarded client writes are batched until the next [`Peers::flush`]; all other messages are sent at
     /// once.
-    pub(crate) fn tell(&mut self, to: MemberId, message: PeerMessage) {
+    pub(crate) fn post(&mut self, to: MemberId, message: PeerMessage) {
         let version = self.local.versions.of(to);
         let peer = self.peer(to);
         match message {
@@ -308,7 +308,7 @@ impl Peers {
             if let Err(error) = &result {
                 tracing::warn!(%to, index, "snapshot not delivered: {error:#}");
             }
-            local.inbox.tell(MemberInput::SnapshotSent { to, index, ok: result.is_ok() });
+            local.inbox.post(MemberInput::SnapshotSent { to, index, ok: result.is_ok() });
         });
         let before = self.peer(to).snapshot.replace(sending.abort_handle());
         before.iter().for_each(AbortHandle::abort);
@@ -413,40 +413,40 @@ mod tests {
     ) -> (Arc<Local>, mpsc::UnboundedReceiver<ConnectionTurn>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let url = format!("http://{}", listener.local_addr().expect("an address"));
-        let (seen, told) = mpsc::unbounded_channel();
+        let (seen, connection_events) = mpsc::unbounded_channel();
         tokio::spawn(slow_peer(listener, purpose, seen));
         let (inbox, _inputs) = crate::mailbox::inbox::channel();
         let local = testing::local(member, inbox);
         local.learn_urls(TO, &[url]);
-        (Arc::new(local), told)
+        (Arc::new(local), connection_events)
     }
 
     #[tokio::test]
     async fn a_snapshot_transfer_is_cancelled_by_a_newer_transfer_or_by_losing_leadership() {
         let member = small_member(20);
-        let (local, mut told) = beside_slow_peer(&member, ConnectionPurpose::Snapshot).await;
+        let (local, mut connection_events) = beside_slow_peer(&member, ConnectionPurpose::Snapshot).await;
         let mut peers = Peers::new(local, tokio::runtime::Handle::current());
         peers.send_snapshot(TO, 1);
-        assert_eq!(next(&mut told).await, ConnectionTurn::Began(0));
+        assert_eq!(next(&mut connection_events).await, ConnectionTurn::Began(0));
         peers.send_snapshot(TO, 1);
-        let mut both = [next(&mut told).await, next(&mut told).await];
+        let mut both = [next(&mut connection_events).await, next(&mut connection_events).await];
         both.sort_by_key(|seen| *seen == ConnectionTurn::Began(1));
         assert_eq!(both, [ConnectionTurn::Ended(0), ConnectionTurn::Began(1)]);
         peers.stop_snapshots();
-        assert_eq!(next(&mut told).await, ConnectionTurn::Ended(1));
+        assert_eq!(next(&mut connection_events).await, ConnectionTurn::Ended(1));
     }
 
     #[tokio::test]
     async fn only_dropped_append_messages_are_reported_to_raft() {
         let member = small_member(20);
-        let (local, mut told) = beside_slow_peer(&member, ConnectionPurpose::Bulk).await;
+        let (local, mut connection_events) = beside_slow_peer(&member, ConnectionPurpose::Bulk).await;
         let mut peers = Peers::new(local, tokio::runtime::Handle::current());
         let append = || Msg::Append { term: 1, prev: LogPosition::ZERO, entries: Vec::new(), commit: 0 };
         peers.send(TO, append());
         let unsent = peers.flush();
         assert!(matches!(unsent[..], [MemberInput::Dropped { to: TO }]), "there is no connection yet: {unsent:?}");
         assert!(peers.flush().is_empty(), "a dropped append is reported once");
-        assert_eq!(next(&mut told).await, ConnectionTurn::Began(0));
+        assert_eq!(next(&mut connection_events).await, ConnectionTurn::Began(0));
         let sent = async {
             loop {
                 peers.send(TO, append());
@@ -464,17 +464,17 @@ mod tests {
     #[tokio::test]
     async fn the_first_forwarded_writes_are_sent_when_the_queue_overflows() {
         let member = small_member(20);
-        let (local, mut told) = beside_slow_peer(&member, ConnectionPurpose::Bulk).await;
+        let (local, mut connection_events) = beside_slow_peer(&member, ConnectionPurpose::Bulk).await;
         let mut peers = Peers::new(local, tokio::runtime::Handle::current());
         let payload = bytes::Bytes::from(vec![0; 1 << 20]);
         let forwards = |peers: &mut Peers, count: u64| {
             for number in 0..count {
-                peers.tell(TO, PeerMessage::Forward { number, term: 1, payload: payload.clone() });
+                peers.post(TO, PeerMessage::Forward { number, term: 1, payload: payload.clone() });
             }
             peers.flush().len()
         };
         assert_eq!(forwards(&mut peers, 1), 1, "there is no connection yet");
-        assert_eq!(next(&mut told).await, ConnectionTurn::Began(0));
+        assert_eq!(next(&mut connection_events).await, ConnectionTurn::Began(0));
         let connected = async {
             while forwards(&mut peers, 1) > 0 {
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -488,12 +488,12 @@ mod tests {
     #[tokio::test]
     async fn connection_attempts_stop_some_time_after_a_member_is_removed() {
         let member = small_member(20);
-        let (local, mut told) = beside_slow_peer(&member, ConnectionPurpose::Control).await;
+        let (local, mut connection_events) = beside_slow_peer(&member, ConnectionPurpose::Control).await;
         let mut peers = Peers::new(local.clone(), tokio::runtime::Handle::current());
-        peers.tell(TO, PeerMessage::DiskSpace { is_low: false, is_full: false });
-        assert_eq!(next(&mut told).await, ConnectionTurn::Began(0));
+        peers.post(TO, PeerMessage::DiskSpace { is_low: false, is_full: false });
+        assert_eq!(next(&mut connection_events).await, ConnectionTurn::Began(0));
         peers.forget_removed_members(crate::system::clock::now().after(REMOVED_PEER_KEPT_US), &Membership::default());
-        assert_eq!(next(&mut told).await, ConnectionTurn::Ended(0));
+        assert_eq!(next(&mut connection_events).await, ConnectionTurn::Ended(0));
         drop(peers);
         let ended = async {
             while Arc::strong_count(&local) > 1 {

@@ -14,12 +14,12 @@ const WAITING_MAX: usize = 64;
 pub(crate) struct PeerRestarts {
     /// The boot nonce of each member's latest process.
     boots: Mutex<BTreeMap<MemberId, u64>>,
-    news: broadcast::Sender<MemberId>,
+    notifications: broadcast::Sender<MemberId>,
 }
 
 impl Default for PeerRestarts {
     fn default() -> PeerRestarts {
-        PeerRestarts { boots: Mutex::default(), news: broadcast::Sender::new(WAITING_MAX) }
+        PeerRestarts { boots: Mutex::default(), notifications: broadcast::Sender::new(WAITING_MAX) }
     }
 }
 
@@ -29,12 +29,12 @@ impl PeerRestarts {
         let before = self.boots.lock().unwrap_or_else(PoisonError::into_inner).insert(member, boot_nonce);
         if before != Some(boot_nonce) {
             // Sending fails only if no dialer is subscribed.
-            let _ = self.news.send(member);
+            let _ = self.notifications.send(member);
         }
     }
 
     pub(super) fn of(&self, member: MemberId) -> RestartWatch {
-        RestartWatch { member, news: self.news.subscribe() }
+        RestartWatch { member, notifications: self.notifications.subscribe() }
     }
 }
 
@@ -42,14 +42,14 @@ impl PeerRestarts {
 #[derive(Debug)]
 pub(super) struct RestartWatch {
     member: MemberId,
-    news: broadcast::Receiver<MemberId>,
+    notifications: broadcast::Receiver<MemberId>,
 }
 
 impl RestartWatch {
     /// Waits until a new process of the member connects. Cancel-safe.
     pub(super) async fn next(&mut self) {
         loop {
-            match self.news.recv().await {
+            match self.notifications.recv().await {
                 Ok(member) if member == self.member => return,
                 Ok(_) => {}
                 Err(RecvError::Lagged(_)) => return,
@@ -70,15 +70,15 @@ mod tests {
         let (one, two) = (MemberId(1), MemberId(2));
         let peer_restarts = PeerRestarts::default();
         let mut restarts = peer_restarts.of(one);
-        let mut is_told = || restarts.next().now_or_never().is_some();
-        assert!(!is_told());
+        let mut is_notified = || restarts.next().now_or_never().is_some();
+        assert!(!is_notified());
         peer_restarts.note(one, 7);
-        assert!(is_told() && !is_told());
+        assert!(is_notified() && !is_notified());
         peer_restarts.note(one, 7);
         peer_restarts.note(two, 8);
-        assert!(!is_told(), "neither the same process nor another member causes a notification");
+        assert!(!is_notified(), "neither the same process nor another member causes a notification");
         peer_restarts.note(one, 9);
-        assert!(is_told() && !is_told());
+        assert!(is_notified() && !is_notified());
     }
 
     #[test]

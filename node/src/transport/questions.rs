@@ -14,6 +14,7 @@ use super::Local;
 use super::frame::{ConnectionPurpose, Frame, Hello};
 use super::link::{connect, read_frame, write_frame};
 use super::listener::check;
+use crate::system::tasks;
 use crate::tls::Stream;
 
 /// A request and response protocol between members.
@@ -60,7 +61,7 @@ impl<I: Inquiry> QuestionLink<I> {
     /// Dials the member. The link ends with its connection.
     pub(crate) fn begin(local: Arc<Local>, to: MemberId) -> QuestionLink<I> {
         let (sender, mut questions) = mpsc::channel(I::AT_ONCE);
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let ended = carry::<I>(&local, to, &mut questions).await;
             tracing::debug!(%to, purpose = ?I::PURPOSE, "no more questions: {ended:?}");
             if ended.is_err() {
@@ -116,7 +117,7 @@ async fn carry<I: Inquiry>(
     questions: &mut mpsc::Receiver<SentQuestion<I>>,
 ) -> Result<()> {
     let hello = Hello { purpose: I::PURPOSE, to, ..local.hello.clone() };
-    let mut stream = connect(&local.urls_of(to), &local.plane, &hello).await?;
+    let mut stream = connect(&local.urls_of(to), &local.peer_tls, &hello).await?;
     if I::NEEDS_IDENTITY {
         check_identity(local, to, &mut stream).await?;
     }

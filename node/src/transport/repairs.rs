@@ -19,11 +19,11 @@ const ANSWER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 /// Fetches the consecutive entries that the member at `url` has from the start of `range`.
 pub(crate) async fn ask_entries(
     url: &str,
-    plane: &ListenerGroup,
+    peer_tls: &ListenerGroup,
     hello: &Hello,
     range: MissingEntries,
 ) -> Result<Vec<Entry>> {
-    let mut stream = connect(&[url.to_owned()], plane, hello).await?;
+    let mut stream = connect(&[url.to_owned()], peer_tls, hello).await?;
     let mut entries: Vec<Entry> = Vec::new();
     let mut first = range.first;
     while first <= range.last {

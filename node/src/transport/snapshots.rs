@@ -34,7 +34,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the receiver shows the sender that it is still loading the snapshot.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// After this many consecutive connections without progress, the failure is reported to the Raft core.
-const FRUITLESS_MAX: u32 = 3;
+const STALLED_ATTEMPTS_MAX: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(100);
 /// Maximum retransmissions of one damaged chunk. More would indicate a persistent fault.
 const ASKED_MAX: u32 = 3;
@@ -55,7 +55,7 @@ pub(super) async fn send(local: &Arc<Local>, to: MemberId, term: Term) -> (Index
             return (NO_SNAPSHOT, Err(anyhow::anyhow!("there is no checkpoint to send yet")));
         };
         let index = chain.meta.index;
-        let mut stream = match connect(&local.urls_of(to), &local.plane, &hello).await {
+        let mut stream = match connect(&local.urls_of(to), &local.peer_tls, &hello).await {
             Ok(stream) => stream,
             Err(error) => return (index, Err(error)),
         };
@@ -65,7 +65,7 @@ pub(super) async fn send(local: &Arc<Local>, to: MemberId, term: Term) -> (Index
             Err(error) => error,
         };
         fruitless = if held > before { 0 } else { fruitless + 1 };
-        if fruitless >= FRUITLESS_MAX {
+        if fruitless >= STALLED_ATTEMPTS_MAX {
             return (index, Err(error));
         }
         tracing::info!(%to, index, held, "resuming an interrupted snapshot transfer: {error:#}");
@@ -87,9 +87,9 @@ async fn attempt(
     };
     write_frame(&mut writer, &Frame::SnapshotBegin { term, meta: chain.meta.clone(), runs: chain.runs.clone() })
         .await?;
-    let mut told = timely("the peer did not report its progress", read_frame(&mut reader)).await?;
+    let mut peer_reply = timely("the peer did not report its progress", read_frame(&mut reader)).await?;
     loop {
-        let from = match told {
+        let from = match peer_reply {
             Frame::SnapshotFrom { chunk } => chunk,
             Frame::SnapshotTaken => return Ok(()),
             other => bail!("unexpected frame {other:?} about a snapshot"),
@@ -97,7 +97,7 @@ async fn attempt(
         chunks = chunks.seek(from).await?;
         *held = (*held).max(from);
         let mut answer = pin!(read_frame(&mut reader));
-        told = loop {
+        peer_reply = loop {
             // Poll for a response only between frames, because cancelling a write would corrupt the stream.
             if let std::task::Poll::Ready(answer) = futures::poll!(&mut answer) {
                 break answer?;
@@ -232,10 +232,10 @@ pub(super) async fn receive(
         // In both cases the member exits and keeps its data.
         if is_undecodable(error) {
             let what = format!("the snapshot from member {from} ({})", error.root_cause());
-            inbox.tell(DriverInput::TooOld { why: why_undecodable(&what) });
+            inbox.post(DriverInput::TooOld { why: why_undecodable(&what) });
         } else if error.is::<NoMemoryToLoad>() {
             let why = format!("{error}: start this member again, and it will load only the snapshot; nothing is lost");
-            inbox.tell(DriverInput::TooOld { why });
+            inbox.post(DriverInput::TooOld { why });
         }
     })?;
     inbox.send(DriverInput::SnapshotReady { from, term, staged: Box::new(staged) })?;

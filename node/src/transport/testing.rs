@@ -52,7 +52,7 @@ pub(crate) fn small_member(keys: usize) -> CheckpointedMember {
 /// The connection state of a member that knows no peers yet.
 pub(crate) fn local(member: &CheckpointedMember, inbox: Inbox) -> Local {
     Local {
-        hello: Hello { member: MemberId(1), ..Hello::of_nobody(ConnectionPurpose::Control, 0) },
+        hello: Hello { member: MemberId(1), ..Hello::anonymous(ConnectionPurpose::Control, 0) },
         inbox,
         snapshots: member.snapshots.clone(),
         addresses: Mutex::default(),
@@ -61,7 +61,7 @@ pub(crate) fn local(member: &CheckpointedMember, inbox: Inbox) -> Local {
         versions: Arc::default(),
         traffic: Arc::default(),
         peer_restarts: PeerRestarts::default(),
-        plane: Arc::new(ListenerGroup::plain(Role::Peer)),
+        peer_tls: Arc::new(ListenerGroup::plain(Role::Peer)),
         handlers: PeerHandlers::default(),
     }
 }

@@ -41,7 +41,7 @@ impl SharedState {
         live
     }
 
-    fn tell(&self, live: &Live) -> Arc<Overview> {
+    fn publish_overview(&self, live: &Live) -> Arc<Overview> {
         let overview = Arc::new(live.machine.overview());
         let replaced =
             std::mem::replace(&mut *self.overview.write().unwrap_or_else(PoisonError::into_inner), overview.clone());
@@ -143,7 +143,7 @@ impl StateTurn<'_> {
     /// Releases the lock before slow work and continues on a clone. Readers see the current state until this batch is published.
     pub fn step_aside(&mut self) {
         if let Some(live) = self.live.take() {
-            self.shared.tell(&live);
+            self.shared.publish_overview(&live);
             self.aside = Some(live.machine.clone());
         }
     }
@@ -167,7 +167,7 @@ impl StateTurn<'_> {
             }
             None => (self.live.expect(THERE), None),
         };
-        let overview = self.shared.tell(&live);
+        let overview = self.shared.publish_overview(&live);
         PublishedState { overview, _replaced: replaced }
     }
 }

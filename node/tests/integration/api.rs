@@ -452,10 +452,13 @@ async fn a_member_reports_its_status() {
     assert_eq!(list.members.iter().map(|m| m.id).collect::<Vec<_>>(), [own]);
     assert_eq!(list.header.expect("a header").revision, 0);
 
-    let told = member.admin().await.status(admin::StatusRequest {}).await.expect("answers").into_inner();
-    assert_eq!((told.member_id, told.role.as_str(), told.leader_id), (own, "Leader", own));
-    assert!(told.own_term_committed && told.own_term_applied && told.ready && told.activated, "{told:?}");
-    assert_eq!(told.fault, "");
+    let reported = member.admin().await.status(admin::StatusRequest {}).await.expect("answers").into_inner();
+    assert_eq!((reported.member_id, reported.role.as_str(), reported.leader_id), (own, "Leader", own));
+    assert!(
+        reported.own_term_committed && reported.own_term_applied && reported.ready && reported.activated,
+        "{reported:?}"
+    );
+    assert_eq!(reported.fault, "");
     let probe = member.admin().await.probe(admin::ProbeRequest {}).await.expect("answers").into_inner();
     assert_eq!(probe.revision, 1);
 

@@ -28,12 +28,12 @@ fn checks(cluster: &Cluster) -> u64 {
 /// Returns the violation in a member's status, if that member's metrics also count one of this `kind`.
 async fn violation(cluster: &Cluster, kind: &str) -> Option<String> {
     for member in cluster.members.iter().filter(|member| !member.refuses_clients()) {
-        let told = member.status().await.map(|status| status.consistency_violation).unwrap_or_default();
+        let reported = member.status().await.map(|status| status.consistency_violation).unwrap_or_default();
         let (_, page) = http(member.client_address(), "/metrics").unwrap_or_default();
         let name = format!("quorate_consistency_violations_total{{type=\"{kind}\"}} ");
         let count = page.lines().find_map(|line| line.strip_prefix(&name)?.parse::<u64>().ok());
-        if !told.is_empty() && count.is_some_and(|count| count > 0) {
-            return Some(told);
+        if !reported.is_empty() && count.is_some_and(|count| count > 0) {
+            return Some(reported);
         }
     }
     None
@@ -126,8 +126,8 @@ async fn a_silently_diverged_member_is_identified_and_quarantined() {
     forget_writes(&checkpoints);
     assert_eq!(violation(&cluster, "divergence").await, None);
     cluster.run(odd, "existing");
-    let told = until("the divergence is reported", || async { violation(&cluster, "divergence").await }).await;
-    assert!(told.ends_with(&format!("the state of {id:x} differs from that of the others")), "{told}");
+    let reported = until("the divergence is reported", || async { violation(&cluster, "divergence").await }).await;
+    assert!(reported.ends_with(&format!("the state of {id:x} differs from that of the others")), "{reported}");
     assert_quarantined_until_removed(&cluster, odd, id).await;
 }
 
@@ -175,6 +175,7 @@ async fn a_member_that_gives_stale_answers_is_named() {
     cluster.members[odd].kill();
     assert_eq!(violation(&cluster, "read-your-writes").await, None);
     cluster.run_under(odd, "existing", "export MUTANT=token-not-awaited", Stdio::inherit());
-    let told = until("the stale read is reported", || async { violation(&cluster, "read-your-writes").await }).await;
-    assert!(told.starts_with(&format!("stale read: member {id:x} returned")), "{told}");
+    let reported =
+        until("the stale read is reported", || async { violation(&cluster, "read-your-writes").await }).await;
+    assert!(reported.starts_with(&format!("stale read: member {id:x} returned")), "{reported}");
 }

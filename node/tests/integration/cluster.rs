@@ -167,8 +167,8 @@ async fn a_member_that_lost_its_disk_cannot_rejoin_under_its_old_id() {
     let leader = cluster.leader().await;
     assert_ne!(leader, lost);
     until("none of its words is heard", || async {
-        let told = cluster.members[leader].status().await?;
-        told.progress.iter().find(|p| p.member_id == id && !p.active).cloned()
+        let reported = cluster.members[leader].status().await?;
+        reported.progress.iter().find(|p| p.member_id == id && !p.active).cloned()
     })
     .await;
 }
@@ -227,8 +227,8 @@ async fn a_learner_serves_local_requests() {
     let peer_ur_ls = vec![learner.peer_url(), "http://localhost:1".to_owned()];
     cluster.members[0].cluster().member_update(pb::MemberUpdateRequest { id, peer_ur_ls }).await.expect("updates");
     let list = cluster.members[0].cluster().member_list(MemberListRequest::default()).await.expect("lists");
-    let told = list.into_inner().members.into_iter().find(|member| member.id == id).expect("it is a member");
-    assert_eq!((told.is_learner, told.peer_ur_ls.len()), (true, 2));
+    let reported = list.into_inner().members.into_iter().find(|member| member.id == id).expect("it is a member");
+    assert_eq!((reported.is_learner, reported.peer_ur_ls.len()), (true, 2));
     until("it is promoted", || async {
         cluster.members[0].cluster().member_promote(MemberPromoteRequest { id }).await.ok()
     })

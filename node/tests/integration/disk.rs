@@ -82,8 +82,8 @@ async fn irreparable_damage_is_reported_and_left_unchanged() {
     std::fs::write(&path, &damaged).expect("it can be damaged");
     cluster.run(2, "new");
     let asked = || async { cluster.members[2].status().await.filter(|status| !status.fault.is_empty()) };
-    let told = until("the member reports why it stopped", asked).await;
-    assert!(told.fault.contains("meta") && told.fault.contains("under a new id"), "{}", told.fault);
+    let reported = until("the member reports why it stopped", asked).await;
+    assert!(reported.fault.contains("meta") && reported.fault.contains("under a new id"), "{}", reported.fault);
     assert!(std::fs::read(&path).expect("it is there") == damaged);
     cluster.members[0].put_surely("k2", "the others go on").await;
     assert!(cluster.members[2].terminate(), "the member keeps running until it is stopped");

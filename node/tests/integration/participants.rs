@@ -19,9 +19,9 @@ use tonic::{Code, Status};
 const VALID: i32 = 2099;
 const EXPIRED: i32 = 2020;
 
-type Authority = CertifiedIssuer<'static, KeyPair>;
+type CaIssuer = CertifiedIssuer<'static, KeyPair>;
 
-fn authority(name: &str) -> Authority {
+fn test_ca(name: &str) -> CaIssuer {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -34,7 +34,7 @@ struct Credentials {
     key: String,
 }
 
-fn issue(by: &Authority, roles: &[&str], last_year: i32) -> Credentials {
+fn issue(by: &CaIssuer, roles: &[&str], last_year: i32) -> Credentials {
     let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("a name");
     (params.not_before, params.not_after) = (date_time_ymd(2019, 1, 1), date_time_ymd(last_year, 1, 1));
     for role in roles {
@@ -46,28 +46,28 @@ fn issue(by: &Authority, roles: &[&str], last_year: i32) -> Credentials {
 }
 
 /// A single-member cluster that trusts only its own CAs.
-struct House {
+struct TlsCluster {
     name: &'static str,
-    authority: Authority,
+    test_ca: CaIssuer,
     cluster: Cluster,
     files: TempDir,
 }
 
-impl House {
-    fn new(name: &'static str) -> House {
-        let (authority, files) = (authority(name), tempfile::tempdir().expect("a temporary directory"));
-        write_leaves(&files, name, &authority);
-        std::fs::write(files.path().join("ca.crt"), authority.pem()).expect("writable");
+impl TlsCluster {
+    fn new(name: &'static str) -> TlsCluster {
+        let (test_ca, files) = (test_ca(name), tempfile::tempdir().expect("a temporary directory"));
+        write_leaves(&files, name, &test_ca);
+        std::fs::write(files.path().join("ca.crt"), test_ca.pem()).expect("writable");
         let file = |name: &str| files.path().join(name).display().to_string();
         let mut flags = vec!["--tls-cluster".to_owned(), name.to_owned()];
-        for (plane, leaf) in [("", "server"), ("peer-", "peer")] {
-            flags.extend([format!("--{plane}cert-file"), file(&format!("{leaf}.crt"))]);
-            flags.extend([format!("--{plane}key-file"), file(&format!("{leaf}.key"))]);
-            flags.extend([format!("--{plane}trusted-ca-file"), file("ca.crt")]);
+        for (listener_role, leaf) in [("", "server"), ("peer-", "peer")] {
+            flags.extend([format!("--{listener_role}cert-file"), file(&format!("{leaf}.crt"))]);
+            flags.extend([format!("--{listener_role}key-file"), file(&format!("{leaf}.key"))]);
+            flags.extend([format!("--{listener_role}trusted-ca-file"), file("ca.crt")]);
         }
         flags.extend(["--client-tls-mode=required".to_owned(), "--peer-tls-mode=required".to_owned()]);
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-        House { name, authority, cluster: Cluster::start(1, &flags), files }
+        TlsCluster { name, test_ca, cluster: Cluster::start(1, &flags), files }
     }
 
     fn url(&self) -> String {
@@ -84,7 +84,7 @@ impl House {
 
     /// Connects over TLS with these credentials.
     async fn channel(&self, shown: &Credentials) -> Result<Channel, tonic::transport::Error> {
-        let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(self.authority.pem()));
+        let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(self.test_ca.pem()));
         let tls = tls.identity(Identity::from_pem(&shown.cert, &shown.key));
         Endpoint::from_shared(self.url()).expect("a valid address").tls_config(tls)?.connect().await
     }
@@ -96,7 +96,7 @@ impl House {
     }
 }
 
-fn write_leaves(files: &TempDir, name: &str, by: &Authority) {
+fn write_leaves(files: &TempDir, name: &str, by: &CaIssuer) {
     for role in ["server", "peer"] {
         let leaf = issue(by, &[&format!("{name}/{role}")], VALID);
         let path = |end: &str| -> PathBuf { files.path().join(format!("{role}.{end}")) };
@@ -106,12 +106,15 @@ fn write_leaves(files: &TempDir, name: &str, by: &Authority) {
 }
 
 /// Configures the clusters with each other's participant settings.
-fn known(houses: &[&House]) -> HashMap<String, String> {
-    let of = |house: &&House| {
-        let (name, pem) = (house.name, house.authority.pem());
-        [(format!("participant/{name}"), house.url()), (format!("participant-tls/{name}"), format!("{name} {pem}"))]
+fn known(tls_clusters: &[&TlsCluster]) -> HashMap<String, String> {
+    let of = |tls_cluster: &&TlsCluster| {
+        let (name, pem) = (tls_cluster.name, tls_cluster.test_ca.pem());
+        [
+            (format!("participant/{name}"), tls_cluster.url()),
+            (format!("participant-tls/{name}"), format!("{name} {pem}")),
+        ]
     };
-    houses.iter().flat_map(of).collect()
+    tls_clusters.iter().flat_map(of).collect()
 }
 
 fn put(key: &str) -> etcd::RequestOp {
@@ -119,31 +122,31 @@ fn put(key: &str) -> etcd::RequestOp {
     etcd::RequestOp { request: Some(Request::RequestPut(put)) }
 }
 
-async fn execute(house: &House, participants: &[&str]) -> Result<pb::TransactionState, Status> {
-    let client = issue(&house.authority, &[&format!("{}/client", house.name)], VALID);
+async fn execute(tls_cluster: &TlsCluster, participants: &[&str]) -> Result<pb::TransactionState, Status> {
+    let client = issue(&tls_cluster.test_ca, &[&format!("{}/client", tls_cluster.name)], VALID);
     let share =
         |name: &&str| pb::Share { participant: (*name).to_owned(), compare: vec![], operations: vec![put("x")] };
     let request = pb::ExecuteRequest { shares: participants.iter().map(share).collect(), ..Default::default() };
-    let channel = house.channel(&client).await.map_err(|error| Status::unauthenticated(error.to_string()))?;
+    let channel = tls_cluster.channel(&client).await.map_err(|error| Status::unauthenticated(error.to_string()))?;
     Ok(TransactionsClient::new(channel).execute(request).await?.into_inner().state())
 }
 
-async fn commit(house: &House, participants: &[&str]) {
+async fn commit(tls_cluster: &TlsCluster, participants: &[&str]) {
     let is_committed =
-        || async { (execute(house, participants).await.ok()? == pb::TransactionState::Committed).then_some(()) };
+        || async { (execute(tls_cluster, participants).await.ok()? == pb::TransactionState::Committed).then_some(()) };
     until("a transaction is committed", is_committed).await;
 }
 
 #[tokio::test]
 async fn members_of_another_cluster_may_only_take_part_in_transactions() {
-    let [a, b, stranger] = ["a-1", "b-1", "c-1"].map(House::new);
+    let [a, b, untrusted] = ["a-1", "b-1", "c-1"].map(TlsCluster::new);
     let settings = known(&[&a, &b]);
     a.configure(&settings).await;
     b.configure(&settings).await;
     commit(&a, &["a-1", "b-1"]).await;
     commit(&b, &["a-1", "b-1"]).await;
 
-    let member = issue(&a.authority, &["a-1/peer"], VALID);
+    let member = issue(&a.test_ca, &["a-1/peer"], VALID);
     assert!(b.identify(&member).await.is_ok());
     let channel = b.channel(&member).await.expect("a member of a is let in");
     let code = |answer: Result<(), Status>| answer.expect_err("it is not for members of others").code();
@@ -154,26 +157,26 @@ async fn members_of_another_cluster_may_only_take_part_in_transactions() {
     assert_eq!(code(listed.map(drop)), Code::PermissionDenied);
 
     // Only a certificate from b's own CA grants the rights of a client of b.
-    let both = issue(&a.authority, &["a-1/peer", "b-1/client"], VALID);
+    let both = issue(&a.test_ca, &["a-1/peer", "b-1/client"], VALID);
     let written = KvClient::new(b.channel(&both).await.expect("a member of a")).put(etcd::PutRequest::default()).await;
     assert_eq!(code(written.map(drop)), Code::PermissionDenied);
 
     for (who, roles, by, last_year) in [
-        ("a client of another cluster", &["a-1/client"][..], &a.authority, VALID),
-        ("a server of another cluster", &["a-1/server"], &a.authority, VALID),
-        ("nobody in particular", &[], &a.authority, VALID),
-        ("a client of b by the word of another", &["b-1/client"], &a.authority, VALID),
-        ("a member of b by the word of another", &["b-1/peer"], &a.authority, VALID),
-        ("a member whose certificate has ended", &["a-1/peer"], &a.authority, EXPIRED),
-        ("a member of a cluster that takes no part", &["c-1/peer"], &stranger.authority, VALID),
-        ("a member of a by the word of a stranger", &["a-1/peer"], &stranger.authority, VALID),
+        ("a client of another cluster", &["a-1/client"][..], &a.test_ca, VALID),
+        ("a server of another cluster", &["a-1/server"], &a.test_ca, VALID),
+        ("nobody in particular", &[], &a.test_ca, VALID),
+        ("a client of b by the word of another", &["b-1/client"], &a.test_ca, VALID),
+        ("a member of b by the word of another", &["b-1/peer"], &a.test_ca, VALID),
+        ("a member whose certificate has ended", &["a-1/peer"], &a.test_ca, EXPIRED),
+        ("a member of a cluster that takes no part", &["c-1/peer"], &untrusted.test_ca, VALID),
+        ("a member of a by the word of a stranger", &["a-1/peer"], &untrusted.test_ca, VALID),
     ] {
         assert!(b.identify(&issue(by, roles, last_year)).await.is_err(), "{who} is let in");
     }
 
     // Another server at b's address is not accepted as b.
     let mut wrong = known(&[&a, &b]);
-    wrong.insert("participant/b-1".to_owned(), stranger.url());
+    wrong.insert("participant/b-1".to_owned(), untrusted.url());
     a.configure(&wrong).await;
     assert!(execute(&a, &["a-1", "b-1"]).await.is_err());
     a.configure(&settings).await;
@@ -193,16 +196,16 @@ async fn members_of_another_cluster_may_only_take_part_in_transactions() {
 
 #[tokio::test]
 async fn rotating_one_clusters_ca_does_not_interrupt_transactions() {
-    let [a, b] = ["a-1", "b-1"].map(House::new);
+    let [a, b] = ["a-1", "b-1"].map(TlsCluster::new);
     let settings = known(&[&a, &b]);
     a.configure(&settings).await;
     b.configure(&settings).await;
     commit(&a, &["a-1", "b-1"]).await;
-    let next = authority("next");
+    let next = test_ca("next");
     let trust = |pem: &str| HashMap::from([("participant-tls/b-1".to_owned(), format!("b-1 {pem}"))]);
-    let both = b.authority.pem() + &next.pem();
-    for house in [&a, &b] {
-        house.configure(&trust(&both)).await;
+    let both = b.test_ca.pem() + &next.pem();
+    for tls_cluster in [&a, &b] {
+        tls_cluster.configure(&trust(&both)).await;
     }
     // The CA is rotated on both the client port and the peer port.
     let loads = || b.cluster.log(0).matches("took a new certificate").count();
@@ -212,10 +215,10 @@ async fn rotating_one_clusters_ca_does_not_interrupt_transactions() {
     commit(&a, &["a-1", "b-1"]).await;
     write_leaves(&b.files, "b-1", &next);
     until("the member shows the new certificates", || async { (loads() >= before + 4).then_some(()) }).await;
-    for house in [&a, &b] {
-        house.configure(&trust(&next.pem())).await;
+    for tls_cluster in [&a, &b] {
+        tls_cluster.configure(&trust(&next.pem())).await;
     }
     commit(&a, &["a-1", "b-1"]).await;
-    assert!(a.identify(&issue(&b.authority, &["b-1/peer"], VALID)).await.is_err(), "by the old authority");
+    assert!(a.identify(&issue(&b.test_ca, &["b-1/peer"], VALID)).await.is_err(), "by the old authority");
     a.identify(&issue(&next, &["b-1/peer"], VALID)).await.expect("by the new one");
 }

@@ -83,9 +83,9 @@ async fn a_write_reports_acknowledging_and_missing_replicas() {
     }
     // Without a timeout header, the response arrives before the client's deadline.
     let message = PutRequest { key: "a".into(), ..PutRequest::default() };
-    let mut impatient = asking(message, &[("quorate-ack", "ALL")]);
-    impatient.set_timeout(Duration::from_secs(2));
-    let refused = cluster.members[leader].kv().put(impatient).await.expect_err("one member is down");
+    let mut with_deadline = asking(message, &[("quorate-ack", "ALL")]);
+    with_deadline.set_timeout(Duration::from_secs(2));
+    let refused = cluster.members[leader].kv().put(with_deadline).await.expect_err("one member is down");
     assert!(refused.message().starts_with("replication: 2/3 replicas acknowledged"), "{refused:?}");
     let acked = refused.metadata().get("quorate-acked").expect("it says who has it").to_str().expect("plain text");
     assert!(acked.contains(&format!("m{leader}")) && !acked.contains(&format!("m{down}")), "{acked}");
@@ -192,7 +192,7 @@ async fn a_leader_crash_during_a_rollback_policy_write_never_leaves_it_half_appl
         if comes_back {
             cluster.run(leader, "new");
         }
-        let looking = async {
+        let reading = async {
             while !is_over.load(Ordering::Relaxed) {
                 for at in [taker, hanging] {
                     let sees = shows(&cluster.members[at], &key).await;
@@ -205,7 +205,7 @@ async fn a_leader_crash_during_a_rollback_policy_write_never_leaves_it_half_appl
             is_over.store(true, Ordering::Relaxed);
             answer
         };
-        let (answer, ()) = tokio::join!(answered, looking);
+        let (answer, ()) = tokio::join!(answered, reading);
         if !comes_back {
             cluster.run(leader, "new");
         }

@@ -26,7 +26,7 @@ const REQUEST_LIMIT: Duration = Duration::from_secs(5);
 
 // ---- certificates ----------------------------------------------------------------------------------------------
 
-struct Authority(CertifiedIssuer<'static, KeyPair>);
+struct CaIssuer(CertifiedIssuer<'static, KeyPair>);
 
 /// A certificate and its key, as PEM.
 #[derive(Clone, Default)]
@@ -39,12 +39,12 @@ struct Pair {
 const VALID: i32 = 2099;
 const EXPIRED: i32 = 2020;
 
-impl Authority {
-    fn new(name: &str) -> Authority {
+impl CaIssuer {
+    fn new(name: &str) -> CaIssuer {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        Authority(CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("a CA"))
+        CaIssuer(CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("a CA"))
     }
 
     fn pem(&self) -> String {
@@ -68,7 +68,7 @@ impl Authority {
     }
 }
 
-impl Authority {
+impl CaIssuer {
     /// A revocation list in PEM format.
     fn revoke(&self, pairs: &[&Pair]) -> String {
         let revoked = |pair: &&Pair| {
@@ -137,11 +137,11 @@ fn etcdctl(port: u16, scheme: &str, files: &[(&str, &PathBuf)], limit: &str) -> 
 struct Cluster(Testbed);
 
 impl Cluster {
-    /// Configures members with certificates from `authority`, without starting them.
-    fn new(count: usize, authority: &Authority) -> Cluster {
+    /// Configures members with certificates from `test_ca`, without starting them.
+    fn new(count: usize, test_ca: &CaIssuer) -> Cluster {
         let cluster = Cluster(Testbed::configure(count, "http", &[]));
-        cluster.trust(&authority.pem());
-        cluster.give_leaves(authority);
+        cluster.trust(&test_ca.pem());
+        cluster.give_leaves(test_ca);
         cluster
     }
 
@@ -150,19 +150,18 @@ impl Cluster {
         self.0.dir().join(format!("m{at}-{name}"))
     }
 
-    fn give_leaves(&self, authority: &Authority) {
+    fn give_leaves(&self, test_ca: &CaIssuer) {
         for at in 0..self.0.members.len() {
             for role in ["peer", "server"] {
-                let pair = authority.issue(role, VALID);
+                let pair = test_ca.issue(role, VALID);
                 std::fs::write(self.file(at, &format!("{role}.crt")), pair.cert).expect("writable");
                 std::fs::write(self.file(at, &format!("{role}.key")), pair.key).expect("writable");
             }
         }
     }
 
-    fn trust(&self, authorities: &str) {
-        (0..self.0.members.len())
-            .for_each(|at| std::fs::write(self.file(at, "ca.crt"), authorities).expect("writable"));
+    fn trust(&self, ca_bundle: &str) {
+        (0..self.0.members.len()).for_each(|at| std::fs::write(self.file(at, "ca.crt"), ca_bundle).expect("writable"));
     }
 
     fn run(&mut self, at: usize, mode: &str) {
@@ -175,10 +174,12 @@ impl Cluster {
                 flags.push(format!("--{prefix}key-file={}", file(&format!("{pair}.key"))));
                 flags.push(format!("--{prefix}trusted-ca-file={}", file("ca.crt")));
             }
-            flags.extend(["client", "peer", "admin"].map(|plane| format!("--{plane}-tls-mode={mode}")));
+            flags.extend(["client", "peer", "admin"].map(|listener_role| format!("--{listener_role}-tls-mode={mode}")));
             flags.push(format!("--tls-cluster={CLUSTER}"));
             if self.file(at, "ca.crl").exists() {
-                flags.extend(["client", "peer"].map(|plane| format!("--{plane}-crl-file={}", file("ca.crl"))));
+                flags.extend(
+                    ["client", "peer"].map(|listener_role| format!("--{listener_role}-crl-file={}", file("ca.crl"))),
+                );
             }
         }
         let initial = initial_cluster(&self.0.members);
@@ -209,7 +210,7 @@ impl Cluster {
     }
 
     /// Asserts that no log contains any part of a private key.
-    fn assert_no_key_was_told(&self) {
+    fn assert_no_key_was_logged(&self) {
         for at in 0..self.0.members.len() {
             let log = self.log(at);
             for name in ["peer.key", "server.key"] {
@@ -278,7 +279,7 @@ impl Writer {
     }
 
     /// Waits until ten more puts have succeeded.
-    async fn goes_on(&self) {
+    async fn await_progress(&self) {
         let before = self.written.load(Ordering::Relaxed);
         until("the writer writes", || async { (self.written.load(Ordering::Relaxed) >= before + 10).then_some(()) })
             .await;
@@ -294,26 +295,26 @@ impl Writer {
 
 #[tokio::test]
 async fn each_port_accepts_only_certificates_for_its_role() {
-    let (authority, other) = (Authority::new("ours"), Authority::new("theirs"));
-    let mut cluster = Cluster::new(1, &authority);
+    let (test_ca, other) = (CaIssuer::new("ours"), CaIssuer::new("theirs"));
+    let mut cluster = Cluster::new(1, &test_ca);
     cluster.run(0, "required");
-    let ca = authority.pem();
+    let ca = test_ca.pem();
     let ca = Some(ca.as_str());
-    let admin = authority.issue("admin", VALID);
+    let admin = test_ca.issue("admin", VALID);
     cluster.await_ready(0, ca, &admin).await;
     let (client_port, admin_port, peer_port) =
         (cluster.0.members[0].ports.client, cluster.0.members[0].ports.admin, cluster.0.members[0].ports.peer);
 
-    let client = authority.issue("client", VALID);
+    let client = test_ca.issue("client", VALID);
     put(client_port, ca, Some(&client)).await.expect("a client is served");
     for (what, pair) in [
         ("no certificate", None),
         ("a certificate from another CA", Some(other.issue("client", VALID))),
-        ("an expired certificate", Some(authority.issue("client", EXPIRED))),
-        ("a peer certificate", Some(authority.issue("peer", VALID))),
+        ("an expired certificate", Some(test_ca.issue("client", EXPIRED))),
+        ("a peer certificate", Some(test_ca.issue("peer", VALID))),
         ("an admin certificate", Some(admin.clone())),
-        ("a server certificate", Some(authority.issue("server", VALID))),
-        ("a certificate without a role", Some(authority.issue("", VALID))),
+        ("a server certificate", Some(test_ca.issue("server", VALID))),
+        ("a certificate without a role", Some(test_ca.issue("", VALID))),
     ] {
         let refused = put(client_port, ca, pair.as_ref()).await;
         assert!(refused.is_err(), "the client port accepted {what}");
@@ -341,19 +342,19 @@ async fn each_port_accepts_only_certificates_for_its_role() {
         dir.join(name)
     };
     let (cert, key) = (file("c.crt", &client.cert), file("c.key", &client.key));
-    let (ca_file, wrong) = (file("ca", &authority.pem()), file("wrong", &other.pem()));
+    let (ca_file, wrong) = (file("ca", &test_ca.pem()), file("wrong", &other.pem()));
     let mutual = [("cacert", &ca_file), ("cert", &cert), ("key", &key)];
     assert!(etcdctl(client_port, "https", &mutual, "30s"), "etcdctl is served");
     assert!(!etcdctl(client_port, "https", &mutual[..1], "3s"), "no certificate");
     assert!(!etcdctl(client_port, "https", &[("cacert", &wrong), mutual[1], mutual[2]], "3s"));
     assert!(!etcdctl(client_port, "http", &[], "3s"), "plain text");
     put(client_port, ca, Some(&client)).await.expect("still served");
-    cluster.assert_no_key_was_told();
+    cluster.assert_no_key_was_logged();
 }
 
 #[tokio::test]
 async fn leaf_and_ca_rotation_causes_no_failed_requests() {
-    let (old, new) = (Authority::new("old"), Authority::new("new"));
+    let (old, new) = (CaIssuer::new("old"), CaIssuer::new("new"));
     let mut cluster = Cluster::new(3, &old);
     (0..3).for_each(|at| cluster.run(at, "required"));
     let mut admin = old.issue("admin", VALID);
@@ -364,24 +365,24 @@ async fn leaf_and_ca_rotation_causes_no_failed_requests() {
     }
     let ports = |ca: &str| cluster.0.members.iter().map(|m| (m.ports.client, Some(ca.to_owned()))).collect::<Vec<_>>();
     let writer = Writer::start(Access { ports: ports(&old_ca), pair: old.issue("client", VALID) });
-    writer.goes_on().await;
+    writer.await_progress().await;
 
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for at in 0..3 {
-        told.push(cluster.await_ready(at, Some(&old_ca), &admin).await.tls);
+        reported.push(cluster.await_ready(at, Some(&old_ca), &admin).await.tls);
     }
     // Waits until `is_new` holds for every listener of every member, compared with its previous status.
     async fn await_reload(
         cluster: &Cluster,
         ca: &str,
         admin: &Pair,
-        told: &mut [Vec<quorate_proto::admin::v1::TlsPlane>],
+        reported: &mut [Vec<quorate_proto::admin::v1::TlsPlane>],
         is_new: impl Fn(&quorate_proto::admin::v1::TlsPlane, &quorate_proto::admin::v1::TlsPlane) -> bool,
     ) {
-        for (member, told) in cluster.0.members.iter().zip(told) {
-            *told = until("new files are in use", || async {
+        for (member, reported) in cluster.0.members.iter().zip(reported) {
+            *reported = until("new files are in use", || async {
                 let now = status(member.ports.admin, Some(ca), Some(admin)).await.ok()?.tls;
-                now.iter().zip(told.iter()).all(|(now, was)| is_new(now, was)).then_some(now)
+                now.iter().zip(reported.iter()).all(|(now, was)| is_new(now, was)).then_some(now)
             })
             .await;
         }
@@ -394,30 +395,30 @@ async fn leaf_and_ca_rotation_causes_no_failed_requests() {
     };
 
     cluster.give_leaves(&old);
-    await_reload(&cluster, &old_ca, &admin, &mut told, leaf).await;
-    writer.goes_on().await;
+    await_reload(&cluster, &old_ca, &admin, &mut reported, leaf).await;
+    writer.await_progress().await;
 
     // A key that does not match the certificate is ignored, and the current certificate stays in use.
     let good = cluster.file(0, "server.key");
     let key = std::fs::read_to_string(&good).expect("a key");
     std::fs::write(&good, old.issue("server", VALID).key).expect("writable");
     until("a warning", || async { cluster.log(0).contains("keeping the certificate in use").then_some(()) }).await;
-    writer.goes_on().await;
+    writer.await_progress().await;
     std::fs::write(&good, key).expect("writable");
 
     cluster.trust(&both);
-    await_reload(&cluster, &old_ca, &admin, &mut told, trust).await;
+    await_reload(&cluster, &old_ca, &admin, &mut reported, trust).await;
     writer.change(|access| access.ports.iter_mut().for_each(|(_, ca)| *ca = Some(both.clone())));
-    writer.goes_on().await;
+    writer.await_progress().await;
     cluster.give_leaves(&new);
-    await_reload(&cluster, &both, &admin, &mut told, leaf).await;
+    await_reload(&cluster, &both, &admin, &mut reported, leaf).await;
     writer.change(|access| access.pair = new.issue("client", VALID));
     admin = new.issue("admin", VALID);
-    writer.goes_on().await;
+    writer.await_progress().await;
     cluster.trust(&new_ca);
-    await_reload(&cluster, &new_ca, &admin, &mut told, trust).await;
+    await_reload(&cluster, &new_ca, &admin, &mut reported, trust).await;
     writer.change(|access| access.ports.iter_mut().for_each(|(_, ca)| *ca = Some(new_ca.clone())));
-    writer.goes_on().await;
+    writer.await_progress().await;
     assert!(put(cluster.0.members[1].ports.client, Some(&new_ca), Some(&old.issue("client", VALID))).await.is_err());
 
     // Restart each member, so that all peer connections are reestablished with only the new CA.
@@ -425,24 +426,24 @@ async fn leaf_and_ca_rotation_causes_no_failed_requests() {
         cluster.stop(at).await;
         cluster.run(at, "required");
         cluster.await_ready(at, Some(&new_ca), &admin).await;
-        writer.goes_on().await;
+        writer.await_progress().await;
     }
     assert!(writer.finish().await > 50);
-    cluster.assert_no_key_was_told();
+    cluster.assert_no_key_was_logged();
 }
 
 #[tokio::test]
 async fn enabling_and_disabling_tls_member_by_member_causes_no_failed_requests() {
-    let authority = Authority::new("ours");
-    let ca = authority.pem();
-    let admin = authority.issue("admin", VALID);
-    let mut cluster = Cluster::new(3, &authority);
+    let test_ca = CaIssuer::new("ours");
+    let ca = test_ca.pem();
+    let admin = test_ca.issue("admin", VALID);
+    let mut cluster = Cluster::new(3, &test_ca);
     (0..3).for_each(|at| cluster.run(at, "disabled"));
     for at in 0..3 {
         cluster.await_ready(at, None, &admin).await;
     }
     let ports = cluster.0.members.iter().map(|member| (member.ports.client, None)).collect();
-    let writer = Writer::start(Access { ports, pair: authority.issue("client", VALID) });
+    let writer = Writer::start(Access { ports, pair: test_ca.issue("client", VALID) });
     for mode in ["preferred", "required", "preferred", "disabled"] {
         for at in 0..3 {
             // Clients use a protocol that the member accepts both before and after its restart.
@@ -452,7 +453,7 @@ async fn enabling_and_disabling_tls_member_by_member_causes_no_failed_requests()
             cluster.stop(at).await;
             cluster.run(at, mode);
             cluster.await_ready(at, by, &admin).await;
-            writer.goes_on().await;
+            writer.await_progress().await;
         }
     }
     assert!(writer.finish().await > 100);
@@ -464,11 +465,11 @@ async fn enabling_and_disabling_tls_member_by_member_causes_no_failed_requests()
 
 #[tokio::test]
 async fn a_revoked_certificate_is_refused_and_loses_its_open_connections() {
-    let authority = Authority::new("ca");
-    let (ca, mut cluster) = (authority.pem(), Cluster::new(2, &authority));
-    let [good, early, late, admin] = ["client", "client", "client", "admin"].map(|role| authority.issue(role, VALID));
+    let test_ca = CaIssuer::new("ca");
+    let (ca, mut cluster) = (test_ca.pem(), Cluster::new(2, &test_ca));
+    let [good, early, late, admin] = ["client", "client", "client", "admin"].map(|role| test_ca.issue(role, VALID));
     for at in 0..2 {
-        std::fs::write(cluster.file(at, "ca.crl"), authority.revoke(&[&early])).expect("writable");
+        std::fs::write(cluster.file(at, "ca.crl"), test_ca.revoke(&[&early])).expect("writable");
         cluster.run(at, "required");
     }
     cluster.await_ready(0, Some(&ca), &admin).await;
@@ -481,7 +482,7 @@ async fn a_revoked_certificate_is_refused_and_loses_its_open_connections() {
     let request =
         quorate_proto::etcdserverpb::RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
     open.range(request.clone()).await.expect("the certificate is valid");
-    std::fs::write(&list, authority.revoke(&[&early]) + &authority.revoke(&[&late])).expect("writable");
+    std::fs::write(&list, test_ca.revoke(&[&early]) + &test_ca.revoke(&[&late])).expect("writable");
     until("the open connection is closed", || async { open.clone().range(request.clone()).await.err() }).await;
 
     std::fs::write(&list, "").expect("writable");
@@ -491,15 +492,15 @@ async fn a_revoked_certificate_is_refused_and_loses_its_open_connections() {
 
     let peer =
         Pair { cert: std::fs::read_to_string(cluster.file(1, "peer.crt")).expect("readable"), ..Pair::default() };
-    std::fs::write(&list, authority.revoke(&[&peer])).expect("writable");
+    std::fs::write(&list, test_ca.revoke(&[&peer])).expect("writable");
     logged("is revoked by --peer-crl-file").await;
 }
 
 #[tokio::test]
 async fn clients_connect_to_unix_sockets_with_and_without_tls() {
     use quorate_client::{Client, ClientConfig, Pem};
-    let authority = Authority::new("ca");
-    let mut cluster = Cluster::new(1, &authority);
+    let test_ca = CaIssuer::new("ca");
+    let mut cluster = Cluster::new(1, &test_ca);
     let [plain, secured, ca, cert, key] =
         ["plain.sock", "tls.sock", "ca.crt", "server.crt", "server.key"].map(|name| cluster.file(0, name));
     let urls = [format!("unix://{}", plain.display()), format!("unixs://{}", secured.display())];

@@ -199,12 +199,12 @@ async fn every_member_recognizes_a_recreated_participant() {
     for member in &clusters[0].members {
         until("it knows the participant", || reads_from_b(member)).await;
     }
-    let anew = &mut clusters[1];
-    anew.members[0].kill();
-    std::fs::remove_dir_all(anew.data_dir(0)).expect("its data");
-    anew.flags = vec!["--initial-cluster-token=anew".to_owned()];
-    anew.run(0, "new");
-    anew.leader().await;
+    let recreated = &mut clusters[1];
+    recreated.members[0].kill();
+    std::fs::remove_dir_all(recreated.data_dir(0)).expect("its data");
+    recreated.flags = vec!["--initial-cluster-token=anew".to_owned()];
+    recreated.run(0, "new");
+    recreated.leader().await;
     for member in &clusters[0].members {
         until("it has noticed that this is another one", || reads_from_b(member)).await;
     }
@@ -281,8 +281,8 @@ async fn a_bad_request_is_refused_with_the_reason_and_locks_nothing() {
     let refused = transactions(member).execute(with_id("2")).await.expect_err("it stands for another one");
     assert!(refused.message().contains("make a new one"), "{refused:?}");
     let shares = vec![share("a", vec![], vec![put("k1", "1")])];
-    let patient = pb::ExecuteRequest { shares, lock_wait_ms: 10_000, ..Default::default() };
-    let refused = transactions(member).execute(patient).await.expect_err("it would be aborted before");
+    let long_wait = pb::ExecuteRequest { shares, lock_wait_ms: 10_000, ..Default::default() };
+    let refused = transactions(member).execute(long_wait).await.expect_err("it would be aborted before");
     assert!(refused.message().contains("give less"), "{refused:?}");
     is_untouched(member, &["k0", "k1"]).await;
 }
@@ -358,11 +358,11 @@ async fn in_doubt_transactions_of_a_lost_coordinator_do_not_delay_other_transact
 async fn watched(member: &Member, id: &str) -> Vec<Transaction> {
     let request = pb::WatchTransactionsRequest { id: id.to_owned() };
     let mut states = transactions(member).watch(request).await.expect("it is known").into_inner();
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     while let Some(state) = states.message().await.expect("the stream is open") {
-        told.push(state);
+        reported.push(state);
     }
-    told
+    reported
 }
 
 #[tokio::test]
@@ -378,15 +378,15 @@ async fn a_watch_reports_every_state_until_the_transaction_ends() {
     let done = execute(member, vec![share("a", vec![], vec![put("x", "1")])]).await.expect("committed");
     let mut states = Vec::new();
     while states.last() != Some(&TransactionState::Committed) {
-        let told = all.message().await.expect("the stream is open").expect("it has no end");
-        assert_eq!(told.id, done.id);
-        states.push(told.state());
+        let reported = all.message().await.expect("the stream is open").expect("it has no end");
+        assert_eq!(reported.id, done.id);
+        states.push(reported.state());
     }
     use TransactionState::{Committed, Committing, Initiated, Prepared, Preparing};
     assert_eq!(states, [Initiated, Preparing, Prepared, Committing, Committed]);
     // A watch of a finished transaction reports only its final state.
-    let told = watched(member, &done.id).await;
-    assert_eq!(told.iter().map(Transaction::state).collect::<Vec<_>>(), [Committed]);
+    let reported = watched(member, &done.id).await;
+    assert_eq!(reported.iter().map(Transaction::state).collect::<Vec<_>>(), [Committed]);
     let unknown = pb::WatchTransactionsRequest { id: done.id.rsplit_once('.').expect("an id").0.to_owned() + ".1" };
     let refused = transactions(member).watch(unknown).await.expect_err("there is none");
     assert_eq!(refused.code(), Code::NotFound);
@@ -401,7 +401,7 @@ async fn a_watch_reports_every_state_until_the_transaction_ends() {
     futures::stream::iter(many).buffer_unordered(64).count().await;
     let ended = loop {
         match tokio::time::timeout(Duration::from_secs(60), all.message()).await.expect("the watcher fell behind") {
-            Ok(told) => assert!(told.is_some(), "the stream ends with an error"),
+            Ok(reported) => assert!(reported.is_some(), "the stream ends with an error"),
             Err(ended) => break ended,
         }
     };
@@ -411,13 +411,18 @@ async fn a_watch_reports_every_state_until_the_transaction_ends() {
 
 /// The transactions that were reported to clients as committed or aborted.
 #[derive(Default)]
-struct Told {
+struct ReportedOutcomes {
     committed: BTreeSet<String>,
     aborted: BTreeSet<String>,
 }
 
 /// A client that transfers money between the clusters until it is stopped.
-async fn transfer(number: u64, members: [Vec<Channel>; 2], told: Arc<Mutex<Told>>, is_over: Arc<AtomicBool>) {
+async fn transfer(
+    number: u64,
+    members: [Vec<Channel>; 2],
+    reported: Arc<Mutex<ReportedOutcomes>>,
+    is_over: Arc<AtomicBool>,
+) {
     let mut random = number;
     let mut below = |bound: u64| {
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -446,12 +451,12 @@ async fn transfer(number: u64, members: [Vec<Channel>; 2], told: Arc<Mutex<Told>
         let member = &members[coordinator][usize::try_from(below(3)).expect("small")];
         let request = pb::ExecuteRequest { shares, ..Default::default() };
         if let Ok(answer) = TransactionsClient::new(member.clone()).execute(request).await {
-            let mut told = told.lock().expect("no panic");
+            let mut reported = reported.lock().expect("no panic");
             match answer.get_ref().state() {
                 TransactionState::Committed | TransactionState::Committing | TransactionState::Prepared => {
-                    told.committed.insert(mark);
+                    reported.committed.insert(mark);
                 }
-                TransactionState::Aborted | TransactionState::Aborting => drop(told.aborted.insert(mark)),
+                TransactionState::Aborted | TransactionState::Aborting => drop(reported.aborted.insert(mark)),
                 other => panic!("a transaction is answered when it is decided, not {other:?}"),
             }
         }
@@ -515,7 +520,7 @@ async fn is_locked(member: &Member, key: &str) -> bool {
 
 /// Pauses a whole cluster while the other cluster has prepared one of its transactions, and checks that the transaction's keys stay
 /// locked and other keys stay writable. A decision made just before the pause may still arrive, in which case the function retries.
-async fn stand_still(still: &Cluster, other: &Cluster, written: &AtomicU64) {
+async fn pause_cluster(still: &Cluster, other: &Cluster, written: &AtomicU64) {
     until("a participant waits for a coordinator that stands still", || async {
         still.members.iter().for_each(|member| member.freeze());
         let account = |one: &pb::InDoubt| one.keys.iter().find(|key| key.starts_with(b"account/")).cloned();
@@ -543,10 +548,11 @@ async fn the_total_balance_is_preserved_while_leaders_are_killed_and_clusters_ar
         }
     }
     let channels = || [0, 1].map(|at: usize| clusters[at].members.iter().map(channel).collect::<Vec<_>>());
-    let (told, is_over) = (Arc::new(Mutex::new(Told::default())), Arc::new(AtomicBool::new(false)));
+    let (reported, is_over) = (Arc::new(Mutex::new(ReportedOutcomes::default())), Arc::new(AtomicBool::new(false)));
     let written = [0, 1].map(|_| Arc::new(AtomicU64::new(0)));
-    let mut tasks: Vec<_> =
-        (0..CLIENTS).map(|number| tokio::spawn(transfer(number, channels(), told.clone(), is_over.clone()))).collect();
+    let mut tasks: Vec<_> = (0..CLIENTS)
+        .map(|number| tokio::spawn(transfer(number, channels(), reported.clone(), is_over.clone())))
+        .collect();
     for (channels, written) in channels().into_iter().zip(&written) {
         tasks.push(tokio::spawn(write(channels, written.clone(), is_over.clone())));
     }
@@ -555,12 +561,12 @@ async fn the_total_balance_is_preserved_while_leaders_are_killed_and_clusters_ar
         let leader = clusters[at].leader().await;
         clusters[at].members[leader].kill();
         clusters[at].run(leader, "new");
-        let committed = told.lock().expect("no panic").committed.len();
+        let committed = reported.lock().expect("no panic").committed.len();
         until("transfers go on", || async {
-            (told.lock().expect("no panic").committed.len() > committed + 5).then_some(())
+            (reported.lock().expect("no panic").committed.len() > committed + 5).then_some(())
         })
         .await;
-        stand_still(&clusters[at], &clusters[1 - at], &written[1 - at]).await;
+        pause_cluster(&clusters[at], &clusters[1 - at], &written[1 - at]).await;
     }
     is_over.store(true, Ordering::Relaxed);
     for task in tasks {
@@ -578,10 +584,10 @@ async fn the_total_balance_is_preserved_while_leaders_are_killed_and_clusters_ar
     assert_eq!(sum, 2 * i64::try_from(ACCOUNTS).expect("small") * START, "{accounts:?}");
     let done = [all(&clusters[0], "transfer/").await, all(&clusters[1], "transfer/").await];
     assert_eq!(done[0], done[1], "each transfer is in both clusters or in none");
-    let told = told.lock().expect("no panic");
-    println!("{} committed, {} aborted, {} found", told.committed.len(), told.aborted.len(), done[0].len());
-    assert!(told.committed.iter().all(|mark| done[0].contains_key(mark)), "what was told as committed is there");
-    assert!(!told.aborted.iter().any(|mark| done[0].contains_key(mark)), "what was told as aborted is not there");
+    let reported = reported.lock().expect("no panic");
+    println!("{} committed, {} aborted, {} found", reported.committed.len(), reported.aborted.len(), done[0].len());
+    assert!(reported.committed.iter().all(|mark| done[0].contains_key(mark)), "what was told as committed is there");
+    assert!(!reported.aborted.iter().any(|mark| done[0].contains_key(mark)), "what was told as aborted is not there");
 }
 
 /// Each round starts six transactions at once, and each needs a key in both clusters. Sometimes a younger transaction locks the key
@@ -624,10 +630,10 @@ async fn deadlocked_transactions_all_finish() {
 async fn clusters_reach_each_other_over_tls() {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("a CA");
+    let test_ca = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("a CA");
     let key = KeyPair::generate().expect("a key");
     let leaf = CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("a name");
-    let cert = leaf.signed_by(&key, &authority).expect("a certificate").pem();
+    let cert = leaf.signed_by(&key, &test_ca).expect("a certificate").pem();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = |name: &str, text: &str| {
         let path = dir.path().join(name);
@@ -635,13 +641,13 @@ async fn clusters_reach_each_other_over_tls() {
         path.display().to_string()
     };
     let (cert_file, key_file) = (file("cert", &cert), file("key", &key.serialize_pem()));
-    let trusted_file = file("trusted", &authority.pem());
+    let trusted_file = file("trusted", &test_ca.pem());
     let flags =
         ["--cert-file", &cert_file, "--key-file", &key_file, "--trusted-ca-file", &trusted_file, "--client-cert-auth"];
     let flags = [&flags[..], &["--client-tls-mode", "required"]].concat();
     let clusters = NAMES.map(|_| Cluster::start(1, &flags));
     introduce(&clusters, &NAMES, "https").await;
-    let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(authority.pem()));
+    let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(test_ca.pem()));
     let tls = tls.identity(Identity::from_pem(&cert, key.serialize_pem()));
     let url = format!("https://{}", clusters[0].members[0].client_address());
     let channel = Endpoint::from_shared(url).expect("a valid address").tls_config(tls).expect("a configuration");
@@ -656,12 +662,12 @@ async fn clusters_reach_each_other_over_tls() {
     let listed = client.list(pb::ListTransactionsRequest::default()).await.expect("it answers").into_inner();
     assert!(listed.coordinated.is_empty() && listed.in_doubt.is_empty());
     // Run a transaction over TLS with the command-line tool too.
-    let told = std::process::Command::new(quorate_testbed::program("quorate-tx"))
+    let reported = std::process::Command::new(quorate_testbed::program("quorate-tx"))
         .args(["--endpoint", &format!("https://{}", clusters[0].members[0].client_address())])
         .args(["--cacert", &trusted_file, "--cert", &cert_file, "--key", &key_file, "a:", "get", "x"])
         .output()
         .expect("it runs");
-    assert!(String::from_utf8_lossy(&told.stdout).contains("x=1"), "{told:?}");
+    assert!(String::from_utf8_lossy(&reported.stdout).contains("x=1"), "{reported:?}");
 }
 
 #[tokio::test]

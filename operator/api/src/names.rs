@@ -60,7 +60,7 @@ pub const ANNOTATION_DEFAULTS: &str = "quorate.dev/defaults";
 /// On the peer Service: the image of the operator that created the cluster. Members run it unless `spec.image` is set.
 pub const ANNOTATION_IMAGE: &str = "quorate.dev/founding-image";
 /// Set it on a ConsistentCluster to rotate the CA. The value is the CA's SHA-256, as in the annotation `quorate.dev/issuer` of its Secrets.
-pub const ANNOTATION_ROTATE_AUTHORITY: &str = "quorate.dev/rotate-authority";
+pub const ANNOTATION_ROTATE_CA: &str = "quorate.dev/rotate-authority";
 /// On pods: the TLS modes of the client and peer listeners, such as `Required/Preferred`.
 pub const ANNOTATION_TLS: &str = "quorate.dev/tls";
 /// Set it on a ConsistentCluster to `status.planHash` to approve that change.
@@ -144,7 +144,7 @@ pub fn budget(cluster: &str) -> String {
     cluster.to_owned()
 }
 /// The Secret of the cluster's CA. No pod mounts it.
-pub fn authority_secret(cluster: &str) -> String {
+pub fn ca_secret(cluster: &str) -> String {
     format!("{cluster}-tls-ca")
 }
 /// The Secret with the operator's client certificate.

@@ -63,5 +63,5 @@ pub struct ParticipantCertificates {
     /// The CA certificates that sign the certificates of those members, in PEM.
     #[serde(rename = "authorities")]
     #[schemars(length(min = 1, max = 4000))]
-    pub authorities: String,
+    pub cas: String,
 }

@@ -36,7 +36,7 @@ impl CertificateInfo {
 
 /// The CAs of one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Authorities {
+pub struct ClusterCas {
     /// The CA that issues certificates.
     pub issuer: CertificateInfo,
     /// During a rotation, the new CA: already trusted, but not issuing yet.
@@ -76,18 +76,18 @@ pub struct InUse {
 /// The observed state of a cluster's certificates.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CertificateInventory {
-    pub authorities: Option<Authorities>,
+    pub cas: Option<ClusterCas>,
     pub held: BTreeMap<CertificateHolder, IssuedCertificate>,
     /// The certificates that each running member uses, or `None` if it did not report them.
     pub running: BTreeMap<String, Option<InUse>>,
-    /// The digests of the bundles with which other clusters verify this one. Compared with `Authorities::trust_sha256`.
+    /// The digests of the bundles with which other clusters verify this one. Compared with `ClusterCas::trust_sha256`.
     pub trusted_elsewhere: BTreeSet<String>,
 }
 
 /// A change to a cluster's certificates. Each is safe to repeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CertificateChange {
-    CreateAuthority,
+    CreateCa,
     /// Rotation phase 1: create a new CA and add it to the trust bundle.
     TrustNext,
     /// Rotation phase 2: issue certificates with the new CA.
@@ -105,7 +105,7 @@ impl CertificateChange {
     pub fn holder(&self) -> Option<&CertificateHolder> {
         match self {
             CertificateChange::Issue(holder) | CertificateChange::Trust(holder) => Some(holder),
-            CertificateChange::CreateAuthority
+            CertificateChange::CreateCa
             | CertificateChange::TrustNext
             | CertificateChange::IssueByNext
             | CertificateChange::DropPrevious => None,
@@ -127,28 +127,26 @@ pub fn changes(
     grace_seconds: i64,
     rotate: Option<&str>,
 ) -> Vec<CertificateChange> {
-    let Some(authorities) = &inventory.authorities else { return vec![CertificateChange::CreateAuthority] };
+    let Some(cas) = &inventory.cas else { return vec![CertificateChange::CreateCa] };
     let mut changes: Vec<CertificateChange> =
-        wanted.iter().filter_map(|holder| due(inventory, authorities, holder, now)).collect();
+        wanted.iter().filter_map(|holder| due(inventory, cas, holder, now)).collect();
     if changes.is_empty() {
-        changes.extend(next_phase(inventory, authorities, wanted, now, grace_seconds, rotate));
+        changes.extend(next_phase(inventory, cas, wanted, now, grace_seconds, rotate));
     }
     changes
 }
 
 fn due(
     inventory: &CertificateInventory,
-    authorities: &Authorities,
+    cas: &ClusterCas,
     holder: &CertificateHolder,
     now: i64,
 ) -> Option<CertificateChange> {
     match inventory.held.get(holder) {
         None => Some(CertificateChange::Issue(holder.clone())),
-        Some(held) if held.issuer_sha256 != authorities.issuer.sha256 => Some(CertificateChange::Issue(holder.clone())),
-        Some(held) if held.leaf.needs_renewal(&authorities.issuer, now) => {
-            Some(CertificateChange::Issue(holder.clone()))
-        }
-        Some(held) if held.trust_sha256 != authorities.trust_sha256 => Some(CertificateChange::Trust(holder.clone())),
+        Some(held) if held.issuer_sha256 != cas.issuer.sha256 => Some(CertificateChange::Issue(holder.clone())),
+        Some(held) if held.leaf.needs_renewal(&cas.issuer, now) => Some(CertificateChange::Issue(holder.clone())),
+        Some(held) if held.trust_sha256 != cas.trust_sha256 => Some(CertificateChange::Trust(holder.clone())),
         Some(_) => None,
     }
 }
@@ -160,13 +158,13 @@ const ELSEWHERE_SECONDS_MAX: i64 = 3_600;
 /// Decides whether CA rotation can advance. Called once all Secrets are up to date, so it depends on what members have loaded.
 fn next_phase(
     inventory: &CertificateInventory,
-    authorities: &Authorities,
+    cas: &ClusterCas,
     wanted: &[CertificateHolder],
     now: i64,
     grace_seconds: i64,
     rotate: Option<&str>,
 ) -> Option<CertificateChange> {
-    let Authorities { issuer, next, previous, trust_sha256 } = authorities;
+    let ClusterCas { issuer, next, previous, trust_sha256 } = cas;
     let trusts = |used: &InUse| used.trust_sha256s.iter().all(|trust| trust == trust_sha256);
     if previous.is_some() {
         let shown = |name: &String, used: &InUse| {
@@ -217,13 +215,13 @@ mod tests {
     /// Applies a change to the inventory, as the controller would.
     fn carry_out(inventory: &mut CertificateInventory, change: &CertificateChange, now: i64) {
         let fresh = certificate(&format!("ca{now}"), now);
-        let trust = |a: &Authorities| {
+        let trust = |a: &ClusterCas| {
             let all = [Some(&a.issuer), a.next.as_ref(), a.previous.as_ref()];
             all.into_iter().flatten().map(|c| c.sha256.clone()).collect::<Vec<_>>().join("+")
         };
-        match (change, &mut inventory.authorities) {
-            (CertificateChange::CreateAuthority, slot @ None) => {
-                *slot = Some(Authorities { issuer: fresh, next: None, previous: None, trust_sha256: String::new() });
+        match (change, &mut inventory.cas) {
+            (CertificateChange::CreateCa, slot @ None) => {
+                *slot = Some(ClusterCas { issuer: fresh, next: None, previous: None, trust_sha256: String::new() });
             }
             (CertificateChange::TrustNext, Some(a)) => a.next = Some(fresh),
             (CertificateChange::IssueByNext, Some(a)) => {
@@ -248,7 +246,7 @@ mod tests {
             }
             (change, _) => panic!("{change:?} is invalid in this state"),
         }
-        if let Some(a) = &mut inventory.authorities {
+        if let Some(a) = &mut inventory.cas {
             a.trust_sha256 = trust(a);
         }
     }
@@ -303,7 +301,7 @@ mod tests {
             assert_understood(&inventory);
         }
         let phases = [
-            CertificateChange::CreateAuthority,
+            CertificateChange::CreateCa,
             CertificateChange::TrustNext,
             CertificateChange::IssueByNext,
             CertificateChange::DropPrevious,
@@ -342,7 +340,7 @@ mod tests {
         for now in [0, 1] {
             changes(&inventory, &wanted, now, GRACE, None).iter().for_each(|c| carry_out(&mut inventory, c, now));
         }
-        let before = inventory.authorities.clone().unwrap();
+        let before = inventory.cas.clone().unwrap();
         inventory.trusted_elsewhere.insert(before.trust_sha256);
         let phases = |inventory: &mut CertificateInventory, times: std::ops::Range<i64>| {
             let mut seen = Vec::new();
@@ -359,7 +357,7 @@ mod tests {
             [CertificateChange::TrustNext],
             "the other cluster does not trust the new CA yet"
         );
-        inventory.trusted_elsewhere = BTreeSet::from([inventory.authorities.clone().unwrap().trust_sha256]);
+        inventory.trusted_elsewhere = BTreeSet::from([inventory.cas.clone().unwrap().trust_sha256]);
         let rest = [CertificateChange::IssueByNext, CertificateChange::DropPrevious];
         assert_eq!(phases(&mut inventory, 100..200), rest);
     }
@@ -371,7 +369,7 @@ mod tests {
         for now in [0, 1, 2] {
             changes(&inventory, &wanted, now, GRACE, None).iter().for_each(|c| carry_out(&mut inventory, c, now));
         }
-        let ends = inventory.authorities.as_ref().map(|a| a.issuer.not_after).unwrap();
+        let ends = inventory.cas.as_ref().map(|a| a.issuer.not_after).unwrap();
         // Certificates expire with their CA, so renewal cannot extend them.
         inventory.held.values_mut().for_each(|held| held.leaf.not_after = ends);
         inventory.running.insert("a".to_owned(), None);
@@ -399,7 +397,7 @@ mod tests {
         for now in [0, 1] {
             changes(&inventory, &wanted, now, GRACE, None).iter().for_each(|c| carry_out(&mut inventory, c, now));
         }
-        let asked = inventory.authorities.as_ref().map(|a| a.issuer.sha256.clone());
+        let asked = inventory.cas.as_ref().map(|a| a.issuer.sha256.clone());
         assert_eq!(changes(&inventory, &wanted, 2, GRACE, Some("another")), []);
         let mut seen = Vec::new();
         for now in 2..100 {

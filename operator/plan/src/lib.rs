@@ -106,7 +106,7 @@ pub use model::observation::{
 };
 pub use model::report::{Blocked, Decision, Operation, Plan, PlannedStep, Report, Waiting};
 pub use model::step::{Eviction, MemberStep, ObjectStep, RecordFor, Step, StepName};
-pub use participants::{FoundParticipant, Standing, authorities_by_cluster};
+pub use participants::{FoundParticipant, Standing, cas_by_cluster};
 pub use planner::plan;
 pub use status::{StatusInput, shown, status};
 pub use view::budget_floor;

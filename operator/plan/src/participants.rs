@@ -39,17 +39,17 @@ impl OtherCluster {
 }
 
 impl ClusterAccess {
-    /// `authorities` are the operator's CAs for this cluster. Returns None while they are needed but not loaded.
-    pub fn of(cluster: &ValidatedCluster, authorities: Option<String>) -> Option<ClusterAccess> {
+    /// `cas` are the operator's CAs for this cluster. Returns None while they are needed but not loaded.
+    pub fn of(cluster: &ValidatedCluster, cas: Option<String>) -> Option<ClusterAccess> {
         let modes = TlsModes { client: cluster.tls.client.mode, peer: cluster.tls.peer.mode };
         let sources = [&cluster.tls.client.source, &cluster.tls.peer.source];
         let is_by_operator = sources.into_iter().all(|source| *source == CertificateSource::Operator);
-        let is_known = !is_by_operator || modes.admin() == TlsMode::Disabled || authorities.is_some();
-        is_known.then(|| ClusterAccess { modes, authorities: authorities.filter(|_| is_by_operator) })
+        let is_known = !is_by_operator || modes.admin() == TlsMode::Disabled || cas.is_some();
+        is_known.then(|| ClusterAccess { modes, cas: cas.filter(|_| is_by_operator) })
     }
 
     fn has_certificates(&self) -> bool {
-        self.modes.peer != TlsMode::Disabled && self.authorities.is_some()
+        self.modes.peer != TlsMode::Disabled && self.cas.is_some()
     }
 }
 
@@ -146,10 +146,10 @@ fn standing(
     }
     let (Some(here), Some(there)) = (own_access, &other.access) else { return Standing::NotSeenYet };
     // Each of the two clusters must be able to reach the other.
-    match (spoken((own, here), (key, there)), spoken((key, there), (own, here))) {
+    match (protocol((own, here), (key, there)), protocol((key, there), (own, here))) {
         (Ok(there_to), Ok(back)) => {
-            let authorities = there.authorities.as_ref().filter(|_| [there_to, back] != [UrlSchemes::Plain; 2]);
-            Standing::Ready(settings_for(key, &other.lineage, there_to, authorities))
+            let cas = there.cas.as_ref().filter(|_| [there_to, back] != [UrlSchemes::Plain; 2]);
+            Standing::Ready(settings_for(key, &other.lineage, there_to, cas))
         }
         (Err(why), _) | (_, Err(why)) => Standing::Lacks(ConditionReason::NoCertificates, why),
     }
@@ -176,16 +176,16 @@ impl UrlSchemes {
 }
 
 /// The protocol by which members of `from` reach members of `to`, or why they cannot.
-fn spoken(
+fn protocol(
     (from, here): (&ClusterKey, &ClusterAccess),
     (to, there): (&ClusterKey, &ClusterAccess),
 ) -> Result<UrlSchemes, String> {
-    let both = here.has_certificates() && there.authorities.is_some();
+    let both = here.has_certificates() && there.cas.is_some();
     match there.modes.client {
         TlsMode::Disabled => Ok(UrlSchemes::Plain),
         TlsMode::Preferred => Ok(if both { UrlSchemes::Either } else { UrlSchemes::Plain }),
         TlsMode::Required if both => Ok(UrlSchemes::Secure),
-        TlsMode::Required if there.authorities.is_none() => Err(format!(
+        TlsMode::Required if there.cas.is_none() => Err(format!(
             "{to} requires TLS with certificates that the operator does not issue; use operatorIssued in its spec.tls"
         )),
         TlsMode::Required => Err(format!(
@@ -195,13 +195,13 @@ fn spoken(
     }
 }
 
-fn settings_for(key: &ClusterKey, uid: &str, spoken: UrlSchemes, authorities: Option<&String>) -> ParticipantSettings {
+fn settings_for(key: &ClusterKey, uid: &str, protocol: UrlSchemes, cas: Option<&String>) -> ParticipantSettings {
     // The leader's Service comes first, because the leader handles the request anyway. The client Service is the fallback.
     let services = [names::leader_service(&key.name), names::client_service(&key.name)];
     let url = |service: &String, scheme: &str| format!("{scheme}://{service}.{}.svc:{CLIENT_PORT}", key.namespace);
-    let urls = services.iter().flat_map(|service| spoken.schemes().iter().map(move |scheme| url(service, scheme)));
+    let urls = services.iter().flat_map(|service| protocol.schemes().iter().map(move |scheme| url(service, scheme)));
     let urls = urls.collect::<Vec<_>>().join(",");
-    ParticipantSettings { urls, certificates: authorities.map(|pem| format!("{uid} {pem}")) }
+    ParticipantSettings { urls, certificates: cas.map(|pem| format!("{uid} {pem}")) }
 }
 
 /// The participant that a setting describes, if any.
@@ -211,19 +211,19 @@ pub(crate) fn participant_of(setting: &str) -> Option<&str> {
 
 /// Whether the operator manages the participants' settings. It does not change manual settings of a cluster without
 /// `spec.transactions`. It recognizes its own settings by the entry that lists the cluster's leader Service.
-pub(crate) fn are_kept(cluster: &ValidatedCluster, told: &BTreeMap<String, String>) -> bool {
+pub(crate) fn are_kept(cluster: &ValidatedCluster, applied: &BTreeMap<String, String>) -> bool {
     let own = key_of(&cluster.identity);
     let service = format!("{}.{}.svc", names::leader_service(&own.name), own.namespace);
     let is_own = |urls: &String| urls.contains(&service);
-    !cluster.transactions.is_empty() || told.get(&format!("{PARTICIPANT}{}", own.name)).is_some_and(is_own)
+    !cluster.transactions.is_empty() || applied.get(&format!("{PARTICIPANT}{}", own.name)).is_some_and(is_own)
 }
 
-/// Returns the desired settings of all participants, given the current settings in `told`. The `awaited` participants keep their
+/// Returns the desired settings of all participants, given the current settings in `applied`. The `awaited` participants keep their
 /// current settings, because unfinished transactions need them.
 pub(crate) fn settings(
     cluster: &ValidatedCluster,
     observed: &Observation,
-    told: &BTreeMap<String, String>,
+    applied: &BTreeMap<String, String>,
     awaited: &BTreeSet<String>,
 ) -> BTreeMap<String, String> {
     let (found, own) = (participants(cluster, observed), key_of(&cluster.identity));
@@ -233,7 +233,7 @@ pub(crate) fn settings(
         let is_known = observed.neighbours.is_some() && (here.is_some() || name != own.name);
         !is_known || awaited.contains(name) || found.iter().any(is_unseen)
     };
-    let kept = told.iter().filter(|(setting, _)| participant_of(setting).is_some_and(stays));
+    let kept = applied.iter().filter(|(setting, _)| participant_of(setting).is_some_and(stays));
     let mut all: BTreeMap<String, String> = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
     let ready = found.into_iter().filter_map(|one| match one.standing {
         Standing::Ready(settings) => Some((one.name, settings)),
@@ -244,10 +244,10 @@ pub(crate) fn settings(
     }
     // A cluster is also its own participant, and reaches itself in the same way as it reaches other clusters.
     if let Some(here) = here.filter(|_| !all.is_empty())
-        && let Ok(spoken) = spoken((&own, here), (&own, here))
+        && let Ok(protocol) = protocol((&own, here), (&own, here))
     {
-        let authorities = here.authorities.as_ref().filter(|_| spoken != UrlSchemes::Plain);
-        put(&mut all, &own.name, settings_for(&own, &cluster.identity.lineage, spoken, authorities));
+        let cas = here.cas.as_ref().filter(|_| protocol != UrlSchemes::Plain);
+        put(&mut all, &own.name, settings_for(&own, &cluster.identity.lineage, protocol, cas));
     }
     all
 }
@@ -288,7 +288,7 @@ pub(crate) fn unconfirmed<'a>(identity: &ClusterIdentity, report: &'a MemberRepo
 }
 
 /// The CAs that verify the members of other clusters, in PEM, by cluster UID.
-pub fn authorities_by_cluster(settings: &BTreeMap<String, String>) -> Vec<(String, String)> {
+pub fn cas_by_cluster(settings: &BTreeMap<String, String>) -> Vec<(String, String)> {
     let known = settings.iter().filter(|(name, _)| name.starts_with(PARTICIPANT_TLS));
     known.filter_map(|(_, value)| value.split_once(' ')).map(|(uid, pem)| (uid.to_owned(), pem.to_owned())).collect()
 }

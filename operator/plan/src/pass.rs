@@ -44,7 +44,7 @@ impl<'a> Pass<'a> {
     }
 
     /// The voters of the committed configuration that are not marked for removal.
-    pub fn keepers(&self, leader: ConfirmedLeader<'_>) -> Vec<&'a MemberRecord> {
+    pub fn kept_voters(&self, leader: ConfirmedLeader<'_>) -> Vec<&'a MemberRecord> {
         self.voter_records(leader).into_iter().filter(|r| r.retirement.is_none()).collect()
     }
 
@@ -139,8 +139,8 @@ pub(crate) fn successor(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<
     let rank = |r: &&MemberRecord| {
         let newest = r.pod.as_ref().is_some_and(|p| p.template_hash == pass.template_hash);
         // A pod that has just started has cold caches and is still opening connections.
-        let is_experienced = r.pod.as_ref().is_some_and(|p| pass.now_ms.saturating_sub(p.created_ms) >= NEWCOMER_MS);
-        (newest, is_experienced, r.member_id.map_or(0, |id| leader.matched(id)), Reverse(r.name.clone()))
+        let is_warm = r.pod.as_ref().is_some_and(|p| pass.now_ms.saturating_sub(p.created_ms) >= NEWCOMER_MS);
+        (newest, is_warm, r.member_id.map_or(0, |id| leader.matched(id)), Reverse(r.name.clone()))
     };
-    pass.keepers(leader).into_iter().filter(staying).max_by_key(rank)?.member_id
+    pass.kept_voters(leader).into_iter().filter(staying).max_by_key(rank)?.member_id
 }

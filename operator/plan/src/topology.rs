@@ -86,9 +86,9 @@ mod tests {
                     left.iter().filter(|p| p.is_caught_up).count() * 2 > places.len()
                 };
                 let inhabited = |zone: &&&str| places.iter().any(|p| p.domain == Some(**zone));
-                let told = ZONES.iter().filter(inhabited).all(outlives);
-                assert_eq!(survives(&places), Some(told), "{places:?}");
-                seen[usize::from(told)] += 1;
+                let expected_survival = ZONES.iter().filter(inhabited).all(outlives);
+                assert_eq!(survives(&places), Some(expected_survival), "{places:?}");
+                seen[usize::from(expected_survival)] += 1;
             }
         }
         assert!(seen.iter().all(|count| *count > 10), "{seen:?}");

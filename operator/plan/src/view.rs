@@ -87,10 +87,11 @@ impl<'a> ClusterView<'a> {
         // A member that restarts without a quorum reports the configuration of its last checkpoint, which may predate its peers.
         let joined = || self.records.values().filter(|r| r.start.is_some() && r.retirement.is_none());
         let is_current = |w: &&MemberReport| joined().all(|r| w.members.iter().any(|m| m.name == r.name));
-        let told = || self.observed.reports.iter().filter(|w| w.age_ms <= EVIDENCE_AGE_MS_MAX && !w.members.is_empty());
+        let with_config =
+            || self.observed.reports.iter().filter(|w| w.age_ms <= EVIDENCE_AGE_MS_MAX && !w.members.is_empty());
         self.leader
             .map(|l| l.report)
-            .or_else(|| told().max_by_key(|w| (w.config_at, w.record.as_str())).filter(is_current))
+            .or_else(|| with_config().max_by_key(|w| (w.config_at, w.record.as_str())).filter(is_current))
     }
 
     /// Whether the pod's status proves that the member's process is not running, and no member has heard from it. Unreachability alone

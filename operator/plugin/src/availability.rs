@@ -145,24 +145,26 @@ pub fn availability(args: &AvailabilityArgs) -> Result<String> {
 fn requests(out: &mut String, fleet: &Fleet) {
     let (members, domains) = (fleet.members(), fleet.domains.len());
     row(out, &format!("WITH {members}, SERVED ARE"), ["MAY FAIL", "OF THE TIME", "MINUTES A YEAR NOT"]);
-    let mut tell = |what: &str, may_fail: usize, holds: &dyn Fn(UpCount) -> bool| {
+    let mut add_row = |what: &str, may_fail: usize, holds: &dyn Fn(UpCount) -> bool| {
         let lacks = fleet.lacks(holds);
         row(out, what, [&may_fail.to_string(), &percent(lacks), &minutes(lacks)]);
     };
     let has_majority = |up: UpCount| up.members >= majority(members);
-    tell("eventual reads", members - 1, &|up| up.members > 0);
-    tell("other reads, writes, quorum registers", members - majority(members), &has_majority);
+    add_row("eventual reads", members - 1, &|up| up.members > 0);
+    add_row("other reads, writes, quorum registers", members - majority(members), &has_majority);
     if domains > NAMED {
         let smallest_two = fleet.domains.iter().rev().take(2).sum::<usize>();
         let may_fail = (members - majority(members)).min(smallest_two - 1);
         let most = domains - 1;
-        tell(&format!("writes that wait for ANY {most} (*)"), may_fail, &|up| has_majority(up) && up.domains >= most);
+        add_row(&format!("writes that wait for ANY {most} (*)"), may_fail, &|up| {
+            has_majority(up) && up.domains >= most
+        });
     }
     if domains >= NAMED {
         let may_fail = (members - majority(members)).min(fleet.domains[NAMED - 1] - 1);
-        tell("writes that wait for FIRST 2 (a, b)", may_fail, &|up| has_majority(up) && up.named == NAMED);
+        add_row("writes that wait for FIRST 2 (a, b)", may_fail, &|up| has_majority(up) && up.named == NAMED);
     }
-    tell("writes that wait for ALL", 0, &|up| up.members == members);
+    add_row("writes that wait for ALL", 0, &|up| up.members == members);
 }
 
 fn row(out: &mut String, name: &str, [may_fail, share, minutes]: [&str; 3]) {
@@ -241,7 +243,7 @@ mod tests {
         args: AvailabilityArgs,
     }
 
-    fn told(line: &str) -> Result<String, String> {
+    fn run_with(line: &str) -> Result<String, String> {
         let parsed = AvailabilityLine::try_parse_from(["availability"].into_iter().chain(line.split_whitespace()));
         availability(&parsed.map_err(|error| error.to_string())?.args).map_err(|error| error.to_string())
     }
@@ -253,7 +255,7 @@ mod tests {
                 .domains
         };
         assert_eq!((of("--zones=3"), of("--zones=2"), of("--zones=5")), (vec![2, 2, 1], vec![3, 2], vec![1; 5]));
-        let table = told("--members 5 --node 0.999 --zones 3 --zone 99.95%").expect("the arguments are valid");
+        let table = run_with("--members 5 --node 0.999 --zones 3 --zone 99.95%").expect("the arguments are valid");
         let may_fail: Vec<&str> = table.lines().filter_map(|line| line.get(39..40)).collect();
         assert_eq!(may_fail, ["M", "0", "0", "1", "1", "2", "2", "3", "3", "4", "M", "4", "2", "2", "1", "0"]);
     }
@@ -269,7 +271,7 @@ mod tests {
             ("--node 0.9 --zones 4 --zone 0.9", "--zones 4: give from 1 to 3, the number of members"),
             ("--node 0.9 --zones 3", "--zone <SHARE>"),
         ] {
-            let error = told(line).expect_err(line);
+            let error = run_with(line).expect_err(line);
             assert!(error.contains(message), "{line}: {error}");
         }
     }

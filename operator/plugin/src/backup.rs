@@ -38,9 +38,9 @@ pub async fn restore(
 ) -> Result<()> {
     let backup = BackupFile::open(file, skip_hash_check).with_context(|| file.display().to_string())?;
     let channel = reach(connection, cluster, None).await?;
-    let tell = |written, all| note(&format!("{written} of {all} keys are sent"));
+    let show_progress = |written, all| note(&format!("{written} of {all} keys are sent"));
     let label = backup.label(file.display().to_string());
-    let restored = quorate_ctl::backup::restore(channel, &backup, &label, options, tell).await?;
+    let restored = quorate_ctl::backup::restore(channel, &backup, &label, options, show_progress).await?;
     warn(&restored.warnings);
     Ok(print(&format!("{cluster}: {restored}\n"))?)
 }

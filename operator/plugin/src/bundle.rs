@@ -164,7 +164,7 @@ fn is_about(cluster: &str, object: &str) -> bool {
         names::client_service,
         names::peer_service,
         names::leader_service,
-        names::authority_secret,
+        names::ca_secret,
         names::admin_secret,
         names::client_secret,
     ];

@@ -132,9 +132,9 @@ mod tests {
     fn connection_errors_include_the_root_cause() {
         let refused = std::io::Error::new(std::io::ErrorKind::ConnectionRefused, "connection refused");
         let error = kube::Error::Service(anyhow::Error::new(refused).context("client error (Connect)").into());
-        let told = explain(&error, "list pods").to_string();
-        assert!(told.contains("client error (Connect): connection refused. Is the API server"), "{told}");
-        assert_eq!(told.matches("client error").count(), 1, "{told}");
+        let error_text = explain(&error, "list pods").to_string();
+        assert!(error_text.contains("client error (Connect): connection refused. Is the API server"), "{error_text}");
+        assert_eq!(error_text.matches("client error").count(), 1, "{error_text}");
     }
 
     #[test]

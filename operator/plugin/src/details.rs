@@ -193,10 +193,10 @@ mod tests {
             warning("StatefulSet", "orders-c4mzq", "Other", late),
             warning("Pod", "orders-b7xk2-0", "BackOff", early),
         ];
-        let told = detail("orders-b7xk2", true, None, &warnings);
-        assert_eq!(told.has_pod, Some(false));
-        let told = told.warning.unwrap();
-        assert_eq!((told.reason.as_str(), told.message.as_str()), ("FailedCreate", "so it is"));
+        let shown_detail = detail("orders-b7xk2", true, None, &warnings);
+        assert_eq!(shown_detail.has_pod, Some(false));
+        let shown_detail = shown_detail.warning.unwrap();
+        assert_eq!((shown_detail.reason.as_str(), shown_detail.message.as_str()), ("FailedCreate", "so it is"));
         assert_eq!(
             newest("orders-b7xk2", true, &warnings).unwrap().reason,
             "BackOff",
@@ -220,9 +220,9 @@ mod tests {
             ]},
         }))
         .unwrap();
-        let told = detail("orders-b7xk2", true, Some(&pod), &[]);
+        let shown_detail = detail("orders-b7xk2", true, Some(&pod), &[]);
         assert_eq!(
-            (told.restarts, told.ended.as_deref(), told.node.as_deref()),
+            (shown_detail.restarts, shown_detail.ended.as_deref(), shown_detail.node.as_deref()),
             (Some(2), Some("OOMKilled"), Some("node-1"))
         );
     }

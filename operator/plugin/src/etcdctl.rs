@@ -164,12 +164,12 @@ mod tests {
     #[test]
     fn environment_sets_endpoints_and_certificates_unless_flags_are_given() {
         let endpoints = ["https://127.0.0.1:1".to_owned(), "https://127.0.0.1:2".to_owned()];
-        let told = variables(&endpoints, Some(Path::new("/tmp/x")));
-        assert_eq!(told[0], ("ETCDCTL_ENDPOINTS", "https://127.0.0.1:1,https://127.0.0.1:2".to_owned()));
-        assert!(told.contains(&("ETCDCTL_KEY", "/tmp/x/tls.key".to_owned())), "{told:?}");
+        let environment = variables(&endpoints, Some(Path::new("/tmp/x")));
+        assert_eq!(environment[0], ("ETCDCTL_ENDPOINTS", "https://127.0.0.1:1,https://127.0.0.1:2".to_owned()));
+        assert!(environment.contains(&("ETCDCTL_KEY", "/tmp/x/tls.key".to_owned())), "{environment:?}");
         assert_eq!(variables(&endpoints, None).len(), 1, "plaintext needs no certificate");
         let args = ["--endpoints=https://127.0.0.1:2", "get", "--cert"].map(str::to_owned);
-        let given = told.iter().map(|(name, _)| *name).filter(|name| is_given(name, &args));
+        let given = environment.iter().map(|(name, _)| *name).filter(|name| is_given(name, &args));
         assert_eq!(given.collect::<Vec<_>>(), ["ETCDCTL_ENDPOINTS", "ETCDCTL_CERT"]);
         let wants_one = |args: &str| wants_one_member(&args.split(' ').map(str::to_owned).collect::<Vec<_>>());
         assert!(wants_one("--debug snapshot save a.db") && !wants_one("get snapshot"));

@@ -57,8 +57,8 @@ pub fn chosen(found: &OwnedObjects, wanted: &[String]) -> Result<Vec<String>> {
     let label = |pod: &Pod| pod.metadata.labels.as_ref().and_then(|l| l.get(names::LABEL_MEMBER)).cloned();
     let mut known: Vec<String> = found.pods.iter().filter_map(label).collect();
     known.sort();
-    if let Some(stranger) = wanted.iter().find(|name| !known.contains(name)) {
-        bail!("{stranger} has no pod; members with pods are {}", known.join(", "));
+    if let Some(unknown) = wanted.iter().find(|name| !known.contains(name)) {
+        bail!("{unknown} has no pod; members with pods are {}", known.join(", "));
     }
     Ok(known.into_iter().filter(|name| wanted.is_empty() || wanted.contains(name)).collect())
 }

@@ -56,7 +56,7 @@ async fn show_certificate(
 
 /// Members whose pods are running but that returned no report.
 pub fn silent(seen: &ObservedCluster) -> Vec<String> {
-    let told = |record: &str| seen.observation.reports.iter().any(|w| w.record == record);
-    let asked = seen.admin_urls.keys().filter(|record| !told(record));
+    let has_report = |record: &str| seen.observation.reports.iter().any(|w| w.record == record);
+    let asked = seen.admin_urls.keys().filter(|record| !has_report(record));
     asked.cloned().collect()
 }

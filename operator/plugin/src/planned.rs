@@ -132,11 +132,11 @@ pub fn last_applied(cluster: &ConsistentCluster) -> Option<Value> {
 
 /// Lists the information that was unavailable to the plan.
 pub fn caveats(plan: &Plan, silent: &[String], refusal: Option<String>) -> Vec<String> {
-    let told = |member: &String| {
+    let silence_caveat = |member: &String| {
         format!("{member} did not answer through a port-forward, so this plan treats it as unreachable")
     };
     let notes = plan.report.notes.iter().cloned();
-    let mut caveats: Vec<String> = silent.iter().map(told).chain(refusal).chain(notes).collect();
+    let mut caveats: Vec<String> = silent.iter().map(silence_caveat).chain(refusal).chain(notes).collect();
     if let Decision::Wait(Waiting::ObservationIncomplete { what }) = &plan.next {
         caveats.push(format!(
             "you lack permission to read some objects that the operator reads ({what}); ask for permission to list them"

@@ -129,7 +129,7 @@ fn is(status: &ConsistentClusterStatus, kind: &str) -> ConditionStatus {
 }
 
 /// Whether the cluster is scaled to zero and the operator has no step left to take.
-fn is_asleep(status: &ConsistentClusterStatus) -> bool {
+fn is_scaled_to_zero(status: &ConsistentClusterStatus) -> bool {
     status.replicas == 0 && is(status, "Ready") == ConditionStatus::True
 }
 
@@ -141,7 +141,7 @@ fn message(condition: Option<&Condition>) -> &str {
 fn write_refusal(status: &ConsistentClusterStatus) -> Option<&Condition> {
     status
         .condition("Writable")
-        .filter(|c| c.status == ConditionStatus::False && c.reason != "Replica" && !is_asleep(status))
+        .filter(|c| c.status == ConditionStatus::False && c.reason != "Replica" && !is_scaled_to_zero(status))
 }
 
 fn degraded(status: &ConsistentClusterStatus) -> Option<&Condition> {
@@ -172,7 +172,7 @@ fn alert(status: &ConsistentClusterStatus, is_outdated: bool) -> Option<&str> {
         return refusal.message.split(':').next();
     }
     match is(status, "Available") {
-        _ if is_asleep(status) => None,
+        _ if is_scaled_to_zero(status) => None,
         ConditionStatus::False => Some("writes are refused"),
         ConditionStatus::Unknown => Some("writes may be failing"),
         ConditionStatus::True => (is(status, "TransactionsInDoubt") == ConditionStatus::True)
@@ -185,7 +185,7 @@ fn state(status: &ConsistentClusterStatus, colors: Colors) -> String {
     let labelled = |tone, label: &str, text: &str| format!("{}: {text}", colors.tone(tone, label));
     let reason = ready.map_or("", |c| c.reason.as_str());
     match (is(status, "Available"), write_refusal(status), degraded(status)) {
-        _ if is_asleep(status) => labelled(Tone::Good, "Ready", message(ready)),
+        _ if is_scaled_to_zero(status) => labelled(Tone::Good, "Ready", message(ready)),
         (ConditionStatus::False, _, _) => labelled(Tone::Bad, "Not serving", message(available)),
         (_, Some(refusal), _) => labelled(Tone::Bad, "Not writable", &refusal.message),
         (ConditionStatus::Unknown, _, _) => labelled(Tone::Bad, "Unknown", message(available)),
@@ -205,7 +205,7 @@ fn leader(status: &ConsistentClusterStatus, colors: Colors) -> String {
             let version = status.cluster_version.as_ref().map(|version| format!(", cluster version {version}"));
             format!("{}, term {}, index {}{}", leader.name, leader.term, index(status), version.unwrap_or_default())
         }
-        None if is_asleep(status) => "none, as it should be".to_owned(),
+        None if is_scaled_to_zero(status) => "none, as it should be".to_owned(),
         None => format!("{}: {}", colors.tone(Tone::Bad, "none"), message(why)),
     }
 }
@@ -216,7 +216,7 @@ fn index(status: &ConsistentClusterStatus) -> String {
 
 fn margin(status: &ConsistentClusterStatus, colors: Colors) -> String {
     let Some(quorum) = &status.quorum else {
-        return match is_asleep(status) {
+        return match is_scaled_to_zero(status) {
             true => "none: no member is running".to_owned(),
             false if status.members.iter().any(|member| member.source == "Direct") => {
                 colors.tone(Tone::Bad, "unknown: no member that answers knows the current membership")
@@ -224,18 +224,18 @@ fn margin(status: &ConsistentClusterStatus, colors: Colors) -> String {
             false => colors.tone(Tone::Bad, "unknown: no member answers"),
         };
     };
-    let told = format!("{} of {} voters caught up, {} needed", quorum.caught_up, status.replicas, quorum.required);
+    let summary = format!("{} of {} voters caught up, {} needed", quorum.caught_up, status.replicas, quorum.required);
     let missing = quorum.required - quorum.caught_up;
     match quorum.tolerates {
-        _ if missing > 0 => format!("{}: {told}", colors.tone(Tone::Bad, &format!("short of {missing}"))),
-        0 => format!("{}: {told}", colors.tone(Tone::Warning, "none may fail")),
-        spare => format!("{}: {told}", colors.tone(Tone::Good, &format!("{spare} may fail"))),
+        _ if missing > 0 => format!("{}: {summary}", colors.tone(Tone::Bad, &format!("short of {missing}"))),
+        0 => format!("{}: {summary}", colors.tone(Tone::Warning, "none may fail")),
+        spare => format!("{}: {summary}", colors.tone(Tone::Good, &format!("{spare} may fail"))),
     }
 }
 
 fn failover(status: &ConsistentClusterStatus, colors: Colors) -> String {
     let ready = match is(status, "FailoverReady") {
-        _ if is_asleep(status) => "not needed".to_owned(),
+        _ if is_scaled_to_zero(status) => "not needed".to_owned(),
         ConditionStatus::True => colors.tone(Tone::Good, "ready"),
         ConditionStatus::False => colors.tone(Tone::Warning, "not ready"),
         ConditionStatus::Unknown => colors.tone(Tone::Warning, "not known"),
@@ -247,7 +247,7 @@ fn failover(status: &ConsistentClusterStatus, colors: Colors) -> String {
 
 fn next_step(status: &ConsistentClusterStatus, colors: Colors) -> String {
     let Some(first) = status.plan.first() else {
-        let idle = is_asleep(status) || status.condition("Progressing").is_none_or(|c| c.reason == "Idle");
+        let idle = is_scaled_to_zero(status) || status.condition("Progressing").is_none_or(|c| c.reason == "Idle");
         return if idle { "nothing to do" } else { "none until the blocker is resolved" }.to_owned();
     };
     let operation = status.operation.as_ref().map_or(String::new(), |o| format!(" ({})", o.kind));
@@ -264,7 +264,7 @@ fn next_step(status: &ConsistentClusterStatus, colors: Colors) -> String {
 fn blocker(status: &ConsistentClusterStatus, colors: Colors) -> String {
     let stalled = status.condition("Stalled");
     let held = stalled.filter(|c| c.status == ConditionStatus::True || c.reason != "NotStalled");
-    let held = held.filter(|_| !is_asleep(status));
+    let held = held.filter(|_| !is_scaled_to_zero(status));
     let failed = status.condition("Ready").filter(|c| c.reason == "ReconcileFailed");
     held.or(failed).map_or("none".to_owned(), |c| format!("{}: {}", colors.tone(Tone::Bad, &c.reason), c.message))
 }
@@ -312,8 +312,8 @@ fn space(details: &DetailsByMember, colors: Colors) -> Option<String> {
     };
     let free = figures().filter_map(|f| f.disk_free).min();
     let free = free.map_or(String::new(), |free| format!("; {} free on the fullest disk", size(free)));
-    let told = format!("{percent} % of the quota");
-    Some(format!("{}: {} of {}{free}", colors.tone(tone, &told), size(state), size(quota)))
+    let summary = format!("{percent} % of the quota");
+    Some(format!("{}: {} of {}{free}", colors.tone(tone, &summary), size(state), size(quota)))
 }
 
 /// Formats a size with a Kubernetes unit, rounded down.
@@ -408,13 +408,16 @@ fn row(member: &MemberStatus, detail: &MemberDetails) -> [String; 10] {
 fn silent(status: &ConsistentClusterStatus, asked: &Requests, details: &DetailsByMember, now_ms: i64) -> Vec<String> {
     let nowhere = MemberDetails::default();
     let is_silent = |m: &&MemberStatus| m.source == "None" || m.role == "Unknown";
-    let silent =
-        status.members.iter().filter(is_silent).filter(|m| !is_asleep(status) && !asked.fenced.contains(&m.name));
+    let silent = status
+        .members
+        .iter()
+        .filter(is_silent)
+        .filter(|m| !is_scaled_to_zero(status) && !asked.fenced.contains(&m.name));
     silent.take(EXPLAINED_MAX).map(|m| explained(&m.name, details.get(&m.name).unwrap_or(&nowhere), now_ms)).collect()
 }
 
 fn explained(member: &str, detail: &MemberDetails, now_ms: i64) -> String {
-    let (what, look) = match detail.has_pod {
+    let (what, kubectl_command) = match detail.has_pod {
         Some(false) => ("has no pod", format!("kubectl describe statefulset {member}")),
         Some(true) | None => ("does not answer", format!("kubectl describe pod {}", names::pod(member))),
     };
@@ -424,7 +427,7 @@ fn explained(member: &str, detail: &MemberDetails, now_ms: i64) -> String {
         let when = warning.at_ms.map_or(String::new(), |at| format!(" {} ago", ago(now_ms.saturating_sub(at))));
         format!("\n  {}{when}: {}", warning.reason, warning.message)
     });
-    format!("{member} {what}{ended}; look at: {look}{warning}")
+    format!("{member} {what}{ended}; look at: {kubectl_command}{warning}")
 }
 
 /// Aligns the rows in columns. After the first `always` columns, a column is omitted if all its values are unknown.

@@ -51,7 +51,7 @@ async fn write(connection: &Connection, name: &str, ask: &UserRequest) -> Result
 
 async fn until_done(connection: &Connection, name: &str, goal: &Goal, timeout: Duration) -> Result<()> {
     let started = Instant::now();
-    let mut told = String::new();
+    let mut last_printed = String::new();
     loop {
         let progress = match connection.found(name).await {
             Ok(found) => {
@@ -71,15 +71,15 @@ async fn until_done(connection: &Connection, name: &str, goal: &Goal, timeout: D
             }
             RequestProgress::Missed(text) => bail!(text),
             RequestProgress::Waiting(text) => {
-                if text != told {
+                if text != last_printed {
                     quorate_process::note(&text);
-                    told = text;
+                    last_printed = text;
                 }
             }
         }
         if started.elapsed() >= timeout {
             bail!(
-                "not done after {} s: {told}. The request remains; `kubectl quorate status {name}` shows the progress",
+                "not done after {} s: {last_printed}. The request remains; `kubectl quorate status {name}` shows the progress",
                 timeout.as_secs()
             );
         }

@@ -97,7 +97,7 @@ impl Observer for KubernetesPlatform {
             Intent::Run(cluster) if !is_identity_settled(cluster, &seen.observation) => {}
             Intent::Run(cluster) => {
                 self.certificates.reconcile(&self.client, cluster, &seen.observation, cluster.paused).await;
-                self.neighbours.note(cluster, self.certificates.authorities(&cluster.identity.uid));
+                self.neighbours.note(cluster, self.certificates.cas(&cluster.identity.uid));
             }
             Intent::Refused(RefusedSpec { certified: Some(cluster), .. }) => {
                 let cluster = cluster.as_ref().clone().with_defaults(&seen.observation);
@@ -210,8 +210,7 @@ pub async fn run(args: RunArgs) -> Result<()> {
         health.set_ready();
         lease.acquire().await;
         let (cache, watches) = cache::watch(&client, &args);
-        let lifetimes =
-            Lifetimes { leaf: i64::from(args.certificate_lifetime), authority: i64::from(args.authority_lifetime) };
+        let lifetimes = Lifetimes { leaf: i64::from(args.certificate_lifetime), ca: i64::from(args.ca_lifetime) };
         let targets = Arc::<users::UserTargets>::default();
         let platform = KubernetesPlatform {
             client: client.clone(),

@@ -45,7 +45,7 @@ pub(super) struct Publisher {
 
 #[derive(Debug, Default)]
 struct PublishState {
-    news: events::Published,
+    tracker: events::Published,
     /// When the status was last written.
     wrote: Option<Instant>,
     /// The text of the last Event that `publish_once` published.
@@ -58,16 +58,16 @@ impl Publisher {
         Publisher { reporter, client, home: home.to_owned(), states: Mutex::default() }
     }
 
-    pub async fn tell(
+    pub async fn publish_pass(
         &self,
         cluster: &ConsistentCluster,
         intent: &Intent,
         pass: &PassResult,
     ) -> Result<(), kube::Error> {
         let identity = intent.identity();
-        for note in self.with_state(&identity.uid, |told| told.news.events_of(cluster.status.as_ref(), pass)) {
+        for note in self.with_state(&identity.uid, |state| state.tracker.events_of(cluster.status.as_ref(), pass)) {
             match self.publish(cluster, &note).await {
-                Ok(()) => self.with_state(&identity.uid, |told| told.news.is_published(note)),
+                Ok(()) => self.with_state(&identity.uid, |state| state.tracker.is_published(note)),
                 Err(error) => tracing::warn!(reason = note.reason.as_str(), "an Event was not published: {error}"),
             }
         }
@@ -131,7 +131,7 @@ impl Publisher {
     /// Publishes an Event, unless its text is that of the previous call.
     pub async fn publish_once(&self, cluster: &ConsistentCluster, reason: EventReason, text: String) {
         let uid = cluster.metadata.uid.as_deref().unwrap_or_default();
-        if self.with_state(uid, |told| told.once.replace(text.clone())) == Some(text.clone()) {
+        if self.with_state(uid, |state| state.once.replace(text.clone())) == Some(text.clone()) {
             return;
         }
         tracing::warn!(cluster = cluster.metadata.name, "{text}");
@@ -242,10 +242,10 @@ impl Publisher {
         pass: &PassResult,
     ) -> Result<(), kube::Error> {
         let differs = cluster.status.as_ref().is_none_or(|old| status_differs(old, &pass.status));
-        let wrote = self.with_state(&identity.uid, |told| told.wrote);
+        let wrote = self.with_state(&identity.uid, |state| state.wrote);
         let is_due = wrote.is_none_or(|at| at.elapsed() >= VOLATILE_EVERY);
         if !differs && !is_due {
-            self.with_state(&identity.uid, |told| told.news.is_in_status());
+            self.with_state(&identity.uid, |state| state.tracker.is_in_status());
             return Ok(());
         }
         let renew_time = units::rfc3339(clock::now_ms());
@@ -271,9 +271,9 @@ impl Publisher {
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => return Ok(()),
             Err(error) => return Err(error),
         }
-        self.with_state(&identity.uid, |told| {
-            told.wrote = Some(Instant::now());
-            told.news.is_in_status();
+        self.with_state(&identity.uid, |state| {
+            state.wrote = Some(Instant::now());
+            state.tracker.is_in_status();
         });
         Ok(())
     }
@@ -283,8 +283,8 @@ impl Publisher {
         self.states.lock().expect("the lock is not poisoned").remove(uid);
     }
 
-    fn with_state<T>(&self, uid: &str, look: impl FnOnce(&mut PublishState) -> T) -> T {
-        look(self.states.lock().expect("the lock is not poisoned").entry(uid.to_owned()).or_default())
+    fn with_state<T>(&self, uid: &str, update: impl FnOnce(&mut PublishState) -> T) -> T {
+        update(self.states.lock().expect("the lock is not poisoned").entry(uid.to_owned()).or_default())
     }
 }
 
@@ -337,7 +337,7 @@ fn slices(
 
 /// Whether a cached pass leaves nothing to publish: the status and the leader Service are current, and no Service selects a
 /// terminating pod.
-pub(super) fn is_told(cache: &Cache, cluster: &ConsistentCluster, intent: &Intent, pass: &PassResult) -> bool {
+pub(super) fn is_up_to_date(cache: &Cache, cluster: &ConsistentCluster, intent: &Intent, pass: &PassResult) -> bool {
     let identity = intent.identity();
     let now = cache.leader_slices(identity);
     let leader = leads_to(&pass.status, &now).and_then(|record| cache.endpoint(identity, &record));

@@ -99,7 +99,7 @@ pub async fn run(args: LocalArgs) -> Result<()> {
         members: MemberClients::default(),
         metrics,
         status: read_status(&data_dir),
-        told: events::Published::default(),
+        emitted: events::Published::default(),
         screen: Screen::new(std::io::stdout().is_terminal(), &args.file, data_dir.join(ENDPOINTS), args.etcdctl),
         console,
         data_dir,
@@ -115,7 +115,7 @@ struct LocalRun {
     members: MemberClients,
     metrics: Arc<Metrics>,
     status: Option<ConsistentClusterStatus>,
-    told: events::Published,
+    emitted: events::Published,
     screen: Screen,
     console: Option<LocalConsole>,
     data_dir: PathBuf,
@@ -145,7 +145,7 @@ impl LocalRun {
         pass.status.conditions.iter_mut().for_each(|c| c.message = words::of_processes(&c.message));
         self.metrics.observe(intent, &pass, started.elapsed());
         self.platform.tend(intent);
-        self.tell(intent, &pass);
+        self.publish(intent, &pass);
         Ok(match (&pass.acted, &pass.plan.next) {
             (Acted::Refused(..), _) => PAUSE_AFTER_FAILURE,
             (Acted::Done(_), _) => Duration::ZERO,
@@ -156,9 +156,9 @@ impl LocalRun {
     }
 
     /// Updates the status and endpoint files, the console and the screen. A write failure is logged and does not stop the cluster.
-    fn tell(&mut self, intent: &Intent, pass: &PassResult) {
-        let news = self.told.events_of(self.status.as_ref(), pass);
-        self.told.is_in_status();
+    fn publish(&mut self, intent: &Intent, pass: &PassResult) {
+        let drafts = self.emitted.events_of(self.status.as_ref(), pass);
+        self.emitted.is_in_status();
         let endpoints = self.platform.endpoints(pass);
         let differs = self.status.as_ref().is_none_or(|old| status_differs(old, &pass.status));
         self.status = Some(pass.status.clone());
@@ -177,10 +177,10 @@ impl LocalRun {
             tracing::warn!("cannot update the endpoints file: {error:#}");
         }
         if let Some(console) = &self.console {
-            console.update(intent, pass, &news);
+            console.update(intent, pass, &drafts);
             self.screen.set_console_link(&console.link());
         }
-        self.screen.show(pass, &endpoints, &news);
+        self.screen.show(pass, &endpoints, &drafts);
     }
 
     /// Stops the followers before the leader, to avoid a pointless election.

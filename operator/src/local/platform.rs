@@ -98,8 +98,8 @@ impl LocalPlatform {
     pub fn endpoints(&self, pass: &PassResult) -> Vec<MemberEndpoint> {
         let observed = &pass.seen.observation;
         let leader = pass.status.leader.as_ref().map(|l| l.id.as_str());
-        let told = observed.reports.iter().find(|w| Some(w.member_id.to_string().as_str()) == leader);
-        let voters = told.or(observed.reports.first()).map_or(&[][..], |w| w.members.as_slice());
+        let leader_report = observed.reports.iter().find(|w| Some(w.member_id.to_string().as_str()) == leader);
+        let voters = leader_report.or(observed.reports.first()).map_or(&[][..], |w| w.members.as_slice());
         let inner = self.lock();
         let running = inner.store.records.values().filter(|r| r.is_running && r.retirement.is_none());
         running
@@ -243,12 +243,12 @@ impl Executor for LocalPlatform {
 
     fn urls(&self, _intent: &Intent, record: &str) -> Result<MemberUrls, ActError> {
         let inner = self.lock();
-        let record = inner.store.records.get(record).ok_or_else(|| news(format!("record {record} is gone")))?;
+        let record = inner.store.records.get(record).ok_or_else(|| conflict(format!("record {record} is gone")))?;
         Ok(MemberUrls { peer: vec![peer_url(record)], client: vec![client_url(record)] })
     }
 }
 
-fn news(text: impl Into<String>) -> ActError {
+fn conflict(text: impl Into<String>) -> ActError {
     ActError::Conflict(text.into())
 }
 
@@ -324,7 +324,7 @@ impl PlatformState {
             ObjectStep::RestartMember { record, pod_uid, evict: _ } | ObjectStep::DeletePod { record, pod_uid } => {
                 self.record(record)?;
                 let found = self.supervisor.recreate(&record.name, pod_uid);
-                found.then_some(()).ok_or_else(|| news(format!("process {pod_uid} of {} is gone", record.name)))
+                found.then_some(()).ok_or_else(|| conflict(format!("process {pod_uid} of {} is gone", record.name)))
             }
             ObjectStep::DeleteVolume { volume } => {
                 self.volume(volume)?;
@@ -342,7 +342,8 @@ impl PlatformState {
     }
 
     fn edit_cluster(&mut self, edit: impl FnOnce(&mut ClusterFile)) -> Result<(), ActError> {
-        let cluster = self.store.cluster.as_mut().ok_or_else(|| news("the cluster's state file does not exist yet"))?;
+        let cluster =
+            self.store.cluster.as_mut().ok_or_else(|| conflict("the cluster's state file does not exist yet"))?;
         edit(cluster);
         self.store.save_cluster().map_err(|e| failed(&e))
     }
@@ -352,7 +353,7 @@ impl PlatformState {
         let known = self.store.records.get(&expect.name);
         known
             .filter(|r| r.uid == expect.uid && r.version.to_string() == expect.resource_version)
-            .ok_or_else(|| news(format!("record {} has changed", expect.name)))
+            .ok_or_else(|| conflict(format!("record {} has changed", expect.name)))
     }
 
     fn edit_record(&mut self, expect: &RecordRef, edit: impl FnOnce(&mut RecordFile)) -> Result<(), ActError> {
@@ -366,7 +367,7 @@ impl PlatformState {
         let known = self.store.volume(&expect.name).map_err(|e| failed(&e))?;
         known
             .filter(|v| v.uid == expect.uid && v.version.to_string() == expect.resource_version)
-            .ok_or_else(|| news(format!("volume {} has changed", expect.name)))
+            .ok_or_else(|| conflict(format!("volume {} has changed", expect.name)))
     }
 
     fn edit_volume(&mut self, expect: &VolumeRef, edit: impl FnOnce(&mut VolumeFile)) -> Result<(), ActError> {
@@ -384,7 +385,7 @@ impl PlatformState {
         purpose: RecordFor,
     ) -> Result<(), ActError> {
         if self.store.records.contains_key(name) {
-            return Err(news(format!("record {name} exists")));
+            return Err(conflict(format!("record {name} exists")));
         }
         let cluster = validated(intent)?;
         let taken: Vec<Ports> = self.store.records.values().map(|r| r.ports).collect();
@@ -416,7 +417,7 @@ impl PlatformState {
         let size = validated(intent)?.storage.size_bytes;
         let record = self.record(record)?;
         if self.store.volume(&record.name).map_err(|e| failed(&e))?.is_some() {
-            return Err(news(format!("volume {} exists", record.name)));
+            return Err(conflict(format!("volume {} exists", record.name)));
         }
         // Removes the remains of a partly created or partly deleted volume.
         let dir = self.store.volume_dir(&record.name);

@@ -32,7 +32,7 @@ pub(super) struct Screen {
     console: String,
     /// The number of lines that were last drawn.
     drawn_lines: usize,
-    news: Vec<String>,
+    recent_events: Vec<String>,
     /// The last line printed for each member and each of `OTHER_KEYS`, when the output is not a terminal.
     said: BTreeMap<String, String>,
 }
@@ -48,7 +48,7 @@ impl Screen {
             etcdctl,
             console: String::new(),
             drawn_lines: 0,
-            news: Vec::new(),
+            recent_events: Vec::new(),
             said: BTreeMap::new(),
         }
     }
@@ -72,17 +72,18 @@ impl Screen {
         self.out.finish();
     }
 
-    pub fn show(&mut self, pass: &PassResult, endpoints: &[MemberEndpoint], news: &[EventDraft]) {
+    pub fn show(&mut self, pass: &PassResult, endpoints: &[MemberEndpoint], recent_events: &[EventDraft]) {
         let refused = self.refused(pass);
-        let lines =
-            refused.into_iter().chain(news.iter().filter(|n| n.reason != EventReason::InvalidSpec).map(note_line));
+        let lines = refused
+            .into_iter()
+            .chain(recent_events.iter().filter(|n| n.reason != EventReason::InvalidSpec).map(note_line));
         let lines: Vec<String> = lines.collect();
         if self.is_terminal {
-            self.news.extend(lines);
-            let extra = self.news.len().saturating_sub(EVENTS_SHOWN);
-            self.news.drain(..extra);
+            self.recent_events.extend(lines);
+            let extra = self.recent_events.len().saturating_sub(EVENTS_SHOWN);
+            self.recent_events.drain(..extra);
             let ready = self.ready_line(pass, endpoints).unwrap_or_default();
-            self.redraw(&(table(pass, endpoints, &self.news, &ready) + &self.console));
+            self.redraw(&(table(pass, endpoints, &self.recent_events, &ready) + &self.console));
         } else {
             self.plain(pass, endpoints, lines);
         }
@@ -244,7 +245,7 @@ fn headline(status: &ConsistentClusterStatus) -> String {
     format!("Ready: {:?} ({})", ready.status, of_processes(message))
 }
 
-fn table(pass: &PassResult, endpoints: &[MemberEndpoint], news: &[String], ready: &str) -> String {
+fn table(pass: &PassResult, endpoints: &[MemberEndpoint], recent_events: &[String], ready: &str) -> String {
     let status = &pass.status;
     let tolerates = status.quorum.as_ref().map_or(0, |q| q.tolerates);
     let mut text = format!("{} voters, {tolerates} may fail now   {}\n\n", status.replicas, headline(status));
@@ -260,7 +261,7 @@ fn table(pass: &PassResult, endpoints: &[MemberEndpoint], news: &[String], ready
         );
     }
     text += "\n";
-    for line in news {
+    for line in recent_events {
         text += &format!("  {line}\n");
     }
     text + ready + "\n"

@@ -26,7 +26,7 @@ const RESTART_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A larger log is rotated at the next start.
 const LOG_BYTES_MAX: u64 = 16 << 20;
 /// How much of a log's tail is read to find its last line.
-const LAST_WORD_BYTES: u64 = 4096;
+const LOG_TAIL_BYTES: u64 = 4096;
 const STRAY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A member's process and its restart state. Like a pod, it outlives restarts of the child process.
@@ -280,10 +280,10 @@ fn open_log(path: &Path) -> Result<File> {
 /// Returns the error in the last line of a member's log, or `None` if that line is not an error.
 fn last_error(log: &Path) -> Option<String> {
     let mut file = File::open(log).ok()?;
-    let tail = file.metadata().ok()?.len().min(LAST_WORD_BYTES);
+    let tail = file.metadata().ok()?.len().min(LOG_TAIL_BYTES);
     file.seek(SeekFrom::End(-i64::try_from(tail).ok()?)).ok()?;
     let mut bytes = Vec::new();
-    file.take(LAST_WORD_BYTES).read_to_end(&mut bytes).ok()?;
+    file.take(LOG_TAIL_BYTES).read_to_end(&mut bytes).ok()?;
     let text = String::from_utf8_lossy(&bytes);
     let (_, word) = text.lines().last()?.split_once(" ERROR ")?;
     Some(word.trim().to_owned())
@@ -298,11 +298,11 @@ pub(super) async fn end_strays(dir: &Path) -> Result<()> {
         if strays.is_empty() {
             return Ok(());
         }
-        let patience = since.elapsed() < GRACE;
+        let is_graceful = since.elapsed() < GRACE;
         for pid in strays {
             tracing::info!(pid = pid.as_raw_nonzero().get(), "stopping a member that an earlier run left behind");
             // The process may exit between the scan and the signal.
-            let _ = kill_process(pid, if patience { Signal::TERM } else { Signal::KILL });
+            let _ = kill_process(pid, if is_graceful { Signal::TERM } else { Signal::KILL });
         }
         tokio::time::sleep(STRAY_POLL_INTERVAL).await;
         anyhow::ensure!(since.elapsed() < 2 * GRACE, "members of an earlier run did not exit; kill them manually");

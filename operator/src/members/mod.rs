@@ -88,11 +88,11 @@ impl std::fmt::Debug for AdminCredentials {
 
 impl AdminCredentials {
     /// All arguments are in PEM format.
-    pub fn new(authorities: Vec<u8>, cert: Vec<u8>, key: Vec<u8>) -> AdminCredentials {
+    pub fn new(cas: Vec<u8>, cert: Vec<u8>, key: Vec<u8>) -> AdminCredentials {
         let mut context = ring::digest::Context::new(&ring::digest::SHA256);
-        [&authorities, &cert].into_iter().for_each(|part| context.update(part));
+        [&cas, &cert].into_iter().for_each(|part| context.update(part));
         let sha256 = context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-        let trusted = TrustStore::default().with_bundle(parse_certificates(&authorities).unwrap_or_default());
+        let trusted = TrustStore::default().with_bundle(parse_certificates(&cas).unwrap_or_default());
         AdminCredentials { trusted, own: Identity::from_pem(cert, key), sha256 }
     }
 }
@@ -196,13 +196,13 @@ impl MemberClients {
         let answers = asked.map(|(record, pod_uid, url)| async move {
             (record.name.clone(), self.report(record, pod_uid, &url, tls.get(&url)).await)
         });
-        let (mut told, mut listeners, mut out_of_reach) =
+        let (mut reported, mut listeners, mut out_of_reach) =
             (Vec::<(MemberReport, Instant)>::new(), Vec::new(), BTreeMap::new());
         for (name, answer) in join_all(answers).await {
             match answer {
-                Ok((report, since, spoken)) => {
-                    told.push((report, since));
-                    listeners.push((name, spoken));
+                Ok((report, since, tls_listeners)) => {
+                    reported.push((report, since));
+                    listeners.push((name, tls_listeners));
                 }
                 Err(why) => drop(out_of_reach.insert(name, why)),
             }
@@ -213,12 +213,12 @@ impl MemberClients {
             }
         }
         seen.tls = listeners.into_iter().collect();
-        let alarms = join_all(told.iter().map(|(report, _)| self.alarms(&report.record, seen)));
+        let alarms = join_all(reported.iter().map(|(report, _)| self.alarms(&report.record, seen)));
         let (probe, authentication, alarms) =
-            tokio::join!(self.probe(&told, seen), self.authentication(&told, seen), alarms);
+            tokio::join!(self.probe(&reported, seen), self.authentication(&reported, seen), alarms);
         seen.observation.authentication = authentication;
         let age = |since: &Instant| u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
-        seen.observation.reports = told
+        seen.observation.reports = reported
             .into_iter()
             .zip(alarms)
             .map(|((report, since), alarms)| MemberReport { age_ms: age(&since), alarms, ..report })
@@ -264,8 +264,8 @@ impl MemberClients {
     }
 
     /// Reads through the leader of the highest term, or through any member if none leads.
-    async fn probe(&self, told: &[(MemberReport, Instant)], seen: &ObservedCluster) -> Option<Probe> {
-        let (report, _) = told.iter().max_by_key(|(w, _)| (w.role == Role::Leader, w.term, w.ready))?;
+    async fn probe(&self, reported: &[(MemberReport, Instant)], seen: &ObservedCluster) -> Option<Probe> {
+        let (report, _) = reported.iter().max_by_key(|(w, _)| (w.role == Role::Leader, w.term, w.ready))?;
         let url = seen.admin_urls.get(&report.record)?;
         let asked = Instant::now();
         let outcome = match self.client(url, seen.admin_tls.get(url)) {
@@ -287,10 +287,10 @@ impl MemberClients {
 
     async fn authentication(
         &self,
-        told: &[(MemberReport, Instant)],
+        reported: &[(MemberReport, Instant)],
         seen: &ObservedCluster,
     ) -> Option<AuthenticationReport> {
-        let leaders = told.iter().map(|(report, _)| report).filter(|report| report.role == Role::Leader);
+        let leaders = reported.iter().map(|(report, _)| report).filter(|report| report.role == Role::Leader);
         let leader = leaders
             .max_by_key(|report| report.term)
             .filter(|report| supports_authentication(&report.cluster_version))?;
@@ -470,13 +470,13 @@ fn knows_settings(cluster_version: &str) -> bool {
     parts.is_some_and(|version: (u32, u32)| version >= (0, 1))
 }
 
-fn replication_health(told: wire::Replication) -> ReplicationHealth {
-    let wire::Replication { policy, satisfied, degraded, missing, behind: _ } = told;
+fn replication_health(reported: wire::Replication) -> ReplicationHealth {
+    let wire::Replication { policy, satisfied, degraded, missing, behind: _ } = reported;
     ReplicationHealth { policy, is_satisfied: satisfied, is_degraded: degraded, missing }
 }
 
-fn transactions(told: wire::TransactionCounts) -> TransactionsReport {
-    let wire::TransactionCounts { in_doubt, in_doubt_since_ms, open, open_since_ms, awaited, newest_ms } = told;
+fn transactions(reported: wire::TransactionCounts) -> TransactionsReport {
+    let wire::TransactionCounts { in_doubt, in_doubt_since_ms, open, open_since_ms, awaited, newest_ms } = reported;
     let since = |ms: u64| (ms > 0).then_some(ms);
     TransactionsReport {
         in_doubt,

@@ -416,7 +416,7 @@ fn statefulset_round_trips_through_observe() {
 fn endpoint_slice_is_rewritten_only_when_its_target_changes() {
     let identity = cluster().identity;
     let to = |ip: &str, pod: &str| objects::leader_slices(&identity, Some(&leader_at(pod, &[ip])));
-    let nobody = objects::leader_slices(&identity, None);
+    let no_leader = objects::leader_slices(&identity, None);
     let all_there =
         |now: &[EndpointSlice], wanted: &[EndpointSlice]| wanted.iter().all(|slice| objects::is_there(now, slice));
     let known = to("10.0.0.1", "orders-b7xk2-0");
@@ -424,8 +424,8 @@ fn endpoint_slice_is_rewritten_only_when_its_target_changes() {
     assert!(!all_there(&known, &to("10.0.0.2", "orders-b7xk2-0")));
     assert!(!all_there(&known, &to("10.0.0.1", "orders-k4m2p-0")));
     assert!(!all_there(&known, &to("fd00::1", "orders-b7xk2-0")));
-    assert!(!all_there(&known, &nobody));
-    assert!(!all_there(&[], &known) && all_there(&[], &nobody), "a slice without endpoints may be absent");
+    assert!(!all_there(&known, &no_leader));
+    assert!(!all_there(&[], &known) && all_there(&[], &no_leader), "a slice without endpoints may be absent");
     let mut elsewhere = known.clone();
     elsewhere[0].metadata.labels.get_or_insert_default().clear();
     assert!(!all_there(&known, &elsewhere), "the slice belongs to no Service");

@@ -105,7 +105,9 @@ pub static PARTS: &[TestPart] = {
             clients::suite(&run.programs()?).and(linearizability::check_model())
         }),
         part("console", Default, Foreground, &[Build, Browser], |run| console::suite(&run.programs()?)),
-        part("packaging", Default, Foreground, &[Build, History, Go, Python], |run| release::check::files(&run.programs()?)),
+        part("packaging", Default, Foreground, &[Build, History, Go, Python], |run| {
+            release::check::files(&run.programs()?)
+        }),
         // Before `integration`: the scenarios mostly wait, which leaves the processors to the background lane and its test build.
         part("kubernetes", Default, Foreground, &[Build, Kind, Servers, Go], |run| {
             suite::kubernetes_suite(&run.programs()?, &E2eArgs::on_kind(false)).and(kind::down())
@@ -119,7 +121,9 @@ pub static PARTS: &[TestPart] = {
         full("install-0.1", &[Build, History, Kind, Go, Python], |run| {
             release::check::on_kind(&run.programs()?, &RELEASE_0_1, true)
         }),
-        full("install-all", &[History, Kind, Go, Python], |_| release::check::on_kind(&optimized()?, &RELEASE_0_3, true)),
+        full("install-all", &[History, Kind, Go, Python], |_| {
+            release::check::on_kind(&optimized()?, &RELEASE_0_3, true)
+        }),
         full("kubernetes-all", &[Kind, Servers, Go], |_| {
             suite::kubernetes_suite(&optimized()?, &E2eArgs::on_kind(true))
         }),

@@ -5,29 +5,29 @@ use std::fs;
 use quorate_client::Pem;
 use quorate_proto::etcdserverpb as etcd;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
-use quorate_testbed::{TestAuthority, Testbed, wait_for};
+use quorate_testbed::{TempCa, Testbed, wait_for};
 use serde_json::json;
 
 use crate::shop::{Shop, assert_contains, sale};
 
 /// The server accepts only TLS. The host name `elsewhere` is not in its certificate.
-fn check_modes(shop: &mut Shop, authority: &TestAuthority, stranger: &TestAuthority) {
-    let (original, client) = (shop.config["database"].clone(), authority.issue("client"));
+fn check_modes(shop: &mut Shop, test_ca: &TempCa, untrusted_ca: &TempCa) {
+    let (original, client) = (shop.config["database"].clone(), test_ca.issue("client"));
     shop.config["database"]["tls"].take();
     for (mode, ca, error) in [
         ("disable", None, Some("no encryption")),
         ("allow", None, None),
         ("prefer", None, None),
         ("require", None, None),
-        ("require", Some(stranger), Some("invalid peer certificate")),
-        ("verify-ca", Some(authority), None),
-        ("verify-full", Some(authority), Some("invalid peer certificate")),
+        ("require", Some(untrusted_ca), Some("invalid peer certificate")),
+        ("verify-ca", Some(test_ca), None),
+        ("verify-full", Some(test_ca), Some("invalid peer certificate")),
     ] {
         let url = format!(
             "user=shop dbname=postgres host=elsewhere hostaddr=127.0.0.1 port={} sslmode={mode} sslrootcert='{}' \
              sslcert='{}' sslkey='{}'",
             shop.postgres.port,
-            ca.map(TestAuthority::ca).unwrap_or_default().display(),
+            ca.map(TempCa::ca).unwrap_or_default().display(),
             client.cert.display(),
             client.key.display()
         );
@@ -42,38 +42,38 @@ fn check_modes(shop: &mut Shop, authority: &TestAuthority, stranger: &TestAuthor
 
 #[test]
 fn client_and_server_certificates_are_verified() {
-    let (authority, stranger) = (TestAuthority::generate(), TestAuthority::generate());
-    let (own, database) = (authority.issue("adapter"), authority.issue("database"));
-    let mut shop = Shop::without_adapter(Testbed::start_tls(1, &authority, &[]));
+    let (test_ca, untrusted_ca) = (TempCa::generate(), TempCa::generate());
+    let (own, database) = (test_ca.issue("adapter"), test_ca.issue("database"));
+    let mut shop = Shop::without_adapter(Testbed::start_tls(1, &test_ca, &[]));
     [shop.client.ca, shop.client.cert, shop.client.key] =
-        [authority.ca(), own.cert.clone(), own.key.clone()].map(|path| Some(Pem::File(path)));
+        [test_ca.ca(), own.cert.clone(), own.key.clone()].map(|path| Some(Pem::File(path)));
     shop.set("participant/billing", &format!("https://{}", shop.address));
 
-    shop.config["database"]["tls"] = json!({"ca": stranger.ca(), "cert": own.cert, "key": own.key});
+    shop.config["database"]["tls"] = json!({"ca": untrusted_ca.ca(), "cert": own.cert, "key": own.key});
     assert_contains(&shop.run(&["check"]).unwrap_err(), "server does not support TLS");
-    for (name, path) in [("server.crt", database.cert), ("server.key", database.key), ("ca.crt", authority.ca())] {
+    for (name, path) in [("server.crt", database.cert), ("server.key", database.key), ("ca.crt", test_ca.ca())] {
         shop.postgres.write(name, fs::read(path).unwrap());
     }
     shop.postgres.write("postgresql.auto.conf", "ssl = on\nssl_ca_file = 'ca.crt'\n");
     shop.postgres.write("pg_hba.conf", "local all all trust\nhostssl all all all scram-sha-256 clientcert=verify-ca\n");
     shop.postgres.crash();
     assert_contains(&shop.run(&["check"]).unwrap_err(), "invalid peer certificate");
-    shop.config["database"]["tls"]["ca"] = json!(authority.ca());
+    shop.config["database"]["tls"]["ca"] = json!(test_ca.ca());
     shop.config["database"]["passwordFile"] = "password".into();
     fs::write(shop.cluster.dir().join("password"), "wrong").unwrap();
     assert_contains(&shop.run(&["check"]).unwrap_err(), "password authentication failed");
     fs::write(shop.cluster.dir().join("password"), "\u{feff}pass word\r\n").unwrap();
 
-    check_modes(&mut shop, &authority, &stranger);
+    check_modes(&mut shop, &test_ca, &untrusted_ca);
 
     let trusted = shop.cluster.dir().join("trusted.pem");
-    fs::copy(stranger.ca(), &trusted).unwrap();
+    fs::copy(untrusted_ca.ca(), &trusted).unwrap();
     shop.config["tls"] = json!({"ca": trusted, "cert": own.cert, "key": own.key, "allowedNames": ["other"]});
     shop.restart_adapter();
     shop.execute(sale("apple")).unwrap_err();
     wait_for("a rejected certificate", || shop.adapter_log().contains("invalid peer certificate").then_some(()));
     // The new CA applies without a restart.
-    fs::copy(authority.ca(), &trusted).unwrap();
+    fs::copy(test_ca.ca(), &trusted).unwrap();
     let is_refused_by_name = || shop.execute(sale("apple")).unwrap_err().message().contains("tls.allowedNames");
     wait_for("a rejected name", || is_refused_by_name().then_some(()));
 

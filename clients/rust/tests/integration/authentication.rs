@@ -7,7 +7,7 @@ use quorate_client::proto::etcdserverpb as pb;
 use quorate_client::proto::etcdserverpb::auth_client::AuthClient;
 use quorate_client::proto::etcdserverpb::kv_client::KvClient;
 use quorate_client::{Client, ClientConfig, Connection, Outcome, Reason};
-use quorate_testbed::{TestAuthority, Testbed};
+use quorate_testbed::{TempCa, Testbed};
 
 use crate::connecting::write_secret;
 use crate::{LONG, assert_fails, connect, soon};
@@ -49,11 +49,11 @@ async fn stubs_and_watches_log_in_when_authentication_starts_and_tokens_expire()
 #[tokio::test]
 async fn locks_and_watches_survive_the_rotation_of_a_password_or_certificate() {
     for has_password in [true, false] {
-        let (authority, secret) = (TestAuthority::generate(), tempfile::tempdir().unwrap());
-        let cluster = Testbed::start_tls(1, &authority, &["--bcrypt-cost=4"]);
+        let (test_ca, secret) = (TempCa::generate(), tempfile::tempdir().unwrap());
+        let cluster = Testbed::start_tls(1, &test_ca, &["--bcrypt-cost=4"]);
         let mut auth = enable(&cluster).await;
         let issue = |user: &str| {
-            write_secret(secret.path(), &cluster, &authority, if has_password { "client" } else { user });
+            write_secret(secret.path(), &cluster, &test_ca, if has_password { "client" } else { user });
             fs::write(secret.path().join("username"), user).unwrap();
             fs::write(secret.path().join("password"), if has_password { user } else { "" }).unwrap();
         };

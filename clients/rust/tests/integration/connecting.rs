@@ -5,14 +5,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_client::{Client, ClientConfig, Pem};
-use quorate_testbed::{TestAuthority, Testbed};
+use quorate_testbed::{TempCa, Testbed};
 
 use crate::version;
 
-pub fn write_secret(dir: &Path, cluster: &Testbed, authority: &TestAuthority, user: &str) {
-    let identity = authority.issue(user);
+pub fn write_secret(dir: &Path, cluster: &Testbed, test_ca: &TempCa, user: &str) {
+    let identity = test_ca.issue(user);
     fs::write(dir.join("endpoints"), cluster.endpoints().join(",").replace("https://", "")).unwrap();
-    for (name, source) in [("ca.crt", authority.ca()), ("tls.crt", identity.cert), ("tls.key", identity.key)] {
+    for (name, source) in [("ca.crt", test_ca.ca()), ("tls.crt", identity.cert), ("tls.key", identity.key)] {
         let as_edited = format!("\u{feff}{}", fs::read_to_string(source).unwrap().replace('\n', "\r\n  "));
         fs::write(dir.join(name), as_edited).unwrap();
     }
@@ -21,8 +21,8 @@ pub fn write_secret(dir: &Path, cluster: &Testbed, authority: &TestAuthority, us
 #[tokio::test]
 async fn new_endpoints_and_certificates_are_read_from_the_secret() {
     let secret = tempfile::tempdir().unwrap();
-    let [old_ca, new_ca] = [(); 2].map(|()| TestAuthority::generate());
-    let [old, new] = [&old_ca, &new_ca].map(|authority| Testbed::start_tls(1, authority, &[]));
+    let [old_ca, new_ca] = [(); 2].map(|()| TempCa::generate());
+    let [old, new] = [&old_ca, &new_ca].map(|test_ca| Testbed::start_tls(1, test_ca, &[]));
     write_secret(secret.path(), &old, &old_ca, "client");
     let client = Client::connect(ClientConfig::from_secret(secret.path())).await.unwrap();
     client.put("k", "").await.unwrap();
@@ -34,12 +34,12 @@ async fn new_endpoints_and_certificates_are_read_from_the_secret() {
 
 #[tokio::test]
 async fn connection_errors_name_their_cause() {
-    let (authority, other) = (TestAuthority::generate(), TestAuthority::generate());
-    let (secure, plain) = (Testbed::start_tls(1, &authority, &[]), Testbed::start(1, &[]));
-    let (own, foreign) = (authority.issue("client"), other.issue("client"));
+    let (test_ca, other) = (TempCa::generate(), TempCa::generate());
+    let (secure, plain) = (Testbed::start_tls(1, &test_ca, &[]), Testbed::start(1, &[]));
+    let (own, foreign) = (test_ca.issue("client"), other.issue("client"));
     let file = |path: &Path| Some(Pem::File(path.to_owned()));
     let good = || ClientConfig {
-        ca: file(&authority.ca()),
+        ca: file(&test_ca.ca()),
         cert: file(&own.cert),
         key: file(&own.key),
         ..ClientConfig::new(secure.endpoints())

@@ -307,10 +307,10 @@ impl<'a> Runner<'a> {
     async fn check(&mut self, scenario: &str, mut fields: Map<String, Value>) {
         let shown = Value::from(fields.clone());
         let want = fields.remove("want").map(|want| want.as_object().unwrap().clone()).unwrap_or_default();
-        let patience = if fields.remove("eventually") == Some(true.into()) { EVENTUALLY } else { Duration::ZERO };
+        let retry_for = if fields.remove("eventually") == Some(true.into()) { EVENTUALLY } else { Duration::ZERO };
         let client = self.select_client(&mut fields);
         let step: Step = serde_json::from_value(fields.into()).unwrap_or_else(|error| panic!("{shown}: {error}"));
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + retry_for;
         loop {
             let result = self.run(&client, step.clone()).await.unwrap_or_else(|error| failure(&error));
             if matches(&result, &want) {

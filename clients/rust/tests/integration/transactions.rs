@@ -21,9 +21,9 @@ async fn a_commit_shows_whether_all_participants_applied_it_and_can_be_awaited()
     assert!(all_applied(&client.execute(write("old")).await.unwrap()));
 
     // `a` votes, and then gets a policy under which it cannot confirm the commit.
-    let (impatient, mut stub) = (client.with_timeout(SHORT), TransactionsClient::new(client.connection()));
+    let (short_client, mut stub) = (client.with_timeout(SHORT), TransactionsClient::new(client.connection()));
     b.members[0].freeze();
-    let undecided = impatient.execute(write("new")).await.unwrap_err();
+    let undecided = short_client.execute(write("new")).await.unwrap_err();
     let retry = write("new").client_id(undecided.client_id().unwrap());
     until(async || !stub.list(pb::ListTransactionsRequest::default()).await.unwrap().get_ref().in_doubt.is_empty())
         .await;
@@ -32,7 +32,7 @@ async fn a_commit_shows_whether_all_participants_applied_it_and_can_be_awaited()
     b.members[0].resume();
     let mut result = None;
     until(async || {
-        result = impatient.execute(retry.clone()).await.ok();
+        result = short_client.execute(retry.clone()).await.ok();
         result.is_some()
     })
     .await;

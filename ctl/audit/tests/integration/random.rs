@@ -51,7 +51,7 @@ fn right_history(seed: u64, len: u64) -> History {
         let (invoked, returned) = ((at - rng.below(350).min(at)) * 64 + id, (at + 1 + rng.below(350)) * 64 + id);
         let call = call(&mut rng, id);
         let evaluated = model.evaluate(&call);
-        let (executed, told) = match rng.below(10) {
+        let (executed, is_answered) = match rng.below(10) {
             0 => (true, false),
             1 => (false, false),
             _ => (true, true),
@@ -60,7 +60,7 @@ fn right_history(seed: u64, len: u64) -> History {
             model.commit(&evaluated.changes);
             history.changes.extend(evaluated.changes);
         }
-        let outcome = if told {
+        let outcome = if is_answered {
             Outcome::Returned { returned, answer: evaluated.answer }
         } else if !executed && rng.one_in(2) {
             Outcome::Refused

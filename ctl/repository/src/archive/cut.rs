@@ -36,7 +36,7 @@ struct CutReader<'a> {
 }
 
 impl CutCluster {
-    fn blame(&self) -> impl Fn(RepositoryError) -> RepositoryError {
+    fn add_cluster_name(&self) -> impl Fn(RepositoryError) -> RepositoryError {
         |error| error.about(format_args!("cluster {}", self.name))
     }
 }
@@ -44,7 +44,7 @@ impl CutCluster {
 impl CutReader<'_> {
     async fn open(cluster: &CutCluster) -> Result<CutReader<'_>> {
         let source = ArchiveSource::new(cluster.config.clone());
-        let (history, _) = source.survey().await.map_err(cluster.blame())?;
+        let (history, _) = source.survey().await.map_err(cluster.add_cluster_name())?;
         Ok(CutReader { cluster, source, history })
     }
 
@@ -54,12 +54,12 @@ impl CutReader<'_> {
         let receive =
             |message: ReadLogResponse| Ok(ControlFlow::Continue(log.extend(message.entries, &message.marks)?));
         let read = self.source.read_log(self.history, after, READ_TIMEOUT, receive).await;
-        read.map(|_| log.end().index).map_err(self.cluster.blame())
+        read.map(|_| log.end().index).map_err(self.cluster.add_cluster_name())
     }
 
     async fn load(&self, mut download: BaseDownload) -> Result<Machine> {
         let (mut loader, mark) = (BaseLoader::default(), download.mark);
-        while let Some(chunk) = download.chunk().await.map_err(self.cluster.blame())? {
+        while let Some(chunk) = download.chunk().await.map_err(self.cluster.add_cluster_name())? {
             loader.push(&chunk)?;
         }
         crate::blocking(move || Ok(loader.finish(&mark)?)).await
@@ -70,9 +70,9 @@ impl CutReader<'_> {
 pub async fn save_cut(clusters: &[CutCluster]) -> Result<Vec<Contents>> {
     let readers = try_join_all(clusters.iter().map(CutReader::open)).await?;
     check_distinct(&readers)?;
-    let registers = readers.iter().map(|one| one.source.registers(one.history).map_err(one.cluster.blame()));
+    let registers = readers.iter().map(|one| one.source.registers(one.history).map_err(one.cluster.add_cluster_name()));
     let registers = try_join_all(registers).await?;
-    let downloads = readers.iter().map(|one| one.source.snapshot(one.history).map_err(one.cluster.blame()));
+    let downloads = readers.iter().map(|one| one.source.snapshot(one.history).map_err(one.cluster.add_cluster_name()));
     let downloads = try_join_all(downloads).await?;
 
     let mut logs: Vec<_> = downloads.iter().map(|download| LogSegment::after(download.mark)).collect();

@@ -29,7 +29,7 @@ use quorate_state::restore::SourceLabel;
 use tokio::time::{Duration, Instant};
 use tonic::{Code, Response};
 
-use retry::{UNDER_WAY, patiently};
+use retry::{CONCURRENT_REQUESTS, with_retries};
 use review::{RestoreCase, RestoreReview};
 
 /// The size of one uploaded part, well below the default request limit. A larger key-value pair is sent in its own part.
@@ -150,7 +150,7 @@ pub async fn restore(
 /// Grants the lease that the uploaded parts belong to, and returns its ID.
 async fn grant_upload(channel: &Connection) -> Result<i64> {
     let request = LeaseGrantRequest { id: 0, ttl: UPLOAD_TTL_SECONDS };
-    let granted = patiently(async || match LeaseClient::new(channel.clone()).lease_grant(request).await {
+    let granted = with_retries(async || match LeaseClient::new(channel.clone()).lease_grant(request).await {
         Err(refused) if refused.code() == Code::DataLoss => Ok(Response::new(None)),
         other => other.map(|response| response.map(|lease| Some(lease.id))),
     });
@@ -160,7 +160,7 @@ async fn grant_upload(channel: &Connection) -> Result<i64> {
     // The CORRUPT alarm stops ordinary grants. Members of release 0.3 ignore `grant_ttl`, and then find no lease.
     let upload = (RandomState::new().hash_one(0) >> 1).cast_signed().max(1);
     let request = StageRequest { upload, grant_ttl: UPLOAD_TTL_SECONDS, ..StageRequest::default() };
-    patiently(async || RestoreClient::new(channel.clone()).stage(request.clone()).await).await.context(
+    with_retries(async || RestoreClient::new(channel.clone()).stage(request.clone()).await).await.context(
         "the CORRUPT alarm is raised, and the upload cannot begin; below cluster version 0.4, first run `etcdctl alarm disarm`",
     )?;
     Ok(upload)
@@ -184,7 +184,7 @@ fn leave_users_behind(image: &AuthImage) -> Result<Option<String>> {
 async fn count_keys(channel: &Connection) -> Result<RangeResponse> {
     let every = Bytes::from_static(&[0]);
     let all = RangeRequest { key: every.clone(), range_end: every, count_only: true, ..Default::default() };
-    patiently(async || KvClient::new(channel.clone()).range(all.clone()).await).await
+    with_retries(async || KvClient::new(channel.clone()).range(all.clone()).await).await
 }
 
 async fn refuse_keys(channel: &Connection) -> Result<()> {
@@ -241,17 +241,17 @@ impl Upload<'_> {
         let client = RestoreClient::new(self.channel.clone());
         if !extension.registers.is_empty() {
             // Registers are outside the log. They are written first, so that they are in place once the keys appear.
-            patiently(async || client.clone().install(InstallRequest { dry_run: true, ..request }).await).await?;
+            with_retries(async || client.clone().install(InstallRequest { dry_run: true, ..request }).await).await?;
             self.restore_registers(&extension.registers, &target).await?;
         }
-        let installed = patiently(async || client.clone().install(request).await).await?;
+        let installed = with_retries(async || client.clone().install(request).await).await?;
         Ok(Some((installed.revision, review)))
     }
 
     /// Stages the empty part 0, which also renews the upload. `None` if the cluster does not support uploads.
     async fn open(&self) -> Result<Option<StageResponse>> {
         let request = StageRequest { upload: self.lease, ..StageRequest::default() };
-        patiently(async || match RestoreClient::new(self.channel.clone()).stage(request.clone()).await {
+        with_retries(async || match RestoreClient::new(self.channel.clone()).stage(request.clone()).await {
             Err(refused) if refused.code() == Code::Unimplemented => Ok(Response::new(None)),
             other => other.map(|response| response.map(Some)),
         })
@@ -270,10 +270,10 @@ impl Upload<'_> {
         let mut staged = stream::iter((1..).zip(requests))
             .map(|(number, part)| async move {
                 let request = StageRequest { upload: self.lease, number, ..part? };
-                let response = patiently(async || client.clone().stage(request.clone()).await).await?;
+                let response = with_retries(async || client.clone().stage(request.clone()).await).await?;
                 anyhow::Ok((request.keys.len(), response))
             })
-            .buffer_unordered(UNDER_WAY);
+            .buffer_unordered(CONCURRENT_REQUESTS);
         let (mut parts, mut compared) = (1, Some(KeyChanges::default()));
         while let Some((keys, response)) = staged.try_next().await.context("the upload failed; nothing was restored")? {
             parts += 1;
@@ -314,7 +314,7 @@ impl Upload<'_> {
         let registers: Vec<_> = registers.iter().collect();
         let check = async |(key, value): &(&Bytes, &Bytes)| {
             let read = async || client.clone().read(ReadRegisterRequest { key: (*key).clone() }).await;
-            let held = patiently(read).await?.value;
+            let held = with_retries(read).await?.value;
             if !held.is_empty() && held != **value {
                 let key = String::from_utf8_lossy(key);
                 bail!("the register {key:?} has another value already: use --overwrite to replace it");
@@ -323,7 +323,7 @@ impl Upload<'_> {
         };
         let write = async |(key, value): &(&Bytes, &Bytes)| {
             let request = WriteRegisterRequest { key: (*key).clone(), value: (*value).clone() };
-            let written = patiently(async || {
+            let written = with_retries(async || {
                 if target.write_protected {
                     RestoreClient::new(self.channel.clone()).write_register(request.clone()).await
                 } else {
@@ -333,11 +333,11 @@ impl Upload<'_> {
             written.await.map(drop).context("no keys and only some registers were restored: run the restore again")
         };
         for batch in registers.chunks(REGISTERS_PER_RENEWAL).filter(|_| !self.options.overwrite) {
-            stream::iter(batch).map(&check).buffer_unordered(UNDER_WAY).try_collect::<()>().await?;
+            stream::iter(batch).map(&check).buffer_unordered(CONCURRENT_REQUESTS).try_collect::<()>().await?;
             self.open().await?;
         }
         for batch in registers.chunks(REGISTERS_PER_RENEWAL).filter(|_| !self.options.dry_run) {
-            stream::iter(batch).map(&write).buffer_unordered(UNDER_WAY).try_collect::<()>().await?;
+            stream::iter(batch).map(&write).buffer_unordered(CONCURRENT_REQUESTS).try_collect::<()>().await?;
             self.open().await?;
         }
         Ok(())

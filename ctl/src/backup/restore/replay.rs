@@ -17,7 +17,7 @@ use quorate_proto::quorate::v1::BumpRevisionRequest;
 use quorate_proto::quorate::v1::restore_client::RestoreClient;
 use quorate_state::KeyValue;
 
-use super::retry::{UNDER_WAY, patiently};
+use super::retry::{CONCURRENT_REQUESTS, with_retries};
 use super::{RestoreOptions, batches, count_keys};
 
 pub const WARNING: &str = "the target is etcd or below cluster version 0.2, so the keys were written again: their revisions \
@@ -56,7 +56,7 @@ pub async fn replay(
             let batch = batch?;
             anyhow::Ok((batch.len(), write(channel, leases, options.overwrite, batch).await?))
         })
-        .buffer_unordered(UNDER_WAY);
+        .buffer_unordered(CONCURRENT_REQUESTS);
     while let Some((keys, written)) = writes.try_next().await? {
         revision = revision.max(written);
         sent(keys);
@@ -81,13 +81,13 @@ async fn bump(channel: &Connection, revision: i64) -> Result<()> {
         return Ok(());
     }
     let client = RestoreClient::new(channel.clone());
-    let bumped = patiently(async || client.clone().bump_revision(BumpRevisionRequest { revision }).await).await;
+    let bumped = with_retries(async || client.clone().bump_revision(BumpRevisionRequest { revision }).await).await;
     bumped.map(drop).context("cannot raise the revision; with --bump-revision 0, all clients must be restarted instead")
 }
 
 async fn grant(channel: Connection, id: i64, ttl: i64) -> Result<()> {
     let (client, request) = (LeaseClient::new(channel), pb::LeaseGrantRequest { id, ttl });
-    patiently(async || match client.clone().lease_grant(request).await {
+    with_retries(async || match client.clone().lease_grant(request).await {
         Err(refused) if refused.message().contains(LEASE_EXISTS) => Ok(tonic::Response::new(Default::default())),
         other => other,
     })
@@ -119,7 +119,7 @@ async fn write(
     };
     let kv = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
     loop {
-        let renewed = patiently(async || match kv.clone().txn(txn.clone()).await {
+        let renewed = with_retries(async || match kv.clone().txn(txn.clone()).await {
             Ok(response) => Ok(tonic::Response::new(Some(response.into_inner()))),
             Err(refused) if refused.message().contains(LEASE_ENDED) => Ok(tonic::Response::new(None)),
             Err(refused) => Err(refused),

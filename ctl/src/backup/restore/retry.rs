@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
 /// Concurrent requests: enough to keep the leader's disk busy.
-pub const UNDER_WAY: usize = 8;
+pub const CONCURRENT_REQUESTS: usize = 8;
 /// Total time for retries. A cluster that has no leader for longer requires manual intervention.
 const RETRY_FOR: Duration = Duration::from_secs(60);
 /// Timeout of one attempt, so that a frozen member does not prevent a retry on another.
@@ -16,7 +16,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 
 /// Retries a call while its error is transient, for example during an election or overload.
-pub async fn patiently<T>(mut call: impl AsyncFnMut() -> Result<tonic::Response<T>, Status>) -> Result<T> {
+pub async fn with_retries<T>(mut call: impl AsyncFnMut() -> Result<tonic::Response<T>, Status>) -> Result<T> {
     let began = Instant::now();
     loop {
         let silent = |_| Err(Status::deadline_exceeded("no member answers"));

@@ -10,7 +10,7 @@ use quorate_proto::quorate::v1::{LogHistory, ReadLogRequest, RestoreTarget};
 use tonic::Response;
 
 use super::count_keys;
-use super::retry::patiently;
+use super::retry::with_retries;
 
 /// The revision of an unwritten store, and the auth revision of a cluster that never had a user or a role.
 pub const FIRST_REVISION: i64 = 1;
@@ -23,9 +23,9 @@ pub async fn describe_older_target(channel: &Connection) -> Result<RestoreTarget
     // instead.
     let history = if header.revision > FIRST_REVISION { history(channel).await? } else { LogHistory::default() };
     let lease = LeaseClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
-    let leases = patiently(async || lease.clone().lease_leases(pb::LeaseLeasesRequest {}).await).await?.leases;
+    let leases = with_retries(async || lease.clone().lease_leases(pb::LeaseLeasesRequest {}).await).await?.leases;
     let auth = AuthClient::new(channel.clone());
-    let status = patiently(async || auth.clone().auth_status(pb::AuthStatusRequest {}).await).await?;
+    let status = with_retries(async || auth.clone().auth_status(pb::AuthStatusRequest {}).await).await?;
     let mut target = RestoreTarget {
         cluster_id: header.cluster_id,
         incarnation: history.incarnation,
@@ -38,8 +38,8 @@ pub async fn describe_older_target(channel: &Connection) -> Result<RestoreTarget
         ..RestoreTarget::default()
     };
     if target.auth_in_use {
-        let users = patiently(async || auth.clone().user_list(pb::AuthUserListRequest {}).await).await?.users;
-        let roles = patiently(async || auth.clone().role_list(pb::AuthRoleListRequest {}).await).await?.roles;
+        let users = with_retries(async || auth.clone().user_list(pb::AuthUserListRequest {}).await).await?.users;
+        let roles = with_retries(async || auth.clone().role_list(pb::AuthRoleListRequest {}).await).await?.roles;
         [target.users, target.roles] = [users, roles].map(|names| names.into_iter().map(Into::into).collect());
     }
     Ok(target)
@@ -50,5 +50,5 @@ async fn history(channel: &Connection) -> Result<LogHistory> {
         let mut stream = ArchiveClient::new(channel.clone()).read_log(ReadLogRequest::default()).await?.into_inner();
         stream.message().await.map(Response::new)
     };
-    patiently(read).await?.and_then(|first| first.history).context("the cluster did not report its history")
+    with_retries(read).await?.and_then(|first| first.history).context("the cluster did not report its history")
 }

@@ -71,8 +71,8 @@ fn workload_identity_is_used_only_on_request() {
     ]);
     assert!(shell.fails("list", "InvalidConfiguration").contains("AWS_ACCESS_KEY_ID"));
     assert_eq!(logins.try_iter().count(), 0);
-    let authority = quorate_testbed::TestAuthority::generate();
-    shell.with([("SSL_CERT_FILE", authority.ca())]).fails("list --workload-identity", "AccessDenied");
+    let test_ca = quorate_testbed::TempCa::generate();
+    shell.with([("SSL_CERT_FILE", test_ca.ca())]).fails("list --workload-identity", "AccessDenied");
     assert!(requests.try_recv().unwrap().contains("Credential=POD/"));
 
     for status in ["404 Not Found", "400 Bad Request"] {

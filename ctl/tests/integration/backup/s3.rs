@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
 use quorate_testbed::s3::{S3Server, SECRET_KEY};
-use quorate_testbed::{TestAuthority, Testbed};
+use quorate_testbed::{TempCa, Testbed};
 
 use super::{BackupShell, get, put};
 
@@ -19,8 +19,8 @@ async fn fill(cluster: &Testbed) -> String {
 
 #[tokio::test]
 async fn an_encrypted_backup_is_restored_from_a_bucket_with_a_private_ca() {
-    let authority = TestAuthority::generate();
-    let (server, source, target) = (S3Server::start_tls(&authority), Testbed::start(1, &[]), Testbed::start(1, &[]));
+    let test_ca = TempCa::generate();
+    let (server, source, target) = (S3Server::start_tls(&test_ca), Testbed::start(1, &[]), Testbed::start(1, &[]));
     let shell = BackupShell::new().bucket(&server).cluster(&source).with([("QUORATE_ENCRYPTION_KEY_FILE", "key")]);
     shell.fails("fetch out.db", "NoBackup");
     let value = fill(&source).await;
@@ -42,9 +42,9 @@ async fn an_encrypted_backup_is_restored_from_a_bucket_with_a_private_ca() {
     assert!(
         shell.with([("QUORATE_STORAGE_CACERT", "")]).fails(fetch, "InvalidConfiguration").contains("--storage-cacert")
     );
-    let other = TestAuthority::generate();
+    let other = TempCa::generate();
     shell.with([("QUORATE_STORAGE_CACERT", other.ca())]).fails("list --storage-timeout 1s", "StorageUnreachable");
-    let pinned = shell.with([("QUORATE_STORAGE_CACERT", authority.ca().with_file_name("s3.crt"))]);
+    let pinned = shell.with([("QUORATE_STORAGE_CACERT", test_ca.ca().with_file_name("s3.crt"))]);
     assert_eq!(pinned.names().len(), 1, "the server's own certificate can be trusted without its CA");
 
     let versioning = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";

@@ -14,7 +14,7 @@ use quorate_state::{
 };
 
 use super::{Reaction, SESSION, SHORT_TTL, SITES, Sites, written_key};
-use crate::oracle::BrokenPromise;
+use crate::oracle::SimViolation;
 
 const PART_BYTES: usize = 8 << 10;
 const ENTRIES_PER_PUSH_MAX: u64 = 80;
@@ -24,7 +24,7 @@ fn register_epoch(machine: &Machine) -> u64 {
 }
 
 impl Sites {
-    pub(super) fn act(&mut self) -> Result<(), BrokenPromise> {
+    pub(super) fn act(&mut self) -> Result<(), SimViolation> {
         let site = self.any_site();
         if self.has_faults {
             self.write();
@@ -110,7 +110,7 @@ impl Sites {
         self.send(site, commands, &Reaction::Ignore);
     }
 
-    fn inject_fault(&mut self, site: usize) -> Result<(), BrokenPromise> {
+    fn inject_fault(&mut self, site: usize) -> Result<(), SimViolation> {
         let cluster = &mut self.clusters[site];
         match self.rng.below(1_000) {
             0..=4 => return cluster.crash(),
@@ -122,7 +122,7 @@ impl Sites {
     }
 
     /// Takes the next step of a switchover that involves this cluster, or of its cancellation.
-    fn administer(&mut self, site: usize) -> Result<(), BrokenPromise> {
+    fn administer(&mut self, site: usize) -> Result<(), SimViolation> {
         let (other, nonce) = (self.any_site(), self.rng.next_u64());
         let (cluster_id, successor) = (self.clusters[site].id, self.clusters[other].site().replica_id);
         match self.clusters[site].site().role {

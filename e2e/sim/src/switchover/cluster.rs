@@ -8,7 +8,7 @@ use quorate_raft::types::{MemberId, Time, Token};
 use quorate_state::replica::{ClusterSite, DataCheck, ReplicaSourceKind, SourceIdentity, SourcePosition};
 use quorate_state::{Applied, ClusterVersion, Command, Machine};
 
-use crate::oracle::{BrokenPromise, hold};
+use crate::oracle::{SimViolation, hold};
 
 #[derive(Debug)]
 pub(super) struct LoggedEntry {
@@ -73,9 +73,9 @@ impl SiteCluster {
     }
 
     /// Loses everything in memory, recovers from the checkpoint and the log, and elects a new leader.
-    pub fn crash(&mut self) -> Result<(), BrokenPromise> {
+    pub fn crash(&mut self) -> Result<(), SimViolation> {
         let restored = Machine::restore(self.checkpoint.clone());
-        let mut machine = restored.map_err(|why| BrokenPromise(format!("I3 cannot load a checkpoint: {why}")))?.machine;
+        let mut machine = restored.map_err(|why| SimViolation(format!("I3 cannot load a checkpoint: {why}")))?.machine;
         for (&index, entry) in self.log.range(machine.applied_index() + 1..) {
             let command = decode_proposal(entry.payload.clone()).map(|proposal| proposal.command);
             machine.apply(index, entry.position.term, command.as_ref());
@@ -93,7 +93,8 @@ impl SiteCluster {
 
     /// The lessor, if the cluster may renew and expire leases.
     pub fn lessor(&mut self, now_us: u64) -> Option<&mut Lessor> {
-        let is_active = self.site().is_primary() && self.lessor.look(Time(now_us), self.term, &self.machine.overview());
+        let is_active =
+            self.site().is_primary() && self.lessor.advance_clock(Time(now_us), self.term, &self.machine.overview());
         is_active.then_some(&mut self.lessor)
     }
 }

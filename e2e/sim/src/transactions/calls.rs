@@ -19,8 +19,10 @@ use quorate_state::{Caller, Command, Overview, Range, StateError, TransactionCom
 
 use super::history::{HistoryCall, ranges_read};
 use super::users::{Login, RECENT_US};
-use super::{Errand, Federation, FederationAnswer, FederationRequest, NO_LEADERSHIP, ProcessId, history, place};
-use crate::oracle::BrokenPromise;
+use super::{
+    Federation, FederationAnswer, FederationRequest, NO_LEADERSHIP, ProcessId, RemoteCallKind, history, place,
+};
+use crate::oracle::SimViolation;
 
 /// A member's request timeout.
 const CALL_US: u64 = 5_300_000;
@@ -101,11 +103,11 @@ impl PresentedCredentials for Login {
     }
 }
 
-type CallResult = Result<CallProgress, BrokenPromise>;
+type CallResult = Result<CallProgress, SimViolation>;
 
 impl Federation {
     /// Sends a request to a random member of a cluster.
-    pub(super) fn call(&mut self, cluster: usize, request: ClientRequest) -> Result<(), BrokenPromise> {
+    pub(super) fn call(&mut self, cluster: usize, request: ClientRequest) -> Result<(), SimViolation> {
         let federated = &mut self.clusters[cluster];
         let (Some(member), Some(newest)) =
             (self.rng.pick(&federated.world.up()).copied(), federated.world.newest_view())
@@ -131,7 +133,7 @@ impl Federation {
     }
 
     /// Continues a call with the response that it was waiting for.
-    pub(super) fn resume_call(&mut self, number: u64, answer: FederationAnswer) -> Result<(), BrokenPromise> {
+    pub(super) fn resume_call(&mut self, number: u64, answer: FederationAnswer) -> Result<(), SimViolation> {
         let Some(mut call) = self.clients.open.remove(&number) else { return Ok(()) };
         let progress = match (&call.stage, answer) {
             (CallStage::Admission(freshness), FederationAnswer::Latest(_)) => {
@@ -317,18 +319,19 @@ impl Federation {
         let from = (cluster, NO_LEADERSHIP);
         match effect {
             ReadEffect::AskCoordinator { ticket, participant } => {
-                let (errand, request) =
-                    (Errand::Read { number, ticket }, FederationRequest::Fate(ticket.id, participant));
-                self.send(from, (place(ticket.id.coordinator), None), errand, request);
+                let (call_kind, request) =
+                    (RemoteCallKind::Read { number, ticket }, FederationRequest::Fate(ticket.id, participant));
+                self.send(from, (place(ticket.id.coordinator), None), call_kind, request);
             }
             ReadEffect::AskAcceptor { ticket, acceptor } => {
-                let (errand, request) = (Errand::Read { number, ticket }, FederationRequest::Inspect(ticket.id));
-                self.send(from, (place(acceptor), None), errand, request);
+                let (call_kind, request) =
+                    (RemoteCallKind::Read { number, ticket }, FederationRequest::Inspect(ticket.id));
+                self.send(from, (place(acceptor), None), call_kind, request);
             }
             ReadEffect::ApplyDecision { id, participant, commits } => {
                 let command =
                     TransactionCommand::decide(Addressed { id, to: participant, own: history(cluster) }, commits);
-                self.write(from, (cluster, Some(member)), Errand::Nothing, command);
+                self.write(from, (cluster, Some(member)), RemoteCallKind::Nothing, command);
             }
             ReadEffect::HoldVotes(ranges) => {
                 call.holds_votes = true;

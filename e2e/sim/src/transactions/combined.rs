@@ -12,20 +12,20 @@ use super::history::HistoryCall;
 use super::{ACCOUNTS, Federation, account, balance, history};
 use crate::locks::LINE;
 use crate::machine::guarded;
-use crate::oracle::{BrokenPromise, hold};
+use crate::oracle::{SimViolation, hold};
 
 #[derive(Debug, Default)]
 pub(super) struct FencedTransfers {
     /// The fences of fenced transfers. Each transfer's request hash is its 1-based index in this list.
     fences: Vec<Fence>,
     /// Transfers whose lock was lost before their votes were counted.
-    doomed: BTreeSet<TransactionId>,
+    lost_lock: BTreeSet<TransactionId>,
 }
 
 impl FencedTransfers {
     /// Checks invariant I9: a transaction must not commit after its client has lost the lock.
-    pub(super) fn check_commit(&self, id: TransactionId) -> Result<(), BrokenPromise> {
-        hold!(!self.doomed.contains(&id), "I9 transaction {id} commits after its lock was lost");
+    pub(super) fn check_commit(&self, id: TransactionId) -> Result<(), SimViolation> {
+        hold!(!self.lost_lock.contains(&id), "I9 transaction {id} commits after its lock was lost");
         Ok(())
     }
 
@@ -78,7 +78,7 @@ impl Federation {
                 let id = TransactionId { coordinator: history(at), number };
                 // If the transaction commits, it must be ordered before every call of the next lock holder.
                 self.history.complete(HistoryCall::Transaction(id));
-                if record.is_voting() && self.fenced.doomed.insert(id) {
+                if record.is_voting() && self.fenced.lost_lock.insert(id) {
                     self.count("transactions that lost their lock");
                 }
             }

@@ -12,7 +12,7 @@ use quorate_raft::types::{Entry, Index, MemberId, Payload, Token};
 use quorate_state::{Applied, Command, KeyRange, Machine, Response, TransactionCommand, Txn, TxnOp};
 
 use super::ACCOUNT_PREFIX;
-use crate::oracle::BrokenPromise;
+use crate::oracle::SimViolation;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum HistoryCall {
@@ -48,8 +48,8 @@ pub(super) struct FederationHistory {
 /// Applies a committed log to a new machine, and visits each command with its result.
 pub(super) fn replay(
     log: &[Entry],
-    mut visit: impl FnMut(&Proposal, &Applied) -> Result<(), BrokenPromise>,
-) -> Result<(), BrokenPromise> {
+    mut visit: impl FnMut(&Proposal, &Applied) -> Result<(), SimViolation>,
+) -> Result<(), SimViolation> {
     let mut machine = Machine::new();
     for entry in log {
         let proposal = if let Payload::Data(data) = &entry.payload { decode_proposal(data.clone()) } else { None };
@@ -115,7 +115,7 @@ impl FederationHistory {
         }
     }
 
-    pub(super) fn check(&self) -> Result<(), BrokenPromise> {
+    pub(super) fn check(&self) -> Result<(), SimViolation> {
         let mut graph = PrecedenceGraph::default();
         for pair in self.versions.values().flat_map(|writers| writers.windows(2)) {
             graph.add(pair[0].1, pair[1].1);
@@ -133,7 +133,7 @@ impl FederationHistory {
         self.add_real_time(&mut graph);
         let Some(mut cycle) = graph.find_cycle() else { return Ok(()) };
         cycle.retain(|call| !matches!(call, HistoryCall::Instant(_)));
-        Err(BrokenPromise(format!("I20 the history is not strictly serializable; these calls form a cycle: {cycle:?}")))
+        Err(SimViolation(format!("I20 the history is not strictly serializable; these calls form a cycle: {cycle:?}")))
     }
 
     /// Adds the real-time ordering edges. Routing them through a chain of timestamps keeps the number of edges linear.
@@ -194,7 +194,7 @@ mod tests {
 
     /// Checks a history in which a transaction writes `a` at index 3, and a put of `c` at index 2 begins after that transaction was
     /// reported as committed. A client reads at `index`.
-    fn read_at(index: Index) -> Result<(), BrokenPromise> {
+    fn read_at(index: Index) -> Result<(), SimViolation> {
         let (transaction, put, read) =
             (HistoryCall::Transaction(TransactionId::default()), HistoryCall::Client(1), HistoryCall::Client(2));
         let mut history = FederationHistory::default();

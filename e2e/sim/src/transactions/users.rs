@@ -14,7 +14,7 @@ use quorate_state::{
 };
 
 use super::{ACCOUNT_PREFIX, CLUSTERS, place};
-use crate::oracle::{BrokenPromise, hold};
+use crate::oracle::{SimViolation, hold};
 use crate::rng::Rng;
 
 const USER: &str = "ann";
@@ -155,7 +155,7 @@ impl SimUsers {
         proposal: &Proposal,
         applied: &Applied,
         call: Option<u64>,
-    ) -> Result<(), BrokenPromise> {
+    ) -> Result<(), SimViolation> {
         let (Ok(response), Some((_, model))) = (&applied.outcome, self.models.last()) else { return Ok(()) };
         let is_permitted = match (proposal.command.without_caller(), response) {
             (Command::Auth(command), _) => {
@@ -178,7 +178,7 @@ impl SimUsers {
     }
 
     /// Checks the clients' results against the permission models. Call this after the log has been replayed.
-    pub(super) fn check_results(&self) -> Result<(), BrokenPromise> {
+    pub(super) fn check_results(&self) -> Result<(), SimViolation> {
         let model_at = |index| self.models.partition_point(|(from, _)| *from <= index) - 1;
         for result in &self.results {
             let models = &self.models[model_at(result.indexes.0)..=model_at(result.indexes.1)];

@@ -8,7 +8,7 @@ use quorate_state::{Command, TransactionCommand};
 
 use super::users::ROLE;
 use super::{Federation, Letter, ProcessId, place};
-use crate::oracle::BrokenPromise;
+use crate::oracle::SimViolation;
 
 const HOLD_TRAVEL_US: u64 = 1_000;
 
@@ -53,7 +53,7 @@ impl Federation {
         call: u64,
         process: ProcessId,
         command: Command,
-    ) -> Result<(), BrokenPromise> {
+    ) -> Result<(), SimViolation> {
         let Some(state) = self.local_state(process).map(|state| state.overview()) else { return Ok(()) };
         let Command::Transaction(TransactionCommand::Prepare { message, share, .. }) = &command else {
             let world = &mut self.clusters[process.0].world;
@@ -70,7 +70,7 @@ impl Federation {
         Ok(())
     }
 
-    pub(super) fn propose_due_votes(&mut self) -> Result<(), BrokenPromise> {
+    pub(super) fn propose_due_votes(&mut self) -> Result<(), SimViolation> {
         for prepare in std::mem::take(&mut self.votes.waiting) {
             let (cluster, member, _) = prepare.process;
             if self.votes.holds[&prepare.process].remaining_ms(&prepare.vote, self.now / 1_000) > 0 {

@@ -11,9 +11,10 @@ use quorate_state::{
 
 use super::calls::ClientRequest;
 use super::{
-    ACCOUNT_PREFIX, ACCOUNTS, CLUSTERS, Errand, Federation, FederationRequest, NO_LEADERSHIP, account, balance, history,
+    ACCOUNT_PREFIX, ACCOUNTS, CLUSTERS, Federation, FederationRequest, NO_LEADERSHIP, RemoteCallKind, account, balance,
+    history,
 };
-use crate::oracle::BrokenPromise;
+use crate::oracle::SimViolation;
 use crate::rng::Rng;
 
 const BETWEEN_TRANSFERS_US: (u64, u64) = (10_000, 200_000);
@@ -84,7 +85,7 @@ fn is_due(next: &mut u64, now: u64, (shortest, longest): (u64, u64), rng: &mut R
 }
 
 impl Federation {
-    pub(super) fn run_clients(&mut self) -> Result<(), BrokenPromise> {
+    pub(super) fn run_clients(&mut self) -> Result<(), SimViolation> {
         if self.workload.is_contended {
             return self.contend();
         }
@@ -138,12 +139,12 @@ impl Federation {
         let target = federated.world.leader();
         for command in federated.users.administer(&view, self.now, &mut self.rng) {
             let request = FederationRequest::Write(Box::new(Command::Auth(command)));
-            self.send((cluster, NO_LEADERSHIP), (cluster, target), Errand::Nothing, request);
+            self.send((cluster, NO_LEADERSHIP), (cluster, target), RemoteCallKind::Nothing, request);
         }
     }
 
     /// Moves money between accounts of two or three clusters, based on the balances that some member shows.
-    fn transfer(&mut self) -> Result<(), BrokenPromise> {
+    fn transfer(&mut self) -> Result<(), SimViolation> {
         let Some(views) = self.views().into_iter().collect::<Option<Vec<_>>>() else { return Ok(()) };
         let (protocol, clusters) = self.draw_participants();
         let (mut total, mut shares) = (0, Vec::new());
@@ -160,7 +161,7 @@ impl Federation {
         let lock_wait_ms = if self.rng.chance(500) { 2_000 } else { 0 };
         let (begin, coordinator) = (self.enlist(protocol, lock_wait_ms, shares), self.any_cluster());
         let begin = self.maybe_fenced(begin, &views[coordinator]);
-        self.write((coordinator, NO_LEADERSHIP), (coordinator, None), Errand::Nothing, begin);
+        self.write((coordinator, NO_LEADERSHIP), (coordinator, None), RemoteCallKind::Nothing, begin);
         match self.maybe_local_transfer(&views[coordinator]) {
             Some(local) => self.call(coordinator, ClientRequest::Write(local)),
             None => Ok(()),
@@ -168,7 +169,7 @@ impl Federation {
     }
 
     /// Begins one transaction in every tick, and replaces each read that has ended.
-    fn contend(&mut self) -> Result<(), BrokenPromise> {
+    fn contend(&mut self) -> Result<(), SimViolation> {
         let (protocol, clusters) = self.draw_participants();
         let share = Txn { success: vec![TxnOp::Put(put(note(self.begun % BUSY_KEYS)))], ..Txn::default() };
         let shares = clusters.into_iter().map(|cluster| (cluster, share.clone())).collect();
@@ -176,7 +177,7 @@ impl Federation {
         self.write(
             (coordinator, NO_LEADERSHIP),
             (coordinator, None),
-            Errand::Nothing,
+            RemoteCallKind::Nothing,
             TransactionCommand::Begin(begin),
         );
         if self.clients.open.len() < BUSY_READERS {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorate_sim::promises::PROMISES;
+use quorate_sim::promises::INVARIANTS;
 
 /// A string literal that starts with an ID such as `I5` is a violation message.
 #[test]
@@ -21,8 +21,8 @@ fn every_checked_invariant_has_a_name() {
             let short = format!("I{digits}");
             let is_violation = !digits.is_empty() && violation[digits.len()..].starts_with(' ');
             found += usize::from(is_violation);
-            assert!(!is_violation || PROMISES.iter().any(|(known, _, _)| *known == short), "{short} has no name");
+            assert!(!is_violation || INVARIANTS.iter().any(|(known, _, _)| *known == short), "{short} has no name");
         }
     }
-    assert!(found > PROMISES.len(), "too few violation messages found; has their format changed?");
+    assert!(found > INVARIANTS.len(), "too few violation messages found; has their format changed?");
 }

@@ -2,31 +2,31 @@
 
 use anyhow::Result;
 
-use super::{Choice, Circumstance, Laboratory, flags_of, page};
+use super::{Choice, Circumstance, CostRunner, flags_of, page};
 use crate::bench::{BenchPrograms, BenchmarkArgs};
 
 pub fn run(args: &BenchmarkArgs, programs: &BenchPrograms) -> Result<()> {
-    let mut laboratory = Laboratory::open(args, programs)?;
+    let mut runner = CostRunner::open(args, programs)?;
     let dir = std::env::temp_dir().join(format!("quorate-levels-{}", std::process::id()));
     let mut figures = Vec::new();
     for &members in &args.costs.members {
         eprint!("reads, {members} members ");
         // Lease reads are enabled by a member flag, so they need a separate cluster.
         let clusters = [
-            laboratory.cluster(&dir, 0, members, false, &[])?,
-            laboratory.cluster(&dir, 1, members, false, &["--lease-reads"])?,
+            runner.cluster(&dir, 0, members, false, &[])?,
+            runner.cluster(&dir, 1, members, false, &["--lease-reads"])?,
         ];
-        clusters.iter().try_for_each(|cluster| laboratory.fill(cluster))?;
+        clusters.iter().try_for_each(|cluster| runner.fill(cluster))?;
         let endpoints = clusters.each_ref().map(|cluster| cluster.endpoints.as_slice());
         let mut choices = choices(Circumstance::AtLeader, endpoints, 0);
         if members > 1 {
             choices.extend(self::choices(Circumstance::AtFollower, endpoints, members - 1));
         }
-        figures.extend(laboratory.measure(members, &clusters, &choices)?);
+        figures.extend(runner.measure(members, &clusters, &choices)?);
         drop(clusters);
         std::fs::remove_dir_all(&dir)?;
     }
-    laboratory.publish(&page::READS, figures)
+    runner.publish(&page::READS, figures)
 }
 
 /// Lists the kinds of read to send to member `asked`. Member 0 is the leader.

@@ -133,16 +133,16 @@ struct Choice {
 }
 
 /// Starts the clusters and runs the measurements.
-struct Laboratory<'a> {
+struct CostRunner<'a> {
     programs: &'a BenchPrograms,
     args: &'a BenchmarkArgs,
     cores_busy: Vec<f64>,
 }
 
-impl<'a> Laboratory<'a> {
-    fn open(args: &'a BenchmarkArgs, programs: &'a BenchPrograms) -> Result<Laboratory<'a>> {
+impl<'a> CostRunner<'a> {
+    fn open(args: &'a BenchmarkArgs, programs: &'a BenchPrograms) -> Result<CostRunner<'a>> {
         args.costs.check(args.out.is_none())?;
-        Ok(Laboratory { programs, args, cores_busy: Vec::new() })
+        Ok(CostRunner { programs, args, cores_busy: Vec::new() })
     }
 
     /// Starts a cluster with members named `zone-a`, `zone-b` and so on. The first member becomes leader. With `has_slow`, the second

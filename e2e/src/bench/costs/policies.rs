@@ -2,11 +2,11 @@
 
 use anyhow::Result;
 
-use super::{Choice, Circumstance, Laboratory, flags_of, page};
+use super::{Choice, Circumstance, CostRunner, flags_of, page};
 use crate::bench::{BenchPrograms, BenchmarkArgs};
 
 pub fn run(args: &BenchmarkArgs, programs: &BenchPrograms) -> Result<()> {
-    let mut laboratory = Laboratory::open(args, programs)?;
+    let mut runner = CostRunner::open(args, programs)?;
     let dir = std::env::temp_dir().join(format!("quorate-policies-{}", std::process::id()));
     let mut figures = Vec::new();
     for &members in &args.costs.members {
@@ -16,13 +16,13 @@ pub fn run(args: &BenchmarkArgs, programs: &BenchPrograms) -> Result<()> {
                 continue;
             }
             eprint!("writes, {members} members, {circumstance:?} ");
-            let cluster = laboratory.cluster(&dir, 0, members, has_slow, &[])?;
+            let cluster = runner.cluster(&dir, 0, members, has_slow, &[])?;
             let choices = choices(members, circumstance, &cluster.endpoints[0]);
-            figures.extend(laboratory.measure(members, &[cluster], &choices)?);
+            figures.extend(runner.measure(members, &[cluster], &choices)?);
             std::fs::remove_dir_all(&dir)?;
         }
     }
-    laboratory.publish(&page::WRITES, figures)
+    runner.publish(&page::WRITES, figures)
 }
 
 fn choices(members: usize, circumstance: Circumstance, leader: &str) -> Vec<Choice> {

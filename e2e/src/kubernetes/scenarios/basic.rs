@@ -49,8 +49,8 @@ pub async fn refused(cluster: &Cluster, bad: &Value, field: &str) -> Result<()> 
     match cluster.apply(bad).await {
         Ok(text) => bail!("{} was accepted: {text}", bad["spec"]),
         Err(error) => {
-            let told = format!("{error:#}");
-            ensure!(told.contains(field), "{} was refused without naming {field}: {told}", bad["spec"]);
+            let error_text = format!("{error:#}");
+            ensure!(error_text.contains(field), "{} was refused without naming {field}: {error_text}", bad["spec"]);
             Ok(())
         }
     }

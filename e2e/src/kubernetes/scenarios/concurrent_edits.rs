@@ -10,7 +10,7 @@ use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, condition, conditions, te
 use crate::poll;
 
 /// How long to wait when checking that the operator takes no action.
-const TEMPTATION: Duration = Duration::from_secs(12);
+const QUIET_PERIOD: Duration = Duration::from_secs(12);
 /// A poll interval short enough to observe the order of steps.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -27,8 +27,8 @@ pub async fn bootstrap_edited(cluster: &Cluster) -> Result<String> {
     up(cluster, name).await?;
     let label = format!("quorate.dev/cluster={name}");
     let cpu_path = "jsonpath={.items[*].spec.containers[0].resources.requests.cpu}";
-    let told = cluster.mine(&["get", "pods", "-l", &label, "-o", cpu_path]).await?;
-    ensure!(told.trim() == "13m", "pods request {told:?} CPU, expected one pod with 13m");
+    let cpu_request = cluster.mine(&["get", "pods", "-l", &label, "-o", cpu_path]).await?;
+    ensure!(cpu_request.trim() == "13m", "pods request {cpu_request:?} CPU, expected one pod with 13m");
     let founded = format!("involvedObject.name={name},reason=Bootstrapped");
     let founded = cluster.mine(&["get", "events", "--field-selector", &founded, "-o", "name"]).await?;
     ensure!(founded.lines().count() == 1, "founded {} times", founded.lines().count());
@@ -148,7 +148,7 @@ pub async fn unhealthy_first(cluster: &Cluster) -> Result<String> {
         Ok(())
     })
     .await?;
-    tokio::time::sleep(TEMPTATION).await;
+    tokio::time::sleep(QUIET_PERIOD).await;
     let new = with_other_hash(cluster, &old).await?;
     ensure!(new == [down.clone()], "unexpected members have the new template while {down} is down: {new:?}");
     cluster.kubectl(&["uncordon", &node], None).await?;

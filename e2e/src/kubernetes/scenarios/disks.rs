@@ -11,7 +11,7 @@ use crate::kubernetes::timeline::ANNOTATION_FENCE;
 use crate::poll;
 
 /// How long to wait when checking that nothing happens.
-const TEMPTATION: Duration = Duration::from_secs(12);
+const QUIET_PERIOD: Duration = Duration::from_secs(12);
 
 /// A member whose disk is wiped is replaced instead of bootstrapping, even if all of its initial peers have since been replaced.
 pub async fn data_dir_lost(cluster: &Cluster) -> Result<String> {
@@ -129,7 +129,7 @@ pub async fn returned(cluster: &Cluster) -> Result<String> {
     // Disable the NetworkPolicy, so that the test exercises the members' own rejection.
     cluster.edit(json!({"network": {"policy": "Disabled"}})).await?;
     cluster.gone(&format!("networkpolicy/{NAME}")).await?;
-    let outcome = haunted(cluster, &name, &id, &ghost(&pod, &name, &node, &copy, &keys)).await;
+    let outcome = haunted(cluster, &name, &id, &former_member(&pod, &name, &node, &copy, &keys)).await;
     cluster.edit(json!({"network": {"policy": null}})).await?;
     cluster.mine(&["delete", "pod,service,secret", "-l", "app=ghost", "--grace-period=1"]).await?;
     cluster.node(&["exec", &node, "rm", "-rf", &copy]).await?;
@@ -137,7 +137,7 @@ pub async fn returned(cluster: &Cluster) -> Result<String> {
 }
 
 /// Builds the pod, Secret and Service with which a user could restart a former member manually.
-fn ghost(pod: &Value, name: &str, node: &str, directory: &str, keys: &Value) -> [Value; 3] {
+fn former_member(pod: &Value, name: &str, node: &str, directory: &str, keys: &Value) -> [Value; 3] {
     let labels = json!({"app": "ghost"});
     let mut spec = pod["spec"].clone();
     spec["nodeName"] = json!(node);
@@ -160,9 +160,9 @@ fn ghost(pod: &Value, name: &str, node: &str, directory: &str, keys: &Value) -> 
     ]
 }
 
-async fn haunted(cluster: &Cluster, name: &str, id: &str, ghost: &[Value]) -> Result<String> {
+async fn haunted(cluster: &Cluster, name: &str, id: &str, former_member: &[Value]) -> Result<String> {
     let (leader, term) = cluster.leader().await?;
-    for object in ghost {
+    for object in former_member {
         cluster.apply(object).await?;
     }
     poll::until("the old member's process to run", LIMIT, POLL, async || {
@@ -171,7 +171,7 @@ async fn haunted(cluster: &Cluster, name: &str, id: &str, ghost: &[Value]) -> Re
         Ok(())
     })
     .await?;
-    tokio::time::sleep(TEMPTATION).await;
+    tokio::time::sleep(QUIET_PERIOD).await;
     let own = format!("--endpoints=https://{name}:2379");
     let put = cluster.exec(&["/etcdctl", &own, "--command-timeout=3s", "put", "from", "the dead"]).await;
     ensure!(put.is_err(), "a replaced member accepted a write: {put:?}");
@@ -180,8 +180,8 @@ async fn haunted(cluster: &Cluster, name: &str, id: &str, ghost: &[Value]) -> Re
     let pod = cluster.pod("ghost").await?.context("the pod is gone")?;
     ensure!(!is_ready(&pod), "a replaced member reports itself as ready");
     let log = cluster.mine(&["logs", "ghost", "--tail=3"]).await?;
-    let told = log.lines().last().unwrap_or_default();
-    Ok(format!("{name} returned and was rejected: {}", told.split_once("  ").map_or(told, |(_, rest)| rest)))
+    let last_line = log.lines().last().unwrap_or_default();
+    Ok(format!("{name} returned and was rejected: {}", last_line.split_once("  ").map_or(last_line, |(_, rest)| rest)))
 }
 
 /// A full volume is reported and rejects writes, and a larger size in the spec fixes it without a restart. The volume is a tmpfs on a node,

@@ -11,7 +11,7 @@ use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, condition, conditio
 use crate::poll;
 
 /// How long to wait when checking that the operator takes no action.
-const TEMPTATION: Duration = Duration::from_secs(12);
+const QUIET_PERIOD: Duration = Duration::from_secs(12);
 
 /// Restarts every member by changing the template, while also toggling the disruption budget and the NetworkPolicy.
 pub async fn config_roll(cluster: &Cluster) -> Result<String> {
@@ -69,7 +69,7 @@ pub async fn pause(cluster: &Cluster) -> Result<String> {
     let (leader, _) = cluster.leader().await?;
     cluster.edit(json!({"paused": true, "replicas": 5})).await?;
     let before = records(cluster).await?;
-    tokio::time::sleep(TEMPTATION).await;
+    tokio::time::sleep(QUIET_PERIOD).await;
     ensure!(records(cluster).await? == before, "StatefulSets were changed while paused");
     let latest = cluster.status().await?;
     ensure!(
@@ -91,16 +91,16 @@ pub async fn sleep_and_wake(cluster: &Cluster) -> Result<String> {
     cluster.scale(0).await?;
     poll::until("all members to stop", LIMIT, POLL, async || {
         let (status, left) = (cluster.status().await?, pods(cluster).await?.len());
-        let told = [condition(&status, "Ready"), condition(&status, "Available")];
+        let reported = [condition(&status, "Ready"), condition(&status, "Available")];
         ensure!(
-            left == 0 && told == ["True", "False"] && status["replicas"] == 0,
+            left == 0 && reported == ["True", "False"] && status["replicas"] == 0,
             "{left} pods; {}",
             conditions(&status)
         );
         Ok(())
     })
     .await?;
-    tokio::time::sleep(TEMPTATION).await;
+    tokio::time::sleep(QUIET_PERIOD).await;
     volumes(cluster, 3).await?;
     ensure!(pods(cluster).await?.is_empty(), "a member started while the cluster is scaled to zero");
     let since = std::time::Instant::now();
@@ -151,17 +151,17 @@ async fn bad_template(cluster: &Cluster, before: &[MemberPod], bad: Value, good:
         Ok(())
     })
     .await?;
-    tokio::time::sleep(TEMPTATION).await;
+    tokio::time::sleep(QUIET_PERIOD).await;
     let left = untouched(cluster, before).await?;
     ensure!(
         left + 1 == before.len(),
         "{left} of {} members are unchanged after a template that cannot start was applied",
         before.len()
     );
-    let told = conditions(&cluster.status().await?);
+    let reported = conditions(&cluster.status().await?);
     cluster.edit(good).await?;
     cluster.ready(u64::try_from(before.len())?).await?;
-    Ok(told.split(", ").find(|c| c.starts_with("Ready=")).unwrap_or_default().to_owned())
+    Ok(reported.split(", ").find(|c| c.starts_with("Ready=")).unwrap_or_default().to_owned())
 }
 
 async fn untouched(cluster: &Cluster, before: &[MemberPod]) -> Result<usize> {
@@ -174,7 +174,7 @@ pub async fn learner_bad_image(cluster: &Cluster) -> Result<String> {
     let image = cluster.custom_resource().await?["spec"]["image"].clone();
     let before = pods(cluster).await?;
     cluster.edit(json!({"replicas": 5, "image": "quorate:none-such"})).await?;
-    tokio::time::sleep(TEMPTATION).await;
+    tokio::time::sleep(QUIET_PERIOD).await;
     let left = untouched(cluster, &before).await?;
     ensure!(left == 3, "{left} of three voters are unchanged while the learner cannot start");
     cluster.edit(json!({"image": image})).await?;
@@ -210,7 +210,7 @@ pub async fn reapply(cluster: &Cluster) -> Result<String> {
         cluster.apply(&spec).await?;
     }
     cluster.mine(&["label", &format!("qcc/{NAME}"), "team=a", "--overwrite"]).await?;
-    tokio::time::sleep(TEMPTATION).await;
+    tokio::time::sleep(QUIET_PERIOD).await;
     let after = (pods(cluster).await?, records(cluster).await?);
     ensure!(before == after, "re-applying the same manifest changed members");
     Ok(String::new())
@@ -220,7 +220,7 @@ pub async fn reapply(cluster: &Cluster) -> Result<String> {
 pub async fn quiet(cluster: &Cluster) -> Result<String> {
     const STATUS_WRITES_MAX: usize = 2;
     let Some(path) = cluster.args.audit_log.as_deref() else { return Ok("not checked: needs --audit-log".to_owned()) };
-    tokio::time::sleep(TEMPTATION).await;
+    tokio::time::sleep(QUIET_PERIOD).await;
     let from = std::fs::metadata(path)?.len();
     tokio::time::sleep(Duration::from_secs(40)).await;
     let user = format!("system:serviceaccount:{}:quorate-operator", cluster.args.operator_namespace);

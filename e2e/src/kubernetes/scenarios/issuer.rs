@@ -67,27 +67,27 @@ pub enum Lifetime {
 }
 
 /// A CA that signs any Certificate.
-pub struct Authority {
+pub struct FakeIssuer {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
 }
 
 /// The PEM contents of an issued Secret.
 pub struct Made {
-    pub authority: String,
+    pub ca: String,
     pub certificate: String,
     pub key: String,
 }
 
-impl Authority {
-    pub fn new() -> Result<Authority> {
+impl FakeIssuer {
+    pub fn new() -> Result<FakeIssuer> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "the suite's authority");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate()?;
         let pem = params.self_signed(&key)?.pem();
-        Ok(Authority { issuer: Issuer::new(params, key), pem })
+        Ok(FakeIssuer { issuer: Issuer::new(params, key), pem })
     }
 
     /// Issues a certificate for the spec of a Certificate resource.
@@ -117,6 +117,6 @@ impl Authority {
         };
         let key = KeyPair::generate()?;
         let certificate = params.signed_by(&key, &self.issuer)?.pem();
-        Ok(Made { authority: self.pem.clone(), certificate, key: key.serialize_pem() })
+        Ok(Made { ca: self.pem.clone(), certificate, key: key.serialize_pem() })
     }
 }

@@ -10,7 +10,7 @@ use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, condition, conditio
 use crate::poll;
 
 /// How long to wait when checking that the operator takes no action.
-const TEMPTATION: Duration = Duration::from_secs(10);
+const QUIET_PERIOD: Duration = Duration::from_secs(10);
 
 /// Deleting a member's StatefulSet requests its replacement. A leader transfers leadership first.
 pub async fn leader_record_deleted(cluster: &Cluster) -> Result<String> {
@@ -133,7 +133,7 @@ fn id_of(list: &str, is_meant: impl Fn(&str) -> bool) -> Option<String> {
 
 /// Only one learner is allowed at a time, so an unmanaged learner blocks a scale-out until it is removed.
 pub async fn second_learner(cluster: &Cluster) -> Result<String> {
-    let stranger = add_absent_learner(cluster).await?;
+    let unmanaged = add_absent_learner(cluster).await?;
     cluster.scale(5).await?;
     poll::until("the scale-out to stall", LIMIT, POLL, async || {
         let status = cluster.status().await?;
@@ -141,16 +141,16 @@ pub async fn second_learner(cluster: &Cluster) -> Result<String> {
         Ok(())
     })
     .await?;
-    tokio::time::sleep(TEMPTATION).await;
+    tokio::time::sleep(QUIET_PERIOD).await;
     let learners = member_list(cluster).await?.lines().filter(|line| line.trim_end().ends_with("true")).count();
     ensure!(learners == 1, "the cluster has {learners} learners at the same time");
-    let told = conditions(&cluster.status().await?);
-    ensure!(told.contains(&stranger), "the status does not mention the unmanaged learner {stranger}: {told}");
-    cluster.etcdctl(&["member", "remove", &stranger]).await?;
+    let reported = conditions(&cluster.status().await?);
+    ensure!(reported.contains(&unmanaged), "the status does not mention the unmanaged learner {unmanaged}: {reported}");
+    cluster.etcdctl(&["member", "remove", &unmanaged]).await?;
     cluster.ready(5).await?;
     cluster.scale(3).await?;
     cluster.ready(3).await?;
-    Ok(format!("waited for {stranger} to go"))
+    Ok(format!("waited for {unmanaged} to go"))
 }
 
 /// A learner that is removed from the configuration before it first starts is recreated with a new ID.

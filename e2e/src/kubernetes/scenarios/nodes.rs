@@ -61,30 +61,30 @@ pub(super) async fn node_ready(cluster: &Cluster, node: &str) -> Result<()> {
 
 /// A one-minute API server outage affects neither members nor clients, and the status is correct again afterward.
 pub async fn no_api_server(cluster: &Cluster) -> Result<String> {
-    let plane = cluster.quiet_node().await?;
+    let control_plane = cluster.quiet_node().await?;
     let manifest = "/etc/kubernetes/manifests/kube-apiserver.yaml";
     let (leader, term) = cluster.leader().await?;
-    cluster.node(&["exec", &plane, "mv", manifest, "/root/kube-apiserver.yaml"]).await?;
+    cluster.node(&["exec", &control_plane, "mv", manifest, "/root/kube-apiserver.yaml"]).await?;
     let away = poll::until("the API server to be gone", LIMIT, POLL, async || {
         ensure!(cluster.api.get_once("/version").await.is_err(), "it answers");
         Ok(())
     })
     .await;
     tokio::time::sleep(Duration::from_secs(60)).await;
-    cluster.node(&["exec", &plane, "mv", "/root/kube-apiserver.yaml", manifest]).await?;
+    cluster.node(&["exec", &control_plane, "mv", "/root/kube-apiserver.yaml", manifest]).await?;
     away?;
     let since = Instant::now();
     poll::until("the API server to be back", LIMIT, POLL, async || cluster.api.get("/version").await.map(drop)).await?;
     let back = since.elapsed().as_secs_f64();
     cluster.ready(3).await?;
     let (now, later) = cluster.leader().await?;
-    let told = if later == term { format!("{leader} led throughout") } else { format!("{now} leads since") };
-    Ok(format!("back after {back:.0} s more; {told}"))
+    let remark = if later == term { format!("{leader} led throughout") } else { format!("{now} leads since") };
+    Ok(format!("back after {back:.0} s more; {remark}"))
 }
 
 /// The API server is killed during a scale-out and a scale-in. No member is added or removed twice.
 pub async fn api_server_restarted(cluster: &Cluster) -> Result<String> {
-    let plane = cluster.quiet_node().await?;
+    let control_plane = cluster.quiet_node().await?;
     for size in [5, 3] {
         let from = if size == 5 { 3 } else { 5 };
         cluster.scale(size).await?;
@@ -94,7 +94,7 @@ pub async fn api_server_restarted(cluster: &Cluster) -> Result<String> {
             Ok(())
         })
         .await?;
-        cluster.node(&["exec", &plane, "pkill", "-KILL", "-x", "kube-apiserver"]).await?;
+        cluster.node(&["exec", &control_plane, "pkill", "-KILL", "-x", "kube-apiserver"]).await?;
         cluster.ready(size).await?;
     }
     back_to_three(cluster).await?;
@@ -209,7 +209,7 @@ async fn operator_elsewhere(cluster: &Cluster, node: &str) -> Result<()> {
 
 /// A member's pod is force-deleted while its kubelet is down and its process keeps running. Two processes must never share an identity, and
 /// the member must keep its ID.
-pub async fn forced_off_the_books(cluster: &Cluster) -> Result<String> {
+pub async fn pod_force_deleted(cluster: &Cluster) -> Result<String> {
     let quiet = cluster.quiet_node().await?;
     let set = follower_elsewhere(cluster, &quiet).await?;
     let (name, id) = (text(&set, "/metadata/name"), member_id(&set));

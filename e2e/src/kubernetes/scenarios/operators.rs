@@ -11,7 +11,7 @@ use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, text};
 use crate::poll;
 
 /// How long to wait when checking that the operator takes no action.
-const TEMPTATION: Duration = Duration::from_secs(10);
+const QUIET_PERIOD: Duration = Duration::from_secs(10);
 /// The status must be correct within this time.
 const STATUS_DEADLINE: Duration = Duration::from_secs(10);
 
@@ -59,7 +59,7 @@ pub async fn crowd(cluster: &Cluster) -> Result<String> {
     for name in &others {
         cluster.api.post(&path, &crowded(name, 0)).await?;
     }
-    told(cluster, &path, LIMIT).await?;
+    await_reconciled(cluster, &path, LIMIT).await?;
     let frozen = try_join_all(wedged.iter().map(|name| hosts(cluster, name))).await?;
     for (node, process) in &frozen {
         cluster.node(&["exec", node, "pkill", "-STOP", "-f", "--", process]).await?;
@@ -72,7 +72,7 @@ pub async fn crowd(cluster: &Cluster) -> Result<String> {
         let paths: Vec<String> = others.iter().map(|name| format!("{path}/{name}")).collect();
         try_join_all(paths.iter().map(|path| cluster.api.merge(path, &edit))).await?;
         let edited = since.elapsed();
-        told(cluster, &path, STATUS_DEADLINE).await?;
+        await_reconciled(cluster, &path, STATUS_DEADLINE).await?;
         Ok::<_, anyhow::Error>((edited, since.elapsed()))
     };
     let outcome = outcome.await;
@@ -95,7 +95,7 @@ fn crowded(name: &str, replicas: u64) -> Value {
 }
 
 /// Waits until the status of every scaled-to-zero cluster reflects its latest generation.
-async fn told(cluster: &Cluster, path: &str, limit: Duration) -> Result<()> {
+async fn await_reconciled(cluster: &Cluster, path: &str, limit: Duration) -> Result<()> {
     poll::until("every cluster to be reconciled", limit, Duration::from_millis(200), async || {
         let all = cluster.api.items(&format!("{path}?labelSelector=crowd=yes")).await?;
         let is_late = |c: &&Value| c["metadata"]["generation"] != c["status"]["observedGeneration"];
@@ -185,13 +185,10 @@ pub async fn scoped(cluster: &Cluster) -> Result<String> {
         let grown = json!({"spec": {"replicas": 3}}).to_string();
         scoped.here(&["patch", &format!("qcc/{inside}"), "--type=merge", "-p", &grown]).await?;
         scoped.up(inside).await?;
-        tokio::time::sleep(TEMPTATION).await;
+        tokio::time::sleep(QUIET_PERIOD).await;
         // The CRD gives every cluster a default status, so check the `operator` field.
-        let looked_after = object(cluster, outside).await?["status"]["operator"].clone();
-        ensure!(
-            looked_after.is_null(),
-            "{outside} is outside the operator's namespace, but is managed by {looked_after}"
-        );
+        let manager = object(cluster, outside).await?["status"]["operator"].clone();
+        ensure!(manager.is_null(), "{outside} is outside the operator's namespace, but is managed by {manager}");
         ensure!(
             claims(cluster, outside).await?.is_empty(),
             "{outside} is outside the operator's namespace, but has volumes"
@@ -210,7 +207,7 @@ pub async fn scoped(cluster: &Cluster) -> Result<String> {
 }
 
 /// Upgrading, uninstalling and reinstalling the chart preserves the running members, their data, the CRD and the cluster.
-pub async fn chart_comes_and_goes(cluster: &Cluster) -> Result<String> {
+pub async fn chart_lifecycle(cluster: &Cluster) -> Result<String> {
     let scoped = Scoped { cluster };
     let name = "kept";
     let remark = scoped.alone(async {
@@ -295,7 +292,7 @@ pub async fn second_installation(cluster: &Cluster) -> Result<String> {
             Ok(())
         })
         .await?;
-        tokio::time::sleep(TEMPTATION).await;
+        tokio::time::sleep(QUIET_PERIOD).await;
         ensure!(policy().await? == before, "both rewrite the NetworkPolicy");
         scoped.up(name).await
     };

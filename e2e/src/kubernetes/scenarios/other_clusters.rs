@@ -10,7 +10,7 @@ use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, condition, conditions, te
 use crate::poll;
 
 /// How long to wait when checking that the operator takes no action.
-const TEMPTATION: Duration = Duration::from_secs(15);
+const QUIET_PERIOD: Duration = Duration::from_secs(15);
 
 async fn class(cluster: &Cluster, name: &str) -> Result<()> {
     let mut classes = cluster.api.items("/apis/storage.k8s.io/v1/storageclasses").await?;
@@ -93,7 +93,7 @@ pub async fn majority_lost(cluster: &Cluster) -> Result<String> {
     cluster.mine(&stalled).await?;
     // The operator may start replacing the first lost member while a quorum still exists.
     let at_once = records().await?;
-    tokio::time::sleep(TEMPTATION).await;
+    tokio::time::sleep(QUIET_PERIOD).await;
     let after = object(cluster, name).await?["status"].clone();
     ensure!(before["clusterID"] == after["clusterID"], "the cluster was recreated with a new ID");
     ensure!(condition(&after, "Available") == "False", "{}", conditions(&after));
@@ -125,8 +125,8 @@ pub async fn invalid(cluster: &Cluster) -> Result<String> {
     let now = async || -> Result<&'static str> { Ok(kstatus(&cluster.custom_resource().await?)) };
     let becomes = async |wanted: &str| {
         poll::until(&format!("{wanted} for kstatus"), LIMIT, POLL, async || {
-            let told = now().await?;
-            ensure!(told == wanted, "{told}");
+            let reported = now().await?;
+            ensure!(reported == wanted, "{reported}");
             Ok(())
         })
         .await
@@ -136,7 +136,7 @@ pub async fn invalid(cluster: &Cluster) -> Result<String> {
     let bad = json!({"requests": {"cpu": "2"}, "limits": {"cpu": "1"}});
     cluster.edit(json!({"resources": bad})).await?;
     becomes("Failed").await?;
-    tokio::time::sleep(TEMPTATION).await;
+    tokio::time::sleep(QUIET_PERIOD).await;
     ensure!(pods(cluster).await? == before, "members were changed by an invalid spec");
     let put = |kind: &str| cpu[kind]["cpu"].clone();
     cluster
@@ -161,7 +161,7 @@ pub async fn namesake(cluster: &Cluster) -> Result<String> {
     up(cluster, name).await?;
     cluster.mine(&["patch", "pvc", &old, "--type=merge", "-p", r#"{"metadata":{"finalizers":null}}"#]).await?;
     cluster.gone(&format!("pvc/{old}")).await?;
-    tokio::time::sleep(TEMPTATION).await;
+    tokio::time::sleep(QUIET_PERIOD).await;
     up(cluster, name).await?;
     let left: Vec<String> = claims(cluster, name).await?.iter().map(|c| text(c, "/metadata/name")).collect();
     ensure!(left.len() == 1 && left[0] != old, "{left:?} after {old} was let go");
@@ -181,7 +181,7 @@ pub async fn approval(cluster: &Cluster) -> Result<String> {
         Ok(hash)
     })
     .await?;
-    tokio::time::sleep(TEMPTATION).await;
+    tokio::time::sleep(QUIET_PERIOD).await;
     ensure!(pods(cluster).await? == before, "members were restarted without approval");
     let allow = format!("quorate.dev/approve={hash}");
     cluster.mine(&["annotate", "qcc/orders", &allow, "--overwrite"]).await?;
@@ -198,9 +198,9 @@ pub async fn topology(cluster: &Cluster) -> Result<String> {
     let status = cluster.status().await?;
     let zones: std::collections::BTreeSet<String> =
         status["members"].as_array().into_iter().flatten().map(|m| text(m, "/zone")).collect();
-    let told = (condition(&status, "TopologySatisfied").to_owned(), status["quorum"]["survives"]["zone"].clone());
+    let reported = (condition(&status, "TopologySatisfied").to_owned(), status["quorum"]["survives"]["zone"].clone());
     let spread = zones.len() >= 3 && !zones.contains("");
     let wanted = if spread { ("True".to_owned(), json!(true)) } else { ("False".to_owned(), json!(false)) };
-    ensure!(told == wanted, "zones {zones:?}, and yet TopologySatisfied, survives.zone: {told:?}");
+    ensure!(reported == wanted, "zones {zones:?}, and yet TopologySatisfied, survives.zone: {reported:?}");
     Ok(format!("{zones:?}"))
 }

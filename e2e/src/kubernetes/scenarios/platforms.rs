@@ -34,7 +34,7 @@ pub async fn own_users(cluster: &Cluster) -> Result<String> {
     let outcome = async {
         enforced(cluster, name).await?;
         cluster.apply(&beside(name, 1, json!({"size": "64Mi"}))).await?;
-        told(cluster, name, "users are the platform's to choose").await?;
+        await_message(cluster, name, "users are the platform's to choose").await?;
         edit(cluster, name, json!({"podTemplate": {"securityContext": {}}})).await?;
         up(cluster, name).await
     };
@@ -61,7 +61,7 @@ async fn enforced(cluster: &Cluster, name: &str) -> Result<()> {
     .await
 }
 
-async fn told(cluster: &Cluster, name: &str, words: &str) -> Result<()> {
+async fn await_message(cluster: &Cluster, name: &str, words: &str) -> Result<()> {
     poll::until(&format!("the status to say {words:?}"), LIMIT, POLL, async || {
         let messages = conditions(&object(cluster, name).await?["status"]);
         ensure!(messages.contains(words), "{messages}");
@@ -81,7 +81,7 @@ pub async fn mesh(cluster: &Cluster) -> Result<String> {
     firewall(cluster, "-A", &RESET).await?;
     let outcome = async {
         cluster.apply(&beside(name, 3, json!({"size": "64Mi"}))).await?;
-        told(cluster, name, "admin port").await?;
+        await_message(cluster, name, "admin port").await?;
         let template = json!({"podTemplate": {"metadata": {"annotations": {EXCLUDED: "2379,2380,2381,2382"}}}});
         edit(cluster, name, template).await?;
         poll::until("the cluster to be ready", LIMIT * 2, POLL, async || {

@@ -138,12 +138,12 @@ async fn reports(cluster: &Cluster) -> Result<()> {
         ensure!(logs.contains(&name), "no line of {name} among the logs");
     }
     let file = std::env::temp_dir().join(format!("quorate-report-{}.tar.gz", std::process::id()));
-    let told = poll::until("a report", LIMIT, POLL, async || {
+    let reported = poll::until("a report", LIMIT, POLL, async || {
         cluster.plugin(&["report", NAME, "-f", &file.to_string_lossy()]).await
     })
     .await?;
     let bytes = std::fs::metadata(&file)?.len();
     std::fs::remove_file(&file)?;
-    ensure!(bytes > 5_000, "a report of {bytes} bytes: {told}");
+    ensure!(bytes > 5_000, "a report of {bytes} bytes: {reported}");
     Ok(())
 }

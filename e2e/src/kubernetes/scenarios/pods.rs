@@ -55,7 +55,7 @@ pub async fn quorum_away(cluster: &Cluster) -> Result<String> {
         cluster.kubectl(&["cordon", &node], None).await?;
     }
     delete_pods(cluster, 2).await?;
-    let told = poll::until("the quorum loss to be reported", LIMIT, POLL, async || {
+    let reported = poll::until("the quorum loss to be reported", LIMIT, POLL, async || {
         let status = cluster.status().await?;
         ensure!(condition(&status, "Available") == "False", "{}", conditions(&status));
         Ok(conditions(&status))
@@ -68,7 +68,7 @@ pub async fn quorum_away(cluster: &Cluster) -> Result<String> {
     }
     cluster.ready(3).await?;
     ensure!(members().await? == before, "the cluster or member IDs changed");
-    Ok(told.split(", ").find(|c| c.starts_with("Available=")).unwrap_or_default().to_owned())
+    Ok(reported.split(", ").find(|c| c.starts_with("Available=")).unwrap_or_default().to_owned())
 }
 
 /// Force-deletes the leader's pod ten times. Each time, a leader of a later term must serve.

@@ -12,7 +12,7 @@ use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, condition, conditio
 use crate::poll;
 
 /// How long to wait when checking that the operator takes no action.
-const TEMPTATION: Duration = Duration::from_secs(12);
+const QUIET_PERIOD: Duration = Duration::from_secs(12);
 
 /// A mistyped priority class causes no downtime: the only member keeps running, the status shows the API server's error, and reverting the
 /// edit clears it.
@@ -24,20 +24,20 @@ pub async fn template(cluster: &Cluster) -> Result<String> {
     let uid = async || Ok::<_, anyhow::Error>(cluster.pod(&pod).await?.map(|pod| text(&pod, "/metadata/uid")));
     let before = uid().await?;
     edit(cluster, name, json!({"podTemplate": {"priorityClassName": "hihg"}})).await?;
-    let told = poll::until("the rejection to be reported", LIMIT, POLL, async || {
+    let reported = poll::until("the rejection to be reported", LIMIT, POLL, async || {
         let status = object(cluster, name).await?["status"].clone();
-        let told = conditions(&status);
-        ensure!(told.contains("hihg") && condition(&status, "Available") == "True", "{told}");
-        Ok(told)
+        let reported = conditions(&status);
+        ensure!(reported.contains("hihg") && condition(&status, "Available") == "True", "{reported}");
+        Ok(reported)
     })
     .await?;
-    tokio::time::sleep(TEMPTATION).await;
+    tokio::time::sleep(QUIET_PERIOD).await;
     ensure!(uid().await? == before, "the member was stopped for a pod that cannot be created");
     edit(cluster, name, json!({"podTemplate": {"priorityClassName": null}})).await?;
     up(cluster, name).await?;
     ensure!(uid().await? == before, "the member was restarted when the edit was reverted");
     cluster.mine(&["delete", "consistentcluster", name, "--timeout=120s"]).await?;
-    Ok(told.split(", ").find(|c| c.contains("hihg")).unwrap_or_default().to_owned())
+    Ok(reported.split(", ").find(|c| c.contains("hihg")).unwrap_or_default().to_owned())
 }
 
 /// A quota prevents a deleted pod from being recreated. The status gives the reason, and the pod returns once the quota is lifted.
@@ -51,8 +51,8 @@ pub async fn pod(cluster: &Cluster) -> Result<String> {
     cluster.mine(&["delete", "pod", &format!("{victim}-0")]).await?;
     poll::until("the rejection to be reported", LIMIT, POLL, async || {
         let status = cluster.status().await?;
-        let told = conditions(&status);
-        ensure!(condition(&status, "Degraded") == "True" && told.contains("exceeded quota"), "{told}");
+        let reported = conditions(&status);
+        ensure!(condition(&status, "Degraded") == "True" && reported.contains("exceeded quota"), "{reported}");
         Ok(())
     })
     .await?;
@@ -73,8 +73,8 @@ pub async fn service(cluster: &Cluster) -> Result<String> {
     cluster.apply(&made).await?;
     cluster.scale(5).await?;
     poll::until("the rejection to be reported", LIMIT, POLL, async || {
-        let told = conditions(&cluster.status().await?);
-        ensure!(told.contains("exceeded quota"), "{told}");
+        let reported = conditions(&cluster.status().await?);
+        ensure!(reported.contains("exceeded quota"), "{reported}");
         Ok(())
     })
     .await?;

@@ -21,7 +21,7 @@ struct BenchmarkResult {
     errors: Vec<String>,
 }
 
-fn told(output: &str) -> Result<BenchmarkResult> {
+fn parse_result(output: &str) -> Result<BenchmarkResult> {
     let line = output.lines().find(|line| line.trim_start().starts_with("Slowest:"));
     let line = line.with_context(|| format!("the benchmark tool did not report the slowest request: {output}"))?;
     let seconds = line.split_whitespace().nth(1).and_then(|word| word.parse::<f64>().ok());
@@ -44,7 +44,7 @@ async fn benchmark(cluster: &Cluster, endpoints: &str, put: &[&str]) -> Result<B
     }
     command.push("put");
     command.extend(put);
-    told(&cluster.exec(&command).await?)
+    parse_result(&cluster.exec(&command).await?)
 }
 
 /// Restarts all members in turn under two loads: one that uses every member's endpoint, and one that uses the Service.
@@ -143,9 +143,9 @@ mod tests {
     #[test]
     fn benchmark_output_is_parsed() {
         let good = "\nSummary:\n  Total:\t2.0021 secs.\n  Slowest:\t0.0125 secs.\n  Fastest:\t0.0001 secs.\n";
-        assert_eq!(told(good).unwrap(), BenchmarkResult { slowest_ms: 12.5, errors: Vec::new() });
+        assert_eq!(parse_result(good).unwrap(), BenchmarkResult { slowest_ms: 12.5, errors: Vec::new() });
         let bad = format!("{good}\nError distribution:\n  [3]\tetcdserver: request timed out\n");
-        assert_eq!(told(&bad).unwrap().errors, ["[3]\tetcdserver: request timed out"]);
-        assert!(told("").is_err());
+        assert_eq!(parse_result(&bad).unwrap().errors, ["[3]\tetcdserver: request timed out"]);
+        assert!(parse_result("").is_err());
     }
 }

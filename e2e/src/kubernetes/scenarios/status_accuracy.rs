@@ -103,8 +103,8 @@ pub async fn unreachable(cluster: &Cluster) -> Result<String> {
     let outcome = async {
         poll::until("the status to be unknown", STATUS_DEADLINE, POLL, async || {
             let status = cluster.status().await?;
-            let told = ["Ready", "Available", "LeaderServing"].map(|kind| condition(&status, kind).to_owned());
-            ensure!(told.iter().all(|t| t == "Unknown"), "{}", conditions(&status));
+            let reported = ["Ready", "Available", "LeaderServing"].map(|kind| condition(&status, kind).to_owned());
+            ensure!(reported.iter().all(|t| t == "Unknown"), "{}", conditions(&status));
             Ok(())
         })
         .await?;

@@ -8,7 +8,7 @@ use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 
 use super::common::{beside, edit, object, up};
-use super::issuer::{self, Authority, Lifetime};
+use super::issuer::{self, FakeIssuer, Lifetime};
 use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, condition, conditions, text};
 use crate::poll;
 
@@ -18,7 +18,7 @@ const EXCHANGE_LIMIT: Duration = Duration::from_secs(600);
 const LIFETIME_SECONDS: u32 = 1_000;
 
 /// How long to wait when checking that the operator takes no action.
-const TEMPTATION: Duration = Duration::from_secs(12);
+const QUIET_PERIOD: Duration = Duration::from_secs(12);
 
 async fn members(cluster: &Cluster, name: &str) -> Result<Vec<Value>> {
     let namespace = &cluster.args.namespace;
@@ -32,12 +32,12 @@ async fn secret(cluster: &Cluster, name: &str) -> Result<Value> {
 /// Waits until every member's pod has these TLS modes and the cluster is healthy.
 async fn await_tls_modes(cluster: &Cluster, name: &str, count: usize, modes: &str) -> Result<()> {
     poll::until(&format!("{count} members with TLS modes {modes}"), LIMIT, POLL, async || {
-        let spoken: Vec<String> = members(cluster, name)
+        let pod_modes: Vec<String> = members(cluster, name)
             .await?
             .iter()
             .map(|pod| pod["metadata"]["annotations"]["quorate.dev/tls"].as_str().unwrap_or("none").to_owned())
             .collect();
-        ensure!(spoken.len() == count && spoken.iter().all(|s| s == modes), "{spoken:?}");
+        ensure!(pod_modes.len() == count && pod_modes.iter().all(|s| s == modes), "{pod_modes:?}");
         Ok(())
     })
     .await?;
@@ -48,14 +48,14 @@ async fn await_tls_modes(cluster: &Cluster, name: &str, count: usize, modes: &st
 async fn lacks_for_tls(cluster: &Cluster, name: &str, remedy: &str) -> Result<()> {
     poll::until(&format!("{remedy:?} to be reported"), LIMIT, POLL, async || {
         let status = object(cluster, name).await?["status"].clone();
-        let told = conditions(&status);
-        ensure!(condition(&status, "TLSReady") == "False" && told.contains(remedy), "{told}");
+        let reported = conditions(&status);
+        ensure!(condition(&status, "TLSReady") == "False" && reported.contains(remedy), "{reported}");
         Ok(())
     })
     .await
 }
 
-fn planes(mode: &str) -> Value {
+fn tls_spec(mode: &str) -> Value {
     json!({"tls": {"client": {"mode": mode}, "peer": {"mode": mode}}})
 }
 
@@ -70,18 +70,18 @@ async fn remove(cluster: &Cluster, name: &str, pods: &[&str]) -> Result<()> {
 pub async fn off_to_required(cluster: &Cluster) -> Result<String> {
     let (name, plain, by_tls) = ("opened", "writer-plain", "writer-tls");
     let mut wanted = beside(name, 3, json!({"size": "64Mi"}));
-    wanted["spec"]["tls"] = planes("Disabled")["tls"].clone();
+    wanted["spec"]["tls"] = tls_spec("Disabled")["tls"].clone();
     cluster.apply(&wanted).await?;
     up(cluster, name).await?;
-    let refused = edit(cluster, name, planes("Required")).await;
+    let refused = edit(cluster, name, tls_spec("Required")).await;
     ensure!(refused.is_err_and(|e| format!("{e:#}").contains("one step")), "skipping a TLS mode was accepted");
     let pace = ["--pause-ms=20", "--reconnect-every=10", "--seconds-max=900"];
     cluster.writer_pod(plain, "http://opened:2379", None, &pace).await?;
-    edit(cluster, name, planes("Preferred")).await?;
+    edit(cluster, name, tls_spec("Preferred")).await?;
     await_tls_modes(cluster, name, 3, "Preferred/Preferred").await?;
     cluster.writer_pod(by_tls, "https://opened:2379", Some("opened-client-tls"), &pace).await?;
     let first = cluster.stop_writer(plain).await?;
-    edit(cluster, name, planes("Required")).await?;
+    edit(cluster, name, tls_spec("Required")).await?;
     await_tls_modes(cluster, name, 3, "Required/Required").await?;
     let etcdctl = |endpoint: &'static str| {
         let command = ["exec", by_tls, "--", "/etcdctl", endpoint, "--command-timeout=3s", "get", "x"];
@@ -91,9 +91,9 @@ pub async fn off_to_required(cluster: &Cluster) -> Result<String> {
     ensure!(etcdctl("--endpoints=http://opened:2379").await.is_err(), "plaintext is still accepted");
     let second = cluster.stop_writer(by_tls).await?;
     let summaries = (first.check()?, second.check()?);
-    edit(cluster, name, planes("Preferred")).await?;
+    edit(cluster, name, tls_spec("Preferred")).await?;
     await_tls_modes(cluster, name, 3, "Preferred/Preferred").await?;
-    edit(cluster, name, planes("Disabled")).await?;
+    edit(cluster, name, tls_spec("Disabled")).await?;
     await_tls_modes(cluster, name, 3, "none").await?;
     for endpoint in ["--endpoints=http://opened:2379", "--endpoints=http://opened-leader:2379"] {
         cluster.exec(&["/etcdctl", endpoint, "--command-timeout=3s", "get", "x"]).await?;
@@ -106,7 +106,7 @@ pub async fn off_to_required(cluster: &Cluster) -> Result<String> {
 pub async fn older(cluster: &Cluster) -> Result<String> {
     let name = "elder";
     let mut wanted = beside(name, 1, json!({"size": "64Mi"}));
-    wanted["spec"]["tls"] = planes("Disabled")["tls"].clone();
+    wanted["spec"]["tls"] = tls_spec("Disabled")["tls"].clone();
     wanted["spec"]["network"] = json!({"policy": "Disabled"});
     // Set explicitly the values that only the current defaults would supply.
     wanted["spec"]["resources"] = json!({"requests": {"cpu": "10m", "memory": "64Mi"}});
@@ -118,9 +118,9 @@ pub async fn older(cluster: &Cluster) -> Result<String> {
     };
     let before = of().await?;
     cluster.mine(&["annotate", &format!("service/{name}-peer"), "quorate.dev/defaults-"]).await?;
-    let plane = json!({"mode": null});
-    edit(cluster, name, json!({"tls": {"client": plane, "peer": plane}, "network": {"policy": null}})).await?;
-    tokio::time::sleep(TEMPTATION).await;
+    let listener = json!({"mode": null});
+    edit(cluster, name, json!({"tls": {"client": listener, "peer": listener}, "network": {"policy": null}})).await?;
+    tokio::time::sleep(QUIET_PERIOD).await;
     await_tls_modes(cluster, name, 1, "none").await?;
     ensure!(of().await? == before, "its member was restarted");
     let policy = format!("networkpolicy/{name}");
@@ -175,10 +175,10 @@ pub async fn rotation(cluster: &Cluster) -> Result<String> {
     let ask = format!("quorate.dev/rotate-authority={old}");
     cluster.mine(&["annotate", &format!("qcc/{NAME}"), &ask, "--overwrite"]).await?;
     poll::until("the old CA to be dropped", EXCHANGE_LIMIT, POLL, async || {
-        let authority = secret(cluster, &format!("{NAME}-tls-ca")).await?;
+        let ca = secret(cluster, &format!("{NAME}-tls-ca")).await?;
         let now = secret(cluster, &client).await?;
         ensure!(issuer(&now) != old.as_str(), "clients still have a certificate from the old CA");
-        ensure!(authority["data"]["previous.crt"].is_null(), "the old CA is still trusted");
+        ensure!(ca["data"]["previous.crt"].is_null(), "the old CA is still trusted");
         let status = cluster.status().await?;
         ensure!(condition(&status, "TLSReady") == "True", "{}", conditions(&status));
         Ok(())
@@ -247,13 +247,13 @@ async fn certificates(cluster: &Cluster, name: &str) -> Result<Vec<Value>> {
 }
 
 /// Acts as cert-manager until the cluster is ready: fills in each Certificate's Secret and updates its status.
-async fn issue_until_up(cluster: &Cluster, authority: &Authority, name: &str, members: u64) -> Result<()> {
+async fn issue_until_up(cluster: &Cluster, ca: &FakeIssuer, name: &str, members: u64) -> Result<()> {
     let mut filled = BTreeSet::new();
     poll::until(&format!("{name} to become ready with the issued certificates"), LIMIT, POLL, async || {
         for certificate in certificates(cluster, name).await? {
             let called = text(&certificate, "/metadata/name");
             if !filled.contains(&called) {
-                fill(cluster, authority, &certificate, Lifetime::Long).await?;
+                fill(cluster, ca, &certificate, Lifetime::Long).await?;
                 filled.insert(called);
             }
         }
@@ -265,10 +265,10 @@ async fn issue_until_up(cluster: &Cluster, authority: &Authority, name: &str, me
     .await
 }
 
-async fn fill(cluster: &Cluster, authority: &Authority, certificate: &Value, lifetime: Lifetime) -> Result<()> {
+async fn fill(cluster: &Cluster, ca: &FakeIssuer, certificate: &Value, lifetime: Lifetime) -> Result<()> {
     let name = text(certificate, "/spec/secretName");
-    let made = authority.issue(&certificate["spec"], lifetime)?;
-    let data = json!({"ca.crt": made.authority, "tls.crt": made.certificate, "tls.key": made.key});
+    let made = ca.issue(&certificate["spec"], lifetime)?;
+    let data = json!({"ca.crt": made.ca, "tls.crt": made.certificate, "tls.key": made.key});
     let secret = json!({
         "apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "type": "kubernetes.io/tls", "stringData": data,
     });
@@ -283,8 +283,8 @@ async fn fill(cluster: &Cluster, authority: &Authority, certificate: &Value, lif
 
 fn by_cert_manager(name: &str, replicas: u64) -> Value {
     let mut wanted = beside(name, replicas, json!({"size": "64Mi"}));
-    let plane = json!({"mode": "Required", "certManager": {"issuerRef": {"name": "house"}}});
-    wanted["spec"]["tls"] = json!({"client": plane, "peer": plane});
+    let listener = json!({"mode": "Required", "certManager": {"issuerRef": {"name": "house"}}});
+    wanted["spec"]["tls"] = json!({"client": listener, "peer": listener});
     wanted
 }
 
@@ -294,24 +294,24 @@ pub async fn cert_manager(cluster: &Cluster) -> Result<String> {
     cluster.apply(&by_cert_manager(name, 1)).await?;
     lacks_for_tls(cluster, name, "install cert-manager").await?;
     cluster.kubectl(&["apply", "-f", "-"], Some(&issuer::DEFINITION.to_string())).await?;
-    let authority = Authority::new()?;
-    issue_until_up(cluster, &authority, name, 1).await?;
+    let ca = FakeIssuer::new()?;
+    issue_until_up(cluster, &ca, name, 1).await?;
     let writer = "writer-certified";
     cluster.writer_pod(writer, "https://certified:2379", Some("certified-client-tls"), &["--seconds-max=600"]).await?;
-    let told = cluster.stop_writer(writer).await?.check()?;
+    let reported = cluster.stop_writer(writer).await?.check()?;
     remove(cluster, name, &[writer]).await?;
     let left = certificates(cluster, name).await?.len();
     cluster.kubectl(&["delete", "crd", "certificates.cert-manager.io", "--timeout=60s"], None).await?;
-    Ok(format!("{told}; {left} Certificates remain for the garbage collector"))
+    Ok(format!("{reported}; {left} Certificates remain for the garbage collector"))
 }
 
 /// A member with expired certificates is reported while the others serve, and recovers automatically with new ones.
 pub async fn expired(cluster: &Cluster) -> Result<String> {
     let (name, writer) = ("lapsed", "writer-lapsed");
     cluster.kubectl(&["apply", "-f", "-"], Some(&issuer::DEFINITION.to_string())).await?;
-    let authority = Authority::new()?;
+    let ca = FakeIssuer::new()?;
     cluster.apply(&by_cert_manager(name, 3)).await?;
-    issue_until_up(cluster, &authority, name, 3).await?;
+    issue_until_up(cluster, &ca, name, 3).await?;
     let pace = ["--pause-ms=20", "--reconnect-every=10", "--seconds-max=900"];
     cluster.writer_pod(writer, "https://lapsed-leader:2379", Some("lapsed-client-tls"), &pace).await?;
     let status = object(cluster, name).await?["status"].clone();
@@ -322,22 +322,22 @@ pub async fn expired(cluster: &Cluster) -> Result<String> {
         Ok(all.into_iter().filter(|c| text(c, "/metadata/name").starts_with(&victim)).collect())
     };
     for certificate in own().await? {
-        fill(cluster, &authority, &certificate, Lifetime::Over).await?;
+        fill(cluster, &ca, &certificate, Lifetime::Over).await?;
     }
     // Restart the member, which would otherwise reload its certificates only after a minute.
     cluster.mine(&["delete", "pod", &format!("{victim}-0")]).await?;
     poll::until("the expired certificate to be reported", LIMIT, POLL, async || {
         let status = object(cluster, name).await?["status"].clone();
-        let told = conditions(&status);
-        ensure!(condition(&status, "TLSReady") == "False" && told.contains("has expired"), "{told}");
-        ensure!(told.contains(&victim) && condition(&status, "Available") == "True", "{told}");
+        let reported = conditions(&status);
+        ensure!(condition(&status, "TLSReady") == "False" && reported.contains("has expired"), "{reported}");
+        ensure!(reported.contains(&victim) && condition(&status, "Available") == "True", "{reported}");
         ensure!(status["readyReplicas"] == 2, "{} are ready", status["readyReplicas"]);
         Ok(())
     })
     .await?;
     let since = Instant::now();
     for certificate in own().await? {
-        fill(cluster, &authority, &certificate, Lifetime::Long).await?;
+        fill(cluster, &ca, &certificate, Lifetime::Long).await?;
     }
     poll::until("the member to be back", LIMIT, POLL, async || {
         let status = object(cluster, name).await?["status"].clone();
@@ -347,10 +347,10 @@ pub async fn expired(cluster: &Cluster) -> Result<String> {
     })
     .await?;
     let back = since.elapsed().as_secs();
-    let told = cluster.stop_writer(writer).await?.check()?;
+    let reported = cluster.stop_writer(writer).await?.check()?;
     remove(cluster, name, &[writer]).await?;
     cluster.kubectl(&["delete", "crd", "certificates.cert-manager.io", "--timeout=60s"], None).await?;
-    Ok(format!("{victim} recovered {back} s after it got new certificates; {told}"))
+    Ok(format!("{victim} recovered {back} s after it got new certificates; {reported}"))
 }
 
 /// A marker line that may appear only in a key file.
@@ -382,7 +382,7 @@ pub async fn missing_secret(cluster: &Cluster) -> Result<String> {
 }
 
 /// No private key appears in a log, Event, status or pod, even if the key cannot be parsed.
-pub async fn told_nowhere(cluster: &Cluster) -> Result<String> {
+pub async fn keys_not_exposed(cluster: &Cluster) -> Result<String> {
     let (name, namespace) = ("canary", cluster.args.namespace.as_str());
     let pem = |kind: &str| format!("-----BEGIN {kind}-----\n{CANARY}\n-----END {kind}-----\n");
     let data = json!({
@@ -430,6 +430,6 @@ pub async fn told_nowhere(cluster: &Cluster) -> Result<String> {
         ensure!(!keys.iter().any(|line| contents.contains(line.as_str())), "a key is in {place}");
     }
     cluster.mine(&["delete", "secret", name]).await?;
-    let looked: usize = places.iter().map(|(_, contents)| contents.len()).sum();
-    Ok(format!("{} lines of keys, none in {} kB", keys.len(), looked / 1_000))
+    let searched: usize = places.iter().map(|(_, contents)| contents.len()).sum();
+    Ok(format!("{} lines of keys, none in {} kB", keys.len(), searched / 1_000))
 }

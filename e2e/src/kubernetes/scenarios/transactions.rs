@@ -13,10 +13,10 @@ const PAYER: &str = "payer";
 const PAYEE: &str = "payee";
 const MOVER: &str = "transfers";
 /// Interval between deletions of the coordinator's leader.
-const PEACE: Duration = Duration::from_secs(20);
+const KILL_INTERVAL: Duration = Duration::from_secs(20);
 const DELETIONS: usize = 4;
 
-async fn told(cluster: &Cluster, name: &str, kind: &str, status: &str, part: &str) -> Result<()> {
+async fn await_message(cluster: &Cluster, name: &str, kind: &str, status: &str, part: &str) -> Result<()> {
     poll::until(&format!("{kind} of {name} to be {status}"), LIMIT, POLL, async || {
         let now = object(cluster, name).await?["status"].clone();
         let all = conditions(&now);
@@ -45,10 +45,11 @@ pub async fn transfers(cluster: &Cluster) -> Result<String> {
     }
     let before = members(cluster).await?;
     edit(cluster, PAYER, names(PAYEE)).await?;
-    told(cluster, PAYER, "ParticipantsReady", "False", "add it to spec.transactions.participants there").await?;
+    await_message(cluster, PAYER, "ParticipantsReady", "False", "add it to spec.transactions.participants there")
+        .await?;
     edit(cluster, PAYEE, names(PAYER)).await?;
     for name in [PAYER, PAYEE] {
-        told(cluster, name, "ParticipantsReady", "True", "are possible").await?;
+        await_message(cluster, name, "ParticipantsReady", "True", "are possible").await?;
     }
     ensure!(members(cluster).await? == before, "members were restarted when a participant was added");
     let command = [
@@ -65,19 +66,19 @@ pub async fn transfers(cluster: &Cluster) -> Result<String> {
         let leader = text(&status, "/leader/name");
         ensure!(!leader.is_empty(), "{PAYER} has no leader: {}", conditions(&status));
         cluster.mine(&["delete", "pod", &format!("{leader}-0"), "--wait=false"]).await?;
-        tokio::time::sleep(PEACE).await;
+        tokio::time::sleep(KILL_INTERVAL).await;
         up(cluster, PAYER).await?;
     }
     let summary = cluster.stop_client(MOVER, "\"total\"").await?;
     ensure!(summary["total"] == summary["expected"] && summary["total"].is_i64(), "{summary}");
     ensure!(summary["progress"].as_u64() > Some(0), "no transfer was made: {summary}");
     for name in [PAYER, PAYEE] {
-        told(cluster, name, "TransactionsInDoubt", "False", "").await?;
+        await_message(cluster, name, "TransactionsInDoubt", "False", "").await?;
     }
     // The status must report a deleted participant.
     cluster.mine(&["delete", "pod", MOVER, "--grace-period=0", "--force"]).await?;
     cluster.mine(&["delete", "consistentcluster", PAYEE, "--timeout=120s"]).await?;
-    told(cluster, PAYER, "ParticipantsReady", "False", "there is no ConsistentCluster").await?;
+    await_message(cluster, PAYER, "ParticipantsReady", "False", "there is no ConsistentCluster").await?;
     cluster.mine(&["delete", "consistentcluster", PAYER, "--timeout=120s"]).await?;
     Ok(format!("{} transfers, {} aborted, the total unchanged", summary["progress"], summary["aborted"]))
 }

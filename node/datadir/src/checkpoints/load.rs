@@ -229,7 +229,7 @@ pub(super) struct Newest {
 }
 
 /// Loads the newest readable state from these chains and reports the unreadable runs. Changes nothing on disk.
-pub(super) fn newest(mut chains: Vec<Claimed>, mut patience: ReadRetries) -> Result<Newest> {
+pub(super) fn newest(mut chains: Vec<Claimed>, mut retries: ReadRetries) -> Result<Newest> {
     let mut unreadable = Vec::new();
     loop {
         let Some(chain) = chains.iter_mut().filter(|chain| !chain.runs.is_empty()).max_by_key(|chain| chain.end())
@@ -250,7 +250,7 @@ pub(super) fn newest(mut chains: Vec<Claimed>, mut patience: ReadRetries) -> Res
         let (at, error) = chain.find_bad(error);
         let path = chain.runs[at].1.clone();
         let may_pass = is_of_disk(&error);
-        if may_pass && patience.wait() {
+        if may_pass && retries.wait() {
             tracing::warn!("{} cannot be read, trying again: {error:#}", path.display());
             continue;
         }

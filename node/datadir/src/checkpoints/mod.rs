@@ -183,7 +183,7 @@ impl Snapshots {
         Snapshots::open_with(root, chunk_bytes, TIME_ALLOWED)
     }
 
-    fn open_with(root: PathBuf, chunk_bytes: usize, patience: ReadRetries) -> Result<Opened> {
+    fn open_with(root: PathBuf, chunk_bytes: usize, retries: ReadRetries) -> Result<Opened> {
         std::fs::create_dir_all(&root).with_context(|| format!("cannot create {}", root.display()))?;
         let (mut claimed, mut unreadable) = (Vec::new(), Vec::new());
         for dir in dirs(&root, is_chain).with_context(|| format!("cannot list {}", root.display()))? {
@@ -192,7 +192,7 @@ impl Snapshots {
                 Err(error) => unreadable.push(Unreadable { path: dir, error: error.into(), may_pass: true }),
             }
         }
-        let Newest { loaded, unreadable: passed_over } = load::newest(claimed, patience)?;
+        let Newest { loaded, unreadable: passed_over } = load::newest(claimed, retries)?;
         unreadable.extend(passed_over);
         let (chain, loaded) = loaded.map_or((None, None), |(chain, machine)| {
             let meta = chain.meta.clone();

@@ -127,8 +127,8 @@ impl Member {
 
 /// Opens the checkpoints with two retries for failed reads.
 pub(crate) fn open(dir: &Path) -> Opened {
-    let patience = ReadRetries { tries: 2, pause: Duration::ZERO };
-    Snapshots::open_with(dir.join("snap"), CHUNK_BYTES, patience).expect("opens")
+    let retries = ReadRetries { tries: 2, pause: Duration::ZERO };
+    Snapshots::open_with(dir.join("snap"), CHUNK_BYTES, retries).expect("opens")
 }
 
 /// A member whose chain has one full and two incremental runs, each with `keys` keys.

@@ -93,7 +93,7 @@ fn changes_relative_to_a_different_checkpoint_are_not_appended() {
 
 /// A fault injected into one run.
 #[derive(Clone, Copy, PartialEq, Debug)]
-enum Trouble {
+enum InjectedFault {
     Rot,
     /// The number of failing reads, and their errno.
     Refused(u32, i32),
@@ -106,22 +106,23 @@ const EMFILE: i32 = 24;
 #[test]
 fn an_unreadable_run_is_kept_and_loaded_once_it_is_readable() {
     let for_ever = u32::MAX;
-    let troubles = [EIO, EACCES, EMFILE].map(|error| [Trouble::Refused(1, error), Trouble::Refused(for_ever, error)]);
-    for trouble in troubles.into_iter().flatten().chain([Trouble::Rot]) {
+    let troubles =
+        [EIO, EACCES, EMFILE].map(|error| [InjectedFault::Refused(1, error), InjectedFault::Refused(for_ever, error)]);
+    for trouble in troubles.into_iter().flatten().chain([InjectedFault::Rot]) {
         for bad in 0..3 {
             let mut member = small_member(20);
             let (chain, hash) = (member.snapshots.newest().expect("a checkpoint"), member.machine.state_hash());
             let path = chain.dir.join(chain.runs[bad].name());
             let sound = fs::read(&path).expect("reads");
             match trouble {
-                Trouble::Refused(times, error) => fail_reads(&path, times, error),
-                Trouble::Rot => {
+                InjectedFault::Refused(times, error) => fail_reads(&path, times, error),
+                InjectedFault::Rot => {
                     let mut rotten = sound.clone();
                     rotten[sound.len() / 2] ^= 1;
                     fs::write(&path, rotten).expect("writes");
                 }
             }
-            let passes = matches!(trouble, Trouble::Refused(1, _));
+            let passes = matches!(trouble, InjectedFault::Refused(1, _));
             let before = entries(&chain.dir);
             let found = open(member.dir.path());
             found.snapshots.tidy();
@@ -129,8 +130,12 @@ fn an_unreadable_run_is_kept_and_loaded_once_it_is_readable() {
             let reached = if passes { Some(2) } else { bad.checked_sub(1) };
             let index = found.loaded.as_ref().map(|(meta, _)| meta.index);
             assert_eq!(index, reached.map(|run| chain.runs[run].end.index), "{trouble:?} of run {bad}");
-            let told: Vec<bool> = found.unreadable.iter().map(|run| run.may_pass).collect();
-            assert_eq!(told, if passes { vec![] } else { vec![trouble != Trouble::Rot] }, "{trouble:?} of run {bad}");
+            let transient: Vec<bool> = found.unreadable.iter().map(|run| run.may_pass).collect();
+            assert_eq!(
+                transient,
+                if passes { vec![] } else { vec![trouble != InjectedFault::Rot] },
+                "{trouble:?} of run {bad}"
+            );
 
             // Once the run is readable again, the full state is loaded.
             fail_reads(&path, 0, 0);

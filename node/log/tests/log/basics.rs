@@ -128,7 +128,7 @@ fn a_torn_last_batch_is_discarded_and_earlier_batches_are_kept() {
 }
 
 #[test]
-fn a_sealed_last_batch_is_never_cut() {
+fn a_last_batch_recorded_as_durable_is_never_truncated() {
     let (disk, name, offset, _) = with_last_batch(true);
     disk.rot(&name, offset + 200, 0x10);
     let error = Log::open(disk, options(2), Some(&ID)).expect_err("the batch was durable");
@@ -203,7 +203,7 @@ fn the_newest_vote_survives_any_flipped_byte_in_a_meta_slot() {
 }
 
 #[test]
-fn a_lost_slot_with_a_cut_tail_must_not_vote() {
+fn open_fails_if_a_meta_slot_is_lost_and_the_tail_is_truncated() {
     let (disk, name, offset, _) = with_last_batch(false);
     disk.rot(&name, offset + 200, 0x10);
     disk.rot("meta", 20, 1);
@@ -212,7 +212,7 @@ fn a_lost_slot_with_a_cut_tail_must_not_vote() {
 }
 
 #[test]
-fn a_vote_is_durable_in_both_copies_before_it_is_acknowledged() {
+fn a_vote_is_durable_in_the_log_and_the_meta_file_before_it_is_acknowledged() {
     let disk = FaultyDisk::new(4);
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
     log.append(&[(WriteSeq(1), Record::Append(vec![entry(0, 1, 9)]))]).expect("appends");
@@ -239,7 +239,7 @@ fn a_vote_is_durable_in_both_copies_before_it_is_acknowledged() {
 }
 
 #[test]
-fn every_open_raises_the_generation_whatever_slot_is_lost() {
+fn open_increases_the_generation_even_if_either_meta_slot_is_lost() {
     let disk = FaultyDisk::new(4);
     drop(Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates"));
     let mut highest = 1;
@@ -266,7 +266,7 @@ fn every_open_raises_the_generation_whatever_slot_is_lost() {
 }
 
 #[test]
-fn each_record_changes_what_the_log_holds_as_it_says_and_no_more() {
+fn each_record_type_has_exactly_its_documented_effect() {
     let run = |term, from, to| Record::Append((from..=to).map(|i| entry(term, i, 900)).collect());
     let histories = [
         // A snapshot mark that conflicts with the log discards all entries, including those after the mark.
@@ -298,7 +298,7 @@ fn each_record_changes_what_the_log_holds_as_it_says_and_no_more() {
 }
 
 #[test]
-fn a_segment_stays_while_one_entry_in_it_is_above_the_mark() {
+fn a_segment_is_kept_while_it_has_an_entry_after_the_snapshot_mark() {
     for above in 0..4 {
         let disk = FaultyDisk::new(1);
         let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
@@ -323,7 +323,7 @@ fn a_segment_stays_while_one_entry_in_it_is_above_the_mark() {
 }
 
 #[test]
-fn a_torn_tail_is_gone_for_good() {
+fn a_discarded_torn_tail_never_reappears() {
     for keep_blocks in 0..2 {
         let (disk, name, offset, len) = with_last_batch(false);
         disk.overwrite(&name, offset, &[0; 64]);
@@ -352,7 +352,7 @@ fn a_torn_tail_is_gone_for_good() {
 }
 
 #[test]
-fn slots_are_written_in_turn() {
+fn meta_slots_are_written_alternately() {
     let disk = FaultyDisk::new(4);
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
     for round in 1..8 {
@@ -366,7 +366,7 @@ fn slots_are_written_in_turn() {
 }
 
 #[test]
-fn a_batch_of_another_history_is_refused() {
+fn a_batch_copied_from_a_diverged_log_is_rejected() {
     let disk = FaultyDisk::new(4);
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
     log.append(&[(WriteSeq(1), Record::Append(vec![entry(1, 1, 9)]))]).expect("appends");
@@ -437,7 +437,7 @@ fn open_and_create_reject_foreign_existing_and_missing_logs() {
 }
 
 #[test]
-fn a_segment_of_another_member_among_ours_is_refused() {
+fn a_segment_from_another_member_is_rejected() {
     let (ours, theirs) = (FaultyDisk::new(1), FaultyDisk::new(2));
     drop(Log::create(ours.clone(), options(1), ID, mark(0, 0)).expect("creates"));
     let other = DirectoryOwner { member_id: 0xB1, ..ID };
@@ -449,7 +449,7 @@ fn a_segment_of_another_member_among_ours_is_refused() {
 }
 
 #[test]
-fn a_failed_flush_stops_the_log_and_the_restart_trusts_only_the_medium() {
+fn a_failed_flush_stops_the_log_and_recovery_ignores_the_page_cache() {
     for seed in 0..50 {
         let disk = FaultyDisk::new(seed);
         let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
@@ -510,7 +510,7 @@ fn out_of_order_writes_are_rejected_without_effect() {
 }
 
 #[test]
-fn a_checkpoint_beyond_the_log_counts_as_a_mark_and_one_behind_it_is_refused() {
+fn a_checkpoint_ahead_of_the_log_is_adopted_and_a_stale_checkpoint_is_rejected() {
     let disk = FaultyDisk::new(1);
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
     log.append(&[(WriteSeq(1), hard(2, 1)), (WriteSeq(2), Record::Append(vec![entry(1, 1, 2), entry(2, 2, 2)]))])

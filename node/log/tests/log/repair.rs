@@ -22,7 +22,7 @@ fn open_or_repair(disk: &FaultyDisk, hints: &[SnapshotMeta], peer: &Peer) -> Res
     let mut repair = Repair::new(options(50), hints.to_vec());
     let mut asked = BTreeSet::new();
     loop {
-        match repair.look(&mut disk.clone(), Some(&ID))? {
+        match repair.examine(&mut disk.clone(), Some(&ID))? {
             RepairStatus::Intact => return Err(error),
             RepairStatus::NeedsEntries(wanted) => {
                 for range in wanted {
@@ -234,7 +234,7 @@ fn random_damage_in_several_places_is_repaired_exactly_or_refused() {
 }
 
 #[test]
-fn without_a_peer_or_with_a_liar_nothing_is_made_up() {
+fn repair_never_invents_entries_if_the_peer_is_missing_or_wrong() {
     let (disk, model, peer) = long_log();
     let liar: Peer = peer
         .iter()
@@ -266,7 +266,7 @@ fn without_a_peer_or_with_a_liar_nothing_is_made_up() {
 }
 
 #[test]
-fn a_crash_at_any_step_of_a_repair_leaves_it_repeatable() {
+fn a_repair_can_be_repeated_after_a_crash_at_any_step() {
     let (disk, model, peer) = long_log();
     let damaged = disk.fork(1);
     let names = segments_of(&damaged);
@@ -438,7 +438,7 @@ fn scrub(disk: &FaultyDisk) -> Vec<String> {
 }
 
 #[test]
-fn a_scrub_finds_rot_in_finished_segments_and_mends_it_while_the_log_is_in_use() {
+fn a_scrub_detects_and_repairs_corruption_while_the_log_is_open() {
     let (disk, model, peer) = long_log();
     let (log, _) = Log::open(disk.clone(), options(9), Some(&ID)).expect("opens");
     assert_eq!(scrub(&disk), Vec::<String>::new());
@@ -460,12 +460,12 @@ fn a_scrub_finds_rot_in_finished_segments_and_mends_it_while_the_log_is_in_use()
             assert_eq!(&damaged, std::slice::from_ref(name));
             found += 1;
             let mut repair = Repair::of_finished_segments(options(9), vec![mark(0, 0)]);
-            let mut progress = repair.look(&mut disk.clone(), Some(&ID));
+            let mut progress = repair.examine(&mut disk.clone(), Some(&ID));
             if let Ok(RepairStatus::NeedsEntries(wanted)) = &progress {
                 for range in wanted {
                     repair.offer((range.first..=range.last).flat_map(|i| peer[&i].clone()).collect());
                 }
-                progress = repair.look(&mut disk.clone(), Some(&ID));
+                progress = repair.examine(&mut disk.clone(), Some(&ID));
             }
             match progress {
                 Ok(RepairStatus::Repairable(_)) => repair.write(&mut disk.clone()).expect("writes"),

@@ -16,7 +16,7 @@ fn with_reserve(disk: &FaultyDisk) -> Log<FaultyDisk> {
 }
 
 #[test]
-fn a_full_volume_is_low_and_votes_truncations_and_marks_go_on_in_the_reserve() {
+fn a_full_volume_stores_votes_truncations_and_snapshot_marks_in_the_reserve() {
     let disk = FaultyDisk::new(1);
     let mut log = with_reserve(&disk);
     assert!(!log.space().expect("measures").is_low, "the disk has no capacity limit");
@@ -88,7 +88,7 @@ fn the_next_segment_is_ready_before_it_is_needed() {
 }
 
 #[test]
-fn a_spare_without_room_is_dropped_and_tried_again_later_and_nothing_else_stops() {
+fn preallocation_is_retried_later_if_the_volume_is_full() {
     for is_late in [false, true] {
         let disk = FaultyDisk::new(1);
         let mut log = with_reserve(&disk);
@@ -224,7 +224,7 @@ fn a_read_error_during_open_changes_nothing() {
 }
 
 #[test]
-fn a_spare_whose_flush_fails_otherwise_stops_the_log() {
+fn a_preallocation_flush_error_other_than_lack_of_space_stops_the_log() {
     let disk = FaultyDisk::new(1);
     let mut log = with_reserve(&disk);
     log.do_background_work().expect("begins the next spare");

@@ -24,7 +24,7 @@ fn at(tenths: u64) -> Time {
 fn ends(lessor: &mut Lessor, view: &Overview, from: u64, upto: u64) -> Vec<(u64, i64)> {
     let mut ended = Vec::new();
     for now in (from..=upto).step_by(5) {
-        assert!(lessor.look(at(now), 1, view));
+        assert!(lessor.advance_clock(at(now), 1, view));
         ended.extend(lessor.expire(2).into_iter().map(|command| match command {
             Command::LeaseExpire { id, .. } => (now, id),
             other => panic!("{other:?}"),
@@ -45,7 +45,7 @@ fn expiries_are_ordered_rate_limited_and_reissued() {
 fn a_pause_of_the_leader_does_not_expire_leases() {
     let (view, mut lessor) = (machine(&[5]).overview(), Lessor::default());
     assert_eq!(ends(&mut lessor, &view, 0, 30), []);
-    assert!(lessor.look(at(3_000), 1, &view));
+    assert!(lessor.advance_clock(at(3_000), 1, &view));
     assert_eq!(lessor.expire(9), []);
     let time = |remaining| Some(LeaseTime { remaining, granted: 5 });
     assert_eq!(lessor.time_to_live(1), time(1));
@@ -58,14 +58,14 @@ fn stale_terms_and_states_are_ignored() {
     let before = machine.overview();
     assert!(apply(&mut machine, 1, &Command::LeaseGrant { id: 9, ttl: 5 }));
     let mut lessor = Lessor::default();
-    assert!(lessor.look(at(0), 2, &machine.overview()) && lessor.look(at(1), 2, &before));
+    assert!(lessor.advance_clock(at(0), 2, &machine.overview()) && lessor.advance_clock(at(1), 2, &before));
     assert!(lessor.renew(9).is_some(), "it was granted");
-    assert!(!lessor.look(at(2), 1, &before));
+    assert!(!lessor.advance_clock(at(2), 1, &before));
     lessor.rest(1);
     assert!(lessor.renew(9).is_some(), "`rest` was for an earlier term");
     lessor.rest(2);
-    assert!(!lessor.look(at(2), 2, &before), "the term has ended");
-    assert!(lessor.look(at(2), 3, &before));
+    assert!(!lessor.advance_clock(at(2), 2, &before), "the term has ended");
+    assert!(lessor.advance_clock(at(2), 3, &before));
 }
 
 /// Runs leaders that each last `term_ms`, and renews lease `renewed` every third of its TTL. Returns when each lease expired.
@@ -76,7 +76,7 @@ fn expiries_ms(term_ms: u64, machine: &mut Machine, renewed: Option<(i64, u64)>,
         let (mut lessor, began_us, mut age_us) = (Lessor::default(), (term - 1) * term_ms * 1_000, 0);
         while age_us < term_ms * 1_000 {
             let now = Time(began_us + age_us);
-            assert!(lessor.look(now, term, &machine.overview()));
+            assert!(lessor.advance_clock(now, term, &machine.overview()));
             if let Some((id, ttl)) = renewed.filter(|_| now.0 >= renew_us) {
                 renew_us = now.0 + ttl * SECOND_US / 3;
                 if let Some(command) = lessor.renew(id).expect("a renewed lease does not expire").command {
@@ -123,7 +123,7 @@ fn a_single_failover_logs_no_remaining_lease_times() {
     let (view, mut lessor) = (machine(&[6]).overview(), Lessor::default());
     lessor.follow(1, at(0));
     for tenths in 600..625 {
-        assert!(lessor.look(at(tenths), 2, &view));
+        assert!(lessor.advance_clock(at(tenths), 2, &view));
         assert_eq!(lessor.note(), None);
     }
     assert_eq!(lessor.renew(1).expect("the lease exists").command, None);
@@ -134,7 +134,7 @@ fn a_reelected_leader_measures_the_length_of_its_own_previous_term() {
     let (view, mut lessor) = (machine(&[60]).overview(), Lessor::default());
     lessor.follow(1, at(0));
     for (term, began, is_recorded) in [(2, 600, false), (3, 1_200, false), (5, 1_210, true)] {
-        assert!(lessor.look(at(began), term, &view) && lessor.look(at(began + 5), term, &view));
+        assert!(lessor.advance_clock(at(began), term, &view) && lessor.advance_clock(at(began + 5), term, &view));
         assert_eq!(lessor.note().is_some(), is_recorded, "term {term}");
         lessor.rest(term);
     }
@@ -146,12 +146,12 @@ fn every_later_leader_resumes_from_the_logged_remaining_time() {
     let mut lessor = Lessor::default();
     // Use a one-hour lease that is never renewed, as Kubernetes does for Events.
     for second in 0..=300 {
-        assert!(lessor.look(at(10 * second), 1, &machine.overview()));
+        assert!(lessor.advance_clock(at(10 * second), 1, &machine.overview()));
     }
     assert!(apply(&mut machine, 1, &lessor.note().expect("five minutes have passed")));
     for term in 2..9 {
         let mut lessor = Lessor::default();
-        assert!(lessor.look(at(5_000), term, &machine.overview()));
+        assert!(lessor.advance_clock(at(5_000), term, &machine.overview()));
         assert_eq!(lessor.time_to_live(1).map(|time| time.remaining), Some(3_300), "leader of term {term}");
     }
 }
@@ -159,16 +159,16 @@ fn every_later_leader_resumes_from_the_logged_remaining_time() {
 #[test]
 fn timely_renewals_write_no_entries() {
     let (view, mut lessor) = (machine(&[6; 100]).overview(), Lessor::default());
-    assert!(lessor.look(at(0), 1, &machine(&[]).overview()));
+    assert!(lessor.advance_clock(at(0), 1, &machine(&[]).overview()));
     for half in 0..100 {
-        assert!(lessor.look(at(5 * half), 1, &view));
+        assert!(lessor.advance_clock(at(5 * half), 1, &view));
         assert_eq!((lessor.expire(9), lessor.note()), (Vec::new(), None));
         if half % 5 == 4 {
             assert!((1..=100).all(|id| lessor.renew(id).expect("the lease exists").command.is_none()));
         }
     }
     // All clients stop at once, and one entry records the remaining time of every lease.
-    assert!((100..106).all(|half| lessor.look(at(5 * half), 1, &view)));
+    assert!((100..106).all(|half| lessor.advance_clock(at(5 * half), 1, &view)));
     let Some(Command::LeaseRemainders(noted)) = lessor.note() else { panic!("they are abandoned") };
     assert_eq!((noted.remainders.len(), LeaseRemainder::to_micros(noted.remainders[0].seconds)), (100, 3 * SECOND_US));
     assert!(lessor.renew(7).expect("the lease exists").command.is_some());
@@ -253,9 +253,9 @@ impl World {
         at(self.clocks[member] + self.now)
     }
 
-    fn look(&mut self) {
+    fn advance_clock(&mut self) {
         let (now, view) = (self.clock(self.leader), self.machine.overview());
-        assert!(self.lessors[self.leader].look(now, self.term, &view));
+        assert!(self.lessors[self.leader].advance_clock(now, self.term, &view));
         self.expiries.extend(self.lessors[self.leader].expire(5));
         if let Some(command) = self.lessors[self.leader].note() {
             let Command::LeaseRemainders(noted) = command else { panic!("{command:?}") };
@@ -291,7 +291,7 @@ impl World {
         if self.bug == Bug::LateRenewal {
             lessor.countdowns.values_mut().for_each(|countdown| countdown.is_expiring = false);
         }
-        if !lessor.look(now, renewal.term, &renewal.overview) {
+        if !lessor.advance_clock(now, renewal.term, &renewal.overview) {
             return;
         }
         match lessor.renew(renewal.id) {
@@ -368,7 +368,7 @@ impl World {
             }
         }
         if self.now.is_multiple_of(5) {
-            self.look();
+            self.advance_clock();
         }
         for expiry in std::mem::take(&mut self.expiries) {
             match self.below(8) {

@@ -39,15 +39,15 @@ fn lag_is_the_age_of_the_oldest_missing_entry() {
 #[test]
 fn each_crossing_of_a_lag_limit_raises_one_alert() {
     let mut lags = ReplicaLags::default();
-    let mut look = |ms: u64, last: Index, matched: Index| {
+    let mut observe = |ms: u64, last: Index, matched: Index| {
         lags.examine(at(ms), (1, last), &peers(&[(2, matched)]));
         lag(&lags, 2).map(|(_, alerts)| alerts)
     };
-    assert_eq!(look(0, 20, 10), Some([0, 0]));
-    assert_eq!(look(5_000, 20, 10), Some([0, 0]), "not over the limit yet");
-    assert_eq!((look(5_001, 20, 10), look(50_000, 20, 10)), (Some([1, 0]), Some([1, 0])));
-    assert_eq!((look(61_000, 20, 10), look(62_000, 20, 20)), (Some([1, 1]), Some([1, 1])));
-    assert_eq!((look(63_000, 30, 20), look(70_000, 30, 20)), (Some([1, 1]), Some([2, 1])));
+    assert_eq!(observe(0, 20, 10), Some([0, 0]));
+    assert_eq!(observe(5_000, 20, 10), Some([0, 0]), "not over the limit yet");
+    assert_eq!((observe(5_001, 20, 10), observe(50_000, 20, 10)), (Some([1, 0]), Some([1, 0])));
+    assert_eq!((observe(61_000, 20, 10), observe(62_000, 20, 20)), (Some([1, 1]), Some([1, 1])));
+    assert_eq!((observe(63_000, 30, 20), observe(70_000, 30, 20)), (Some([1, 1]), Some([2, 1])));
 }
 
 #[test]
@@ -88,14 +88,14 @@ fn a_long_replica_outage_is_measured_with_bounded_memory() {
 #[test]
 fn an_election_storm_requires_more_than_five_elections_in_a_minute() {
     let mut elections = Elections::default();
-    let mut look = |seconds: u64, term: Term| {
-        elections.look(at(seconds * 1_000), term);
+    let mut observe = |seconds: u64, term: Term| {
+        elections.observe(at(seconds * 1_000), term);
         (elections.count, elections.storm_count)
     };
-    assert_eq!(look(0, 40), (0, 0), "earlier elections are not counted");
+    assert_eq!(observe(0, 40), (0, 0), "earlier elections are not counted");
     for term in 41..=45 {
-        assert_eq!(look(term - 40, term), (term - 40, 0));
+        assert_eq!(observe(term - 40, term), (term - 40, 0));
     }
-    assert_eq!((look(6, 45), look(62, 46)), ((5, 0), (6, 0)), "the first one is more than a minute ago");
-    assert_eq!((look(62, 47), look(62, 48)), ((7, 0), (8, 1)));
+    assert_eq!((observe(6, 45), observe(62, 46)), ((5, 0), (6, 0)), "the first one is more than a minute ago");
+    assert_eq!((observe(62, 47), observe(62, 48)), ((7, 0), (8, 1)));
 }

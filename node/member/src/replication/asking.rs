@@ -78,7 +78,7 @@ impl ReplicaQuestions {
     }
 
     /// Resends all requests now, because the leader has changed.
-    pub(crate) fn hurry(&mut self, now: Time) {
+    pub(crate) fn retry_now(&mut self, now: Time) {
         for (token, question) in &mut self.questions {
             if let Wanted::Replicas { .. } = question.wanted {
                 self.due.remove(&(question.due, *token));
@@ -155,7 +155,7 @@ impl Member {
             Some(leader) if leader == own => self.on_replicas_asked(now, (own, token.0), (index, demand), within_us),
             Some(to) => {
                 let message = PeerMessage::ReplicasAsked { number: token.0, index, demand, within_us };
-                out.push(MemberEffect::Tell { to, message });
+                out.push(MemberEffect::SendPeerMessage { to, message });
             }
             // The request is resent once a leader is known.
             None => {}
@@ -173,7 +173,7 @@ impl Member {
         if to == self.node().id() {
             self.on_replicas_answer(Token(number), report, out);
         } else {
-            out.push(MemberEffect::Tell { to, message: PeerMessage::ReplicasAnswer { number, report } });
+            out.push(MemberEffect::SendPeerMessage { to, message: PeerMessage::ReplicasAnswer { number, report } });
         }
     }
 

@@ -45,9 +45,9 @@ pub(super) struct Awaited {
 
 /// The times at which an increasing index reached its recent values.
 #[derive(Debug, Default)]
-struct Course(VecDeque<(Index, Time)>);
+struct IndexTimeline(VecDeque<(Index, Time)>);
 
-impl Course {
+impl IndexTimeline {
     fn note(&mut self, now: Time, index: Index) {
         if self.0.back().is_some_and(|(last, _)| *last > index) {
             // The index decreased because the member restarted from an earlier state, so discard its history.
@@ -84,10 +84,10 @@ pub(crate) struct Watching {
     has_changes: bool,
     /// When this member became the leader.
     began: Time,
-    appended: Course,
+    appended: IndexTimeline,
     /// Each member's durable index over time. `applied` is the same for its reported applied index.
-    held: BTreeMap<MemberId, Course>,
-    applied: BTreeMap<MemberId, Course>,
+    held: BTreeMap<MemberId, IndexTimeline>,
+    applied: BTreeMap<MemberId, IndexTimeline>,
     /// The index up to which followers were last asked to report their applied index, and when.
     asked_upto: (Index, Time),
     /// The index of the last pending write that this leader has started to track.
@@ -156,7 +156,7 @@ impl Watching {
 }
 
 /// A snapshot of the peers' status, shared by all requests in one evaluation.
-struct Sight {
+struct PeerSnapshot {
     config: Arc<Membership>,
     domains: FailureDomains,
     peers: Vec<PeerStatus>,
@@ -217,9 +217,9 @@ impl Member {
         answers
     }
 
-    fn sight(&self, now: Time) -> Sight {
+    fn sight(&self, now: Time) -> PeerSnapshot {
         let config = self.committed_config.clone();
-        Sight {
+        PeerSnapshot {
             domains: FailureDomains::of(&config, self.overview.catalog()),
             config,
             peers: self.node().peers(),
@@ -227,7 +227,7 @@ impl Member {
         }
     }
 
-    fn judge(&self, sight: &Sight, demand: &ReplicationDemand, index: Index) -> ReplicationReport {
+    fn judge(&self, sight: &PeerSnapshot, demand: &ReplicationDemand, index: Index) -> ReplicationReport {
         let (node, watching) = (self.node(), &self.watching);
         let state_of = |id: MemberId| {
             let peer = sight.peers.iter().find(|peer| peer.id == id);
@@ -259,7 +259,9 @@ impl Member {
         let own = self.node().id();
         let others =
             self.committed_config.members.keys().filter(|id| **id != own && self.committed_config.is_voter(**id));
-        out.extend(others.map(|id| MemberEffect::Tell { to: *id, message: PeerMessage::AppliedAsked { upto } }));
+        out.extend(
+            others.map(|id| MemberEffect::SendPeerMessage { to: *id, message: PeerMessage::AppliedAsked { upto } }),
+        );
     }
 
     /// Reports the applied index to the leader now, and after each change until it reaches `upto`.
@@ -271,7 +273,7 @@ impl Member {
     pub(crate) fn report_applied(&mut self, out: &mut Vec<MemberEffect>) {
         let Some((to, upto)) = self.applied_asked else { return };
         let index = self.overview.applied_index();
-        out.push(MemberEffect::Tell { to, message: PeerMessage::ApplyReported { index } });
+        out.push(MemberEffect::SendPeerMessage { to, message: PeerMessage::ApplyReported { index } });
         if index >= upto {
             self.applied_asked = None;
         }

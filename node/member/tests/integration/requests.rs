@@ -18,29 +18,29 @@ fn a_leader_accepts_only_forwards_for_its_own_term() {
     let mut bench = Bench::new(MemberSettings::default());
     let term = bench.lead();
     let forward = |number, term| PeerMessage::Forward { number, term, payload: put(OTHER, Token(number), "key", 1) };
-    let told = bench.hear(OTHER, forward(7, term - 1));
+    let output = bench.hear(OTHER, forward(7, term - 1));
     let refused = PeerMessage::ForwardRefused { number: 7, term: term - 1, refusal: ForwardRefusal::NotLeading };
-    assert!(told.messages == [(OTHER, refused)], "a forward for term {} in term {term}: {told:?}", term - 1);
-    let told = bench.hear(OTHER, forward(8, term));
-    assert!(told.messages.is_empty() && told.appended == 1, "a forward for the current term: {told:?}");
+    assert!(output.messages == [(OTHER, refused)], "a forward for term {} in term {term}: {output:?}", term - 1);
+    let output = bench.hear(OTHER, forward(8, term));
+    assert!(output.messages.is_empty() && output.appended == 1, "a forward for the current term: {output:?}");
 }
 
 #[test]
-fn only_an_entry_of_a_later_term_settles_a_write() {
+fn only_an_entry_of_a_later_term_resolves_a_write_in_doubt() {
     let mut bench = Bench::new(MemberSettings::default());
     bench.follow(LEADER, 1);
-    let told = bench.write(FIRST, "key", 1);
-    assert!(forwards(&told) == [(LEADER, 1, FIRST)], "{told:?}");
-    let told = bench.commit_from(LEADER, 1, 2);
-    assert!(forwards(&told).is_empty(), "entries of the same term do not resolve it: {told:?}");
+    let output = bench.write(FIRST, "key", 1);
+    assert!(forwards(&output) == [(LEADER, 1, FIRST)], "{output:?}");
+    let output = bench.commit_from(LEADER, 1, 2);
+    assert!(forwards(&output).is_empty(), "entries of the same term do not resolve it: {output:?}");
     bench.follow(OTHER, 2);
-    let told = bench.commit_from(OTHER, 2, 1);
-    assert!(forwards(&told) == [(OTHER, 2, FIRST)], "it was not executed in term 1, and never will be: {told:?}");
+    let output = bench.commit_from(OTHER, 2, 1);
+    assert!(forwards(&output) == [(OTHER, 2, FIRST)], "it was not executed in term 1, and never will be: {output:?}");
     // The leader changes twice more.
     bench.follow(LEADER, 3);
     bench.follow(OTHER, 4);
-    let told = bench.commit_from(OTHER, 4, 1);
-    assert!(forwards(&told) == [(OTHER, 4, FIRST)], "{told:?}");
+    let output = bench.commit_from(OTHER, 4, 1);
+    assert!(forwards(&output) == [(OTHER, 4, FIRST)], "{output:?}");
 }
 
 #[test]
@@ -51,42 +51,45 @@ fn a_refusal_of_an_earlier_attempt_is_ignored() {
     bench.follow(OTHER, 2);
     bench.commit_from(OTHER, 2, 1);
     let refused = |term| PeerMessage::ForwardRefused { number: 1, term, refusal: ForwardRefusal::NotLeading };
-    let mut told = bench.hear(LEADER, refused(1));
-    told.add(bench.pass(100_000));
-    assert!(forwards(&told).is_empty(), "it is in flight in term 2: {told:?}");
-    let mut told = bench.hear(OTHER, refused(2));
-    told.add(bench.pass(100_000));
-    assert!(forwards(&told) == [(OTHER, 2, FIRST)], "it was refused, and is tried again: {told:?}");
+    let mut output = bench.hear(LEADER, refused(1));
+    output.add(bench.pass(100_000));
+    assert!(forwards(&output).is_empty(), "it is in flight in term 2: {output:?}");
+    let mut output = bench.hear(OTHER, refused(2));
+    output.add(bench.pass(100_000));
+    assert!(forwards(&output) == [(OTHER, 2, FIRST)], "it was refused, and is tried again: {output:?}");
 }
 
 #[test]
-fn a_snapshot_makes_earlier_outcomes_unknown() {
+fn installing_a_snapshot_makes_the_outcome_of_earlier_writes_unknown() {
     let mut bench = Bench::new(MemberSettings::default());
     bench.follow(LEADER, 1);
     bench.write(FIRST, "key", 1);
     bench.follow(OTHER, 2);
     bench.write(SECOND, "key", 2);
-    let told = bench.install(OTHER, 2, 1);
-    assert!(told.failed == [(FIRST, CallError::Unknown)], "the snapshot ends in term 1: {told:?}");
-    assert!(forwards(&told).is_empty(), "its outcome is unknown: {told:?}");
+    let output = bench.install(OTHER, 2, 1);
+    assert!(output.failed == [(FIRST, CallError::Unknown)], "the snapshot ends in term 1: {output:?}");
+    assert!(forwards(&output).is_empty(), "its outcome is unknown: {output:?}");
     bench.follow(LEADER, 3);
-    let told = bench.commit_from(LEADER, 3, 1);
-    assert!(forwards(&told) == [(LEADER, 3, SECOND)], "what was sent in term 2 is in no snapshot of term 1: {told:?}");
+    let output = bench.commit_from(LEADER, 3, 1);
+    assert!(
+        forwards(&output) == [(LEADER, 3, SECOND)],
+        "what was sent in term 2 is in no snapshot of term 1: {output:?}"
+    );
 }
 
 #[test]
-fn growth_is_refused_while_no_majority_has_space() {
+fn writes_that_add_data_are_rejected_while_no_majority_has_space() {
     let mut bench = Bench::new(MemberSettings::default());
     bench.lead();
     bench.hear(OTHER, PeerMessage::DiskSpace { is_low: true, is_full: false });
-    let told = bench.write(FIRST, "key", 1);
-    assert!(told.failed.is_empty() && told.appended == 1, "one of three is nearly full: {told:?}");
+    let output = bench.write(FIRST, "key", 1);
+    assert!(output.failed.is_empty() && output.appended == 1, "one of three is nearly full: {output:?}");
     bench.hear(LEADER, PeerMessage::DiskSpace { is_low: true, is_full: false });
-    let told = bench.write(SECOND, "key", 1);
-    assert!(told.failed == [(SECOND, CallError::NoSpace)] && told.appended == 0, "two of three are: {told:?}");
+    let output = bench.write(SECOND, "key", 1);
+    assert!(output.failed == [(SECOND, CallError::NoSpace)] && output.appended == 0, "two of three are: {output:?}");
     bench.hear(LEADER, PeerMessage::DiskSpace { is_low: false, is_full: false });
-    let told = bench.write(Token(3), "key", 1);
-    assert!(told.appended == 1, "there is space again: {told:?}");
+    let output = bench.write(Token(3), "key", 1);
+    assert!(output.appended == 1, "there is space again: {output:?}");
 }
 
 #[test]
@@ -95,35 +98,36 @@ fn staleness_is_measured_from_the_read_index_request() -> Result<(), String> {
     bench.follow(LEADER, 1);
     bench.commit_from(LEADER, 1, 3);
     let within_50_ms = |token| MemberInput::Read { token, level: ReadLevel::Within { age_us: 50_000, from: 0 } };
-    let told = bench.step(within_50_ms(FIRST));
-    assert!(told.reads.is_empty(), "it has no read index yet: {told:?}");
-    let [ctx] = told.questions[..] else { return Err(format!("it asks its leader: {told:?}")) };
+    let output = bench.step(within_50_ms(FIRST));
+    assert!(output.reads.is_empty(), "it has no read index yet: {output:?}");
+    let [ctx] = output.questions[..] else { return Err(format!("it asks its leader: {output:?}")) };
     bench.pass(40_000);
-    let told = bench.step(MemberInput::Msg { from: LEADER, msg: Msg::ReadIndexReply { term: 1, ctx, index: Some(3) } });
-    assert!(told.reads == [(FIRST, 3)], "{told:?}");
-    let told = bench.step(within_50_ms(SECOND));
-    assert!(told.reads == [(SECOND, 3)] && told.questions.is_empty(), "it asked 40 ms ago: {told:?}");
+    let output =
+        bench.step(MemberInput::Msg { from: LEADER, msg: Msg::ReadIndexReply { term: 1, ctx, index: Some(3) } });
+    assert!(output.reads == [(FIRST, 3)], "{output:?}");
+    let output = bench.step(within_50_ms(SECOND));
+    assert!(output.reads == [(SECOND, 3)] && output.questions.is_empty(), "it asked 40 ms ago: {output:?}");
     bench.pass(20_000);
-    let told = bench.step(within_50_ms(Token(3)));
-    assert!(told.reads.is_empty() && told.questions.len() == 1, "it asked 60 ms ago: {told:?}");
+    let output = bench.step(within_50_ms(Token(3)));
+    assert!(output.reads.is_empty() && output.questions.len() == 1, "it asked 60 ms ago: {output:?}");
     Ok(())
 }
 
 #[test]
-fn a_read_waits_for_what_its_client_has_seen() -> Result<(), String> {
+fn a_read_waits_for_the_index_in_its_session_token() -> Result<(), String> {
     let mut bench = Bench::new(MemberSettings::default());
     bench.follow(LEADER, 1);
     bench.commit_from(LEADER, 1, 3);
     let read = |token, from| MemberInput::Read { token, level: ReadLevel::From { from } };
-    let told = bench.step(read(FIRST, 3));
-    assert!(told.reads == [(FIRST, 3)] && told.questions.is_empty(), "it is there: {told:?}");
-    let told = bench.step(read(SECOND, 5));
-    assert!(told.reads.is_empty(), "two entries are missing: {told:?}");
-    let told = bench.commit_from(LEADER, 1, 2);
-    assert!(told.reads == [(SECOND, 5)], "{told:?}");
+    let output = bench.step(read(FIRST, 3));
+    assert!(output.reads == [(FIRST, 3)] && output.questions.is_empty(), "it is there: {output:?}");
+    let output = bench.step(read(SECOND, 5));
+    assert!(output.reads.is_empty(), "two entries are missing: {output:?}");
+    let output = bench.commit_from(LEADER, 1, 2);
+    assert!(output.reads == [(SECOND, 5)], "{output:?}");
     bench.step(read(Token(3), 9));
-    let told = bench.pass(5_200_000);
-    let [(Token(3), error)] = &told.failed[..] else { return Err(format!("expected a timeout: {told:?}")) };
+    let output = bench.pass(5_200_000);
+    let [(Token(3), error)] = &output.failed[..] else { return Err(format!("expected a timeout: {output:?}")) };
     assert!(error.to_string() == "timed out waiting for index 9 (applied 5)", "{error}");
     assert!(bench.member.requests().next().is_none(), "the request is forgotten");
     Ok(())
@@ -148,9 +152,9 @@ fn permanent_refusals_fail_and_others_are_retried_with_backoff() {
     let mut waited = 0;
     while waits.len() < 7 {
         waited += 10;
-        let mut told = bench.pass(10_000);
-        told.add(bench.follow(LEADER, 1));
-        if !forwards(&told).is_empty() {
+        let mut output = bench.pass(10_000);
+        output.add(bench.follow(LEADER, 1));
+        if !forwards(&output).is_empty() {
             waits.push(waited);
             waited = 0;
             let refusal = ForwardRefusal::NotLeading;
@@ -166,17 +170,17 @@ fn a_timeout_reports_whether_the_request_may_take_effect() {
     let mut bench = Bench::new(settings);
     bench.write(FIRST, "key", 1);
     bench.step(MemberInput::Read { token: SECOND, level: ReadLevel::Latest(ReadMode::Index) });
-    let told = bench.pass(settings.patience.leaderless_us - 300_000);
-    assert!(told.failed.is_empty(), "a leader may still be elected: {told:?}");
-    let told = bench.pass(600_000);
-    assert!(told.failed == [(FIRST, CallError::NoLeader), (SECOND, CallError::NoLeader)], "{told:?}");
+    let output = bench.pass(settings.timeouts.leaderless_us - 300_000);
+    assert!(output.failed.is_empty(), "a leader may still be elected: {output:?}");
+    let output = bench.pass(600_000);
+    assert!(output.failed == [(FIRST, CallError::NoLeader), (SECOND, CallError::NoLeader)], "{output:?}");
     let mut bench = Bench::new(settings);
     bench.follow(LEADER, 1);
     bench.write(FIRST, "key", 1);
-    let told = bench.pass(settings.patience.whole_us - 300_000);
-    assert!(told.failed.is_empty(), "it may still be answered, although the leader is lost: {told:?}");
-    let told = bench.pass(600_000);
-    assert!(told.failed == [(FIRST, CallError::Timeout)], "it was sent and may take effect: {told:?}");
+    let output = bench.pass(settings.timeouts.whole_us - 300_000);
+    assert!(output.failed.is_empty(), "it may still be answered, although the leader is lost: {output:?}");
+    let output = bench.pass(600_000);
+    assert!(output.failed == [(FIRST, CallError::Timeout)], "it was sent and may take effect: {output:?}");
     assert!(!CallError::Timeout.is_certain() && CallError::NoLeader.is_certain(), "only a sent write is in doubt");
     assert!(bench.member.requests().next().is_none(), "the request is forgotten");
 }
@@ -186,14 +190,14 @@ fn a_request_is_dropped_when_its_caller_gives_up() {
     let mut bench = Bench::new(MemberSettings::default());
     bench.write(FIRST, "key", 1);
     bench.step(MemberInput::GiveUp { token: FIRST });
-    let told = bench.follow(LEADER, 1);
-    assert!(forwards(&told).is_empty(), "its caller gave up: {told:?}");
+    let output = bench.follow(LEADER, 1);
+    assert!(forwards(&output).is_empty(), "its caller gave up: {output:?}");
     bench.write(SECOND, "key", 1);
     bench.step(MemberInput::GiveUp { token: SECOND });
     let refusal = ForwardRefusal::NotLeading;
-    let mut told = bench.hear(LEADER, PeerMessage::ForwardRefused { number: 2, term: 1, refusal });
-    told.add(bench.pass(500_000));
-    assert!(forwards(&told).is_empty() && told.failed.is_empty(), "the refusal finds nothing: {told:?}");
+    let mut output = bench.hear(LEADER, PeerMessage::ForwardRefused { number: 2, term: 1, refusal });
+    output.add(bench.pass(500_000));
+    assert!(forwards(&output).is_empty() && output.failed.is_empty(), "the refusal finds nothing: {output:?}");
 }
 
 #[test]
@@ -207,10 +211,10 @@ fn a_new_leader_charges_its_unapplied_entries_to_the_quota() {
     bench.hear(LEADER, PeerMessage::DiskSpace { is_low: false, is_full: true });
     bench.step(MemberInput::Space(OwnSpace { quota_bytes, ..OwnSpace::default() }));
     bench.elect();
-    let told = bench.write(FIRST, "key", VALUE_BYTES);
-    assert!(told.appended == 1, "eleven puts fit, and a former leader's report is ignored: {told:?}");
-    let told = bench.write(SECOND, "key", VALUE_BYTES);
-    assert!(told.failed == [(SECOND, CallError::NoSpace)], "the ten inherited puts count: {told:?}");
+    let output = bench.write(FIRST, "key", VALUE_BYTES);
+    assert!(output.appended == 1, "eleven puts fit, and a former leader's report is ignored: {output:?}");
+    let output = bench.write(SECOND, "key", VALUE_BYTES);
+    assert!(output.failed == [(SECOND, CallError::NoSpace)], "the ten inherited puts count: {output:?}");
 }
 
 #[test]
@@ -226,14 +230,14 @@ fn a_stopping_leader_transfers_leadership_before_it_drains() {
     let mut bench = Bench::new(MemberSettings::default());
     let term = bench.lead();
     bench.write(FIRST, "key", 1);
-    let told = bench.step(MemberInput::Stop);
-    assert!(!told.is_over && !told.sends_clients_away, "the transfer comes first: {told:?}");
-    let told = bench.follow(OTHER, term + 1);
-    assert!(told.sends_clients_away && !told.is_over, "{told:?}");
-    let told = bench.step(MemberInput::ClientsGone);
-    assert!(!told.is_over, "a write is in doubt: {told:?}");
-    let told = bench.commit_from(OTHER, term + 1, 1);
-    assert!(told.is_over || bench.pass(1_000_000).is_over, "it exits even if the write stays in doubt: {told:?}");
+    let output = bench.step(MemberInput::Stop);
+    assert!(!output.is_over && !output.sends_clients_away, "the transfer comes first: {output:?}");
+    let output = bench.follow(OTHER, term + 1);
+    assert!(output.sends_clients_away && !output.is_over, "{output:?}");
+    let output = bench.step(MemberInput::ClientsGone);
+    assert!(!output.is_over, "a write is in doubt: {output:?}");
+    let output = bench.commit_from(OTHER, term + 1, 1);
+    assert!(output.is_over || bench.pass(1_000_000).is_over, "it exits even if the write stays in doubt: {output:?}");
     let mut follower = Bench::new(MemberSettings::default());
     follower.follow(LEADER, 1);
     assert!(follower.step(MemberInput::Stop).sends_clients_away);

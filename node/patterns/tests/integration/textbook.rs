@@ -38,7 +38,7 @@ fn decide(clusters: &mut [Cluster], half: [bool; PARTICIPANTS], by: usize) -> Op
         let (whom, value) = match takeover.next() {
             TakeoverMove::AskForPromises(whom) => (whom, None),
             TakeoverMove::AskToAccept { commits, whom } => (whom, Some(commits)),
-            TakeoverMove::Tell { commits } => return Some(commits),
+            TakeoverMove::Announce { commits } => return Some(commits),
             TakeoverMove::GiveWay => return None,
         };
         for at in whom.into_iter().filter(|at| half[*at]) {

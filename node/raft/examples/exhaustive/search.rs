@@ -246,11 +246,11 @@ enum Act {
 struct Done {
     member: u32,
     sends: Vec<u32>,
-    told: Vec<Told>,
+    observations: Vec<Observation>,
 }
 
 #[derive(Debug)]
-enum Told {
+enum Observation {
     Leads,
     Commits { was_leader: bool, entries: Vec<Entry> },
 }
@@ -582,7 +582,7 @@ impl<'a> Search<'a> {
         }
         let done = self.done(number, Act::Receive(flight))?;
         let done = &self.dones[done as usize];
-        Ok(done.member == number && done.sends.is_empty() && done.told.is_empty())
+        Ok(done.member == number && done.sends.is_empty() && done.observations.is_empty())
     }
 
     // Symmetry reduction, which merges states that differ only in member IDs.
@@ -685,10 +685,10 @@ impl<'a> Search<'a> {
         let scope = self.scope;
         let made = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| make(scope, member, act, message)));
         let result = match made {
-            Ok((member, sends, told)) => {
+            Ok((member, sends, observations)) => {
                 let member = self.store(member);
                 let sends = sends.into_iter().map(|flight| self.flights.number(flight)).collect();
-                self.dones.push(Done { member, sends, told });
+                self.dones.push(Done { member, sends, observations });
                 Ok(u32::try_from(self.dones.len() - 1).expect("fewer acts than numbers"))
             }
             Err(why) => Err(panic_text(why.as_ref())),
@@ -702,15 +702,15 @@ impl<'a> Search<'a> {
     fn check(&mut self, world: &World, at: usize, done: u32) -> Result<u32, String> {
         self.check_log_matching(world, at)?;
         let done = &self.dones[done as usize];
-        if done.told.is_empty() {
+        if done.observations.is_empty() {
             return Ok(world.truth);
         }
         let mut truth = self.truths.get(world.truth).clone();
         let node = &self.members.get(world.members[at]).node;
-        for told in &done.told {
-            match told {
-                Told::Leads => check_leader(&mut truth, node)?,
-                Told::Commits { was_leader, entries } => {
+        for observations in &done.observations {
+            match observations {
+                Observation::Leads => check_leader(&mut truth, node)?,
+                Observation::Commits { was_leader, entries } => {
                     check_commit(&mut truth, node, *was_leader, entries)?;
                     if let Some(last) = entries.last().filter(|_| *was_leader) {
                         self.check_quorum(world, node, last)?;
@@ -830,8 +830,8 @@ fn orders_of(count: usize) -> Vec<[usize; MEMBERS_MAX]> {
     orders
 }
 
-/// Every distinct way to keep at most `room` of the messages in flight.
-fn choose(flights: &[u32], room: usize) -> Vec<[u32; NET_MAX]> {
+/// Every distinct way to keep at most `capacity` of the messages in flight.
+fn choose(flights: &[u32], capacity: usize) -> Vec<[u32; NET_MAX]> {
     let keep = |bits: u32| {
         let mut net = [NONE; NET_MAX];
         let kept = flights.iter().enumerate().filter(|(at, _)| bits & (1 << at) != 0);
@@ -841,11 +841,11 @@ fn choose(flights: &[u32], room: usize) -> Vec<[u32; NET_MAX]> {
         net
     };
     assert!(flights.len() < 32, "fewer than 32 messages are in flight");
-    if flights.len() <= room {
+    if flights.len() <= capacity {
         return vec![keep(u32::MAX)];
     }
     let mut made: Vec<[u32; NET_MAX]> = Vec::new();
-    for bits in (0..1_u32 << flights.len()).filter(|bits| bits.count_ones() as usize == room) {
+    for bits in (0..1_u32 << flights.len()).filter(|bits| bits.count_ones() as usize == capacity) {
         let net = keep(bits);
         if !made.contains(&net) {
             made.push(net);
@@ -903,24 +903,26 @@ fn check_commit(truth: &mut Truth, node: &Node, was_leader: bool, entries: &[Ent
 
 // The transitions of a single member.
 
-type Made = (Member, Vec<Flight>, Vec<Told>);
+type Made = (Member, Vec<Flight>, Vec<Observation>);
 
 /// Runs an action on a member. Committed entries are applied immediately, so the search does not vary when they are applied.
 fn make(scope: &Scope, mut member: Member, act: Act, message: Option<Flight>) -> Made {
-    let (mut sends, mut told) = (Vec::new(), Vec::new());
+    let (mut sends, mut observations) = (Vec::new(), Vec::new());
     let now = Time(0);
     let data = |number: u8| vec![(Token(u64::from(number)), Bytes::from(vec![number]))];
     match act {
-        Act::Campaign => member.act(scope, &mut sends, &mut told, |node, out| node.start_election(out)),
-        Act::Heartbeat => member.act(scope, &mut sends, &mut told, |node, out| node.send_heartbeats(out)),
+        Act::Campaign => member.act(scope, &mut sends, &mut observations, |node, out| node.start_election(out)),
+        Act::Heartbeat => member.act(scope, &mut sends, &mut observations, |node, out| node.send_heartbeats(out)),
         Act::Flush => {
-            let Some((seq, record)) = member.writes.pop_front() else { return (member, sends, told) };
+            let Some((seq, record)) = member.writes.pop_front() else { return (member, sends, observations) };
             member.disk.apply(record);
             let waiting = std::mem::take(&mut member.waiting);
             let (free, waiting): (Vec<_>, Vec<_>) = waiting.into_iter().partition(|(after, _)| *after <= seq);
             member.waiting = waiting;
             sends.extend(free.into_iter().map(|(_, flight)| flight).filter(|flight| scope.carries(&flight.msg)));
-            member.act(scope, &mut sends, &mut told, |node, out| node.step(now, Input::Written { upto: seq }, out));
+            member.act(scope, &mut sends, &mut observations, |node, out| {
+                node.step(now, Input::Written { upto: seq }, out)
+            });
         }
         Act::Crash => {
             member.writes.clear();
@@ -929,21 +931,21 @@ fn make(scope: &Scope, mut member: Member, act: Act, message: Option<Flight>) ->
         }
         Act::Receive(_) => {
             let Flight { from, msg, .. } = message.expect("a message is received");
-            member.act(scope, &mut sends, &mut told, |node, out| node.step(now, Input::Msg { from, msg }, out));
+            member.act(scope, &mut sends, &mut observations, |node, out| node.step(now, Input::Msg { from, msg }, out));
         }
         Act::Propose(number) => {
             let batch = data(number);
-            member.act(scope, &mut sends, &mut told, |node, out| node.step(now, Input::Propose { batch }, out));
+            member.act(scope, &mut sends, &mut observations, |node, out| node.step(now, Input::Propose { batch }, out));
         }
         Act::Change(number) => {
             let config = member.node.status().newest_config.config;
             // Skip the checks that members are responsive, because they depend on time, which the search does not model.
             if let Ok(next) = changed(&config, &scope.changes[usize::from(number)]) {
-                member.act(scope, &mut sends, &mut told, |node, out| node.append_change(next, out));
+                member.act(scope, &mut sends, &mut observations, |node, out| node.append_change(next, out));
             }
         }
     }
-    (member, sends, told)
+    (member, sends, observations)
 }
 
 impl Scope {
@@ -978,17 +980,17 @@ impl Member {
         &mut self,
         scope: &Scope,
         sends: &mut Vec<Flight>,
-        told: &mut Vec<Told>,
+        observations: &mut Vec<Observation>,
         act: impl FnOnce(&mut Node, &mut Vec<Effect>),
     ) {
         let was_leader = self.node.is_leader();
         let mut out = Vec::new();
         act(&mut self.node, &mut out);
-        self.take(scope, was_leader, out, sends, told);
+        self.take(scope, was_leader, out, sends, observations);
         if self.node.applied() < self.node.commit() {
             let (index, was_leader, mut out) = (self.node.commit(), self.node.is_leader(), Vec::new());
             self.node.step(Time(0), Input::Applied { index }, &mut out);
-            self.take(scope, was_leader, out, sends, told);
+            self.take(scope, was_leader, out, sends, observations);
         }
         let base = self.node.forget_time();
         for seq in self.writes.iter_mut().map(|(seq, _)| seq).chain(self.waiting.iter_mut().map(|(seq, _)| seq)) {
@@ -1003,7 +1005,7 @@ impl Member {
         was_leader: bool,
         out: Vec<Effect>,
         sends: &mut Vec<Flight>,
-        told: &mut Vec<Told>,
+        observations: &mut Vec<Observation>,
     ) {
         let from = self.node.id();
         for effect in out {
@@ -1013,7 +1015,7 @@ impl Member {
                     None => sends.push(Flight { from, to, msg }),
                     Some(seq) => self.waiting.push((seq, Flight { from, to, msg })),
                 },
-                Effect::Commit { entries } => told.push(Told::Commits { was_leader, entries }),
+                Effect::Commit { entries } => observations.push(Observation::Commits { was_leader, entries }),
                 Effect::Send { .. }
                 | Effect::Event(_)
                 | Effect::Resolve { .. }
@@ -1024,7 +1026,7 @@ impl Member {
             }
         }
         if !was_leader && self.node.is_leader() {
-            told.push(Told::Leads);
+            observations.push(Observation::Leads);
         }
     }
 }

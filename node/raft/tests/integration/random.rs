@@ -57,7 +57,7 @@ fn kind(_: MemberId, effect: &Effect) -> String {
 }
 
 #[test]
-fn no_schedule_breaks_safety_and_every_healed_group_serves() {
+fn random_schedules_preserve_safety_and_recover_after_faults_end() {
     let (mut committed, mut reads, mut seen) = (0, 0, BTreeMap::new());
     for seed in seeds(150) {
         let result = std::panic::catch_unwind(|| {

@@ -2,7 +2,7 @@
 //! `SCRIPT=name` selects the scripts whose path contains `name`.
 
 #[test]
-fn every_script_happens_as_written() {
+fn every_script_matches_its_recorded_output() {
     let only = std::env::var("SCRIPT").unwrap_or_default();
     let mut failed = Vec::new();
     for (path, script) in crate::script::scripts().into_iter().filter(|(path, _)| path.contains(&only)) {

@@ -35,24 +35,24 @@ fn questions(life: u64) -> Vec<Vec<Asked>> {
 }
 
 /// The acknowledged state: the highest counter of each key, and the epoch.
-type Told = (BTreeMap<Bytes, u64>, u64);
+type Acknowledged = (BTreeMap<Bytes, u64>, u64);
 
 /// Sends requests until the disk crashes, and returns the acknowledged state.
-fn run(durable_replica: &mut DurableReplica<FaultyDisk>, life: u64) -> Told {
-    let mut told = Told::default();
+fn run(durable_replica: &mut DurableReplica<FaultyDisk>, life: u64) -> Acknowledged {
+    let mut acknowledged = Acknowledged::default();
     for asked in questions(life) {
         let Ok(replies) = durable_replica.answer(&asked) else { break };
         for (asked, reply) in asked.iter().zip(replies) {
             assert_eq!(reply, Reply::Done);
             let RegisterQuestion::Store { key, stamped } = &asked.question else { continue };
-            told.0.insert(key.clone(), stamped.tag.counter);
-            told.1 = asked.epoch.number;
+            acknowledged.0.insert(key.clone(), stamped.tag.counter);
+            acknowledged.1 = asked.epoch.number;
         }
     }
-    told
+    acknowledged
 }
 
-fn check(durable_replica: &mut DurableReplica<FaultyDisk>, (counters, epoch): &Told, when: &str) {
+fn check(durable_replica: &mut DurableReplica<FaultyDisk>, (counters, epoch): &Acknowledged, when: &str) {
     assert!(durable_replica.replica().epoch().number >= *epoch, "{when}: acknowledged epoch {epoch} was lost");
     let newest = durable_replica.replica().epoch().clone();
     for (key, counter) in counters {
@@ -68,7 +68,7 @@ fn check(durable_replica: &mut DurableReplica<FaultyDisk>, (counters, epoch): &T
 }
 
 #[test]
-fn whatever_was_answered_survives_a_loss_of_power_at_any_moment() {
+fn acknowledged_writes_survive_a_power_loss_at_any_point() {
     let disk = FaultyDisk::new(1);
     let mut durable_replica = open(&disk, true).expect("a new file is created");
     let before = disk.op_count();
@@ -82,15 +82,15 @@ fn whatever_was_answered_survives_a_loss_of_power_at_any_moment() {
             let disk = FaultyDisk::new(op);
             let mut durable_replica = open(&disk, true).expect("a new file is created");
             disk.crash_at(op);
-            let told = run(&mut durable_replica, 0);
+            let acknowledged = run(&mut durable_replica, 0);
             disk.power_loss(survival);
             let when = format!("power lost in operation {op}, {survival:?}");
             let mut durable_replica = open(&disk, false).unwrap_or_else(|error| panic!("{when}: {error}"));
-            check(&mut durable_replica, &told, &when);
+            check(&mut durable_replica, &acknowledged, &when);
             // Writes after the recovery must survive a second power loss.
-            let told = run(&mut durable_replica, 1);
+            let acknowledged = run(&mut durable_replica, 1);
             disk.power_loss(Survival::Nothing);
-            check(&mut open(&disk, false).expect("the file opens"), &told, &when);
+            check(&mut open(&disk, false).expect("the file opens"), &acknowledged, &when);
         }
     }
 }
@@ -103,9 +103,9 @@ fn a_missing_foreign_or_damaged_file_is_rejected() {
     for counter in 1..=3 {
         durable_replica.answer(&[store(1, "a", counter, 100)]).expect("the write succeeds");
     }
-    let stranger = RegisterOwner { member_id: 7, ..OWNER };
+    let other_owner = RegisterOwner { member_id: 7, ..OWNER };
     assert!(matches!(
-        DurableReplica::open(disk.clone(), stranger, BYTES_MAX, false),
+        DurableReplica::open(disk.clone(), other_owner, BYTES_MAX, false),
         Err(RegisterError::Foreign { member_id: 2, .. })
     ));
     // Corrupt only the first two batches, because a damaged last batch is indistinguishable from a batch that was never flushed.

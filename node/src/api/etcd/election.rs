@@ -30,16 +30,20 @@ impl Api {
         self.view_at(ReadLevel::LINEARIZABLE, ReadQuery::Range(&candidates), metadata).await
     }
 
-    /// Waits for a leader key whose create and mod revisions differ from `told`, the pair that was last sent.
-    async fn next_leader(&self, name: &[u8], told: (i64, i64)) -> Result<(pb::LeaderResponse, (i64, i64)), Status> {
+    /// Waits for a leader key whose create and mod revisions differ from `last_sent`, the pair that was last sent.
+    async fn next_leader(
+        &self,
+        name: &[u8],
+        last_sent: (i64, i64),
+    ) -> Result<(pb::LeaderResponse, (i64, i64)), Status> {
         loop {
             let view = self.view_of_election(name, &MetadataMap::new()).await?;
             let leader = lock_queue::first_in_line(&view, name)?;
             if let Some(leader) = &leader
-                && (leader.create_revision(), leader.mod_revision()) != told
+                && (leader.create_revision(), leader.mod_revision()) != last_sent
             {
-                let told = (leader.create_revision(), leader.mod_revision());
-                return Ok((self.leader_response(view.revision(), leader), told));
+                let last_sent = (leader.create_revision(), leader.mod_revision());
+                return Ok((self.leader_response(view.revision(), leader), last_sent));
             }
             let range = leader.map_or_else(|| lock_queue::line_of(name), |leader| KeyRange::one(leader.copy_key()));
             // The wait can take days, so it must not keep the view alive.
@@ -79,7 +83,7 @@ impl Election for Api {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let view = self.view_of_election(&request.get_ref().name, request.metadata()).await?;
         let leader =
-            lock_queue::first_in_line(&view, &request.into_inner().name)?.ok_or_else(status::nobody_elected)?;
+            lock_queue::first_in_line(&view, &request.into_inner().name)?.ok_or_else(status::no_elected_leader)?;
         Ok(Response::new(self.leader_response(view.revision(), &leader)))
     }
 
@@ -89,9 +93,9 @@ impl Election for Api {
     async fn observe(&self, request: Request<pb::LeaderRequest>) -> Result<Response<Leaders>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let (api, name) = (self.clone(), request.into_inner().name);
-        let leaders = futures::stream::try_unfold((0, 0), move |told| {
+        let leaders = futures::stream::try_unfold((0, 0), move |last_sent| {
             let (api, name) = (api.clone(), name.clone());
-            async move { api.next_leader(&name, told).await.map(Some) }
+            async move { api.next_leader(&name, last_sent).await.map(Some) }
         });
         Ok(Response::new(Box::pin(leaders)))
     }

@@ -23,6 +23,7 @@ use crate::config::synchronous::{self, OwnTerms};
 use crate::features::tenants::TenantSlot;
 use crate::features::watch::{Filters, Hub, Sink, WatcherKey};
 use crate::replica::handle::CallError;
+use crate::system::tasks;
 
 /// TTL in seconds of the lease granted to a contender that supplies none, as in etcd.
 const TTL_WITHOUT_LEASE: i64 = 60;
@@ -142,7 +143,7 @@ impl Place {
 impl Drop for Place {
     fn drop(&mut self) {
         let Some((api, deletion)) = self.departure() else { return };
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             // After a demotion, stop retrying: the key now belongs to the new primary, where its lease's expiry or a repeated call
             // removes it.
             let may_retry =
@@ -175,7 +176,7 @@ impl Api {
         loop {
             // Use a separate task, so that the write completes and is undone even if this call is cancelled.
             let (api, owned_name, value) = (self.clone(), name.to_vec(), value.clone());
-            let entering = tokio::spawn(async move { api.enter(&owned_name, lease, limit, value).await });
+            let entering = tasks::spawn(async move { api.enter(&owned_name, lease, limit, value).await });
             let mut place = entering.await.map_err(|_| status::of_call(CallError::Stopped))??;
             if let Some(revision) = self.wait_in_line(name, &mut place, deadline).await? {
                 place.written = None;
@@ -310,7 +311,7 @@ impl Api {
                 // entry, so the key is removed even if the call is cancelled. The blocking keys of a semaphore may not fit in one Txn,
                 // so a semaphore's key is taken over only once it holds a permit.
                 let (api, contender, before) = (self.clone(), contender.clone(), before.clone());
-                let taking = tokio::spawn(async move {
+                let taking = tasks::spawn(async move {
                     let written = api.take_over(&own, Some(&before)).await;
                     written.map(|written| Place { api, contender, written })
                 });

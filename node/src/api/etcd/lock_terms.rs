@@ -47,7 +47,7 @@ pub(crate) fn busy(oldest: &[u8]) -> Status {
     let mut status =
         Status::failed_precondition(format!("the lock is busy: the key {shown} holds it")).not_applied("LOCK_BUSY");
     if key.len() <= BLOCKING_KEY_BYTES_MAX {
-        headers::tell(status.metadata_mut(), BLOCKING_KEY, key);
+        headers::set_text(status.metadata_mut(), BLOCKING_KEY, key);
     }
     status
 }

@@ -80,7 +80,7 @@ impl pb::watch_server::Watch for Api {
         });
         let mut response = StreamedResponse::replacing(futures::stream::empty(), chunks.boxed());
         if let Some(origin) = self.handle().overview().catalog().origin_cluster_id() {
-            headers::tell(response.metadata_mut(), headers::ORIGIN, format!("{origin:x}"));
+            headers::set_text(response.metadata_mut(), headers::ORIGIN, format!("{origin:x}"));
         }
         Ok(response)
     }
@@ -102,7 +102,7 @@ struct StreamWatcher {
     prev_kv: bool,
     fragment: bool,
     /// When the watcher last received a response. `None` unless it asked for progress notifications.
-    told: Option<Instant>,
+    last_response: Option<Instant>,
     _slot: TenantSlot,
 }
 
@@ -361,7 +361,7 @@ impl Session {
             filters,
             prev_kv: request.prev_kv,
             fragment: request.fragment,
-            told: request.progress_notify.then(Instant::now),
+            last_response: request.progress_notify.then(Instant::now),
             _slot: slot,
         };
         self.watchers.insert(begun.key, watcher);
@@ -403,7 +403,7 @@ impl Session {
         if let Some(watcher) = self.watchers.remove(&key) {
             self.api.hub().end(key, &watcher.range);
             self.keys.remove(&watcher.id);
-            self.notified_watchers -= usize::from(watcher.told.is_some());
+            self.notified_watchers -= usize::from(watcher.last_response.is_some());
             self.watcher_memory.release(watcher_bytes(&watcher.range));
         }
         // Remove stale entries in bulk. They are harmless, and removing them individually would make mass cancellation quadratic.
@@ -433,11 +433,11 @@ impl Session {
     fn notify_idle(&mut self) {
         let every = self.api.options().progress_notify_every;
         for (key, watcher) in &mut self.watchers {
-            if watcher.told.is_some_and(|told| told.elapsed() >= every) {
+            if watcher.last_response.is_some_and(|last_response| last_response.elapsed() >= every) {
                 let one = std::iter::once(*key);
                 // A watcher that is behind gets no notification.
                 self.api.hub().progress(one, Some(*key), &self.sink, 0);
-                watcher.told = Some(Instant::now());
+                watcher.last_response = Some(Instant::now());
             }
         }
     }
@@ -505,13 +505,13 @@ impl Session {
         } else {
             self.outbox_memory.force(size_of_val(&events[..]));
         }
-        if let Some(told) = &mut watcher.told {
-            *told = Instant::now();
+        if let Some(last_response) = &mut watcher.last_response {
+            *last_response = Instant::now();
         }
         let (id, fragment, prev_kv) = (watcher.id, watcher.fragment, watcher.prev_kv);
         // Holding a view makes writes more expensive. Recent events already carry their previous values, so they need no view.
-        let is_told = |event: &Event| event.replaced.is_some() || event.is_create();
-        let view = (prev_kv && !events.iter().all(is_told)).then(|| self.api.handle().view());
+        let has_previous = |event: &Event| event.replaced.is_some() || event.is_create();
+        let view = (prev_kv && !events.iter().all(has_previous)).then(|| self.api.handle().view());
         let bytes_max = if fragment { self.api.options().max_request_bytes } else { usize::MAX };
         for event in &mut events {
             event.replaced = event.replaced.take().filter(|_| prev_kv).or_else(|| view.as_ref()?.prev_kv(event));

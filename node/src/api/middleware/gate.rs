@@ -255,8 +255,8 @@ fn reworded(headers: &HeaderMap, uri: &Uri, calls: &CallCounts) -> Option<Status
     match code_in(headers)? {
         Code::Unimplemented if !headers.contains_key(Status::GRPC_MESSAGE) => Some(unknown(uri, calls)),
         Code::OutOfRange => {
-            let told = Status::from_header_map(headers)?;
-            let sizes = told.message().strip_prefix("Error, decoded message length too large")?;
+            let original = Status::from_header_map(headers)?;
+            let sizes = original.message().strip_prefix("Error, decoded message length too large")?;
             let mut sizes = sizes.split(|letter: char| !letter.is_ascii_digit()).filter(|part| !part.is_empty());
             let (found, most) = (sizes.next()?, sizes.next()?);
             Some(Status::resource_exhausted(format!("grpc: received message larger than max ({found} vs. {most})")))

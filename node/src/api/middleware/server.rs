@@ -23,6 +23,7 @@ use super::gateway;
 use crate::api::KEEPALIVE_EVERY;
 use crate::api::request::headers;
 use crate::system::memory::budget::{BudgetKind, ClientAccount};
+use crate::system::tasks;
 use crate::tls::{AcceptedConnections, SILENCE_MAX};
 
 /// The limit on concurrent streams of a connection, far above what clients open. Without a limit, memory stays allocated after a burst.
@@ -55,7 +56,7 @@ pub(crate) async fn serve_on(
         let account = ClientAccount::new(routes.shared.memory.budgets().clone());
         if let (Ok(stream), Ok(memory)) = (accepted, account.reserve(BudgetKind::Connections, connection_bytes)) {
             let stream = Tolerant::new(stream, routes.calls.clone(), memory);
-            tokio::spawn(serve_connection(stream, routes.clone(), ShutdownGuard(shutdown.subscribe())));
+            tasks::spawn(serve_connection(stream, routes.clone(), ShutdownGuard(shutdown.subscribe())));
         }
     }
     drop(incoming);

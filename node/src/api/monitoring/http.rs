@@ -28,7 +28,7 @@ const PROBED_BY: MethodFilter = MethodFilter::GET.or(MethodFilter::OPTIONS);
 pub(crate) fn router(api: Api) -> Router {
     Router::new()
         // HAProxy's default health check is `OPTIONS /`.
-        .route("/", options(readyz).fallback(nothing_there))
+        .route("/", options(readyz).fallback(unknown_path))
         .route("/livez", on(PROBED_BY, livez))
         .route("/livez/{check}", on(PROBED_BY, one_of_livez))
         .route("/readyz", on(PROBED_BY, readyz))
@@ -79,7 +79,7 @@ pub(super) fn add_health_metrics(page: &mut Page, api: &Api) {
 }
 
 /// Handles unknown paths. They must fail: otherwise a probe with a mistyped path would always report a healthy member.
-pub(crate) async fn nothing_there(uri: Uri, headers: HeaderMap) -> Response {
+pub(crate) async fn unknown_path(uri: Uri, headers: HeaderMap) -> Response {
     if gate::is_grpc(&headers) {
         return tonic::Status::unimplemented("").into_http();
     }

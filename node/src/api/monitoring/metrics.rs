@@ -346,26 +346,26 @@ fn client_memory(page: &mut Page, api: &Api) {
 
 fn tls(page: &mut Page, api: &Api) {
     let of_each = |family: &mut PageFamily, value: &dyn Fn(&ListenerGroup) -> Option<i64>| {
-        for plane in api.tls().planes() {
-            if let Some(value) = value(plane) {
-                family.add(&[("listener", plane.role.name()), ("plane", plane.role.name())], value);
+        for group in api.tls().groups() {
+            if let Some(value) = value(group) {
+                family.add(&[("listener", group.role.name()), ("plane", group.role.name())], value);
             }
         }
     };
     let count = |number: &AtomicU64| i64::try_from(number.load(Ordering::Relaxed)).ok();
     let family =
         page.gauges("quorate_tls_certificate_not_after_seconds", "Expiry of the certificate in use, in Unix time.");
-    of_each(family, &|plane| plane.told().map(|told| told.not_after));
+    of_each(family, &|group| group.certificate_info().map(|certificate_info| certificate_info.not_after));
     let family = page.counters("quorate_tls_reloads_total", "Reloads of certificates and revocation lists.");
-    of_each(family, &|plane| count(&plane.reloads));
+    of_each(family, &|group| count(&group.reloads));
     let family = page.counters(
         "quorate_tls_reload_failures_total",
         "Failed reloads; the previous certificate or revocation list stays in use.",
     );
-    of_each(family, &|plane| count(&plane.reload_failures));
+    of_each(family, &|group| count(&group.reload_failures));
     let family =
         page.counters("quorate_tls_refused_connections_total", "Connections refused by TLS or certificate checks.");
-    of_each(family, &|plane| count(&plane.refused));
+    of_each(family, &|group| count(&group.refused));
 }
 
 fn audits(page: &mut Page, findings: &AuditFindings) {
@@ -405,7 +405,7 @@ fn disk(page: &mut Page, disk: &DiskHealth) {
     page.counter(
         &["quorate_log_segments_damaged_total", "quorate_rot_found_total"],
         "Damaged log segments that were found.",
-        of(&disk.rot_found),
+        of(&disk.damaged_segments),
     );
     page.gauge(
         &["quorate_log_segments_unrepaired", "quorate_rot_open"],
@@ -433,7 +433,7 @@ fn registers(page: &mut Page, registers: &Registers) {
     page.gauge(
         &["quorate_registers_lost", "quorate_registers_silent"],
         "Whether this member has lost its registers and does not answer register requests.",
-        u8::from(worker.why_silent().is_some()),
+        u8::from(worker.stop_reason().is_some()),
     );
     let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
     page.counter(

@@ -77,16 +77,19 @@ fn age_ms(now_us: u64, at_us: u64) -> u64 {
     now_us.saturating_sub(at_us) / 1_000
 }
 
-fn tls_report(plane: &ListenerGroup) -> pb::TlsPlane {
-    let (role, mode) = (plane.role.name().to_owned(), plane.mode.name().to_owned());
-    let told = plane.told();
+fn tls_report(group: &ListenerGroup) -> pb::TlsPlane {
+    let (role, mode) = (group.role.name().to_owned(), group.mode.name().to_owned());
+    let certificate_info = group.certificate_info();
     pb::TlsPlane {
         role,
         mode,
-        not_after: told.as_ref().map_or(0, |told| told.not_after),
-        not_before: told.as_ref().map_or(0, |told| told.not_before),
-        leaf_sha256: told.as_ref().map(|told| told.leaf_sha256.clone()).unwrap_or_default(),
-        trust_sha256: told.map(|told| told.trust_sha256).unwrap_or_default(),
+        not_after: certificate_info.as_ref().map_or(0, |certificate_info| certificate_info.not_after),
+        not_before: certificate_info.as_ref().map_or(0, |certificate_info| certificate_info.not_before),
+        leaf_sha256: certificate_info
+            .as_ref()
+            .map(|certificate_info| certificate_info.leaf_sha256.clone())
+            .unwrap_or_default(),
+        trust_sha256: certificate_info.map(|certificate_info| certificate_info.trust_sha256).unwrap_or_default(),
     }
 }
 
@@ -204,7 +207,7 @@ impl Admin for Api {
             replication: self.standing(),
             transactions: Some(self.transactions().counts()),
             audit_age_ms: Some(self.handle().audit_findings().age_ms(clock::now())),
-            tls: self.tls().planes().into_iter().map(|plane| tls_report(plane)).collect(),
+            tls: self.tls().groups().into_iter().map(|group| tls_report(group)).collect(),
         }))
     }
 

@@ -14,6 +14,7 @@ use tonic::{Request, Response, Status};
 use crate::api::VERSION;
 use crate::api::quorate::admin::NEVER_MS;
 use crate::system::connections::ConnectionSlots;
+use crate::system::tasks;
 use crate::tls::{self, Listener, ListenerGroup, Mode};
 
 /// Maximum connections per address: enough for the operator and a few administrators.
@@ -29,16 +30,16 @@ pub(crate) struct FaultAdmin {
 impl FaultAdmin {
     pub(crate) fn serve(
         name: &str,
-        told: &watch::Receiver<String>,
+        fault_text: &watch::Receiver<String>,
         sockets: &[(Listener, Mode)],
-        plane: &Arc<ListenerGroup>,
+        group: &Arc<ListenerGroup>,
     ) -> Result<FaultAdmin> {
         let mut ends = Vec::new();
         for (socket, mode) in sockets {
             let copy = socket.try_clone().context("the admin socket")?;
             let (until, ended) = oneshot::channel();
-            let fault = FaultAnswerer { name: name.to_owned(), told: told.clone() };
-            tokio::spawn(answer(fault, copy, (plane.clone(), *mode), ended));
+            let fault = FaultAnswerer { name: name.to_owned(), fault_text: fault_text.clone() };
+            tasks::spawn(answer(fault, copy, (group.clone(), *mode), ended));
             ends.push(until);
         }
         Ok(FaultAdmin { _until: ends })
@@ -48,18 +49,18 @@ impl FaultAdmin {
 async fn answer(
     mut fault: FaultAnswerer,
     socket: Listener,
-    (plane, mode): (Arc<ListenerGroup>, Mode),
+    (group, mode): (Arc<ListenerGroup>, Mode),
     mut ended: oneshot::Receiver<()>,
 ) {
     // Accept connections only after a fault, so that during a normal start they wait for the regular admin service.
     tokio::select! {
-        told = fault.told.wait_for(|told| !told.is_empty()) => if told.is_err() { return },
+        fault_text = fault.fault_text.wait_for(|fault_text| !fault_text.is_empty()) => if fault_text.is_err() { return },
         _ = &mut ended => return,
     }
     let served = async {
         let slots = Arc::new(ConnectionSlots::new(CONNECTIONS_MAX));
         let incoming =
-            tls::incoming(socket, (plane, mode), crate::api::KEEPALIVE_EVERY, tls::AcceptGate::open(), slots);
+            tls::incoming(socket, (group, mode), crate::api::KEEPALIVE_EVERY, tls::AcceptGate::open(), slots);
         let server = Server::builder().add_service(AdminServer::new(fault));
         server.serve_with_incoming_shutdown(incoming, async { drop(ended.await) }).await?;
         anyhow::Ok(())
@@ -71,12 +72,12 @@ async fn answer(
 
 struct FaultAnswerer {
     name: String,
-    told: watch::Receiver<String>,
+    fault_text: watch::Receiver<String>,
 }
 
 impl FaultAnswerer {
     fn why(&self) -> String {
-        self.told.borrow().clone()
+        self.fault_text.borrow().clone()
     }
 
     fn refuse<T>(&self) -> Result<Response<T>, Status> {

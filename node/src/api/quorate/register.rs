@@ -60,7 +60,7 @@ impl Api {
             new_members: ids(&epoch.new),
             count: worker.count() as u64,
             size_bytes: worker.size_bytes(),
-            silent: worker.why_silent().unwrap_or_default().to_owned(),
+            silent: worker.stop_reason().unwrap_or_default().to_owned(),
             idle_quorums: idle.collect(),
         }
     }

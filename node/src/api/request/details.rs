@@ -42,9 +42,9 @@ pub(crate) trait ErrorDetails: Sized {
             Some(false) => self.not_applied(reason),
             None => self.outcome_unknown(reason),
         };
-        headers::tell(status.metadata_mut(), REVISION, effect.revision.to_string());
+        headers::set_text(status.metadata_mut(), REVISION, effect.revision.to_string());
         if let Some(succeeded) = effect.succeeded {
-            headers::tell(status.metadata_mut(), SUCCEEDED, succeeded.to_string());
+            headers::set_text(status.metadata_mut(), SUCCEEDED, succeeded.to_string());
         }
         status
     }
@@ -75,7 +75,7 @@ pub(super) fn of_state(error: StateError, mut status: Status) -> Status {
     let reason = match error {
         StateError::AttemptPending => return status.outcome_unknown("UNAVAILABLE"),
         StateError::KeyLocked(id) => {
-            headers::tell(status.metadata_mut(), TRANSACTION, id.to_string());
+            headers::set_text(status.metadata_mut(), TRANSACTION, id.to_string());
             "KEY_LOCKED"
         }
         StateError::Quota(refusal) => return of_quota(refusal, status),
@@ -100,10 +100,10 @@ pub(super) fn of_state(error: StateError, mut status: Status) -> Status {
 }
 
 fn of_quota(QuotaRefusal { quota, resource, limit, .. }: QuotaRefusal, mut status: Status) -> Status {
-    headers::tell(status.metadata_mut(), "quorate-resource", resource.name().to_owned());
+    headers::set_text(status.metadata_mut(), "quorate-resource", resource.name().to_owned());
     if let Some(quota) = quota {
-        headers::tell(status.metadata_mut(), "quorate-quota", quota.as_str().to_owned());
-        headers::tell(status.metadata_mut(), "quorate-limit", limit.to_string());
+        headers::set_text(status.metadata_mut(), "quorate-quota", quota.as_str().to_owned());
+        headers::set_text(status.metadata_mut(), "quorate-limit", limit.to_string());
     }
     status.not_applied(match resource {
         // After this reason, the client libraries of every release retry the write without a request ID, so their deletes still work.

@@ -126,7 +126,7 @@ fn is_ours(name: &HeaderName) -> bool {
 }
 
 /// Adds a response header, escaping characters that are not ASCII.
-pub(crate) fn tell(metadata: &mut MetadataMap, name: &'static str, text: String) {
+pub(crate) fn set_text(metadata: &mut MetadataMap, name: &'static str, text: String) {
     let text = if text.is_ascii() { text } else { text.escape_default().to_string() };
     if let Ok(value) = MetadataValue::try_from(text) {
         metadata.insert(name, value);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_member::{Consistency, ReadDefaults, ReadLevel, ReadWish, SeenState, SessionToken};
+use quorate_member::{Consistency, ReadDefaults, ReadLevel, RequestedConsistency, SeenState, SessionToken};
 use quorate_state::View;
 use quorate_state::request::query::ReadQuery;
 use quorate_state::request::validation::{ReadStart, ReadValidation};
@@ -32,7 +32,7 @@ impl Api {
         is_serializable: bool,
         query: ReadQuery<'_>,
     ) -> Result<Arc<View>, Status> {
-        let mut wish = ReadWish { consistency: level_of(metadata)?, is_serializable, seen: None };
+        let mut wish = RequestedConsistency { consistency: level_of(metadata)?, is_serializable, seen: None };
         match self.seen_by(metadata)? {
             Some(SeenState::Own(index)) => wish.seen = Some(index),
             Some(SeenState::Unknown) => wish.consistency = Some(Consistency::Linearizable),

@@ -32,9 +32,9 @@ impl Written {
     pub(crate) fn respond<T>(self, message: T) -> Response<T> {
         let mut response = Response::new(message);
         if let Some(report) = self.report {
-            headers::tell(response.metadata_mut(), ACKED, report.acked_text());
+            headers::set_text(response.metadata_mut(), ACKED, report.acked_text());
             if report.is_degraded() {
-                headers::tell(response.metadata_mut(), DEGRADED, report.left_out.join(", "));
+                headers::set_text(response.metadata_mut(), DEGRADED, report.left_out.join(", "));
             }
         }
         response

@@ -145,7 +145,7 @@ pub(crate) fn not_elected() -> Status {
     Status::unknown("election: not leader").not_applied("LOCK_LOST")
 }
 
-pub(crate) fn nobody_elected() -> Status {
+pub(crate) fn no_elected_leader() -> Status {
     Status::unknown("election: no leader")
 }
 
@@ -213,7 +213,7 @@ pub(crate) fn rolled_back(report: &ReplicationReport, hint: &str) -> Status {
 }
 
 fn with_acked(mut status: Status, report: &ReplicationReport) -> Status {
-    headers::tell(status.metadata_mut(), headers::ACKED, report.acked_text());
+    headers::set_text(status.metadata_mut(), headers::ACKED, report.acked_text());
     status
 }
 

@@ -74,14 +74,14 @@ fn key_count(result: &StoreResult) -> u64 {
     }
 }
 
-/// Returns the number of bytes of `room` that remain after encoding `result`, or `None` if the result does not fit.
-fn fit(room: usize, result: &StoreResult) -> Option<usize> {
-    let room = room.checked_sub(FRAMING_BYTES)?;
+/// Returns the number of bytes of `bytes_left` that remain after encoding `result`, or `None` if the result does not fit.
+fn fit(bytes_left: usize, result: &StoreResult) -> Option<usize> {
+    let bytes_left = bytes_left.checked_sub(FRAMING_BYTES)?;
     match result {
-        StoreResult::Txn(txn) => txn.responses.iter().try_fold(room, fit),
+        StoreResult::Txn(txn) => txn.responses.iter().try_fold(bytes_left, fit),
         other => {
             let mut sizes = versions(other).iter().map(|kv| kv.key().len() + kv.value().len() + FRAMING_BYTES);
-            sizes.try_fold(room, usize::checked_sub)
+            sizes.try_fold(bytes_left, usize::checked_sub)
         }
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, Command, Error};
 
-use super::etcd::{self, Here};
+use super::etcd::{self, FlagSupport};
 use super::yaml;
 
 const CONFIG_FILE: &str = "config-file";
@@ -54,7 +54,7 @@ pub(super) struct Given {
 }
 
 /// The environment variables, and a function that reads files.
-pub(super) struct Around<'a> {
+pub(super) struct FlagEnvironment<'a> {
     pub variables: &'a BTreeMap<String, String>,
     pub file: &'a dyn Fn(&str) -> std::io::Result<String>,
 }
@@ -77,9 +77,9 @@ fn is_switch(arg: &Arg) -> bool {
 }
 
 /// The flags that `quorate-node` defines, by name.
-struct Ours<'a>(BTreeMap<&'a str, &'a Arg>);
+struct DefinedFlags<'a>(BTreeMap<&'a str, &'a Arg>);
 
-impl Ours<'_> {
+impl DefinedFlags<'_> {
     /// Returns the canonical flag name. etcd drops the `experimental-` prefix when a flag becomes stable, so both forms
     /// are accepted.
     fn settled<'n>(&self, name: &'n str) -> &'n str {
@@ -89,8 +89,8 @@ impl Ours<'_> {
 
     /// Whether the flag is Boolean, or `None` if it is unknown.
     fn is_switch(&self, name: &str) -> Option<bool> {
-        let ours = self.0.get(name).map(|arg| is_switch(arg));
-        ours.or_else(|| etcd::flag(name).map(|flag| flag.is_switch)).or((name == CONFIG_FILE).then_some(false))
+        let defined = self.0.get(name).map(|arg| is_switch(arg));
+        defined.or_else(|| etcd::flag(name).map(|flag| flag.is_switch)).or((name == CONFIG_FILE).then_some(false))
     }
 
     /// Converts a YAML boolean or number to the syntax of the flag. Text flags are left alone: a member may be named `no`.
@@ -133,19 +133,23 @@ fn edits(one: &str, other: &str) -> usize {
     row[other.len()]
 }
 
-pub(super) fn collect(command: &Command, words: Vec<String>, around: &Around<'_>) -> Result<Given, Error> {
-    let ours = Ours(command.get_arguments().filter_map(|arg| Some((arg.get_long()?, arg))).collect());
+pub(super) fn collect(
+    command: &Command,
+    words: Vec<String>,
+    environment: &FlagEnvironment<'_>,
+) -> Result<Given, Error> {
+    let defined = DefinedFlags(command.get_arguments().filter_map(|arg| Some((arg.get_long()?, arg))).collect());
     let mut words = words.into_iter();
     let program = words.next().unwrap_or_default();
-    let mut values = match on_the_line(&ours, words) {
+    let mut values = match on_the_line(&defined, words) {
         Ok(values) => values,
         // Let clap print the help, the version or the error for this argument.
         Err(odd) => return Ok(Given { line: vec![program, odd], remarks: Vec::new(), elsewhere: Vec::new() }),
     };
     let mut remarks = Vec::new();
     let file = values.remove(CONFIG_FILE).map(|value| value.text).filter(|path| !path.is_empty());
-    if let Some(path) = file.or_else(|| Some(variable(CONFIG_FILE, true, around)?.0)) {
-        add_variables(&ours, &mut values, around);
+    if let Some(path) = file.or_else(|| Some(variable(CONFIG_FILE, true, environment)?.0)) {
+        add_variables(&defined, &mut values, environment);
         // Keep `--max-cluster-version` even with a configuration file, because ignoring it would make an upgrade irreversible.
         let limit = values.remove_entry("max-cluster-version");
         if !values.is_empty() {
@@ -154,11 +158,11 @@ pub(super) fn collect(command: &Command, words: Vec<String>, around: &Around<'_>
             let ignored: Vec<String> = values.into_iter().map(name).collect();
             remarks.push(format!("ignoring {} because --{CONFIG_FILE} is set, as in etcd", ignored.join(", ")));
         }
-        values = in_file(&ours, &path, around, &mut remarks)?;
+        values = in_file(&defined, &path, environment, &mut remarks)?;
         values.extend(limit);
     } else {
-        add_variables(&ours, &mut values, around);
-        remarks.extend(of_no_flag(&ours, around));
+        add_variables(&defined, &mut values, environment);
+        remarks.extend(of_no_flag(&defined, environment));
     }
     let needless =
         values.iter().filter_map(|(name, value)| Some((name.clone(), why_needless(&values, name, &value.text)?)));
@@ -168,7 +172,7 @@ pub(super) fn collect(command: &Command, words: Vec<String>, around: &Around<'_>
     }
     let mut given = Given { line: vec![program], remarks, elsewhere: Vec::new() };
     for (name, value) in values {
-        given.add(&ours, &name, value)?;
+        given.add(&defined, &name, value)?;
     }
     Ok(given)
 }
@@ -186,7 +190,7 @@ fn why_needless(values: &Values, name: &str, text: &str) -> Option<&'static str>
 
 /// Parses flags as Go does: the value follows `=` or is the next argument, and the last occurrence wins. Returns the
 /// first argument that it cannot handle as the error.
-fn on_the_line(ours: &Ours<'_>, mut words: impl Iterator<Item = String>) -> Result<Values, String> {
+fn on_the_line(defined: &DefinedFlags<'_>, mut words: impl Iterator<Item = String>) -> Result<Values, String> {
     let mut values = Values::new();
     while let Some(word) = words.next() {
         let dashed = word.strip_prefix("--").or_else(|| word.strip_prefix('-'));
@@ -195,8 +199,8 @@ fn on_the_line(ours: &Ours<'_>, mut words: impl Iterator<Item = String>) -> Resu
             return Err(if flag.len() == 1 { format!("-{flag}") } else { format!("--{flag}") });
         }
         let (name, value) = flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value.to_owned())));
-        let name = ours.settled(name);
-        let Some(is_switch) = ours.is_switch(name) else { return Err(format!("--{flag}")) };
+        let name = defined.settled(name);
+        let Some(is_switch) = defined.is_switch(name) else { return Err(format!("--{flag}")) };
         let text = match value {
             Some(value) => value,
             None if is_switch => "true".to_owned(),
@@ -208,26 +212,26 @@ fn on_the_line(ours: &Ours<'_>, mut words: impl Iterator<Item = String>) -> Resu
 }
 
 /// Returns the value and name of a flag's environment variable, if it is set and not empty.
-fn variable(flag: &str, is_of_etcd: bool, around: &Around<'_>) -> Option<(String, String)> {
+fn variable(flag: &str, is_of_etcd: bool, environment: &FlagEnvironment<'_>) -> Option<(String, String)> {
     let name = flag.replace('-', "_").to_uppercase();
     let prefixes: &[&str] = if is_of_etcd { &["QUORATE", "ETCD"] } else { &["QUORATE"] };
     prefixes.iter().find_map(|prefix| {
         let variable = format!("{prefix}_{name}");
-        let text = around.variables.get(&variable)?.clone();
+        let text = environment.variables.get(&variable)?.clone();
         (!text.is_empty()).then_some((text, variable))
     })
 }
 
 /// Adds values from the environment. Only known flags are looked up, because Kubernetes sets variables such as
 /// `ETCD_PORT` for a Service named `etcd`.
-fn add_variables(ours: &Ours<'_>, values: &mut Values, around: &Around<'_>) {
+fn add_variables(defined: &DefinedFlags<'_>, values: &mut Values, environment: &FlagEnvironment<'_>) {
     let of_etcd = etcd::FLAGS.iter().map(|flag| flag.name);
-    let names: BTreeSet<&str> = ours.0.keys().copied().chain(of_etcd).collect();
+    let names: BTreeSet<&str> = defined.0.keys().copied().chain(of_etcd).collect();
     for name in names {
         // etcd's flags may also use the `ETCD_EXPERIMENTAL_` prefix.
         let is_of_etcd = etcd::flag(name).is_some();
-        let found = variable(name, is_of_etcd, around)
-            .or_else(|| is_of_etcd.then(|| variable(&format!("experimental-{name}"), true, around)).flatten());
+        let found = variable(name, is_of_etcd, environment)
+            .or_else(|| is_of_etcd.then(|| variable(&format!("experimental-{name}"), true, environment)).flatten());
         if let (Some((text, place)), false) = (found, values.contains_key(name)) {
             values.insert(name.to_owned(), Value { text, place });
         }
@@ -235,27 +239,32 @@ fn add_variables(ours: &Ours<'_>, values: &mut Values, around: &Around<'_>) {
 }
 
 /// Returns a warning for each `ETCD_*` or `QUORATE_*` variable that matches no flag, such as a typo.
-fn of_no_flag(ours: &Ours<'_>, around: &Around<'_>) -> Vec<String> {
+fn of_no_flag(defined: &DefinedFlags<'_>, environment: &FlagEnvironment<'_>) -> Vec<String> {
     let is_odd = |variable: &&String| {
         let Some((prefix @ ("ETCD" | "QUORATE"), name)) = variable.split_once('_') else { return false };
         // Skip the variables that Kubernetes sets for Services, and the variables of related programs.
         let is_of_service = name.split('_').any(|word| word == "PORT") || name.ends_with("SERVICE_HOST");
         let is_of_others = OF_OTHERS.contains(&variable.as_str()) || variable.starts_with(OF_TRANSACTIONS);
         let flag = name.replace('_', "-").to_lowercase();
-        let flag = ours.settled(&flag);
-        let is_known = if prefix == "ETCD" { etcd::flag(flag).is_some() } else { ours.is_switch(flag).is_some() };
+        let flag = defined.settled(&flag);
+        let is_known = if prefix == "ETCD" { etcd::flag(flag).is_some() } else { defined.is_switch(flag).is_some() };
         !is_of_service && !is_known && flag != CONFIG_FILE && !is_of_others
     };
-    let set = around.variables.iter().filter(|(_, text)| !text.is_empty()).map(|(variable, _)| variable);
+    let set = environment.variables.iter().filter(|(_, text)| !text.is_empty()).map(|(variable, _)| variable);
     set.filter(is_odd).map(|variable| format!("{variable} has no effect: no flag has this name")).collect()
 }
 
 /// Reads etcd's configuration file, whose keys are flag names, with TLS and socket options in nested groups. Unknown
 /// keys are ignored as in etcd, but a likely typo is an error, because the intended key might restrict access to a
 /// port.
-fn in_file(ours: &Ours<'_>, path: &str, around: &Around<'_>, remarks: &mut Vec<String>) -> Result<Values, Error> {
+fn in_file(
+    defined: &DefinedFlags<'_>,
+    path: &str,
+    environment: &FlagEnvironment<'_>,
+    remarks: &mut Vec<String>,
+) -> Result<Values, Error> {
     let wrong = |why: String| refusal(format!("--{CONFIG_FILE} {path:?}: {why}"));
-    let text = (around.file)(path).map_err(|error| wrong(error.to_string()))?;
+    let text = (environment.file)(path).map_err(|error| wrong(error.to_string()))?;
     let mut values = Values::new();
     for (key, value) in quorate_yaml::mapping(&text).map_err(|error| wrong(error.to_string()))? {
         let entries = match value {
@@ -265,13 +274,13 @@ fn in_file(ours: &Ours<'_>, path: &str, around: &Around<'_>, remarks: &mut Vec<S
             value => vec![(key, value)],
         };
         for (key, value) in entries {
-            let name = ours.settled(&key);
-            let text = ours.typed(name, &value).or_else(|| plain(&value));
+            let name = defined.settled(&key);
+            let text = defined.typed(name, &value).or_else(|| plain(&value));
             if text.as_ref().is_some_and(String::is_empty) {
                 continue;
             }
-            if ours.is_switch(name).is_none() {
-                if let Some(flag) = ours.meant_by(name) {
+            if defined.is_switch(name).is_none() {
+                if let Some(flag) = defined.meant_by(name) {
                     return Err(wrong(format!("unknown key {key:?}: did you mean {flag:?}?")));
                 }
                 remarks.push(format!("{key:?} in {path} has no effect: no flag has this name"));
@@ -286,18 +295,18 @@ fn in_file(ours: &Ours<'_>, path: &str, around: &Around<'_>, remarks: &mut Vec<S
 
 /// Returns the flag name for `key` in the nested `group`.
 fn grouped(group: &str, key: &str) -> String {
-    let plane = match group {
+    let flag_prefix = match group {
         "client-transport-security" => "",
         "peer-transport-security" => "peer-",
         "socket-options" => "socket-",
         _ => return format!("{group}.{key}"),
     };
     // Also accept the full flag name, with its `peer-` prefix, inside the peer group.
-    let key = if plane == "peer-" { key.strip_prefix(plane).unwrap_or(key) } else { key };
-    match (plane, key.strip_prefix("allowed-")) {
+    let key = if flag_prefix == "peer-" { key.strip_prefix(flag_prefix).unwrap_or(key) } else { key };
+    match (flag_prefix, key.strip_prefix("allowed-")) {
         ("", Some(whom)) => format!("client-cert-allowed-{whom}"),
-        (plane, Some(whom)) => format!("{plane}cert-allowed-{whom}"),
-        (plane, None) => format!("{plane}{key}"),
+        (flag_prefix, Some(whom)) => format!("{flag_prefix}cert-allowed-{whom}"),
+        (flag_prefix, None) => format!("{flag_prefix}{key}"),
     }
 }
 
@@ -313,15 +322,15 @@ fn plain(value: &serde_json::Value) -> Option<String> {
 }
 
 impl Given {
-    fn add(&mut self, ours: &Ours<'_>, name: &str, Value { text, place }: Value) -> Result<(), Error> {
+    fn add(&mut self, defined: &DefinedFlags<'_>, name: &str, Value { text, place }: Value) -> Result<(), Error> {
         let at = if place.is_empty() { String::new() } else { format!(" (from {place})") };
-        let is_on = match ours.is_switch(name) {
+        let is_on = match defined.is_switch(name) {
             Some(true) => {
                 Some(boolean(&text).ok_or_else(|| refusal(format!("--{name}{at} is {text:?}: use true or false")))?)
             }
             _ => None,
         };
-        let Some(arg) = ours.0.get(name) else {
+        let Some(arg) = defined.0.get(name) else {
             return self.judge(name, &is_on.map_or(text, |is_on| is_on.to_string()), &at);
         };
         let is_list = arg.get_value_delimiter().is_some();
@@ -342,9 +351,9 @@ impl Given {
     /// Handles an etcd flag that Quorate does not implement: ignores it, warns about it, or rejects it.
     fn judge(&mut self, name: &str, text: &str, at: &str) -> Result<(), Error> {
         let Some(flag) = etcd::flag(name).filter(|flag| !flag.asks_for_nothing(text)) else { return Ok(()) };
-        match flag.here {
-            Here::Refused(why) => Err(refusal(format!("--{name}={text}{at} is refused: {why}"))),
-            Here::NoEffect(why) | Here::Same(why) => {
+        match flag.support {
+            FlagSupport::Refused(why) => Err(refusal(format!("--{name}={text}{at} is refused: {why}"))),
+            FlagSupport::NoEffect(why) | FlagSupport::Same(why) => {
                 self.remarks.push(format!("--{name}={text}{at} has no effect: {why}"));
                 Ok(())
             }

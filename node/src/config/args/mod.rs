@@ -20,10 +20,10 @@ use quorate_state::ClusterVersion;
 use crate::config::auth::AuthArgs;
 use crate::config::compaction::CompactionArgs;
 use crate::config::logging::LoggingArgs;
-use crate::config::urls::{authority, parse_cluster, socket_path};
+use crate::config::urls::{host_and_port, parse_cluster, socket_path};
 pub use crate::tls::TlsArgs;
 use crate::tls::{ListenUrls, Tls};
-use given::Around;
+use given::FlagEnvironment;
 
 pub(crate) const CATCHUP_ENTRIES_DEFAULT: u64 = 10_000;
 
@@ -233,29 +233,29 @@ impl Args {
         let variables =
             std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
         let variables = variables.collect();
-        let around = Around {
+        let environment = FlagEnvironment {
             variables: &variables,
             file: &|path| quorate_yaml::decode(&std::fs::read(path)?).map_err(std::io::Error::other),
         };
         let read = words
             .map_err(|word| Error::raw(ErrorKind::InvalidUtf8, format!("{word:?} is not UTF-8\n")))
-            .and_then(|words| Args::read(words, &around));
+            .and_then(|words| Args::read(words, &environment));
         read.unwrap_or_else(|error| error.exit())
     }
 
-    fn read(words: Vec<String>, around: &Around<'_>) -> Result<Args, Error> {
+    fn read(words: Vec<String>, environment: &FlagEnvironment<'_>) -> Result<Args, Error> {
         let mut command = Args::command();
         // Installers and test frameworks parse the output of `etcd --version`.
         if words.first().is_some_and(|program| std::path::Path::new(program).ends_with("etcd")) {
             command = command.display_name("etcd").version(VERSION_AS_ETCD.as_str());
         }
-        let given = given::collect(&command, words, around)?;
+        let given = given::collect(&command, words, environment)?;
         let matches = command.try_get_matches_from(&given.line).map_err(|error| given.explain(error))?;
         let mut args = Args::from_arg_matches(&matches)?;
         args.remarks = given.remarks;
-        args.make_do();
+        args.adjust_unsupported();
         args.settle(&|id| matches.value_source(id) == Some(ValueSource::CommandLine));
-        args.notify_socket = around.variables.get("NOTIFY_SOCKET").cloned();
+        args.notify_socket = environment.variables.get("NOTIFY_SOCKET").cloned();
         let level = matches.get_raw("log_level").and_then(|mut all| all.next()?.to_str()).unwrap_or_default();
         if !level.eq_ignore_ascii_case(&args.log_level) {
             args.remarks.push(format!("--log-level={level} is treated as {}", args.log_level));
@@ -264,7 +264,7 @@ impl Args {
     }
 
     /// Drops or adjusts etcd settings that are unsupported but not essential, and records a warning for each.
-    fn make_do(&mut self) {
+    fn adjust_unsupported(&mut self) {
         let tls = &self.tls;
         for (prefix, is_automatic, file) in
             [("", tls.auto_tls, &tls.cert_file), ("peer-", tls.peer_auto_tls, &tls.peer_cert_file)]
@@ -415,7 +415,7 @@ impl Args {
                     }
                     None => {}
                 }
-                if let Err(error) = authority(url) {
+                if let Err(error) = host_and_port(url) {
                     bail!("{flag}: {error:#}");
                 }
             }

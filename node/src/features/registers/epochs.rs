@@ -60,14 +60,14 @@ pub(super) fn lost_members(overview: &Overview) -> BTreeSet<MemberId> {
 impl Registers {
     /// Persists new epochs and, on the leader, proposes epochs and runs handovers. Never returns.
     pub(crate) async fn follow(self) {
-        let mut told = 0;
+        let mut persisted = 0;
         let mut closure = ClosureTimer::default();
         loop {
             self.0.handle.pause(POLL_INTERVAL).await;
             let (overview, status) = (self.0.handle.overview(), self.0.handle.status());
             let newest = Arc::new(epoch_of(&overview));
-            if newest.number > told {
-                told = newest.number;
+            if newest.number > persisted {
+                persisted = newest.number;
                 self.worker().learn(&newest);
                 self.worker().ask(Asked { epoch: newest.clone(), question: RegisterQuestion::Epoch }).await;
             }

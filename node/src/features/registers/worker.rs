@@ -54,7 +54,7 @@ impl RegisterPaths {
 type Measurement = (Vec<KeyRange>, oneshot::Sender<u64>);
 
 /// A request in the worker's queue, and the channel for its result.
-enum DeskRequest {
+enum WorkerRequest {
     Question(Asked, oneshot::Sender<Reply>),
     Measurement(Measurement),
 }
@@ -69,8 +69,8 @@ struct Batch {
 
 #[derive(Clone, Debug)]
 pub(crate) struct RegisterWorker {
-    questions: Sender<DeskRequest>,
-    told: Arc<WorkerStatus>,
+    questions: Sender<WorkerRequest>,
+    status: Arc<WorkerStatus>,
 }
 
 /// The state that the worker publishes to other threads.
@@ -81,7 +81,7 @@ struct WorkerStatus {
     bytes: AtomicU64,
     bytes_max: u64,
     /// The error that made this member stop serving registers.
-    why_silent: OnceLock<String>,
+    stop_reason: OnceLock<String>,
 }
 
 impl RegisterWorker {
@@ -89,17 +89,17 @@ impl RegisterWorker {
     pub(crate) fn start(files: RegisterPaths, owner: RegisterOwner, memory_bytes: u64) -> Result<RegisterWorker> {
         let bytes_max = (memory_bytes / MEMORY_PART).min(BYTES_MAX);
         let (questions, waiting) = channel();
-        let told = Arc::new(WorkerStatus {
+        let status = Arc::new(WorkerStatus {
             epoch: ArcSwap::default(),
             count: AtomicUsize::new(0),
             bytes: AtomicU64::new(0),
             bytes_max,
-            why_silent: OnceLock::new(),
+            stop_reason: OnceLock::new(),
         });
-        let worker = RegisterWorker { questions, told: told.clone() };
+        let worker = RegisterWorker { questions, status: status.clone() };
         crate::system::threads::spawn("registers", move || match files.open(owner, bytes_max) {
-            Ok(durable_replica) => told.serve(durable_replica, &waiting),
-            Err(error) => told.fall_silent(&format!("{error:#}")),
+            Ok(durable_replica) => status.serve(durable_replica, &waiting),
+            Err(error) => status.stop_serving(&format!("{error:#}")),
         })?;
         Ok(worker)
     }
@@ -107,40 +107,40 @@ impl RegisterWorker {
     /// Sends a request to the local replica. Returns `None` if it has stopped serving.
     pub(crate) async fn ask(&self, asked: Asked) -> Option<Reply> {
         let (sender, reply) = oneshot::channel();
-        self.questions.send(DeskRequest::Question(asked, sender)).ok()?;
+        self.questions.send(WorkerRequest::Question(asked, sender)).ok()?;
         reply.await.ok()
     }
 
     /// The size of the local registers in ranges that do not overlap. Returns `None` if the replica has stopped serving.
     pub(crate) async fn measure(&self, ranges: Vec<KeyRange>) -> Option<u64> {
         let (sender, bytes) = oneshot::channel();
-        self.questions.send(DeskRequest::Measurement((ranges, sender))).ok()?;
+        self.questions.send(WorkerRequest::Measurement((ranges, sender))).ok()?;
         bytes.await.ok()
     }
 
     /// The latest epoch that this member knows.
     pub(crate) fn epoch(&self) -> Arc<Epoch> {
-        self.told.epoch.load_full()
+        self.status.epoch.load_full()
     }
 
     pub(crate) fn learn(&self, epoch: &Arc<Epoch>) {
-        self.told.learn(epoch);
+        self.status.learn(epoch);
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.told.count.load(Ordering::Relaxed)
+        self.status.count.load(Ordering::Relaxed)
     }
 
     pub(crate) fn size_bytes(&self) -> u64 {
-        self.told.bytes.load(Ordering::Relaxed)
+        self.status.bytes.load(Ordering::Relaxed)
     }
 
     pub(crate) fn bytes_max(&self) -> u64 {
-        self.told.bytes_max
+        self.status.bytes_max
     }
 
-    pub(crate) fn why_silent(&self) -> Option<&str> {
-        self.told.why_silent.get().map(String::as_str)
+    pub(crate) fn stop_reason(&self) -> Option<&str> {
+        self.status.stop_reason.get().map(String::as_str)
     }
 
     /// The size above which client writes are refused.
@@ -166,13 +166,13 @@ impl WorkerStatus {
     }
 
     /// Records why the worker stops. Later requests get no reply, as if the member were down.
-    fn fall_silent(&self, why: &str) {
+    fn stop_serving(&self, why: &str) {
         tracing::error!("this member has stopped serving registers: {why}");
-        let _ = self.why_silent.set(why.to_owned());
+        let _ = self.stop_reason.set(why.to_owned());
     }
 
-    fn serve(&self, mut durable_replica: DurableReplica<RealDisk>, waiting: &Receiver<DeskRequest>) {
-        self.tell(&durable_replica);
+    fn serve(&self, mut durable_replica: DurableReplica<RealDisk>, waiting: &Receiver<WorkerRequest>) {
+        self.publish_status(&durable_replica);
         let mut sizes = RangeSizes::default();
         while let Ok(first) = waiting.recv() {
             let Batch { asked, senders, measurements } = batch(first, waiting);
@@ -181,18 +181,18 @@ impl WorkerStatus {
                 Ok(replies) => {
                     // The caller may have stopped waiting.
                     senders.into_iter().zip(replies).for_each(|(sender, reply)| drop(sender.send(reply)));
-                    self.tell(&durable_replica);
+                    self.publish_status(&durable_replica);
                     sizes.update(durable_replica.replica(), before);
                     for (ranges, sender) in measurements {
                         let _ = sender.send(sizes.measure(durable_replica.replica(), ranges));
                     }
                 }
-                Err(error) => return self.fall_silent(&error.to_string()),
+                Err(error) => return self.stop_serving(&error.to_string()),
             }
         }
     }
 
-    fn tell(&self, durable_replica: &DurableReplica<RealDisk>) {
+    fn publish_status(&self, durable_replica: &DurableReplica<RealDisk>) {
         let replica = durable_replica.replica();
         self.learn(replica.epoch());
         self.count.store(replica.len(), Ordering::Relaxed);
@@ -201,16 +201,16 @@ impl WorkerStatus {
 }
 
 /// Collects queued requests up to the batch limits.
-fn batch(first: DeskRequest, waiting: &Receiver<DeskRequest>) -> Batch {
+fn batch(first: WorkerRequest, waiting: &Receiver<WorkerRequest>) -> Batch {
     let (mut batch, mut bytes) = (Batch::default(), 0);
     for request in std::iter::once(first).chain(waiting.try_iter()).take(BATCH_MAX) {
         match request {
-            DeskRequest::Question(asked, sender) => {
+            WorkerRequest::Question(asked, sender) => {
                 bytes += asked.size_bytes();
                 batch.asked.push(asked);
                 batch.senders.push(sender);
             }
-            DeskRequest::Measurement(measurement) => batch.measurements.push(measurement),
+            WorkerRequest::Measurement(measurement) => batch.measurements.push(measurement),
         }
         if bytes >= BATCH_BYTES_MAX {
             break;

@@ -2,7 +2,7 @@
 
 use prost::Message;
 use quorate_patterns::coordinator::{Question, Vote};
-use quorate_patterns::drive::{DueQuestion, ParticipantWord};
+use quorate_patterns::drive::{DueQuestion, ParticipantResponse};
 use quorate_patterns::{
     Ballot, ClusterHistory, Enlisted, Protocol, TransactionAge, TransactionId, TransactionRecord, Victim,
 };
@@ -23,7 +23,12 @@ fn acceptors_of(record: &TransactionRecord) -> Vec<ClusterHistory> {
 
 impl Transactions {
     /// Sends one request to a participant, without retrying.
-    pub(super) async fn ask(&self, id: TransactionId, record: &TransactionRecord, ask: DueQuestion) -> ParticipantWord {
+    pub(super) async fn ask(
+        &self,
+        id: TransactionId,
+        record: &TransactionRecord,
+        ask: DueQuestion,
+    ) -> ParticipantResponse {
         let DueQuestion { at, question, .. } = ask;
         let one = &record.participants[at];
         let answered = match question {
@@ -31,15 +36,15 @@ impl Transactions {
             Question::Accept => self
                 .ask_acceptor(&one.name, id, one.history, Ballot::default(), Some(true))
                 .await
-                .map(ParticipantWord::Acceptor),
+                .map(ParticipantResponse::Acceptor),
             Question::Commit | Question::Abort => self
                 .send_decision(&one.name, id, one.history, question == Question::Commit)
                 .await
-                .map(ParticipantWord::Done),
+                .map(ParticipantResponse::Done),
         };
         answered.unwrap_or_else(|status| {
             tracing::warn!(%id, participant = one.name, ?question, "the request to a participant failed: {}", status.message());
-            ParticipantWord::Silence
+            ParticipantResponse::Silence
         })
     }
 
@@ -52,11 +57,11 @@ impl Transactions {
         commit: bool,
     ) -> Result<i64, Status> {
         let request = pb::DecideRequest { id: id.to_string(), to: Some(to_wire(to)), commit };
-        let tell = |mut client: links::Client| {
+        let decide_call = |mut client: links::Client| {
             let request = request.clone();
             async move { client.decide(request).await }
         };
-        Ok(self.links.call(name, tell).await?.revision)
+        Ok(self.links.call(name, decide_call).await?.revision)
     }
 
     /// Sends a prepare. After an error, the participant's vote is unknown.
@@ -66,29 +71,29 @@ impl Transactions {
         record: &TransactionRecord,
         one: &Enlisted,
         due: DueQuestion,
-    ) -> Result<ParticipantWord, Status> {
+    ) -> Result<ParticipantResponse, Status> {
         let answer = match self.ask_to_prepare(id, record, one, due).await {
             Ok(answer) => answer,
-            Err(status) if links::is_worth_another_try(&status) => return Err(status),
-            Err(status) => return Ok(ParticipantWord::Voted(Vote::No(aborts::of_status(&status)))),
+            Err(status) if links::is_retryable(&status) => return Err(status),
+            Err(status) => return Ok(ParticipantResponse::Voted(Vote::No(aborts::of_status(&status)))),
         };
         if answer.yes {
             let reads = answer.reads.unwrap_or_default().encode_to_vec().into();
-            return Ok(ParticipantWord::Voted(Vote::Yes(reads)));
+            return Ok(ParticipantResponse::Voted(Vote::Yes(reads)));
         }
         if answer.deferred && due.may_defer {
-            return Ok(ParticipantWord::Deferred);
+            return Ok(ParticipantResponse::Deferred);
         }
         let first =
             answer.waiting_for.and_then(|first| Some((first.began_ms, first.id.parse::<TransactionId>().ok()?)));
         if let Some((began_ms, id)) = first {
-            return Ok(ParticipantWord::Behind(TransactionAge { began_ms, id }));
+            return Ok(ParticipantResponse::Behind(TransactionAge { began_ms, id }));
         }
         let why = aborts::of_vote(&answer.reason, answer.abort_cause);
         if aborts::may_follow_a_restore(why.kind()) {
             self.links.forget_history(&one.name);
         }
-        Ok(ParticipantWord::Voted(Vote::No(why)))
+        Ok(ParticipantResponse::Voted(Vote::No(why)))
     }
 
     async fn ask_to_prepare(

@@ -15,6 +15,7 @@ use tonic::{Code, Status};
 
 use super::wire::{fate_of, to_wire};
 use super::{PREPARE_TIMEOUT, Transactions, links, unix_ms};
+use crate::system::tasks;
 
 /// Timeout for one request to a coordinator.
 const FATE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -37,7 +38,7 @@ impl Transactions {
                 in_doubt.insert(id);
                 // Skip transactions that were just prepared: their coordinator normally sends the decision unprompted.
                 if seen.contains(&id) {
-                    settling.entry(id).or_insert_with(|| tokio::spawn(self.clone().settle(id, prepared)));
+                    settling.entry(id).or_insert_with(|| tasks::spawn(self.clone().settle(id, prepared)));
                 }
             }
             seen = in_doubt;

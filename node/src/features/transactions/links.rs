@@ -81,7 +81,7 @@ struct ClusterLink {
     is_silent: bool,
     history: Option<ClusterHistory>,
     /// When this link was last checked in a search for a cluster ID.
-    looked: Instant,
+    checked_at: Instant,
     /// When `history` was last checked.
     refreshed: Instant,
 }
@@ -94,7 +94,7 @@ pub(crate) struct Links {
 }
 
 /// Whether retrying on another member of the same cluster may succeed.
-pub(super) fn is_worth_another_try(status: &Status) -> bool {
+pub(super) fn is_retryable(status: &Status) -> bool {
     matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown)
         || status.message() == NOT_FOR_LEARNER
 }
@@ -137,7 +137,7 @@ impl Links {
             first: 0,
             is_silent: false,
             history: None,
-            looked: Instant::now(),
+            checked_at: Instant::now(),
             refreshed: Instant::now(),
         };
         links.insert(name.to_owned(), link.clone());
@@ -195,7 +195,7 @@ impl Links {
             self.note(name, |link| link.first = (at + 1) % count);
             let answered = timeout(TRY_TIMEOUT, call(link.clients[at].clone())).await;
             match answered.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))) {
-                Err(status) if is_worth_another_try(&status) => last = status,
+                Err(status) if is_retryable(&status) => last = status,
                 answered => {
                     self.note(name, |link| (link.first, link.is_silent) = (at, false));
                     return answered.map(Response::into_inner);
@@ -232,9 +232,9 @@ impl Links {
     fn is_check_due(&self, name: &str) -> bool {
         let mut links = self.lock();
         let Some(link) = links.get_mut(name) else { return false };
-        let is_worth_it = link.history.is_none() || link.looked.elapsed() >= RECHECK_INTERVAL;
+        let is_worth_it = link.history.is_none() || link.checked_at.elapsed() >= RECHECK_INTERVAL;
         if is_worth_it {
-            link.looked = Instant::now();
+            link.checked_at = Instant::now();
         }
         is_worth_it
     }

@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_patterns::doubt::ASK_EVERY_MS;
-use quorate_patterns::drive::{Drive, DueQuestion, PREPARE_TIMEOUT_MS, ParticipantWord};
+use quorate_patterns::drive::{Drive, DueQuestion, PREPARE_TIMEOUT_MS, ParticipantResponse};
 use quorate_patterns::resolution::adopt;
 use quorate_patterns::{
     AbortKind, AbortReason, ClusterHistory, CoordinatorStep, TransactionId, TransactionRecord, WaitGraph,
@@ -33,6 +33,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::replica::handle::{CallError, Handle};
+use crate::system::tasks;
 use crate::tls::Tls;
 pub(crate) use holds::VoteHoldService;
 use links::Links;
@@ -71,7 +72,7 @@ struct CoordinatorTenure {
 }
 
 /// Requests in flight. Dropping the set cancels them.
-type Asking = JoinSet<(DueQuestion, ParticipantWord)>;
+type Asking = JoinSet<(DueQuestion, ParticipantResponse)>;
 
 impl Transactions {
     pub(crate) fn new(handle: Handle, tls: Tls, holds: VoteHoldService) -> Arc<Transactions> {
@@ -144,7 +145,7 @@ impl Transactions {
 
     /// Drives every transaction that this cluster coordinates, whenever this member leads.
     pub(crate) async fn coordinate(self: Arc<Transactions>) {
-        let mut news = self.handle.transaction_notices();
+        let mut notices = self.handle.transaction_notices();
         let (mut led, mut seen) = (None, 0);
         loop {
             self.links.trust();
@@ -158,11 +159,11 @@ impl Transactions {
             if let Some(tenure) = tenure {
                 for number in overview.catalog().open_transactions(seen + 1) {
                     seen = number;
-                    tokio::spawn(self.clone().drive(overview.catalog().transaction_id(self.cluster(), number), tenure));
+                    tasks::spawn(self.clone().drive(overview.catalog().transaction_id(self.cluster(), number), tenure));
                 }
             }
             // A lagging receiver loses nothing, because the next iteration reads the records again.
-            tokio::select! { _ = news.recv() => {}, () = sleep(POLL_INTERVAL) => {} }
+            tokio::select! { _ = notices.recv() => {}, () = sleep(POLL_INTERVAL) => {} }
         }
     }
 
@@ -206,7 +207,7 @@ impl Transactions {
         let (mut asking, mut victims) = (Asking::new(), JoinSet::new());
         while let Some(record) = self.driven_record(id, tenure) {
             let record = Arc::new(record);
-            let moves = drive.look(&record, self.now_ms());
+            let moves = drive.poll_actions(&record, self.now_ms());
             for ask in moves.asks {
                 let (this, record) = (self.clone(), record.clone());
                 asking.spawn(async move { (ask, this.ask(id, &record, ask).await) });
@@ -221,7 +222,7 @@ impl Transactions {
             let wait = Duration::from_millis(moves.wake_ms.saturating_sub(self.now_ms())).min(POLL_INTERVAL);
             tokio::select! {
                 Some(Ok(heard)) = asking.join_next() => self.hear(drive, heard, &mut victims),
-                () = self.contact.notified() => drive.hear_from_afar(),
+                () = self.contact.notified() => drive.reset_backoff(),
                 () = sleep(wait) => {}
             }
         }
@@ -244,7 +245,7 @@ impl Transactions {
     fn hear(
         self: &Arc<Transactions>,
         drive: &mut Drive,
-        (ask, word): (DueQuestion, ParticipantWord),
+        (ask, word): (DueQuestion, ParticipantResponse),
         victims: &mut JoinSet<()>,
     ) {
         let random = crate::random().unwrap_or_default();

@@ -33,7 +33,7 @@ impl Transactions {
             let (whom, value) = match takeover.next() {
                 TakeoverMove::AskForPromises(whom) => (whom, None),
                 TakeoverMove::AskToAccept { commits, whom } => (whom, Some(commits)),
-                TakeoverMove::Tell { commits } => return self.tell(id, acceptors, commits).await,
+                TakeoverMove::Announce { commits } => return self.broadcast_decision(id, acceptors, commits).await,
                 TakeoverMove::GiveWay => return,
             };
             let answers = whom.into_iter().map(|at| async move {
@@ -100,8 +100,8 @@ impl Transactions {
     }
 
     /// Sends the decision to all participants once. A participant that misses it asks for it later.
-    async fn tell(&self, id: TransactionId, acceptors: &[ClusterHistory], commits: bool) {
-        let told = acceptors.iter().map(|to| async move {
+    async fn broadcast_decision(&self, id: TransactionId, acceptors: &[ClusterHistory], commits: bool) {
+        let sends = acceptors.iter().map(|to| async move {
             if to.cluster == self.own().cluster {
                 let message = Addressed { id, to: *to, own: self.own() };
                 let command = TransactionCommand::decide(message, commits);
@@ -112,6 +112,6 @@ impl Transactions {
                 tracing::warn!(%id, participant = name, "cannot send the decision to a participant: {}", status.message());
             }
         });
-        join_all(told).await;
+        join_all(sends).await;
     }
 }

@@ -186,7 +186,7 @@ impl Driver {
             return Ok(());
         }
         self.take_urgent()?;
-        self.out.shared.memory.look(now.0);
+        self.out.shared.memory.sample_usage(now.0);
         let space = own_space(&self.out.shared);
         if std::mem::replace(&mut self.space, space) != space {
             self.step(now, MemberInput::Space(space))?;
@@ -241,9 +241,9 @@ impl Driver {
                 let _ = sender.send(self.entries(range));
                 Ok(())
             }
-            DriverInput::Peer { from, inputs, room } => {
+            DriverInput::Peer { from, inputs, buffer_permit } => {
                 let taken = inputs.into_iter().try_for_each(|input| self.take_from_peer(now, from, input));
-                drop(room);
+                drop(buffer_permit);
                 taken
             }
             DriverInput::SnapshotReady { from, term, staged } => {
@@ -254,12 +254,14 @@ impl Driver {
                 self.staged = None;
                 stepped
             }
-            DriverInput::WriteFailed { error } => self.stop_speaking(
+            DriverInput::WriteFailed { error } => self.stop_with_error(
                 now,
                 &format!("the log failed, so this member can no longer vote or acknowledge entries: {error}"),
             ),
-            DriverInput::Halt { why } => self.stop_speaking(now, &format!("this member has halted permanently: {why}")),
-            DriverInput::TooOld { why } => self.stop_speaking(now, &why),
+            DriverInput::Halt { why } => {
+                self.stop_with_error(now, &format!("this member has halted permanently: {why}"))
+            }
+            DriverInput::TooOld { why } => self.stop_with_error(now, &why),
         }
     }
 
@@ -280,7 +282,7 @@ impl Driver {
         }
     }
 
-    fn stop_speaking(&mut self, now: Time, why: &str) -> anyhow::Result<()> {
+    fn stop_with_error(&mut self, now: Time, why: &str) -> anyhow::Result<()> {
         self.step(now, MemberInput::WriteFailed)?;
         anyhow::bail!("{why}")
     }
@@ -306,7 +308,7 @@ impl Driver {
                 Some(seq) if seq > self.written => self.sends.push_back((seq, to, msg)),
                 Some(_) | None => self.out.peers.send(to, msg),
             },
-            MemberEffect::Tell { to, message } => self.out.peers.tell(to, message),
+            MemberEffect::SendPeerMessage { to, message } => self.out.peers.post(to, message),
             MemberEffect::Commit { entries } => self.apply(ApplyInput::Entries(entries)),
             MemberEffect::SendSnapshot { to, term } => self.out.peers.send_snapshot(to, term),
             MemberEffect::Install { meta } => self.install(&meta),
@@ -328,7 +330,7 @@ impl Driver {
                 self.out.shared.fullness.note(limits.is_full, limits.is_leader_full);
             }
             MemberEffect::Event(event) => return self.on_event(now, &event),
-            MemberEffect::SendClientsAway => drop(self.out.shared.leaving.send_replace(true)),
+            MemberEffect::DisconnectClients => drop(self.out.shared.leaving.send_replace(true)),
             MemberEffect::End => self.is_over = true,
         }
         Ok(())

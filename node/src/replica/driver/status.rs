@@ -65,13 +65,13 @@ impl Counts {
                     "leader ready: own term's no-op committed and applied"
                 );
             }
-            event => tell(event),
+            event => log_event(event),
         }
     }
 }
 
 /// Logs the events that affect no counter.
-fn tell(event: &RaftEvent) {
+fn log_event(event: &RaftEvent) {
     match event {
         RaftEvent::ConfigActive { at, config } => {
             tracing::info!(?at, voters = ?config.voters, learners = ?config.learners, "configuration active");
@@ -109,8 +109,8 @@ impl Driver {
         let counts = &mut self.counts;
         (counts.published, counts.published_inputs) = (now, counts.inputs);
         let raft = self.member.node().status();
-        counts.elections.look(now, raft.term);
-        counts.lags.look(now, &raft);
+        counts.elections.observe(now, raft.term);
+        counts.lags.observe(now, &raft);
         let leader = raft.leader.map(|leader| (leader, raft.term));
         self.out.shared.status.store(Arc::new(NodeStatus {
             raft,

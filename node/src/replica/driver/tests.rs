@@ -22,7 +22,7 @@ struct Bench {
     driver: Driver,
     inbox: Inbox,
     time: Arc<AtomicU64>,
-    room: Arc<Semaphore>,
+    buffer_permit: Arc<Semaphore>,
     _batches: Receiver<Vec<(WriteSeq, Record)>>,
     _to_apply: Receiver<ApplyInput>,
     _dir: CheckpointedMember,
@@ -59,7 +59,7 @@ impl Bench {
             driver,
             inbox,
             time,
-            room: Arc::new(Semaphore::new(1_000)),
+            buffer_permit: Arc::new(Semaphore::new(1_000)),
             _batches: batches,
             _to_apply: to_apply,
             _dir: dir,
@@ -67,8 +67,8 @@ impl Bench {
     }
 
     fn hear_leader(&self, input: PeerInput) {
-        let room = self.room.clone().try_acquire_owned().expect("a permit is available");
-        self.inbox.tell(DriverInput::Peer { from: LEADER, inputs: vec![input], room });
+        let buffer_permit = self.buffer_permit.clone().try_acquire_owned().expect("a permit is available");
+        self.inbox.post(DriverInput::Peer { from: LEADER, inputs: vec![input], buffer_permit });
     }
 
     fn heartbeat(&self, round: u64) {
@@ -100,11 +100,11 @@ async fn queued_heartbeats_are_handled_before_the_election_timeout() {
     bench.heartbeat(1);
     bench.driver.take_inputs().expect("goes on");
     // A member campaigns only after its term is durable.
-    bench.inbox.tell(MemberInput::Written { upto: WriteSeq(1) });
+    bench.inbox.post(MemberInput::Written { upto: WriteSeq(1) });
     bench.driver.take_inputs().expect("goes on");
     // Queue more requests than one batch holds, followed by the leader's next heartbeat.
     for _ in 0..2 * BATCH_INPUTS_MAX {
-        bench.inbox.tell(DriverInput::Read { level: ReadLevel::Latest(ReadMode::Index), sender: oneshot::channel().0 });
+        bench.inbox.post(DriverInput::Read { level: ReadLevel::Latest(ReadMode::Index), sender: oneshot::channel().0 });
     }
     bench.pass(10_000_000);
     bench.heartbeat(2);
@@ -128,7 +128,7 @@ async fn concurrent_reads_share_one_request_and_a_later_read_does_not_get_its_re
     let mut bench = Bench::new();
     let read = |bench: &Bench| {
         let (sender, receiver) = oneshot::channel();
-        bench.inbox.tell(DriverInput::Read { level: ReadLevel::Latest(ReadMode::Index), sender });
+        bench.inbox.post(DriverInput::Read { level: ReadLevel::Latest(ReadMode::Index), sender });
         receiver
     };
     let mut early = [read(&bench), read(&bench), read(&bench)];

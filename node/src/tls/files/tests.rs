@@ -13,10 +13,10 @@ use super::super::roles::Role;
 use super::super::{TlsArgs, Version};
 use super::*;
 
-type Authority = CertifiedIssuer<'static, KeyPair>;
+type TestIssuer = CertifiedIssuer<'static, KeyPair>;
 
 /// Returns a CA certificate that can also serve as a leaf, as `openssl req -x509 -addext subjectAltName=…` creates it.
-fn authority(name: &str) -> Authority {
+fn new_ca(name: &str) -> TestIssuer {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -25,7 +25,7 @@ fn authority(name: &str) -> Authority {
 }
 
 /// Loads the certificate as a member's client listener would.
-fn loaded(cert: &str, key: &KeyPair, trusted: &Authority, args: &TlsArgs) -> Result<Loaded> {
+fn loaded(cert: &str, key: &KeyPair, trusted: &TestIssuer, args: &TlsArgs) -> Result<Loaded> {
     let content = Content {
         cert: cert.as_bytes().to_vec(),
         key: key.serialize_pem().into_bytes(),
@@ -59,7 +59,7 @@ fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Builds an X.509 v1 certificate, as `openssl x509 -req` does when it is given no extensions.
-fn version_1(issuer: &Authority, key: &KeyPair, last_year: &str) -> CertificateDer<'static> {
+fn version_1(issuer: &TestIssuer, key: &KeyPair, last_year: &str) -> CertificateDer<'static> {
     const SEQUENCE: u8 = 0x30;
     const ECDSA_WITH_SHA256: &[u8] = &[0x30, 0x0a, 6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2];
     let mut params = CertificateParams::default();
@@ -89,16 +89,16 @@ impl ResolvesClientCert for Shows {
 
 #[test]
 fn self_signed_and_v1_certificates_need_a_directly_trusted_ca() {
-    let (ours, theirs) = (authority("ours"), authority("theirs"));
+    let (ours, theirs) = (new_ca("ours"), new_ca("theirs"));
     let member =
         loaded(&ours.pem(), ours.key(), &ours, &TlsArgs::default()).expect("the CA certificate loads as a leaf");
     let dialling = member.client.clone().expect("CAs are configured");
     handshake(&member, dialling.clone()).expect("both sides can present the CA certificate");
 
-    let stranger = loaded(&theirs.pem(), theirs.key(), &ours, &TlsArgs::default()).expect("valid files");
-    let strange = stranger.client.clone().expect("CAs are configured");
-    assert!(handshake(&member, strange).is_err(), "an untrusted client is rejected");
-    assert!(handshake(&stranger, dialling.clone()).is_err(), "an untrusted server is rejected");
+    let untrusted = loaded(&theirs.pem(), theirs.key(), &ours, &TlsArgs::default()).expect("valid files");
+    let untrusted_client = untrusted.client.clone().expect("CAs are configured");
+    assert!(handshake(&member, untrusted_client).is_err(), "an untrusted client is rejected");
+    assert!(handshake(&untrusted, dialling.clone()).is_err(), "an untrusted server is rejected");
 
     let key = KeyPair::generate().expect("a key");
     let shown = |certificate: CertificateDer<'static>, key: &KeyPair| {
@@ -115,8 +115,8 @@ fn self_signed_and_v1_certificates_need_a_directly_trusted_ca() {
     assert!(shown(version_1(&ours, &key, "2099"), &other).is_err(), "v1 with the wrong private key");
 
     // A matching issuer name is not enough: the signature must verify.
-    let namesake = authority("ours");
-    assert!(shown(version_1(&namesake, &key, "2099"), &key).is_err(), "v1 signed by another CA with the same name");
+    let same_name_ca = new_ca("ours");
+    assert!(shown(version_1(&same_name_ca, &key, "2099"), &key).is_err(), "v1 signed by another CA with the same name");
     let mut params = CertificateParams::default();
     params.not_after = date_time_ymd(2099, 1, 1);
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
@@ -133,7 +133,7 @@ fn self_signed_and_v1_certificates_need_a_directly_trusted_ca() {
 
 #[test]
 fn tls_1_2_is_accepted_unless_flags_exclude_it() {
-    let ours = authority("ours");
+    let ours = new_ca("ours");
     let with = |oldest, newest, suites: &[&str]| TlsArgs {
         tls_min_version: oldest,
         tls_max_version: newest,
@@ -164,7 +164,7 @@ fn tls_1_2_is_accepted_unless_flags_exclude_it() {
 
 #[test]
 fn edited_pem_files_load_the_same_certificates() {
-    let (ours, other) = (authority("ours"), authority("other"));
+    let (ours, other) = (new_ca("ours"), new_ca("other"));
     let paths = Paths { prefix: "peer-", cert: "c".into(), key: "k".into(), trusted: Some("t".into()) };
     let rule = Rule { role: Role::Peer, cluster: None, common_names: Vec::new(), participants: None };
     let hashes = |content: &Content| {

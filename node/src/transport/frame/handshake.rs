@@ -58,7 +58,7 @@ pub struct Hello {
 
 impl Hello {
     /// The hello of a process that is not running as a member. It has no cluster ID or member ID, and accepts any peer.
-    pub(crate) fn of_nobody(purpose: ConnectionPurpose, token_hash: u64) -> Hello {
+    pub(crate) fn anonymous(purpose: ConnectionPurpose, token_hash: u64) -> Hello {
         Hello {
             purpose,
             cluster_id: 0,
@@ -110,7 +110,7 @@ pub(super) fn hello(body: &mut Bytes) -> Result<Hello, PeerFrameError> {
     let magic = body.try_get_u32_le().map_err(|_| PeerFrameError::Short)?;
     let protocol = body.try_get_u16_le().map_err(|_| PeerFrameError::Short)?;
     if magic != MAGIC {
-        return Err(PeerFrameError::Stranger);
+        return Err(PeerFrameError::ForeignProtocol);
     }
     if protocol != PROTOCOL {
         return Err(PeerFrameError::Protocol { found: protocol });

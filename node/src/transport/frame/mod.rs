@@ -127,7 +127,7 @@ pub enum PeerFrameError {
     #[error("frame kind {0} is not known")]
     Kind(u8),
     #[error("not a Quorate peer")]
-    Stranger,
+    ForeignProtocol,
     #[error(
         "the peer uses protocol version {found}, but this program supports {PROTOCOL}: run the same release on all members"
     )]

@@ -215,14 +215,14 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
     }
 
     pub fn delete(&mut self, delete: &DeleteRange) -> DeleteRangeResult {
-        let doomed: Vec<_> = self.state.store.scan(&delete.range, self.main).cloned().collect();
-        for kv in &doomed {
+        let to_delete: Vec<_> = self.state.store.scan(&delete.range, self.main).cloned().collect();
+        for kv in &to_delete {
             if !self.recreated.contains(kv.key()) {
-                self.bury(kv);
+                self.add_tombstone(kv);
             }
         }
-        let deleted = as_i64(doomed.len());
-        let prev_kvs = if delete.prev_kv { doomed } else { Vec::new() };
+        let deleted = as_i64(to_delete.len());
+        let prev_kvs = if delete.prev_kv { to_delete } else { Vec::new() };
         DeleteRangeResult { revision: self.current(), deleted, prev_kvs }
     }
 
@@ -234,14 +234,14 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
         let keys: Vec<Bytes> = self.state.leases.keys(id).cloned().collect();
         for key in keys {
             let newest = self.state.living(&key).expect("a key that is attached to a lease exists").clone();
-            self.bury(&newest);
+            self.add_tombstone(&newest);
         }
         self.state.forget_lease(id);
         Ok(Response::Nothing { revision: self.current() })
     }
 
     /// Appends a tombstone for a live key.
-    fn bury(&mut self, kv: &KeyValue) {
+    fn add_tombstone(&mut self, kv: &KeyValue) {
         self.state.leases.move_key(kv.key(), kv.lease(), 0);
         let tombstone = KeyValueFields {
             key: kv.key(),

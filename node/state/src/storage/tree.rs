@@ -681,7 +681,8 @@ impl KeyTree {
                 self.living_below(end) + self.get(end).map_or(0, |entry| u64::from(!entry.newest.is_tombstone()))
             }
         };
-        usize::try_from(before_end.saturating_sub(self.living_below(from))).expect("an in-memory key count fits in usize")
+        usize::try_from(before_end.saturating_sub(self.living_below(from)))
+            .expect("an in-memory key count fits in usize")
     }
 
     /// Counts the live keys below `key`. Unlike [`KeyTree::usage_before`], it does not load the history of the keys in the leaf.

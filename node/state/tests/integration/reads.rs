@@ -133,7 +133,7 @@ fn answer(values: &str) -> Option<Result<String, AuthError>> {
 }
 
 #[test]
-fn a_read_that_passes_an_undecided_write_shows_no_later_write() {
+fn a_read_that_ignores_an_undecided_write_does_not_see_later_writes() {
     let compare =
         Compare { range: KeyRange::one("a"), result: CompareResult::Equal, target: CompareTarget::Version(1) };
     let txn = Txn { compares: vec![compare], ..share(TxnOp::Range(range(KeyRange::one("c")))) };

@@ -201,7 +201,7 @@ fn replicas_and_demoted_clusters_reject_writes_but_accept_settings() {
 }
 
 #[test]
-fn fences_and_request_ids_continue_after_a_switchover_and_lease_timers_restart() {
+fn a_switchover_preserves_fences_and_request_ids_and_restarts_lease_timers() {
     let mut old = TestSite::primary(2);
     let mut new = TestSite::replica_of(1, &old);
     let guarded = |number| {
@@ -241,7 +241,7 @@ fn a_switchover_keeps_only_leases_from_before_a_restore_unrenewable() {
 }
 
 #[test]
-fn a_token_promotes_only_its_successor_only_once_and_only_with_every_write() {
+fn a_handover_token_promotes_only_its_caught_up_successor_and_only_once() {
     let mut old = TestSite::primary(1);
     let (mut new, mut other) = (TestSite::replica_of(2, &old), TestSite::replica_of(3, &old));
     old.must(put("last", 0));
@@ -273,7 +273,7 @@ fn a_token_promotes_only_its_successor_only_once_and_only_with_every_write() {
 }
 
 #[test]
-fn a_declined_token_never_promotes_and_the_replica_follows_the_resumed_primary() {
+fn after_declining_a_handover_token_a_replica_follows_the_resumed_primary() {
     let mut primary = TestSite::primary(1);
     let mut replica = TestSite::replica_of(2, &primary);
     let token = primary.demote(2);
@@ -419,7 +419,7 @@ fn a_failover_begins_a_new_incarnation_in_which_old_locks_are_lost() {
 }
 
 #[test]
-fn stale_entries_and_reports_change_nothing_and_a_divergence_halts_until_a_new_seed() {
+fn a_replica_ignores_stale_entries_and_halts_on_divergence_until_reseeded() {
     let mut primary = TestSite::primary(1);
     let mut replica = TestSite::replica_of(2, &primary);
     let (source, start) = (primary.identity(), replica.followed().position.unwrap());

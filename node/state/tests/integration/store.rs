@@ -305,9 +305,9 @@ fn replacing_key_ranges_with_lower_keys_keeps_the_order() {
     for round in 1..60 {
         let (start, len) = (rng.below(5_500), 20 + rng.below(200));
         let stretch = key(start * 1_000)..key((start + len) * 1_000);
-        let doomed: Vec<u64> =
+        let to_delete: Vec<u64> =
             living.range(stretch).map(|(k, _)| str::from_utf8(k).unwrap().parse().unwrap()).collect();
-        for n in doomed {
+        for n in to_delete {
             change(&mut store, &mut living, n, true);
         }
         for n in (0..len).rev() {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Full};
-use quorate_testbed::{TestAuthority, Testbed};
+use quorate_testbed::{TempCa, Testbed};
 use serde_json::{Value, json};
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 use tower::ServiceExt;
@@ -104,13 +104,13 @@ async fn post(caller: &RpcCaller, path: &str, body: Value) -> String {
 
 #[tokio::test]
 async fn a_certificate_common_name_identifies_a_user_only_over_grpc() {
-    let authority = TestAuthority::generate();
-    let bed = Testbed::start_tls(1, &authority, &["--bcrypt-cost=4"]);
+    let test_ca = TempCa::generate();
+    let bed = Testbed::start_tls(1, &test_ca, &["--bcrypt-cost=4"]);
     let admin = RpcCaller::to(&bed.members[0].admin_url);
     enable(&admin).await;
     let [root, app, unknown] = ["root", "app", "unknown"].map(|name| {
-        let files = authority.issue(name);
-        let [ca, cert, key] = [authority.ca(), files.cert, files.key].map(|path| std::fs::read(path).unwrap());
+        let files = test_ca.issue(name);
+        let [ca, cert, key] = [test_ca.ca(), files.cert, files.key].map(|path| std::fs::read(path).unwrap());
         let tls =
             ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca)).identity(Identity::from_pem(cert, key));
         let endpoint = Endpoint::from_shared(bed.members[0].client_url.clone()).unwrap().tls_config(tls).unwrap();

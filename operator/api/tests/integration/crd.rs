@@ -195,10 +195,10 @@ fn kustomize_configuration_lists_every_name_reference() {
     let paths = found.into_iter().map(|(path, _)| path.replace("[]", "").replace('.', "/"));
     let names: BTreeSet<String> = paths.filter(|path| ENDS.iter().any(|end| path.ends_with(end))).collect();
     let text = std::fs::read_to_string(repository().join("examples/kustomize/kustomizeconfig.yaml")).unwrap();
-    let told: Value = serde_yaml_ng::from_str(&text).unwrap();
+    let configured: Value = serde_yaml_ng::from_str(&text).unwrap();
     let fields =
-        told["nameReference"].as_array().unwrap().iter().flat_map(|kind| kind["fieldSpecs"].as_array().unwrap());
+        configured["nameReference"].as_array().unwrap().iter().flat_map(|kind| kind["fieldSpecs"].as_array().unwrap());
     let fields = fields.filter(|field| field["kind"] == "ConsistentCluster");
-    let told: BTreeSet<String> = fields.map(|field| field["path"].as_str().unwrap().to_owned()).collect();
-    assert_eq!(told, names);
+    let configured: BTreeSet<String> = fields.map(|field| field["path"].as_str().unwrap().to_owned()).collect();
+    assert_eq!(configured, names);
 }

@@ -81,15 +81,15 @@ fn decide(
     if let Some(step) = records.values().find_map(|r| stop(r)) {
         return Decision::act(step);
     }
-    let patient = now_ms.saturating_sub(policy.since_ms) < STOP_WAIT_MS;
-    if let Some(record) = records.values().find(|r| r.pod.is_some()).filter(|_| patient) {
+    let may_wait = now_ms.saturating_sub(policy.since_ms) < STOP_WAIT_MS;
+    if let Some(record) = records.values().find(|r| r.pod.is_some()).filter(|_| may_wait) {
         return Decision::Wait(Waiting::PodStopping { member: record.name.clone() });
     }
     // Skip the volume of a stuck pod: it cannot be removed until the pod is gone, and cluster deletion does not wait for that.
-    let doomed = |volume: &&crate::model::member::Volume| {
+    let is_deletable = |volume: &&crate::model::member::Volume| {
         policy.volumes == ReclaimPolicy::Delete && volume.deletion == Deletion::No
     };
-    if let Some(volume) = observed.volumes.iter().filter(doomed).min_by_key(|v| v.name.as_str()) {
+    if let Some(volume) = observed.volumes.iter().filter(is_deletable).min_by_key(|v| v.name.as_str()) {
         return Decision::act(ObjectStep::DeleteVolume { volume: volume_ref(volume) });
     }
     if let Some(record) = records.values().next() {

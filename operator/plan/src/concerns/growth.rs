@@ -19,13 +19,14 @@ use crate::view::{ClusterView, ConfirmedLeader, LAG_ENTRIES_MAX, budget_floor};
 
 /// Whether there are fewer voters than the spec requires, not counting those that are leaving.
 pub(crate) fn needs_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
-    pass.keepers(leader).len() - usize::from(replaced(pass, leader).is_some()) < pass.cluster.replicas
+    pass.kept_voters(leader).len() - usize::from(replaced(pass, leader).is_some()) < pass.cluster.replicas
 }
 
 /// Whether a learner has caught up and will increase the number of voters, rather than be swapped for one.
 pub(crate) fn is_about_to_promote(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
     let is_caught_up = |r: &&MemberRecord| r.member_id.is_some_and(|id| still_behind(pass, leader, r, id).is_none());
-    let is_swap = || replaced(pass, leader).is_some() || pass.keepers(leader).len() < pass.voter_records(leader).len();
+    let is_swap =
+        || replaced(pass, leader).is_some() || pass.kept_voters(leader).len() < pass.voter_records(leader).len();
     pass.joiners(leader).iter().any(is_caught_up)
         && needs_voter(pass, leader)
         && (!is_swap() || leads_alone_and_leaves(pass, leader))
@@ -178,7 +179,7 @@ fn may_never_run(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRe
     // A node or a volume may still be provisioning.
     let since_ms = record.pod.as_ref().map_or(record.created_ms, |pod| pod.created_ms);
     let lasts = pass.now_ms.saturating_sub(since_ms) > RESTART_MS_MAX;
-    let is_proven = || pass.keepers(leader).iter().any(|r| runs(r, &pass.template_hash) && is_up(pass, leader, r));
+    let is_proven = || pass.kept_voters(leader).iter().any(|r| runs(r, &pass.template_hash) && is_up(pass, leader, r));
     let is_refused = record.pod.is_none() && record.refused.is_some();
     can_spare_one && lasts && pass.view.is_idle(record) && (is_refused || is_unplaced(record) || is_proven())
 }
@@ -201,7 +202,7 @@ fn is_old(pass: &Pass<'_>, record: &MemberRecord) -> bool {
 /// Whether the leader is being removed and no voter can take over. Its replacement is then promoted first instead of swapped in.
 fn leads_alone_and_leaves(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
     let leaving: Vec<_> = pass.voter_records(leader).into_iter().filter(|r| r.retirement.is_some()).collect();
-    let wanted = pass.keepers(leader).len() < pass.cluster.replicas;
+    let wanted = pass.kept_voters(leader).len() < pass.cluster.replicas;
     wanted
         && !leaving.is_empty()
         && leaving.iter().all(|r| r.member_id == Some(leader.id()))

@@ -4,7 +4,7 @@
 //! wait does not block repairs.
 
 use super::health::{is_up, runs};
-use super::repair::doomed;
+use super::repair::pending_loss;
 use super::rollout::restart;
 use crate::model::member::{MemberRecord, Running, record_ref};
 use crate::model::report::{Blocked, Decision, Waiting};
@@ -18,7 +18,7 @@ pub(crate) fn transfer_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
     if asked.term != leader.report.term {
         return None;
     }
-    let record = pass.keepers(leader).into_iter().find(|r| r.name == asked.to)?;
+    let record = pass.kept_voters(leader).into_iter().find(|r| r.name == asked.to)?;
     let to = record.member_id.filter(|id| *id != leader.id())?;
     // If the target is behind or unreachable, `await_members` reports it, and the transfer happens once the target has caught up.
     let able = pass.view.report(record).is_some() && leader.is_caught_up(to) && !pass.is_fenced(record);
@@ -31,9 +31,10 @@ pub(crate) fn transfer_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
 /// Stops a voter that the user asked to keep stopped (fenced), if a quorum remains without it. Unlike a restart, this can last
 /// indefinitely, so small clusters are not exempt.
 pub(crate) fn fence_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
-    for record in pass.keepers(leader) {
+    for record in pass.kept_voters(leader) {
         // Stopping a member whose volume or record was deleted would destroy it. It is replaced instead.
-        if !pass.is_fenced(record) || record.running == Running::Stopped || doomed(pass, leader, record).is_some() {
+        if !pass.is_fenced(record) || record.running == Running::Stopped || pending_loss(pass, leader, record).is_some()
+        {
             continue;
         }
         if let Some(waiting) = fence_must_wait(pass, leader, record) {
@@ -62,8 +63,8 @@ fn fence_must_wait(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &Member
 pub(crate) fn restart_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let rank = |r: &&MemberRecord| (r.member_id == Some(leader.id()), is_up(pass, leader, r), r.name.clone());
     // A member whose volume or record was deleted would lose its data before its replacement has a copy.
-    let may_restart = |r: &&MemberRecord| restart_is_asked(pass, r) && doomed(pass, leader, r).is_none();
-    let record = pass.keepers(leader).into_iter().filter(may_restart).min_by_key(rank)?;
+    let may_restart = |r: &&MemberRecord| restart_is_asked(pass, r) && pending_loss(pass, leader, r).is_none();
+    let record = pass.kept_voters(leader).into_iter().filter(may_restart).min_by_key(rank)?;
     let decision = match other_down(pass, leader, record) {
         Some(other) => Decision::Wait(Waiting::OneAtATime { member: record.name.clone(), other: other.name.clone() }),
         None => restart(pass, leader, record),
@@ -95,7 +96,7 @@ pub(crate) fn other_down<'a>(
     leader: ConfirmedLeader<'_>,
     record: &MemberRecord,
 ) -> Option<&'a MemberRecord> {
-    pass.keepers(leader).into_iter().find(|r| r.name != record.name && !is_up(pass, leader, r))
+    pass.kept_voters(leader).into_iter().find(|r| r.name != record.name && !is_up(pass, leader, r))
 }
 
 /// Reports invalid requests and fenced members once there is nothing else to do.

@@ -37,8 +37,8 @@ pub(crate) fn crowds_domain(
     let leaves = |id: &MemberId| pass.record_of(*id).is_some_and(|r| r.retirement.is_some());
     let stay: Vec<MemberId> = voters().filter(|id| *id != old && !leaves(id)).chain([new]).collect();
     // The final placement is unknown while another new member is still to come.
-    let keepers = pass.keepers(leader).into_iter().filter(|r| r.member_id != Some(old));
-    let is_last = keepers.count() + 1 >= pass.cluster.replicas;
+    let kept_voters = pass.kept_voters(leader).into_iter().filter(|r| r.member_id != Some(old));
+    let is_last = kept_voters.count() + 1 >= pass.cluster.replicas;
     crowded_after(pass, leader, new, &swapped)
         .or_else(|| is_last.then(|| crowded_after(pass, leader, new, &stay)).flatten())
 }
@@ -76,7 +76,7 @@ fn crowded_after(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, new: MemberId, af
                 && majority(Some(*id)).is_some()
         };
         let mut unscheduled =
-            pass.keepers(leader).into_iter().filter(|record| record.pod.is_none() || is_unplaced(record));
+            pass.kept_voters(leader).into_iter().filter(|record| record.pod.is_none() || is_unplaced(record));
         let other = unscheduled.find(|record| record.member_id.as_ref().is_some_and(may_return_beside))?;
         Some(Waiting::PlacementUnknown { member: member.clone(), other: other.name.clone() })
     })

@@ -99,12 +99,12 @@ pub(crate) fn remember(pass: &mut Pass<'_>) -> Next {
     if pass.view.observed.objects.bootstrapped.is_none() && pass.cluster.identity.origin != DataOrigin::Volumes {
         return None;
     }
-    let told = pass.view.configuration();
+    let config_report = pass.view.configuration();
     let is_theirs =
         |name: &str| names::is_member_of(&pass.cluster.identity.name, name) && !pass.view.records.contains_key(name);
     let left = pass.view.observed.volumes.iter().filter(|v| v.deletion == Deletion::No && is_theirs(&v.record));
     // A member that is missing from the newest reported configuration has been removed.
-    let purpose = |name: &str| match told {
+    let purpose = |name: &str| match config_report {
         Some(report) => report.members.iter().find(|m| m.name == name).map(|m| RecordFor::Returning(m.id)),
         None => Some(RecordFor::Remembered),
     };

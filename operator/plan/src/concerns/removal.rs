@@ -6,7 +6,7 @@
 
 use quorate_api::{ChangePolicy, ReclaimPolicy};
 
-use super::repair::{awaited, doomed, is_coming_back};
+use super::repair::{awaited, is_coming_back, pending_loss};
 use super::volumes::cannot_expand;
 use crate::model::member::{
     Deletion, MemberId, MemberRecord, RetireReason, Retirement, Running, Termination, Volume, record_ref, volume_ref,
@@ -21,7 +21,7 @@ use crate::view::{ClusterView, ConfirmedLeader, DiskState, quorum};
 pub(crate) fn mark_leavers(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for record in pass.records().into_iter().filter(|r| r.retirement.is_none()) {
         let in_configuration = record.member_id.map(|id| leader.report.members.iter().any(|m| m.id == id));
-        if doomed(pass, leader, record).is_some() {
+        if pending_loss(pass, leader, record).is_some() {
             continue;
         }
         let reason = match in_configuration {
@@ -39,7 +39,7 @@ pub(crate) fn mark_leavers(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> 
 
 /// Marks a member whose replacement the user requested. One at a time, because each may need a leadership transfer.
 fn replace_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
-    if is_anybody_leaving(pass, leader) {
+    if is_any_leaving(pass, leader) {
         return None;
     }
     let asked = |r: &&MemberRecord| {
@@ -52,7 +52,7 @@ fn replace_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
 }
 
 /// Whether a marked member is still in the configuration or terminating. A removed member with a stuck pod or volume does not count.
-fn is_anybody_leaving(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
+fn is_any_leaving(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
     let is_inside = |r: &MemberRecord| r.member_id.is_some_and(|id| leader.report.members.iter().any(|m| m.id == id));
     let ends = |r: &MemberRecord| r.pod.is_some() && !ClusterView::hangs(r, pass.now_ms);
     pass.view.records.values().any(|r| r.retirement.is_some() && (is_inside(r) || ends(r)))
@@ -64,11 +64,11 @@ pub(crate) fn move_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> 
     if storage.change != ChangePolicy::Replace {
         return None;
     }
-    if is_anybody_leaving(pass, leader) {
+    if is_any_leaving(pass, leader) {
         return None;
     }
     // A replacement is already pending, and whatever delays it would delay a second replacement too.
-    if pass.replaced.is_some() || pass.keepers(leader).len() < pass.cluster.replicas {
+    if pass.replaced.is_some() || pass.kept_voters(leader).len() < pass.cluster.replicas {
         return None;
     }
     // A volume that was expanded outside the operator keeps its size.
@@ -82,7 +82,7 @@ pub(crate) fn move_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> 
         })
     };
     let rank = |r: &&MemberRecord| (r.member_id == Some(leader.id()), r.name.clone());
-    let record = pass.keepers(leader).into_iter().filter(is_wrong).min_by_key(rank)?;
+    let record = pass.kept_voters(leader).into_iter().filter(is_wrong).min_by_key(rank)?;
     pass.operate(Operation::ReplaceMember, Some(&record.name));
     act(mark(record, leader, RetireReason::VolumeChange))
 }
@@ -152,7 +152,7 @@ pub(crate) fn clean_up(pass: &mut Pass<'_>, record: &MemberRecord) -> Next {
             None
         }
         // The volume of a member that never ran or never caught up is not worth retaining.
-        Some(volume) if is_worthless(record) || pass.cluster.storage.removed_member == ReclaimPolicy::Delete => {
+        Some(volume) if was_never_voter(record) || pass.cluster.storage.removed_member == ReclaimPolicy::Delete => {
             act(ObjectStep::DeleteVolume { volume: volume_ref(volume) })
         }
         Some(volume) => act(ObjectStep::ReleaseVolume { volume: volume_ref(volume) }),
@@ -160,14 +160,14 @@ pub(crate) fn clean_up(pass: &mut Pass<'_>, record: &MemberRecord) -> Next {
     }
 }
 
-fn is_worthless(record: &MemberRecord) -> bool {
+fn was_never_voter(record: &MemberRecord) -> bool {
     let is_abandoned = |retirement: &Retirement| retirement.reason == RetireReason::Abandoned;
     record.start.is_none() || record.retirement.as_ref().is_some_and(is_abandoned)
 }
 
 /// Removes marked members from the configuration. A voter stays while its replacement is pending.
 pub(crate) fn remove_retiring(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
-    let enough = pass.keepers(leader).len() >= pass.cluster.replicas;
+    let enough = pass.kept_voters(leader).len() >= pass.cluster.replicas;
     for record in pass.records().into_iter().filter(|r| r.retirement.is_some()) {
         let Some(member) = record.member_id.and_then(|id| leader.member(id)) else { continue };
         if member.is_learner {
@@ -212,7 +212,7 @@ pub(crate) fn at_risk(leader: ConfirmedLeader<'_>, after: &[MemberId], member: &
 /// the rolling update itself is restarting does not count as down.
 pub(crate) fn shrink_down(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let is_lost = |r: &MemberRecord| is_down(leader, r) && !is_coming_back(pass, leader, r);
-    let victim = victim(pass, leader, |r| is_lost(r) || doomed(pass, leader, r).is_some())?;
+    let victim = victim(pass, leader, |r| is_lost(r) || pending_loss(pass, leader, r).is_some())?;
     take_out(pass, leader, victim)
 }
 
@@ -244,14 +244,14 @@ fn victim<'a>(
     leader: ConfirmedLeader<'_>,
     may_go: impl Fn(&MemberRecord) -> bool,
 ) -> Option<&'a MemberRecord> {
-    let keepers = pass.keepers(leader);
+    let kept_voters = pass.kept_voters(leader);
     let zone = |r: &MemberRecord| r.pod.as_ref().and_then(|p| p.zone.clone());
     let crowd =
-        |r: &MemberRecord| zone(r).map_or(0, |z| keepers.iter().filter(|k| zone(k).as_ref() == Some(&z)).count());
+        |r: &MemberRecord| zone(r).map_or(0, |z| kept_voters.iter().filter(|k| zone(k).as_ref() == Some(&z)).count());
     let rank = |r: &&MemberRecord| {
-        let is_doomed = doomed(pass, leader, r).is_some();
-        (r.member_id != Some(leader.id()), is_down(leader, r), is_doomed, crowd(r), r.created_ms, r.name.clone())
+        let will_be_lost = pending_loss(pass, leader, r).is_some();
+        (r.member_id != Some(leader.id()), is_down(leader, r), will_be_lost, crowd(r), r.created_ms, r.name.clone())
     };
-    let too_many = keepers.len() > pass.cluster.replicas;
-    too_many.then(|| keepers.iter().copied().filter(|r| may_go(r)).max_by_key(rank))?
+    let too_many = kept_voters.len() > pass.cluster.replicas;
+    too_many.then(|| kept_voters.iter().copied().filter(|r| may_go(r)).max_by_key(rank))?
 }

@@ -22,22 +22,27 @@ pub(crate) fn replaced<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>) -> Opti
 
 /// The candidates for replacement: one unreachable voter, or otherwise all deleted voters with the leader last.
 pub(crate) fn replaceable<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>) -> Vec<Replaced<'a>> {
-    let keepers = pass.keepers(leader);
+    let kept_voters = pass.kept_voters(leader);
     // A surplus voter is removed rather than replaced.
-    if keepers.len() > pass.cluster.replicas || pass.voter_records(leader).iter().any(|r| r.retirement.is_some()) {
+    if kept_voters.len() > pass.cluster.replicas || pass.voter_records(leader).iter().any(|r| r.retirement.is_some()) {
         return Vec::new();
     }
-    if let Some(record) = overdue(pass, leader, &keepers) {
+    if let Some(record) = overdue(pass, leader, &kept_voters) {
         return vec![Replaced { record, reason: RetireReason::Unreachable }];
     }
-    let doomed = keepers.iter().filter_map(|r| Some(Replaced { record: r, reason: doomed(pass, leader, r)? }));
-    let mut doomed: Vec<_> = doomed.collect();
-    doomed.sort_by_key(|r| (r.record.member_id == Some(leader.id()), r.record.name.as_str()));
-    doomed
+    let pending_loss =
+        kept_voters.iter().filter_map(|r| Some(Replaced { record: r, reason: pending_loss(pass, leader, r)? }));
+    let mut pending_loss: Vec<_> = pending_loss.collect();
+    pending_loss.sort_by_key(|r| (r.record.member_id == Some(leader.id()), r.record.name.as_str()));
+    pending_loss
 }
 
 /// If a serving voter's record or volume was deleted, returns that as the reason why the voter will be lost when its pod exits.
-pub(crate) fn doomed(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Option<RetireReason> {
+pub(crate) fn pending_loss(
+    pass: &Pass<'_>,
+    leader: ConfirmedLeader<'_>,
+    record: &MemberRecord,
+) -> Option<RetireReason> {
     let votes = record.member_id.and_then(|id| leader.member(id)).is_some_and(|m| !m.is_learner);
     let serves =
         pass.view.report(record).is_some_and(|report| report.fault.is_empty()) && !ClusterView::is_ending(record);
@@ -55,15 +60,19 @@ pub(crate) fn doomed(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &Memb
 ///
 /// The timeout alone is not enough. A confirmed leader must have lost contact with the voter, the other voters must form a caught-up
 /// quorum, and one of them must run the template that the replacement will get.
-fn overdue<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>, keepers: &[&'a MemberRecord]) -> Option<&'a MemberRecord> {
+fn overdue<'a>(
+    pass: &Pass<'a>,
+    leader: ConfirmedLeader<'_>,
+    kept_voters: &[&'a MemberRecord],
+) -> Option<&'a MemberRecord> {
     let after_ms = pass.cluster.replace_after_ms?;
     let late = |r: &&MemberRecord| silence_ms(pass, leader, r) >= after_ms;
     if leader.caught_up_count() < quorum(leader.voters().count()) {
         return None;
     }
     let proven = |r: &&MemberRecord| runs(r, &pass.template_hash) && is_up(pass, leader, r);
-    let silent = keepers.iter().copied().filter(late).min_by_key(|r| r.name.as_str())?;
-    keepers.iter().any(proven).then_some(silent)
+    let silent = kept_voters.iter().copied().filter(late).min_by_key(|r| r.name.as_str())?;
+    kept_voters.iter().any(proven).then_some(silent)
 }
 
 /// How long a member has been unreachable for both the leader and the operator, if it should be running and has its disk.
@@ -105,6 +114,6 @@ pub(crate) fn awaited(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &Mem
     if ClusterView::is_ending(record) {
         return Waiting::PodStopping { member };
     }
-    let told = pass.view.report(record).map(|w| w.not_ready_reason.clone()).filter(|reason| !reason.is_empty());
-    Waiting::MemberStarting { member, reason: told.unwrap_or_else(|| ClusterView::why_down(record)) }
+    let not_ready = pass.view.report(record).map(|w| w.not_ready_reason.clone()).filter(|reason| !reason.is_empty());
+    Waiting::MemberStarting { member, reason: not_ready.unwrap_or_else(|| ClusterView::why_down(record)) }
 }

@@ -5,7 +5,7 @@
 
 use super::health::{is_up, runs};
 use super::records::is_needed_to_wake;
-use super::repair::doomed;
+use super::repair::pending_loss;
 use crate::model::member::{MemberRecord, Running, Termination, record_ref};
 use crate::model::report::{Blocked, Decision, Operation, Waiting};
 use crate::model::step::{Eviction, ObjectStep};
@@ -17,7 +17,8 @@ const SIZE_WITHOUT_MARGIN: usize = 2;
 
 pub(crate) fn roll(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     // A restart would destroy a member whose volume or record was deleted, so it is replaced instead.
-    let members: Vec<_> = pass.keepers(leader).into_iter().filter(|r| doomed(pass, leader, r).is_none()).collect();
+    let members: Vec<_> =
+        pass.kept_voters(leader).into_iter().filter(|r| pending_loss(pass, leader, r).is_none()).collect();
     let works = members.iter().any(|r| runs(r, &pass.template_hash) && is_up(pass, leader, r));
     let healed = heal(pass, &members, works);
     if healed.is_some() {

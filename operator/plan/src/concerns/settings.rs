@@ -26,11 +26,11 @@ const REFUSED: &str = "refused";
 /// Applies changed settings. This precedes membership changes, because a policy that names a lost zone may be blocking all writes.
 /// Each participant has its own step, so that a refused one does not block the others.
 pub(crate) fn configure(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
-    let told = leader.report.settings.as_ref()?;
+    let applied = leader.report.settings.as_ref()?;
     let of_spec = pass.cluster.settings.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
     let awaited = leader.report.transactions.as_ref().map(|report| report.awaited.clone()).unwrap_or_default();
-    let participants = participants::settings(pass.cluster, pass.view.observed, told, &awaited);
-    let domains = failure_domains(pass, leader.report, told);
+    let participants = participants::settings(pass.cluster, pass.view.observed, applied, &awaited);
+    let domains = failure_domains(pass, leader.report, applied);
     // Restore the previous participants of a cluster that was rebuilt in place. The spec's values are applied later and take
     // precedence.
     let unconfirmed = participants::unconfirmed(&pass.cluster.identity, leader.report);
@@ -39,19 +39,19 @@ pub(crate) fn configure(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Nex
     let draining = awaits_transactions(pass, leader).then(|| (TRANSACTIONS.to_owned(), REFUSED.to_owned()));
     let wanted: BTreeMap<String, String> =
         of_spec.chain(domains).chain(former).chain(participants).chain(draining).collect();
-    let keeps_participants = participants::are_kept(pass.cluster, told);
+    let keeps_participants = participants::are_kept(pass.cluster, applied);
     let is_ours = |name: &str| match participant_of(name) {
         Some(_) => keeps_participants,
         None => OF_SPEC.contains(&name) || name == TRANSACTIONS || name.starts_with(FAILURE_DOMAIN),
     };
-    let outdated = told.keys().filter(|name| is_ours(name) && !wanted.contains_key(*name));
+    let outdated = applied.keys().filter(|name| is_ours(name) && !wanted.contains_key(*name));
     let is_unused = |name: &&str| {
         keeps_participants && !awaited.contains(*name) && !wanted.contains_key(&format!("{PARTICIPANT}{name}"))
     };
     let unused = unconfirmed.iter().map(|participant| participant.name).filter(is_unused);
     let outdated = outdated.cloned().chain(unused.map(|name| format!("{UNCONFIRMED}{name}")));
     let to_default = outdated.map(|name| (name, String::new()));
-    let changed = wanted.iter().filter(|(name, value)| told.get(*name) != Some(value));
+    let changed = wanted.iter().filter(|(name, value)| applied.get(*name) != Some(value));
     let changed = changed.map(|(name, value)| (name.clone(), value.clone())).chain(to_default);
     let mut steps = BTreeMap::<Option<String>, BTreeMap<String, String>>::new();
     for (name, value) in changed {
@@ -65,14 +65,19 @@ pub(crate) fn configure(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Nex
 }
 
 pub(crate) fn refuses_transactions(leader: ConfirmedLeader<'_>) -> bool {
-    leader.report.settings.as_ref().and_then(|told| told.get(TRANSACTIONS)).is_some_and(|told| told == REFUSED)
+    leader
+        .report
+        .settings
+        .as_ref()
+        .and_then(|applied| applied.get(TRANSACTIONS))
+        .is_some_and(|applied| applied == REFUSED)
 }
 
 /// Returns the step that disables new transactions on a stopping cluster, because other clusters would wait for them with keys locked.
 /// Returns `None` if the cluster has no participants or transactions are already disabled.
 pub(crate) fn refuse_transactions(leader: ConfirmedLeader<'_>) -> Option<Step> {
-    let told = leader.report.settings.as_ref()?;
-    let has_participants = told.keys().any(|name| participant_of(name).is_some());
+    let applied = leader.report.settings.as_ref()?;
+    let has_participants = applied.keys().any(|name| participant_of(name).is_some());
     let settings = BTreeMap::from([(TRANSACTIONS.to_owned(), REFUSED.to_owned())]);
     let step = || MemberStep::Configure { member_id: leader.id(), settings }.into();
     (has_participants && !refuses_transactions(leader)).then(step)
@@ -82,13 +87,13 @@ pub(crate) fn refuse_transactions(leader: ConfirmedLeader<'_>) -> Option<Step> {
 fn failure_domains(
     pass: &Pass<'_>,
     report: &MemberReport,
-    told: &BTreeMap<String, String>,
+    applied: &BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
     let domain = |member: &ConfigMember| {
         let name = format!("{FAILURE_DOMAIN}{}", member.id);
         let pod = pass.record_of(member.id).and_then(|record| record.pod.as_ref());
         let known = pod.and_then(|pod| pass.cluster.domains.iter().find_map(|key| domain_of(pod, *key)));
-        let kept = || told.get(&name).filter(|_| !pass.cluster.domains.is_empty()).cloned();
+        let kept = || applied.get(&name).filter(|_| !pass.cluster.domains.is_empty()).cloned();
         let domain = known.map(str::to_owned).or_else(kept)?;
         Some((name, domain))
     };

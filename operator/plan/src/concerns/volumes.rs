@@ -3,7 +3,7 @@
 use quorate_api::{Approval, ChangePolicy};
 
 use super::manual_requests::other_down;
-use super::repair::doomed;
+use super::repair::pending_loss;
 use super::rollout::restart;
 use crate::model::intent::Intent;
 use crate::model::member::{MemberRecord, Volume, volume_ref};
@@ -80,8 +80,8 @@ pub(crate) fn finish_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
     };
     let rank = |r: &&MemberRecord| (r.member_id == Some(leader.id()), r.name.clone());
     // A restart would destroy a member whose volume or record was deleted.
-    let stays = |r: &&MemberRecord| doomed(pass, leader, r).is_none();
-    let record = pass.keepers(leader).into_iter().filter(waits).filter(stays).min_by_key(rank)?;
+    let stays = |r: &&MemberRecord| pending_loss(pass, leader, r).is_none();
+    let record = pass.kept_voters(leader).into_iter().filter(waits).filter(stays).min_by_key(rank)?;
     if pass.cluster.approval != Approval::Automatic {
         let note = format!(
             "the volume of {0} has grown, and its file system only grows when it is mounted again: kubectl quorate restart {0}",

@@ -169,7 +169,7 @@ pub struct ValidatedCluster {
     /// The user's one-time requests, from annotations. They do not affect the pod template.
     pub asked: Requests,
     /// The digest of the CA that the user wants rotated.
-    pub rotate_authority: Option<String>,
+    pub rotate_ca: Option<String>,
     /// The backup from `spec.bootstrap.restore`.
     pub restore: Option<BackupLocation>,
     /// `spec.replica`. It does not affect the members' pod template.

@@ -119,5 +119,5 @@ pub struct Neighbours {
 pub struct ClusterAccess {
     pub modes: TlsModes,
     /// The CAs of the members' certificates, in PEM. None unless the operator issues the certificates.
-    pub authorities: Option<String>,
+    pub cas: Option<String>,
 }

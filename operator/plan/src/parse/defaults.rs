@@ -94,13 +94,17 @@ mod tests {
     const BOTH: TlsModes = TlsModes { client: TlsMode::Preferred, peer: TlsMode::Preferred };
     const TLS: TlsModes = TlsModes { client: TlsMode::Required, peer: TlsMode::Required };
 
-    fn with_defaults(asked: Option<TlsMode>, defaults: Option<Defaults>, spoken: &[TlsModes]) -> ValidatedCluster {
+    fn with_defaults(
+        asked: Option<TlsMode>,
+        defaults: Option<Defaults>,
+        member_modes: &[TlsModes],
+    ) -> ValidatedCluster {
         let mut cluster = ConsistentCluster::new("orders", ConsistentClusterSpec::default());
         cluster.metadata.uid = Some("2f1c".to_owned());
         (cluster.spec.tls.client.mode, cluster.spec.tls.peer.mode) = (asked, asked);
         let observed = Observation {
             objects: SharedObjects { defaults, ..SharedObjects::default() },
-            records: spoken.iter().map(|speaks| record(*speaks)).collect(),
+            records: member_modes.iter().map(|one_mode| record(*one_mode)).collect(),
             ..Observation::default()
         };
         match Intent::of(&cluster).with_defaults(&observed) {
@@ -111,7 +115,7 @@ mod tests {
 
     #[test]
     fn unset_fields_keep_the_defaults_from_bootstrap() {
-        for (defaults, spoken, mode, has_policy) in [
+        for (defaults, member_modes, mode, has_policy) in [
             // A new cluster, before and after its objects are created.
             (None, &[][..], TlsMode::Required, true),
             (Some(Defaults::V3), &[TLS], TlsMode::Required, true),
@@ -123,12 +127,12 @@ mod tests {
             (None, &[PLAIN], TlsMode::Disabled, false),
             (None, &[TLS], TlsMode::Required, true),
         ] {
-            let cluster = with_defaults(None, defaults, spoken);
+            let cluster = with_defaults(None, defaults, member_modes);
             let found = (cluster.tls.client.mode, cluster.tls.peer.mode, cluster.network.has_policy);
-            assert_eq!(found, (mode, mode, has_policy), "{defaults:?} {spoken:?}");
+            assert_eq!(found, (mode, mode, has_policy), "{defaults:?} {member_modes:?}");
             let again = cluster.clone().with_defaults(&Observation {
                 objects: SharedObjects { defaults: Some(cluster.defaults), ..SharedObjects::default() },
-                records: spoken.iter().map(|speaks| record(*speaks)).collect(),
+                records: member_modes.iter().map(|one_mode| record(*one_mode)).collect(),
                 ..Observation::default()
             });
             assert_eq!(again, cluster, "recording the defaults does not change the result");
@@ -144,8 +148,9 @@ mod tests {
 
     #[test]
     fn default_cpu_request_applies_only_to_new_clusters() {
-        let asked =
-            |defaults: Option<Defaults>, spoken: &[TlsModes]| with_defaults(None, defaults, spoken).requests.cpu;
+        let asked = |defaults: Option<Defaults>, member_modes: &[TlsModes]| {
+            with_defaults(None, defaults, member_modes).requests.cpu
+        };
         assert_eq!(asked(None, &[]).as_deref(), Some(CPU_REQUEST));
         assert_eq!(asked(Some(Defaults::V3), &[TLS]).as_deref(), Some(CPU_REQUEST));
         assert_eq!(asked(Some(Defaults::V2), &[TLS]), None);
@@ -163,8 +168,8 @@ mod tests {
 
     #[test]
     fn tls_mode_change_passes_through_preferred_and_is_reported() {
-        let now = |spoken: &[TlsModes]| {
-            let tls = with_defaults(Some(TlsMode::Required), Some(Defaults::V1), spoken).tls;
+        let now = |member_modes: &[TlsModes]| {
+            let tls = with_defaults(Some(TlsMode::Required), Some(Defaults::V1), member_modes).tls;
             (tls.client.mode, tls.is_moving())
         };
         assert_eq!(now(&[PLAIN, PLAIN]), (TlsMode::Preferred, true));

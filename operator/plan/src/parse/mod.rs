@@ -65,7 +65,7 @@ impl Intent {
         }
         let asked = Requests::of(meta.annotations.as_ref());
         let text = |key: &str| meta.annotations.as_ref().and_then(|a| a.get(key)).cloned();
-        let (approved, rotate_authority) = (text(names::ANNOTATION_APPROVE), text(names::ANNOTATION_ROTATE_AUTHORITY));
+        let (approved, rotate_ca) = (text(names::ANNOTATION_APPROVE), text(names::ANNOTATION_ROTATE_CA));
         let mut spec = cluster.spec.clone();
         spec.max_cluster_version = spec.max_cluster_version.or_else(|| text(names::ANNOTATION_MAX_CLUSTER_VERSION));
         let last_known = LastKnown::of(cluster);
@@ -73,7 +73,7 @@ impl Intent {
             Ok(cluster) => Intent::Run(ValidatedCluster {
                 asked,
                 approved,
-                rotate_authority,
+                rotate_ca,
                 adopt: text(names::ANNOTATION_ADOPT),
                 last_known,
                 replica: cluster.replica.map(|replica| ReplicaIntent {
@@ -219,7 +219,7 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
         settings,
         transactions,
         asked: Requests::default(),
-        rotate_authority: None,
+        rotate_ca: None,
         restore,
         replica,
         adopt: None,

@@ -20,16 +20,17 @@ impl TlsIntent {
         let records = observed.records.iter();
         // Consider only members that are started or still have a pod.
         let started = records.clone().filter(|r| r.running == Running::Started).map(|r| r.tls_modes);
-        let spoken: Vec<TlsModes> = started.chain(records.filter_map(|r| Some(r.pod.as_ref()?.tls_modes))).collect();
-        self.client.apply_defaults(defaults, spoken.iter().map(|s| s.client));
-        self.peer.apply_defaults(defaults, spoken.iter().map(|s| s.peer));
+        let member_modes: Vec<TlsModes> =
+            started.chain(records.filter_map(|r| Some(r.pod.as_ref()?.tls_modes))).collect();
+        self.client.apply_defaults(defaults, member_modes.iter().map(|s| s.client));
+        self.peer.apply_defaults(defaults, member_modes.iter().map(|s| s.peer));
     }
 }
 
 impl ListenerIntent {
-    fn apply_defaults(&mut self, defaults: Defaults, spoken: impl Iterator<Item = TlsMode>) {
+    fn apply_defaults(&mut self, defaults: Defaults, member_modes: impl Iterator<Item = TlsMode>) {
         self.goal = self.asked.unwrap_or(defaults.mode());
-        self.mode = mode_now(self.goal, spoken);
+        self.mode = mode_now(self.goal, member_modes);
     }
 
     pub(crate) fn of(which: &str, listener: &TlsListener, problems: &mut Vec<String>) -> ListenerIntent {

@@ -73,14 +73,14 @@ fn external(endpoints: &[String], tls: Option<&ParticipantCertificates>) -> Resu
     if tls.is_none() && endpoints.iter().any(|url| url.starts_with("https://")) {
         return Err("the endpoints use TLS; set tls, so that the participant's members can be verified".to_owned());
     }
-    let certificates = tls.map(|ParticipantCertificates { cluster, authorities }| format!("{cluster} {authorities}"));
+    let certificates = tls.map(|ParticipantCertificates { cluster, cas }| format!("{cluster} {cas}"));
     let settings = ParticipantSettings { urls: endpoints.join(","), certificates };
     let longest = settings.urls.len().max(settings.certificates.as_ref().map_or(0, String::len));
     if longest > SETTING_BYTES_MAX {
         return Err(format!("its description has {longest} bytes; use fewer endpoints, or fewer CA certificates"));
     }
     match tls {
-        Some(tls) if !is_name(&tls.cluster) || !tls.authorities.trim_start().starts_with("-----BEGIN CERTIFICATE") => {
+        Some(tls) if !is_name(&tls.cluster) || !tls.cas.trim_start().starts_with("-----BEGIN CERTIFICATE") => {
             Err("tls needs the members' --tls-cluster as cluster, and authorities in PEM".to_owned())
         }
         Some(_) | None => Ok(settings),

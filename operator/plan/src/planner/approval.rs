@@ -53,8 +53,8 @@ fn object_disrupts(pass: &Pass<'_>, step: &ObjectStep) -> bool {
         ObjectStep::RestartMember { evict, .. } => *evict == Eviction::Evict,
         ObjectStep::ApplyTemplate { record, .. } => {
             // A new template disrupts nothing if the member is not running or already uses that template.
-            let is_felt = |r: &MemberRecord| !pass.view.is_idle(r) && !runs(r, &pass.template_hash);
-            pass.view.leader.is_some_and(|l| pass.keepers(l).iter().any(|r| r.uid == record.uid && is_felt(r)))
+            let is_affected = |r: &MemberRecord| !pass.view.is_idle(r) && !runs(r, &pass.template_hash);
+            pass.view.leader.is_some_and(|l| pass.kept_voters(l).iter().any(|r| r.uid == record.uid && is_affected(r)))
         }
         ObjectStep::MarkRetiring { reason, .. } => matches!(reason, RetireReason::ScaleIn | RetireReason::VolumeChange),
         ObjectStep::StopMember { .. } => pass.report.operation == Some(Operation::ScaleToZero),

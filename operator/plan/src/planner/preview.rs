@@ -129,19 +129,19 @@ fn operations_after(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, lines: &mut Ve
     if pass.cluster.replicas == 0 {
         return;
     }
-    let keepers = pass.keepers(leader);
-    let coming = pass.view.records.values().filter(|r| r.retirement.is_none() && !keepers.contains(r)).count();
+    let kept_voters = pass.kept_voters(leader);
+    let coming = pass.view.records.values().filter(|r| r.retirement.is_none() && !kept_voters.contains(r)).count();
     let creating = usize::from(lines.first().is_some_and(|f| f.step == CreateMember));
-    let missing = pass.cluster.replicas.saturating_sub(keepers.len() + coming + creating);
+    let missing = pass.cluster.replicas.saturating_sub(kept_voters.len() + coming + creating);
     (0..missing).for_each(|_| push(lines, &ADD, None));
     let named = lines.first().and_then(|f| f.member.clone());
     let asked = |r: &&&MemberRecord| restart_is_asked(pass, r) && Some(&r.name) != named.as_ref();
-    keepers.iter().filter(asked).for_each(|r| push(lines, &[RestartMember], Some(&r.name)));
+    kept_voters.iter().filter(asked).for_each(|r| push(lines, &[RestartMember], Some(&r.name)));
     let later = |r: &&&MemberRecord| r.template_hash != pass.template_hash && Some(&r.name) != named.as_ref();
-    keepers.iter().filter(later).for_each(|r| push(lines, &ROLL, Some(&r.name)));
+    kept_voters.iter().filter(later).for_each(|r| push(lines, &ROLL, Some(&r.name)));
     let marking =
         lines.first().is_some_and(|f| f.step == MarkRetiring) && pass.report.operation == Some(Operation::ScaleIn);
-    let surplus = keepers.len().saturating_sub(pass.cluster.replicas + usize::from(marking));
+    let surplus = kept_voters.len().saturating_sub(pass.cluster.replicas + usize::from(marking));
     (0..surplus).for_each(|_| push(lines, &REMOVE, None));
 }
 

@@ -47,7 +47,7 @@ fn asleep() -> [(ConditionType, ConditionText); 14] {
 pub(super) fn conditions(facts: &StatusFacts<'_>) -> Vec<Condition> {
     let tls = facts.input.observed.tls.as_ref().map(|report| (ConditionType::TLSReady, tls_ready(report)));
     let tls = tls.into_iter().chain(participants_ready(facts).map(|said| (ConditionType::ParticipantsReady, said)));
-    if facts.is_asleep() && facts.failure().is_none() {
+    if facts.is_scaled_to_zero() && facts.failure().is_none() {
         return asleep().into_iter().chain(tls).map(|(kind, said)| dated(facts, kind, said)).collect();
     }
     let available = available(facts);
@@ -135,7 +135,7 @@ fn ready_when_steady(facts: &StatusFacts<'_>, (writable, _, why): &ConditionText
         ConditionStatus::False => no(Reason::WritesRefused, why.clone()),
         ConditionStatus::Unknown if has_alarms => unknown(Reason::AlarmsUnknown, why.clone()),
         ConditionStatus::True | ConditionStatus::Unknown => {
-            let voters = format!("{} voters, all caught up", facts.told.map_or(0, |w| voters(w).count()));
+            let voters = format!("{} voters, all caught up", facts.config_report.map_or(0, |w| voters(w).count()));
             let notes = facts.input.plan.report.notes.iter().cloned();
             yes(Reason::Reconciled, std::iter::once(voters).chain(notes).collect::<Vec<_>>().join("; "))
         }

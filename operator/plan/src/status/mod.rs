@@ -46,23 +46,23 @@ pub fn status(input: StatusInput<'_>) -> ConsistentClusterStatus {
         Intent::Run(cluster) => participants(cluster, input.observed),
         Intent::Delete(_) | Intent::Refused(_) => Vec::new(),
     };
-    let facts = StatusFacts { input, leader: view.leader, told: view.configuration(), view, participants };
+    let facts = StatusFacts { input, leader: view.leader, config_report: view.configuration(), view, participants };
     let previous = input.previous;
     let last_restore = restore::last_restore(&facts);
     let settings = facts.leader.and_then(|leader| leader.report.settings.as_ref());
     ConsistentClusterStatus {
         observed_generation: Some(identity.generation),
         // A cluster that is scaled to zero has no members to observe.
-        last_observed_time: if input.observed.reports.is_empty() && !facts.is_asleep() {
+        last_observed_time: if input.observed.reports.is_empty() && !facts.is_scaled_to_zero() {
             previous.and_then(|p| p.last_observed_time.clone())
         } else {
             Some(units::rfc3339(input.now_ms))
         },
         operator: None,
-        replicas: if facts.is_asleep() {
+        replicas: if facts.is_scaled_to_zero() {
             0
         } else {
-            facts.told.map_or(previous.map_or(0, |p| p.replicas), |w| count(voters(w).count()))
+            facts.config_report.map_or(previous.map_or(0, |p| p.replicas), |w| count(voters(w).count()))
         },
         ready_replicas: count(facts.ready_voters()),
         selector: Some(names::selector(&identity.lineage)),
@@ -78,9 +78,12 @@ pub fn status(input: StatusInput<'_>) -> ConsistentClusterStatus {
             .or_else(|| previous?.cluster_version.clone()),
         leader: facts.leader.map(|l| leader_status(&facts, l)),
         // The configuration cannot change while the cluster is scaled to zero.
-        membership: facts.told.map(membership).or_else(|| previous.filter(|_| facts.is_asleep())?.membership.clone()),
+        membership: facts
+            .config_report
+            .map(membership)
+            .or_else(|| previous.filter(|_| facts.is_scaled_to_zero())?.membership.clone()),
         raft: facts.leader.map(|l| raft(&facts, l)),
-        quorum: facts.told.map(|w| quorum_status(&facts, w)),
+        quorum: facts.config_report.map(|w| quorum_status(&facts, w)),
         failover: failover(&facts),
         operation: progress::operation(&facts),
         awaited_voter: progress::awaited_voter(&facts),
@@ -106,7 +109,7 @@ struct StatusFacts<'a> {
     view: ClusterView<'a>,
     leader: Option<ConfirmedLeader<'a>>,
     /// The report with the newest committed configuration.
-    told: Option<&'a MemberReport>,
+    config_report: Option<&'a MemberReport>,
     participants: Vec<FoundParticipant>,
 }
 
@@ -125,7 +128,7 @@ impl<'a> StatusFacts<'a> {
     }
 
     /// Whether the cluster is scaled to zero and all members have stopped.
-    fn is_asleep(&self) -> bool {
+    fn is_scaled_to_zero(&self) -> bool {
         let zero = matches!(self.input.intent, Intent::Run(cluster) if cluster.replicas == 0);
         zero && self.input.plan.next == Decision::Steady
     }
@@ -139,7 +142,7 @@ impl<'a> StatusFacts<'a> {
 
     /// Returns the members' names. An alarm may refer to a removed member, which is shown by its ID.
     fn names_of(&self, ids: impl IntoIterator<Item = MemberId>) -> String {
-        let member = |id: MemberId| self.told?.members.iter().find(|member| member.id == id);
+        let member = |id: MemberId| self.config_report?.members.iter().find(|member| member.id == id);
         let name = |id: MemberId| member(id).map_or_else(|| format!("member {id}"), |member| member.name.clone());
         Vec::from_iter(ids.into_iter().map(name).collect::<std::collections::BTreeSet<_>>()).join(", ")
     }
@@ -157,7 +160,7 @@ impl<'a> StatusFacts<'a> {
 
     fn ready_voters(&self) -> usize {
         let ready = |m: &&ConfigMember| self.report_of(m).is_some_and(|w| w.ready);
-        self.told.map_or(0, |w| voters(w).filter(ready).count())
+        self.config_report.map_or(0, |w| voters(w).filter(ready).count())
     }
 }
 
@@ -277,7 +280,7 @@ fn planned(step: &crate::model::report::PlannedStep) -> PlannedStepStatus {
 
 /// The members of the configuration and the records that are not in it, sorted by name.
 fn members(facts: &StatusFacts<'_>) -> Vec<MemberStatus> {
-    let inside = facts.told.map_or(&[][..], |w| w.members.as_slice()).iter().filter(|m| !m.is_outgoing);
+    let inside = facts.config_report.map_or(&[][..], |w| w.members.as_slice()).iter().filter(|m| !m.is_outgoing);
     let mut all: Vec<MemberStatus> = inside.map(|m| member(facts, m)).collect();
     let alone = |r: &&&MemberRecord| !all.iter().any(|m| m.name == r.name);
     let outside: Vec<_> = facts.view.records.values().filter(alone).map(|r| lone_record(facts, r)).collect();

@@ -294,8 +294,8 @@ fn validation_errors_name_the_field_the_value_and_the_remedy() {
         *object.pointer_mut(field).expect("the base spec has every field") = value.clone();
         match Intent::of(&serde_json::from_value(object).unwrap()) {
             Intent::Refused(spec) => {
-                let told = spec.problems.join("; ");
-                assert!(words.iter().all(|word| told.contains(word)), "{field}={value}: {told}");
+                let error_text = spec.problems.join("; ");
+                assert!(words.iter().all(|word| error_text.contains(word)), "{field}={value}: {error_text}");
             }
             other => panic!("{field}={value} is taken: {other:?}"),
         }

@@ -4,7 +4,11 @@ use crate::world::World;
 use quorate_api::{ConsistentClusterStatus, names, status_differs};
 use quorate_plan::{Plan, StatusInput, TlsReport, plan, status};
 
-fn tell(world: &World, previous: Option<&ConsistentClusterStatus>, failure: Option<&str>) -> ConsistentClusterStatus {
+fn status_of(
+    world: &World,
+    previous: Option<&ConsistentClusterStatus>,
+    failure: Option<&str>,
+) -> ConsistentClusterStatus {
     let (intent, observed) = (world.intent(), world.observe());
     let made: Plan = plan(&intent, &observed, world.now_ms, names::seed("c1"));
     status(StatusInput { intent: &intent, observed: &observed, plan: &made, previous, now_ms: world.now_ms, failure })
@@ -31,12 +35,12 @@ fn reason(status: &ConsistentClusterStatus, kind: &str) -> String {
 #[test]
 fn idle_cluster_needs_no_status_write() {
     let mut world = settled();
-    let first = tell(&world, None, None);
+    let first = status_of(&world, None, None);
     assert_eq!(reason(&first, "Ready"), "True Reconciled");
     for _ in 0..30 {
         world.tick();
     }
-    let later = tell(&world, Some(&first), None);
+    let later = status_of(&world, Some(&first), None);
     assert_ne!(first, later, "the volatile numbers have changed");
     assert!(!status_differs(&first, &later), "volatile numbers alone need no write");
     for (before, after) in first.conditions.iter().zip(&later.conditions) {
@@ -47,11 +51,11 @@ fn idle_cluster_needs_no_status_write() {
 #[test]
 fn only_conditions_that_change_get_a_new_transition_time() {
     let mut world = settled();
-    let before = tell(&world, None, None);
+    let before = status_of(&world, None, None);
     let lost = world.followers()[0].clone();
     (0..5).for_each(|_| world.tick());
     world.lose_pod(&lost);
-    let after = tell(&world, Some(&before), None);
+    let after = status_of(&world, Some(&before), None);
     assert!(status_differs(&before, &after));
     assert_eq!(reason(&after, "Ready"), "False OperationInProgress");
     assert_eq!(reason(&after, "Degraded"), "True MemberUnhealthy");
@@ -67,20 +71,20 @@ fn only_conditions_that_change_get_a_new_transition_time() {
 #[test]
 fn failed_reconcile_is_reported_and_the_members_stay_in_the_status() {
     let world = settled();
-    let told = tell(&world, None, Some("patch orders-bbbbb: 500"));
-    assert_eq!(reason(&told, "Ready"), "False ReconcileFailed");
-    assert_eq!(reason(&told, "Degraded"), "True ReconcileFailed");
-    assert_eq!(reason(&told, "Available"), "True QuorumHealthy");
-    assert_eq!((told.replicas, told.ready_replicas), (3, 3));
+    let reported = status_of(&world, None, Some("patch orders-bbbbb: 500"));
+    assert_eq!(reason(&reported, "Ready"), "False ReconcileFailed");
+    assert_eq!(reason(&reported, "Degraded"), "True ReconcileFailed");
+    assert_eq!(reason(&reported, "Available"), "True QuorumHealthy");
+    assert_eq!((reported.replicas, reported.ready_replicas), (3, 3));
 }
 
 #[test]
 fn without_member_reports_health_is_unknown_and_the_voter_count_is_kept() {
     let mut world = settled();
-    let before = tell(&world, None, None);
+    let before = status_of(&world, None, None);
     let names: Vec<_> = world.records.keys().cloned().collect();
     names.iter().for_each(|n| world.lose_pod(n));
-    let after = tell(&world, Some(&before), None);
+    let after = status_of(&world, Some(&before), None);
     assert_eq!((after.replicas, after.ready_replicas), (3, 0));
     assert!(after.leader.is_none() && after.raft.is_none());
     for kind in ["Ready", "Available", "LeaderServing", "FailoverReady", "MembershipStable", "Degraded"] {
@@ -92,10 +96,10 @@ fn without_member_reports_health_is_unknown_and_the_voter_count_is_kept() {
 #[test]
 fn status_matches_members_by_id_and_shows_at_most_one_leader() {
     let world = settled();
-    let told = tell(&world, None, None);
-    let leaders: Vec<_> = told.members.iter().filter(|m| m.role == "Leader").collect();
+    let reported = status_of(&world, None, None);
+    let leaders: Vec<_> = reported.members.iter().filter(|m| m.role == "Leader").collect();
     assert_eq!(leaders.len(), 1);
-    let leader = told.leader.expect("a leader");
+    let leader = reported.leader.expect("a leader");
     assert_eq!((leaders[0].name.as_str(), leaders[0].id.as_deref()), (leader.name.as_str(), Some(leader.id.as_str())));
 }
 
@@ -131,9 +135,9 @@ fn certificates_that_cannot_be_renewed_make_a_cluster_degraded() {
         status(StatusInput { intent: &intent, observed: &observed, plan: &made, previous, now_ms: 0, failure })
     };
     assert_eq!(reason(&with(None), "Degraded"), "False AllCaughtUp");
-    let told = with(Some("Secret orders-tls-ca: forbidden"));
-    assert_eq!(reason(&told, "Degraded"), "True CertificateFault");
-    assert_eq!(reason(&told, "Available"), "True QuorumHealthy");
+    let reported = with(Some("Secret orders-tls-ca: forbidden"));
+    assert_eq!(reason(&reported, "Degraded"), "True CertificateFault");
+    assert_eq!(reason(&reported, "Available"), "True QuorumHealthy");
 }
 
 #[test]
@@ -154,10 +158,10 @@ fn a_cluster_scaled_to_zero_reports_certificate_faults() {
     observed.tls = Some(TlsReport { fault, waits: None, rotated: Vec::new(), not_after: None });
     let input =
         StatusInput { intent: &intent, observed: &observed, plan: &made, previous: None, now_ms: 0, failure: None };
-    let told = status(input);
-    assert_eq!(reason(&told, "Ready"), "True ScaledToZero");
-    assert_eq!(reason(&told, "TLSReady"), "False CertificateFault");
-    assert!(told.last_observed_time.is_some(), "the status of a cluster without running members stays current");
+    let reported = status(input);
+    assert_eq!(reason(&reported, "Ready"), "True ScaledToZero");
+    assert_eq!(reason(&reported, "TLSReady"), "False CertificateFault");
+    assert!(reported.last_observed_time.is_some(), "the status of a cluster without running members stays current");
 }
 
 #[test]
@@ -165,27 +169,27 @@ fn consistency_is_unknown_without_audits_except_just_after_an_election() {
     let world = settled();
     let (intent, observed) = (world.intent(), world.observe());
     let made = plan(&intent, &observed, world.now_ms, names::seed("c1"));
-    let tell = |audit_age_ms: Option<u64>, led_ms: u64, previous: Option<&ConsistentClusterStatus>| {
+    let status_of = |audit_age_ms: Option<u64>, led_ms: u64, previous: Option<&ConsistentClusterStatus>| {
         let mut observed = observed.clone();
         observed.reports.iter_mut().for_each(|report| (report.audit_age_ms, report.led_ms) = (audit_age_ms, led_ms));
         status(StatusInput { intent: &intent, observed: &observed, plan: &made, previous, now_ms: 0, failure: None })
     };
     let (never, hour_ms) = (Some(u64::MAX), 3_600_000);
-    let audited = tell(Some(5_000), hour_ms, None);
+    let audited = status_of(Some(5_000), hour_ms, None);
     assert_eq!(reason(&audited, "DataConsistent"), "True NoViolation");
     assert_eq!(
-        reason(&tell(None, hour_ms, None), "DataConsistent"),
+        reason(&status_of(None, hour_ms, None), "DataConsistent"),
         "True NoViolation",
         "members of an earlier version do not report audits"
     );
-    assert_eq!(reason(&tell(never, 1_000, Some(&audited)), "DataConsistent"), "True NoViolation");
+    assert_eq!(reason(&status_of(never, 1_000, Some(&audited)), "DataConsistent"), "True NoViolation");
     assert_eq!(
-        reason(&tell(never, 1_000, None), "DataConsistent"),
+        reason(&status_of(never, 1_000, None), "DataConsistent"),
         "Unknown NotAudited",
         "no member has ever run an audit"
     );
-    assert_eq!(reason(&tell(never, hour_ms, Some(&audited)), "DataConsistent"), "Unknown NotAudited");
-    assert_eq!(reason(&tell(Some(hour_ms), hour_ms, Some(&audited)), "DataConsistent"), "Unknown NotAudited");
+    assert_eq!(reason(&status_of(never, hour_ms, Some(&audited)), "DataConsistent"), "Unknown NotAudited");
+    assert_eq!(reason(&status_of(Some(hour_ms), hour_ms, Some(&audited)), "DataConsistent"), "Unknown NotAudited");
 }
 
 #[test]
@@ -198,8 +202,8 @@ fn status_shows_each_members_lag_as_reported_by_the_leader() {
     }
     let input =
         StatusInput { intent: &intent, observed: &observed, plan: &made, previous: None, now_ms: 0, failure: None };
-    let told = status(input);
-    for member in &told.members {
+    let reported = status(input);
+    for member in &reported.members {
         let lag = (member.lag_bytes, member.lag_seconds, member.heartbeat_age_seconds);
         let wanted = if member.role == "Leader" { (None, None, None) } else { (Some(4_096), Some(2), Some(1)) };
         assert_eq!(lag, wanted, "{}", member.name);
@@ -208,7 +212,7 @@ fn status_shows_each_members_lag_as_reported_by_the_leader() {
 
 /// Takes one step, and returns the status that follows from `previous`.
 fn advance(world: &mut World, previous: &ConsistentClusterStatus) -> ConsistentClusterStatus {
-    let status = tell(world, Some(previous), None);
+    let status = status_of(world, Some(previous), None);
     if let quorate_plan::Decision::Act(step) =
         plan(&world.intent(), &world.observe(), world.now_ms, names::seed("c1")).next
     {
@@ -223,7 +227,7 @@ fn scale_out_stays_stalled_despite_new_learners_until_a_voter_joins() {
     let mut world = settled();
     world.learners_starve = true;
     world.edit(|spec| (spec.replicas, spec.progress_deadline) = (4, "11m".to_owned()));
-    let mut status = tell(&world, None, None);
+    let mut status = status_of(&world, None, None);
     let mut members = std::collections::BTreeSet::new();
     // A learner is replaced after ten minutes, so no single step reaches the deadline.
     for second in 0..700 {
@@ -241,7 +245,7 @@ fn scale_out_stays_stalled_despite_new_learners_until_a_voter_joins() {
 #[test]
 fn missing_leader_is_reported_as_a_fault_only_after_five_seconds() {
     let mut world = settled();
-    let mut status = tell(&world, None, None);
+    let mut status = status_of(&world, None, None);
     world.followers().iter().for_each(|name| world.cut_off(name));
     for second in 0..10 {
         status = advance(&mut world, &status);

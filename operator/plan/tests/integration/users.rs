@@ -146,22 +146,22 @@ fn users_and_roles_without_the_operators_prefix_are_not_changed() {
 
 #[test]
 fn unmanaged_role_with_the_operators_prefix_is_kept() {
-    let (nobody, role) = (BTreeSet::new(), "k8s_apiserver".to_owned());
+    let (no_users, role) = (BTreeSet::new(), "k8s_apiserver".to_owned());
     let mut imported = applied(&UserCatalog::default(), &[AddRole(role.clone())]);
-    assert_eq!(imported.prune(&nobody).0, [], "the cluster has never had a ConsistentUser");
+    assert_eq!(imported.prune(&no_users).0, [], "the cluster has never had a ConsistentUser");
     imported.held_by_others.insert(role);
     let declared = applied(&imported, &creation(&imported, &user(json!({}))));
     assert_eq!(declared.prune(&["shop".to_owned()].into()).0, []);
-    assert_eq!(applied(&declared, &declared.prune(&nobody).0), imported);
+    assert_eq!(applied(&declared, &declared.prune(&no_users).0), imported);
 }
 
 #[test]
 fn interrupted_user_deletion_is_completed() {
-    let (nobody, catalog) = (BTreeSet::new(), created(&user(json!({}))));
-    let changes = catalog.prune(&nobody).0;
+    let (no_users, catalog) = (BTreeSet::new(), created(&user(json!({}))));
+    let changes = catalog.prune(&no_users).0;
     for done in 0..=changes.len() {
         let partial = applied(&catalog, &changes[..done]);
-        assert_eq!(applied(&partial, &partial.prune(&nobody).0), UserCatalog::default());
+        assert_eq!(applied(&partial, &partial.prune(&no_users).0), UserCatalog::default());
     }
 }
 

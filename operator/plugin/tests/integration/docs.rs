@@ -52,8 +52,8 @@ fn alerts_and_runbook_sections_match() {
         assert_eq!(rule["labels"]["severity"] == "critical", text.trim_start().starts_with("Critical."), "{name}");
         alerts.push(name);
     }
-    let strangers: Vec<_> = sections.iter().map(|(head, _)| *head).filter(|head| !alerts.contains(head)).collect();
-    assert!(strangers.is_empty(), "no alert is called {strangers:?}");
+    let unknown: Vec<_> = sections.iter().map(|(head, _)| *head).filter(|head| !alerts.contains(head)).collect();
+    assert!(unknown.is_empty(), "no alert is called {unknown:?}");
 }
 
 /// Cluster API also uses the short name `cc`, so a command that uses it could delete the wrong resource.

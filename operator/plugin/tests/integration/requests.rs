@@ -90,7 +90,7 @@ async fn conflicts_are_retried_a_limited_number_of_times() {
 #[tokio::test]
 async fn timeout_error_says_that_the_request_remains_active() {
     let (connection, _) = server(0);
-    let patience = WaitArgs { no_wait: false, timeout: Duration::ZERO };
-    let error = wait::ask(&connection, "orders", &fence(), &patience).await.unwrap_err();
+    let wait_args = WaitArgs { no_wait: false, timeout: Duration::ZERO };
+    let error = wait::ask(&connection, "orders", &fence(), &wait_args).await.unwrap_err();
     assert!(error.to_string().contains("The request remains"), "{error:#}");
 }

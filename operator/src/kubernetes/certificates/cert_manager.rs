@@ -169,8 +169,8 @@ pub(crate) async fn ask(
     let api = Api::<CertificateObject>::namespaced_with(client.clone(), &identity.namespace, &resource());
     let mut waits = None;
     for one in wanted {
-        let told = |error: &kube::Error| refusal(error, &one.name);
-        let live = timed(api.get_opt(&one.name)).await.map_err(|error| told(&error))?;
+        let explain = |error: &kube::Error| refusal(error, &one.name);
+        let live = timed(api.get_opt(&one.name)).await.map_err(|error| explain(&error))?;
         if let Some(live) = &live
             && live.labels().get(names::LABEL_CLUSTER_UID) != Some(&identity.lineage)
         {
@@ -184,7 +184,7 @@ pub(crate) async fn ask(
             let owner = one.record.as_deref().and_then(&owner_of);
             let certificate = rendered(identity, one, owner.as_deref());
             let params = PatchParams::apply(MANAGER).force();
-            timed(api.patch(&one.name, &params, &Patch::Apply(&certificate))).await.map_err(|error| told(&error))?;
+            timed(api.patch(&one.name, &params, &Patch::Apply(&certificate))).await.map_err(|error| explain(&error))?;
         }
         waits = waits.or_else(|| not_ready(&one.name, live.as_ref().and_then(|live| live.status.as_ref())));
     }

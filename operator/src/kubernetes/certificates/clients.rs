@@ -27,7 +27,7 @@ pub(in crate::kubernetes) struct ConnectionEntries<'a> {
     /// The entries that are the same for all users.
     shared: SecretData,
     /// The CA, if the operator issues client certificates.
-    authority: Option<SecretData>,
+    ca: Option<SecretData>,
 }
 
 impl<'a> ConnectionEntries<'a> {
@@ -44,13 +44,13 @@ impl<'a> ConnectionEntries<'a> {
             Err(error) => Err(format!("cannot read Secret {name}: {error}")),
         };
         let mut shared = SecretData::from([(ENDPOINTS.to_owned(), endpoints(identity, uses_tls))]);
-        let mut authority = None;
+        let mut ca = None;
         match &cluster.tls.client.source {
             _ if !uses_tls => {}
             CertificateSource::Operator => {
-                let data = read(names::authority_secret(&identity.name)).await?;
+                let data = read(names::ca_secret(&identity.name)).await?;
                 shared.insert(CA.to_owned(), ByteString(bundle(&data)));
-                authority = Some(data);
+                ca = Some(data);
             }
             CertificateSource::CertManager(_) => {
                 let mut data = read(names::client_secret(&identity.name)).await?;
@@ -59,18 +59,18 @@ impl<'a> ConnectionEntries<'a> {
             // The private key in this Secret belongs to the members, so only the CA is copied.
             CertificateSource::Secret(name) => shared.extend(read(name.clone()).await?.remove_entry(CA)),
         }
-        Ok(ConnectionEntries { issuer: CertificateIssuer { cluster, lifetimes }, shared, authority })
+        Ok(ConnectionEntries { issuer: CertificateIssuer { cluster, lifetimes }, shared, ca })
     }
 
     pub fn can_issue(&self) -> bool {
-        self.authority.is_some()
+        self.ca.is_some()
     }
 
     /// Brings the entries up to date. A certificate is kept until it is due for renewal.
     pub fn update(&self, data: &mut SecretData, login: &str) -> Result<(), CertificateFault> {
-        match &self.authority {
-            Some(authority) if is_current(data, login, authority) == Some(true) => {}
-            Some(authority) => data.extend(self.issuer.for_login(login, authority)?),
+        match &self.ca {
+            Some(ca) if is_current(data, login, ca) == Some(true) => {}
+            Some(ca) => data.extend(self.issuer.for_login(login, ca)?),
             None => data.retain(|entry, _| ![CA, &crt(LEAF), &key(LEAF)].contains(&entry.as_str())),
         }
         data.extend(self.shared.clone());
@@ -79,8 +79,8 @@ impl<'a> ConnectionEntries<'a> {
 }
 
 /// Whether the certificate in the Secret is still valid for `login`. Returns `None` if an entry is missing or malformed.
-fn is_current(data: &SecretData, login: &str, authority: &SecretData) -> Option<bool> {
-    let (pem, issuer) = (data.get(&crt(LEAF))?, authority.get(&crt(ISSUER))?);
+fn is_current(data: &SecretData, login: &str, ca: &SecretData) -> Option<bool> {
+    let (pem, issuer) = (data.get(&crt(LEAF))?, ca.get(&crt(ISSUER))?);
     let pair = KeyPair::from_pem(std::str::from_utf8(&data.get(&key(LEAF))?.0).ok()?).ok()?;
     let der = ders(&pem.0).into_iter().next()?;
     let (_, leaf) = x509_parser::parse_x509_certificate(&der).ok()?;
@@ -97,24 +97,24 @@ mod tests {
     #[test]
     fn certificate_is_reissued_only_when_stale() {
         let cluster = cluster();
-        let with_new_authority = |leaf| {
-            let issuer = CertificateIssuer { cluster: &cluster, lifetimes: Lifetimes { leaf, authority: 9_000 } };
-            let mut authority = SecretData::new();
-            issuer.put_authority(&mut authority, ISSUER).unwrap();
-            ConnectionEntries { issuer, shared: SecretData::new(), authority: Some(authority) }
+        let with_new_ca = |leaf| {
+            let issuer = CertificateIssuer { cluster: &cluster, lifetimes: Lifetimes { leaf, ca: 9_000 } };
+            let mut ca = SecretData::new();
+            issuer.put_ca(&mut ca, ISSUER).unwrap();
+            ConnectionEntries { issuer, shared: SecretData::new(), ca: Some(ca) }
         };
         let changes = |entries: &ConnectionEntries<'_>, data: &mut SecretData, login| {
             let before = data.clone();
             entries.update(data, login).unwrap();
             *data != before
         };
-        let (entries, mut data) = (with_new_authority(3_000), SecretData::new());
+        let (entries, mut data) = (with_new_ca(3_000), SecretData::new());
         assert!(changes(&entries, &mut data, "a") && !changes(&entries, &mut data, "a"));
         let old_key = data[&key(LEAF)].clone();
         assert!(changes(&entries, &mut data, "b"), "another login");
         data.insert(key(LEAF), old_key);
         assert!(changes(&entries, &mut data, "b"), "the key does not match");
-        let expiring = with_new_authority(0);
+        let expiring = with_new_ca(0);
         assert!(changes(&expiring, &mut data, "b"), "another CA");
         assert!(changes(&expiring, &mut data, "b"), "renewal");
     }

@@ -7,7 +7,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::ResourceExt;
-use quorate_plan::certificates::{Authorities, CertificateInfo, IssuedCertificate};
+use quorate_plan::certificates::{CertificateInfo, ClusterCas, IssuedCertificate};
 use x509_parser::extensions::GeneralName;
 use x509_parser::oid_registry::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER;
 
@@ -33,9 +33,9 @@ pub(super) fn key(name: &str) -> String {
     format!("{name}.key")
 }
 
-/// Concatenates the PEM of all trusted CAs, in the order of the fields of `Authorities`.
-pub(super) fn bundle(authority: &SecretData) -> Vec<u8> {
-    [ISSUER, NEXT, PREVIOUS].iter().filter_map(|name| authority.get(&crt(name))).flat_map(|pem| pem.0.clone()).collect()
+/// Concatenates the PEM of all trusted CAs, in the order of the fields of `ClusterCas`.
+pub(super) fn bundle(ca: &SecretData) -> Vec<u8> {
+    [ISSUER, NEXT, PREVIOUS].iter().filter_map(|name| ca.get(&crt(name))).flat_map(|pem| pem.0.clone()).collect()
 }
 
 fn sha256<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> String {
@@ -68,7 +68,7 @@ pub(super) fn certificate(pem: &ByteString) -> Option<CertificateInfo> {
 }
 
 /// Whether the leaf certificates have an Authority Key Identifier. Those issued by 0.1 do not.
-pub(super) fn identifies_authority(secret: &Secret) -> bool {
+pub(super) fn identifies_ca(secret: &Secret) -> bool {
     let leaves = [LEAF, PEER, SERVER].into_iter().filter_map(|entry| secret.data.as_ref()?.get(&crt(entry)));
     leaves.flat_map(|pem| ders(&pem.0)).all(|der| {
         x509_parser::parse_x509_certificate(&der)
@@ -97,10 +97,10 @@ pub(super) fn names_in(pem: &ByteString) -> Vec<String> {
     names.value.general_names.iter().filter_map(text).collect()
 }
 
-pub(super) fn authorities(data: &SecretData) -> Option<Authorities> {
+pub(super) fn cas(data: &SecretData) -> Option<ClusterCas> {
     let one = |name: &str| data.get(&crt(name)).map(certificate);
     data.get(&key(ISSUER))?;
-    Some(Authorities {
+    Some(ClusterCas {
         issuer: one(ISSUER)??,
         next: match one(NEXT) {
             Some(next) => Some(next?),
@@ -114,19 +114,18 @@ pub(super) fn authorities(data: &SecretData) -> Option<Authorities> {
     })
 }
 
-/// Whether the CA `authority` signed `leaf`.
-pub(super) fn is_by(leaf: &ByteString, authority: &ByteString) -> bool {
-    let (leaves, authorities) = (ders(&leaf.0), ders(&authority.0));
-    let (Some(leaf), Some(authority)) = (leaves.first(), authorities.first()) else { return false };
-    let parsed = (x509_parser::parse_x509_certificate(leaf), x509_parser::parse_x509_certificate(authority));
-    let (Ok((_, leaf)), Ok((_, authority))) = parsed else { return false };
-    leaf.issuer().as_raw() == authority.subject().as_raw()
-        && leaf.verify_signature(Some(authority.public_key())).is_ok()
+/// Whether the CA `ca` signed `leaf`.
+pub(super) fn is_by(leaf: &ByteString, ca: &ByteString) -> bool {
+    let (leaves, cas) = (ders(&leaf.0), ders(&ca.0));
+    let (Some(leaf), Some(ca)) = (leaves.first(), cas.first()) else { return false };
+    let parsed = (x509_parser::parse_x509_certificate(leaf), x509_parser::parse_x509_certificate(ca));
+    let (Ok((_, leaf)), Ok((_, ca))) = parsed else { return false };
+    leaf.issuer().as_raw() == ca.subject().as_raw() && leaf.verify_signature(Some(ca.public_key())).is_ok()
 }
 
 /// Merges the operator's metadata into that of the existing Secret. Other labels and annotations are kept, because controllers that copy
 /// Secrets select them by annotation. The resource version is kept too, so the write fails if the Secret has changed.
-pub(super) fn beside_others(own: ObjectMeta, before: Option<&Secret>) -> ObjectMeta {
+pub(super) fn merge_metadata(own: ObjectMeta, before: Option<&Secret>) -> ObjectMeta {
     let Some(mut kept) = before.map(|secret| secret.metadata.clone()) else { return own };
     kept.labels.get_or_insert_default().extend(own.labels.unwrap_or_default());
     kept.annotations.get_or_insert_default().extend(own.annotations.unwrap_or_default());
@@ -136,12 +135,12 @@ pub(super) fn beside_others(own: ObjectMeta, before: Option<&Secret>) -> ObjectM
 
 /// Whether `owner` owns the Secret. If a record is recreated under the same name, its old Secret would either leak or be garbage collected
 /// with the old record, so the certificates must be reissued.
-pub(super) fn goes_with(secret: &Secret, owner: Option<&OwnerReference>) -> bool {
+pub(super) fn is_owned_by(secret: &Secret, owner: Option<&OwnerReference>) -> bool {
     owner.is_none_or(|owner| secret.owner_references().iter().any(|known| known.uid == owner.uid))
 }
 
 /// Parses the Secret of a certificate holder. Returns `None` if an entry is missing or malformed.
-pub(super) fn held_in(secret: &Secret, authority: Option<&SecretData>) -> Option<IssuedCertificate> {
+pub(super) fn held_in(secret: &Secret, ca: Option<&SecretData>) -> Option<IssuedCertificate> {
     let data = secret.data.as_ref()?;
     let entries: &[&str] = if data.contains_key(&crt(LEAF)) { &[LEAF] } else { &[PEER, SERVER] };
     let leaves: Option<Vec<CertificateInfo>> =
@@ -149,7 +148,7 @@ pub(super) fn held_in(secret: &Secret, authority: Option<&SecretData>) -> Option
     let leaves = leaves?;
     let claimed = secret.annotations().get(ANNOTATION_ISSUER).cloned();
     // Verify the signatures: the annotation survives if another writer replaces the Secret's data.
-    let issuer = authority.and_then(|authority| authority.get(&crt(ISSUER)));
+    let issuer = ca.and_then(|ca| ca.get(&crt(ISSUER)));
     let is_own = issuer.is_some_and(|by| entries.iter().all(|e| data.get(&crt(e)).is_some_and(|leaf| is_by(leaf, by))));
     Some(IssuedCertificate {
         leaf_sha256s: leaves.iter().map(|leaf| leaf.sha256.clone()).collect::<BTreeSet<_>>(),
@@ -175,12 +174,12 @@ mod tests {
                 "name": "orders-client-tls", "labels": {"quorate.dev/cluster": "orders"}, "annotations": {ANNOTATION_ISSUER: "b2"},
             }))
         };
-        let kept = beside_others(own(), Some(&Secret { metadata: before, ..Secret::default() }));
+        let kept = merge_metadata(own(), Some(&Secret { metadata: before, ..Secret::default() }));
         let wanted = meta(serde_json::json!({
             "name": "orders-client-tls", "resourceVersion": "7", "labels": {"team": "shop", "quorate.dev/cluster": "orders"},
             "annotations": {"reflector.v1.k8s.emberstack.com/reflection-allowed": "true", ANNOTATION_ISSUER: "b2"},
         }));
         assert_eq!(kept, wanted);
-        assert_eq!(beside_others(own(), None), own());
+        assert_eq!(merge_metadata(own(), None), own());
     }
 }

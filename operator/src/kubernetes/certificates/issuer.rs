@@ -23,13 +23,13 @@ pub(super) struct CertificateIssuer<'a> {
 }
 
 impl CertificateIssuer<'_> {
-    pub fn put_authority(&self, data: &mut SecretData, name: &str) -> Result<(), CertificateFault> {
+    pub fn put_ca(&self, data: &mut SecretData, name: &str) -> Result<(), CertificateFault> {
         let mut params = CertificateParams::default();
         let now = now_seconds();
         params.distinguished_name.push(DnType::CommonName, format!("quorate {} {now}", self.cluster.identity.name));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        (params.not_before, params.not_after) = validity(now, self.lifetimes.authority, i64::MAX)?;
+        (params.not_before, params.not_after) = validity(now, self.lifetimes.ca, i64::MAX)?;
         let pair = KeyPair::generate().map_err(|error| format!("cannot generate a key: {error}"))?;
         let made = params.self_signed(&pair).map_err(|error| format!("cannot create the CA certificate: {error}"))?;
         data.insert(crt(name), ByteString(made.pem().into_bytes()));
@@ -38,35 +38,31 @@ impl CertificateIssuer<'_> {
     }
 
     /// Issues a holder's certificates. Returns the Secret data and the digest of the issuing CA.
-    pub fn made(
-        &self,
-        holder: &CertificateHolder,
-        authority: &SecretData,
-    ) -> Result<(SecretData, String), CertificateFault> {
-        self.issue(holder, None, authority)
+    pub fn made(&self, holder: &CertificateHolder, ca: &SecretData) -> Result<(SecretData, String), CertificateFault> {
+        self.issue(holder, None, ca)
     }
 
     /// A client certificate whose common name is a user of the cluster.
-    pub fn for_login(&self, login: &str, authority: &SecretData) -> Result<SecretData, CertificateFault> {
-        Ok(self.issue(&CertificateHolder::Client, Some(login), authority)?.0)
+    pub fn for_login(&self, login: &str, ca: &SecretData) -> Result<SecretData, CertificateFault> {
+        Ok(self.issue(&CertificateHolder::Client, Some(login), ca)?.0)
     }
 
     fn issue(
         &self,
         holder: &CertificateHolder,
         common_name: Option<&str>,
-        authority: &SecretData,
+        ca: &SecretData,
     ) -> Result<(SecretData, String), CertificateFault> {
-        let by = certificate(authority.get(&crt(ISSUER)).ok_or("the CA certificate is missing")?)
+        let by = certificate(ca.get(&crt(ISSUER)).ok_or("the CA certificate is missing")?)
             .ok_or("cannot parse the CA certificate")?;
         let text = |entry: String| {
-            let bytes = authority.get(&entry).ok_or_else(|| format!("the CA Secret has no entry {entry}"))?;
+            let bytes = ca.get(&entry).ok_or_else(|| format!("the CA Secret has no entry {entry}"))?;
             String::from_utf8(bytes.0.clone()).map_err(|_| format!("the CA's {entry} is not PEM"))
         };
         let pair = KeyPair::from_pem(&text(key(ISSUER))?).map_err(|_| "cannot parse the CA's private key")?;
         let issuer =
             Issuer::from_ca_cert_pem(&text(crt(ISSUER))?, pair).map_err(|_| "cannot parse the CA certificate")?;
-        let mut data = SecretData::from([(CA.to_owned(), ByteString(bundle(authority)))]);
+        let mut data = SecretData::from([(CA.to_owned(), ByteString(bundle(ca)))]);
         let leaves: Vec<(&str, &str)> = match holder {
             CertificateHolder::Member(_) => vec![(PEER, "peer"), (SERVER, "server")],
             CertificateHolder::Admin => vec![(LEAF, "admin")],
@@ -151,9 +147,7 @@ mod tests {
 
     use x509_parser::extensions::GeneralName;
 
-    use super::super::contents::{
-        ANNOTATION_ISSUER, NEXT, authorities, ders, goes_with, held_in, identifies_authority,
-    };
+    use super::super::contents::{ANNOTATION_ISSUER, NEXT, cas, ders, held_in, identifies_ca, is_owned_by};
     use super::*;
     use crate::kubernetes::testing::cluster;
 
@@ -166,12 +160,12 @@ mod tests {
     #[test]
     fn certificates_are_signed_by_the_ca_and_have_one_role() {
         let cluster = cluster();
-        let issuer = CertificateIssuer { cluster: &cluster, lifetimes: Lifetimes { leaf: 3_000, authority: 9_000 } };
-        let mut authority = SecretData::new();
-        issuer.put_authority(&mut authority, ISSUER).expect("the CA is created");
+        let issuer = CertificateIssuer { cluster: &cluster, lifetimes: Lifetimes { leaf: 3_000, ca: 9_000 } };
+        let mut ca = SecretData::new();
+        issuer.put_ca(&mut ca, ISSUER).expect("the CA is created");
         let mut other = SecretData::new();
-        issuer.put_authority(&mut other, ISSUER).expect("a second CA with the same name is created");
-        let root = ders(&authority[&crt(ISSUER)].0).remove(0);
+        issuer.put_ca(&mut other, ISSUER).expect("a second CA with the same name is created");
+        let root = ders(&ca[&crt(ISSUER)].0).remove(0);
         let (_, root) = x509_parser::parse_x509_certificate(&root).expect("a certificate");
         for (holder, entry, role, hosts) in [
             (CertificateHolder::Member("orders-b7xk2".to_owned()), PEER, "peer", 18),
@@ -179,23 +173,22 @@ mod tests {
             (CertificateHolder::Admin, LEAF, "admin", 0),
             (CertificateHolder::Client, LEAF, "client", 0),
         ] {
-            let (data, by) = issuer.made(&holder, &authority).expect("certificates");
+            let (data, by) = issuer.made(&holder, &ca).expect("certificates");
             let leaf = ders(&data[&crt(entry)].0).remove(0);
             let (_, leaf) = x509_parser::parse_x509_certificate(&leaf).expect("a certificate");
             assert_eq!(leaf.issuer(), root.subject(), "{holder:?}");
-            assert!(identifies_authority(&secret(data.clone(), &by)), "{holder:?}");
+            assert!(identifies_ca(&secret(data.clone(), &by)), "{holder:?}");
             let names = leaf.subject_alternative_name().expect("readable").expect("there are names").value;
             let uri = format!("quorate://2f1c/{role}");
             let uris: Vec<_> = names.general_names.iter().filter(|n| matches!(n, GeneralName::URI(_))).collect();
             assert_eq!(uris, [&GeneralName::URI(uri.as_str())], "{holder:?}");
             assert_eq!(names.general_names.len() - 1, hosts, "{holder:?}: {:?}", names.general_names);
-            let held = held_in(&secret(data, &by), Some(&authority)).expect("the Secret is complete");
-            let known = authorities(&authority).expect("the CA Secret is complete");
+            let held = held_in(&secret(data, &by), Some(&ca)).expect("the Secret is complete");
+            let known = cas(&ca).expect("the CA Secret is complete");
             assert_eq!((held.issuer_sha256, held.trust_sha256), (known.issuer.sha256, known.trust_sha256));
             assert_eq!(held.leaf.not_after - held.leaf.not_before, 3_000 + SKEW_SECONDS);
             // A certificate from another CA is detected even if the annotation names the cluster's CA.
-            let foreign =
-                held_in(&secret(issuer.made(&holder, &other).expect("certificates").0, &by), Some(&authority));
+            let foreign = held_in(&secret(issuer.made(&holder, &other).expect("certificates").0, &by), Some(&ca));
             assert_eq!(foreign.expect("the Secret is complete").issuer_sha256, "");
         }
     }
@@ -203,16 +196,14 @@ mod tests {
     #[test]
     fn certificates_match_the_current_extra_names() {
         let holder = CertificateHolder::Member("orders-b7xk2".to_owned());
-        let lifetimes = Lifetimes { leaf: 3_000, authority: 9_000 };
+        let lifetimes = Lifetimes { leaf: 3_000, ca: 9_000 };
         let named = |client: &[&str]| {
             let mut cluster = cluster();
             cluster.tls.client.extra_names = client.iter().map(|name| (*name).to_owned()).collect();
             cluster
         };
-        let mut authority = SecretData::new();
-        CertificateIssuer { cluster: &cluster(), lifetimes }
-            .put_authority(&mut authority, ISSUER)
-            .expect("the CA is created");
+        let mut ca = SecretData::new();
+        CertificateIssuer { cluster: &cluster(), lifetimes }.put_ca(&mut ca, ISSUER).expect("the CA is created");
         // Neither an extra name that is also a default name, nor a non-canonical IP address, may cause the certificate to be reissued
         // endlessly.
         let specs = [
@@ -221,7 +212,7 @@ mod tests {
             named(&["db.example.com"]),
         ];
         for (made, cluster) in specs.iter().enumerate() {
-            let (data, by) = CertificateIssuer { cluster, lifetimes }.made(&holder, &authority).expect("certificates");
+            let (data, by) = CertificateIssuer { cluster, lifetimes }.made(&holder, &ca).expect("certificates");
             let secret = secret(data, &by);
             for (asked, cluster) in specs.iter().enumerate() {
                 let is_named = CertificateIssuer { cluster, lifetimes }.is_named(&holder, &secret);
@@ -236,21 +227,21 @@ mod tests {
     #[test]
     fn incomplete_or_malformed_secret_is_ignored() {
         let cluster = cluster();
-        let issuer = CertificateIssuer { cluster: &cluster, lifetimes: Lifetimes { leaf: 3_000, authority: 9_000 } };
-        let mut authority = SecretData::new();
-        assert!(authorities(&authority).is_none());
-        issuer.put_authority(&mut authority, ISSUER).expect("the CA is created");
-        let (data, by) = issuer.made(&CertificateHolder::Member("a".to_owned()), &authority).expect("certificates");
+        let issuer = CertificateIssuer { cluster: &cluster, lifetimes: Lifetimes { leaf: 3_000, ca: 9_000 } };
+        let mut ca = SecretData::new();
+        assert!(cas(&ca).is_none());
+        issuer.put_ca(&mut ca, ISSUER).expect("the CA is created");
+        let (data, by) = issuer.made(&CertificateHolder::Member("a".to_owned()), &ca).expect("certificates");
         for entry in data.keys() {
             let mut less = data.clone();
             less.remove(entry);
-            assert!(held_in(&secret(less, &by), Some(&authority)).is_none(), "without {entry}");
+            assert!(held_in(&secret(less, &by), Some(&ca)).is_none(), "without {entry}");
         }
         let mut broken = data;
         broken.insert(crt(PEER), ByteString(b"-----BEGIN".to_vec()));
-        assert!(held_in(&secret(broken, &by), Some(&authority)).is_none());
-        authority.insert(crt(NEXT), ByteString(Vec::new()));
-        assert!(authorities(&authority).is_none(), "a malformed next CA invalidates the Secret");
+        assert!(held_in(&secret(broken, &by), Some(&ca)).is_none());
+        ca.insert(crt(NEXT), ByteString(Vec::new()));
+        assert!(cas(&ca).is_none(), "a malformed next CA invalidates the Secret");
     }
 
     #[test]
@@ -258,8 +249,8 @@ mod tests {
         let (old, new) = (objects::record_owner("a", "uid-1"), objects::record_owner("a", "uid-2"));
         let mut secret = Secret::default();
         secret.metadata.owner_references = Some(vec![old.clone()]);
-        assert!(goes_with(&secret, Some(&old)) && goes_with(&secret, None));
-        assert!(!goes_with(&secret, Some(&new)), "the old record owns the Secret");
-        assert!(!goes_with(&Secret::default(), Some(&new)), "the Secret has no owner");
+        assert!(is_owned_by(&secret, Some(&old)) && is_owned_by(&secret, None));
+        assert!(!is_owned_by(&secret, Some(&new)), "the old record owns the Secret");
+        assert!(!is_owned_by(&Secret::default(), Some(&new)), "the Secret has no owner");
     }
 }

@@ -37,18 +37,18 @@ const GRACE_SECONDS_MAX: i64 = 3_600;
 /// Limits the read-and-apply rounds of one reconciliation, in case the Secrets never converge.
 const ROUNDS_MAX: usize = 3;
 /// Maximum age of an observation of the CA bundles that a cluster trusts. A reachable cluster is observed more often than this.
-const HEARD_LATELY: Duration = Duration::from_secs(60);
+const TRUST_REPORT_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// Certificate lifetimes, in seconds.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Lifetimes {
     pub leaf: i64,
-    pub authority: i64,
+    pub ca: i64,
 }
 
 /// The CA bundles that one cluster trusts for the other participants of its transactions.
 #[derive(Debug)]
-struct TrustHeard {
+struct ReportedTrust {
     at: Instant,
     lineage: String,
     /// For each participant, its lineage and the digest of its CA bundle.
@@ -64,7 +64,7 @@ pub(super) struct CertificateController {
     /// The outcome of the last reconciliation, by cluster UID.
     states: Mutex<HashMap<String, CertificateState>>,
     /// The CA bundles that each cluster trusts, by the UID of that cluster.
-    trusted: Mutex<HashMap<String, TrustHeard>>,
+    trusted: Mutex<HashMap<String, ReportedTrust>>,
     /// The operator's credentials for clusters without a successful reconciliation since the operator started, by cluster UID.
     loaded: Mutex<HashMap<String, Arc<AdminCredentials>>>,
 }
@@ -74,7 +74,7 @@ pub(super) struct CertificateState {
     pub report: TlsReport,
     pub access: Option<Arc<AdminCredentials>>,
     /// The CAs that sign member certificates, in PEM.
-    authorities: Option<String>,
+    cas: Option<String>,
 }
 
 /// Explains why certificate reconciliation failed. Never contains secret data.
@@ -118,16 +118,16 @@ impl CertificateController {
         let missing = secrets.missing().await;
         let mut report = TlsReport { fault: None, waits: None, rotated, not_after: None };
         let before = self.state(&uid);
-        let (mut access, mut authorities) = before.map_or((None, None), |kept| (kept.access, kept.authorities));
+        let (mut access, mut cas) = before.map_or((None, None), |kept| (kept.access, kept.cas));
         // The expiry times that members report are available even if reconciliation failed.
         report.not_after = self.ends_in_use(&uid).into_iter().min();
         match outcome {
-            Ok(InventoryPass { inventory, access: shown, authorities: signing, fault }) => {
-                authorities = Some(signing);
+            Ok(InventoryPass { inventory, access: shown, cas: signing, fault }) => {
+                cas = Some(signing);
                 report.fault = fault.or_else(|| overdue(&inventory));
                 let issued = inventory.held.values().map(|held| held.leaf.not_after);
                 report.not_after = issued.chain(report.not_after).min();
-                let moving = inventory.authorities.as_ref().is_some_and(|a| a.next.is_some() || a.previous.is_some());
+                let moving = inventory.cas.as_ref().is_some_and(|a| a.next.is_some() || a.previous.is_some());
                 report.waits = if moving {
                     Some("the certificate authority is being replaced; members and clients get time to trust the new one".to_owned())
                 } else if cluster.tls.is_moving() {
@@ -139,9 +139,9 @@ impl CertificateController {
             }
             Err(fault) => report.fault = Some(fault),
         }
-        report.fault = report.fault.or(asked).or(missing).or_else(|| self.in_danger(&uid));
+        report.fault = report.fault.or(asked).or(missing).or_else(|| self.expiry_problem(&uid));
         let mut kept = self.states.lock().expect("the lock is not poisoned");
-        kept.insert(uid, CertificateState { report, access, authorities });
+        kept.insert(uid, CertificateState { report, access, cas });
     }
 
     /// Loads the operator's credentials if the certificates could not be reconciled. Without them, the operator could not query the members
@@ -159,8 +159,8 @@ impl CertificateController {
     }
 
     /// Returns the PEM of the CAs that sign this cluster's member certificates, if the operator issues them.
-    pub fn authorities(&self, uid: &str) -> Option<String> {
-        self.state(uid)?.authorities
+    pub fn cas(&self, uid: &str) -> Option<String> {
+        self.state(uid)?.cas
     }
 
     /// Returns the client credentials that the operator presents to this cluster's members.
@@ -195,7 +195,7 @@ impl CertificateController {
         let kept = kept.get_mut(uid)?;
         let mut shown = kept.report.clone();
         kept.report.rotated.clear();
-        shown.fault = shown.fault.or_else(|| self.in_danger(uid));
+        shown.fault = shown.fault.or_else(|| self.expiry_problem(uid));
         Some(shown)
     }
 
@@ -213,12 +213,12 @@ impl CertificateController {
         let mut heard = self.reported.lock().expect("the lock is not poisoned");
         heard.insert(uid.to_owned(), seen.tls.clone());
         let newest = seen.observation.reports.iter().max_by_key(|report| report.applied_index);
-        let trusted = newest.and_then(|report| report.settings.as_ref()).map(quorate_plan::authorities_by_cluster);
+        let trusted = newest.and_then(|report| report.settings.as_ref()).map(quorate_plan::cas_by_cluster);
         let digests = trusted.into_iter().flatten().map(|(cluster, pem)| (cluster, trust_sha256(pem.as_bytes())));
         let mut all = self.trusted.lock().expect("the lock is not poisoned");
         all.insert(
             uid.to_owned(),
-            TrustHeard { at: Instant::now(), lineage: identity.lineage.clone(), digests: digests.collect() },
+            ReportedTrust { at: Instant::now(), lineage: identity.lineage.clone(), digests: digests.collect() },
         );
     }
 
@@ -226,10 +226,11 @@ impl CertificateController {
     /// cluster that was not observed recently is skipped: it is inactive, and is updated before it participates again.
     fn trusted_elsewhere(&self, uid: &str) -> BTreeSet<String> {
         let all = self.trusted.lock().expect("the lock is not poisoned");
-        let Some(TrustHeard { digests: participants, lineage, .. }) = all.get(uid) else { return BTreeSet::new() };
+        let Some(ReportedTrust { digests: participants, lineage, .. }) = all.get(uid) else { return BTreeSet::new() };
         // Any cluster can list this one as a participant, so count only those that this cluster lists too.
         let takes_part = |other: &str| participants.iter().any(|(cluster, _)| cluster == other);
-        let heard = all.iter().filter(|(_, heard)| heard.at.elapsed() < HEARD_LATELY && takes_part(&heard.lineage));
+        let heard =
+            all.iter().filter(|(_, heard)| heard.at.elapsed() < TRUST_REPORT_AGE_MAX && takes_part(&heard.lineage));
         let trusted = heard.flat_map(|(_, heard)| &heard.digests).filter(|(cluster, _)| cluster == lineage);
         trusted.map(|(_, digest)| digest.clone()).collect()
     }
@@ -242,9 +243,9 @@ impl CertificateController {
     }
 
     /// Reports a certificate in use that has expired or is about to, from any issuer.
-    fn in_danger(&self, uid: &str) -> Option<CertificateFault> {
+    fn expiry_problem(&self, uid: &str) -> Option<CertificateFault> {
         let heard = self.reported.lock().expect("the lock is not poisoned");
-        danger(heard.get(uid)?, now_seconds())
+        expiry_fault(heard.get(uid)?, now_seconds())
     }
 
     /// Applies certificate changes until none is left. A fault in one holder's Secret does not affect other holders, but pauses CA
@@ -257,30 +258,30 @@ impl CertificateController {
         let client =
             (secrets.cluster.tls.client.source == CertificateSource::Operator).then_some(CertificateHolder::Client);
         let holders: Vec<CertificateHolder> = members.chain([CertificateHolder::Admin]).chain(client).collect();
-        let rotate = secrets.cluster.rotate_authority.as_deref().filter(|_| !secrets.renew_only);
+        let rotate = secrets.cluster.rotate_ca.as_deref().filter(|_| !secrets.renew_only);
         let Lifetimes { leaf, .. } = secrets.issuer.lifetimes;
         // The grace period counts from `not_before`, so add the time by which certificates are backdated.
         let grace = (leaf / 10).min(GRACE_SECONDS_MAX) + SKEW_SECONDS.min(leaf / 10);
         let mut faults = BTreeMap::<CertificateHolder, CertificateFault>::new();
         for _ in 0..ROUNDS_MAX {
-            let (authority, mut inventory) = secrets.inventory(&holders, self.in_use(secrets), &mut faults).await?;
+            let (ca, mut inventory) = secrets.inventory(&holders, self.in_use(secrets), &mut faults).await?;
             inventory.trusted_elsewhere = self.trusted_elsewhere(&secrets.cluster.identity.uid);
             let able: Vec<CertificateHolder> =
                 holders.iter().filter(|holder| !faults.contains_key(holder)).cloned().collect();
             let mut changes = certificates::changes(&inventory, &able, now_seconds(), grace, rotate);
             changes.retain(|change| faults.is_empty() || !change.is_phase());
-            if secrets.renew_only && inventory.authorities.is_none() {
+            if secrets.renew_only && inventory.cas.is_none() {
                 return Err("the cluster has no certificate authority, and none is created while spec.paused is true or the spec is invalid".to_owned());
             }
             if changes.is_empty() {
                 let access = secrets.access().await?;
-                let pem = bundle(&authority.and_then(|secret| secret.data).unwrap_or_default());
-                let authorities = String::from_utf8(pem).map_err(|_| "the CA bundle is not PEM")?;
-                return Ok(InventoryPass { inventory, access, authorities, fault: faults.into_values().next() });
+                let pem = bundle(&ca.and_then(|secret| secret.data).unwrap_or_default());
+                let cas = String::from_utf8(pem).map_err(|_| "the CA bundle is not PEM")?;
+                return Ok(InventoryPass { inventory, access, cas, fault: faults.into_values().next() });
             }
             for change in &changes {
-                match (secrets.carry_out(change, authority.as_ref()).await, change.holder()) {
-                    (Ok(()), _) => rotated.extend(told(change, &inventory)),
+                match (secrets.carry_out(change, ca.as_ref()).await, change.holder()) {
+                    (Ok(()), _) => rotated.extend(rotation_message(change, &inventory)),
                     (Err(fault), Some(holder)) => drop(faults.insert(holder.clone(), fault)),
                     (Err(fault), None) => return Err(fault),
                 }
@@ -321,7 +322,7 @@ struct InventoryPass {
     inventory: CertificateInventory,
     access: AdminCredentials,
     /// The trusted CAs, in PEM.
-    authorities: String,
+    cas: String,
     /// The first fault that affected a single holder.
     fault: Option<CertificateFault>,
 }
@@ -334,7 +335,7 @@ fn any_pod_uses_tls(observed: &Observation) -> bool {
     observed.records.iter().any(|record| record.pod.as_ref().is_some_and(uses_tls))
 }
 
-fn told(change: &CertificateChange, before: &CertificateInventory) -> Option<String> {
+fn rotation_message(change: &CertificateChange, before: &CertificateInventory) -> Option<String> {
     match change {
         CertificateChange::Issue(holder) if before.held.contains_key(holder) => {
             let whose = match holder {
@@ -349,7 +350,7 @@ fn told(change: &CertificateChange, before: &CertificateInventory) -> Option<Str
         }
         CertificateChange::IssueByNext => Some("the new certificate authority now issues the certificates".to_owned()),
         CertificateChange::DropPrevious => Some("members no longer trust the old certificate authority".to_owned()),
-        CertificateChange::CreateAuthority | CertificateChange::Issue(_) | CertificateChange::Trust(_) => None,
+        CertificateChange::CreateCa | CertificateChange::Issue(_) | CertificateChange::Trust(_) => None,
     }
 }
 
@@ -367,7 +368,7 @@ fn overdue(inventory: &CertificateInventory) -> Option<CertificateFault> {
 }
 
 /// Reports a certificate in use by a member that has expired or is overdue for renewal.
-fn danger(heard: &BTreeMap<String, Vec<TlsPlane>>, now: i64) -> Option<CertificateFault> {
+fn expiry_fault(heard: &BTreeMap<String, Vec<TlsPlane>>, now: i64) -> Option<CertificateFault> {
     let of_all = heard.iter().flat_map(|(record, listeners)| listeners.iter().map(move |p| (record, p)));
     let shown: Vec<_> = of_all.filter(|(_, listener)| !listener.leaf_sha256.is_empty()).collect();
     if let Some((record, listener)) = shown.iter().find(|(_, listener)| listener.not_after <= now) {
@@ -394,7 +395,7 @@ mod tests {
 
     #[test]
     fn status_reports_each_rotation_once() {
-        let controller = CertificateController::new(Lifetimes { leaf: 3_000, authority: 9_000 });
+        let controller = CertificateController::new(Lifetimes { leaf: 3_000, ca: 9_000 });
         let rotated = vec!["orders-x: a new certificate".to_owned()];
         let report =
             TlsReport { fault: None, waits: Some("a mode".to_owned()), rotated: rotated.clone(), not_after: Some(7) };
@@ -402,7 +403,7 @@ mod tests {
             .states
             .lock()
             .unwrap()
-            .insert("2f1c".to_owned(), CertificateState { report, access: None, authorities: None });
+            .insert("2f1c".to_owned(), CertificateState { report, access: None, cas: None });
         let shown = || controller.status("2f1c").map(|report| (report.rotated, report.waits, report.not_after));
         assert_eq!(shown(), Some((rotated, Some("a mode".to_owned()), Some(7))));
         assert_eq!(shown(), Some((Vec::new(), Some("a mode".to_owned()), Some(7))));
@@ -421,7 +422,7 @@ mod tests {
                 not_before,
                 not_after: 1_000,
             };
-            danger(&BTreeMap::from([("orders-x".to_owned(), vec![listener])]), now).unwrap_or_default()
+            expiry_fault(&BTreeMap::from([("orders-x".to_owned(), vec![listener])]), now).unwrap_or_default()
         };
         assert_eq!(fault_at(1, 850), "", "the certificate is due for renewal but not overdue");
         assert!(fault_at(1, 910).contains("client certificate that orders-x uses expires at 1970-01-01T00:16:40Z"));

@@ -15,8 +15,8 @@ use quorate_plan::{CertificateSource, ClusterIdentity, Observation, ValidatedClu
 use super::CertificateFault;
 use super::clients::{ENDPOINTS, endpoints};
 use super::contents::{
-    ANNOTATION_ISSUER, CA, ISSUER, LEAF, NEXT, PREVIOUS, SecretData, authorities, beside_others, bundle, crt,
-    goes_with, held_in, identifies_authority, key,
+    ANNOTATION_ISSUER, CA, ISSUER, LEAF, NEXT, PREVIOUS, SecretData, bundle, cas, crt, held_in, identifies_ca,
+    is_owned_by, key, merge_metadata,
 };
 use super::issuer::CertificateIssuer;
 use crate::kubernetes::act::orphans;
@@ -110,9 +110,9 @@ impl Secrets<'_> {
             metadata.annotations = Some(BTreeMap::from([(ANNOTATION_ISSUER.to_owned(), issuer.to_owned())]));
         }
         let params = PostParams { field_manager: Some(MANAGER.to_owned()), ..PostParams::default() };
-        let mut metadata = beside_others(metadata, before);
+        let mut metadata = merge_metadata(metadata, before);
         if holder.is_none() {
-            self.set_authority_owner(&mut metadata, before);
+            self.set_ca_owner(&mut metadata, before);
         }
         let secret = Secret { metadata, data: Some(data), type_: Some("Opaque".to_owned()), ..Secret::default() };
         let written = match before {
@@ -124,7 +124,7 @@ impl Secrets<'_> {
 
     /// Sets the owner of the CA Secret. The Secret outlives the resource if the volumes do, so that clients can still reach a cluster
     /// that adopts those volumes.
-    fn set_authority_owner(&self, metadata: &mut ObjectMeta, before: Option<&Secret>) {
+    fn set_ca_owner(&self, metadata: &mut ObjectMeta, before: Option<&Secret>) {
         let is_retained = match before {
             // Keep the current ownership, because the reclaim policy is unknown while the spec is invalid.
             Some(secret) if self.renew_only => secret.owner_references().is_empty(),
@@ -137,10 +137,10 @@ impl Secrets<'_> {
     }
 
     /// Reads the CA Secret, after updating its labels and owner if the cluster's identity or reclaim policy has changed.
-    async fn read_authority(&self, name: &str) -> Result<Option<Secret>, CertificateFault> {
+    async fn read_ca(&self, name: &str) -> Result<Option<Secret>, CertificateFault> {
         let Some(secret) = self.read(name).await? else { return Ok(None) };
-        let mut wanted = beside_others(objects::owned_meta(&self.cluster.identity, name.to_owned()), Some(&secret));
-        self.set_authority_owner(&mut wanted, Some(&secret));
+        let mut wanted = merge_metadata(objects::owned_meta(&self.cluster.identity, name.to_owned()), Some(&secret));
+        self.set_ca_owner(&mut wanted, Some(&secret));
         let is_current =
             wanted.labels == secret.metadata.labels && wanted.owner_references == secret.metadata.owner_references;
         if is_current || self.renew_only {
@@ -158,13 +158,13 @@ impl Secrets<'_> {
         running: BTreeMap<String, Option<InUse>>,
         faults: &mut BTreeMap<CertificateHolder, CertificateFault>,
     ) -> Result<(Option<Secret>, CertificateInventory), CertificateFault> {
-        let name = names::authority_secret(&self.cluster.identity.name);
-        let secret = self.read_authority(&name).await?;
+        let name = names::ca_secret(&self.cluster.identity.name);
+        let secret = self.read_ca(&name).await?;
         let none = SecretData::new();
         let data = secret.as_ref().map(|secret| secret.data.as_ref().unwrap_or(&none));
-        let authorities = match data {
+        let cas = match data {
             None => None,
-            Some(data) => Some(authorities(data).ok_or_else(|| {
+            Some(data) => Some(cas(data).ok_or_else(|| {
                 format!(
                     "Secret {name} does not contain a valid certificate authority; restore it, or delete it to get a new one"
                 )
@@ -185,10 +185,10 @@ impl Secrets<'_> {
             let identity = &self.cluster.identity;
             let owner = self.owner_of(holder).unwrap_or_else(|| objects::owner(identity));
             let fits = |secret: &Secret| {
-                goes_with(secret, Some(&owner))
+                is_owned_by(secret, Some(&owner))
                     && secret.labels().get(names::LABEL_CLUSTER_UID) == Some(&identity.lineage)
                     && self.issuer.is_named(holder, secret)
-                    && identifies_authority(secret)
+                    && identifies_ca(secret)
             };
             let Some(secret) = secret.filter(fits) else { continue };
             held.extend(held_in(&secret, data).map(|what| (holder.clone(), what)));
@@ -198,7 +198,7 @@ impl Secrets<'_> {
                 faults.insert(holder.clone(), fault);
             }
         }
-        Ok((secret, CertificateInventory { authorities, held, running, ..CertificateInventory::default() }))
+        Ok((secret, CertificateInventory { cas, held, running, ..CertificateInventory::default() }))
     }
 
     fn endpoints(&self) -> ByteString {
@@ -221,11 +221,11 @@ impl Secrets<'_> {
     }
 
     pub async fn carry_out(&self, change: &CertificateChange, before: Option<&Secret>) -> Result<(), CertificateFault> {
-        let authority = names::authority_secret(&self.cluster.identity.name);
+        let ca = names::ca_secret(&self.cluster.identity.name);
         let mut data = before.and_then(|secret| secret.data.clone()).unwrap_or_default();
         match change {
-            CertificateChange::CreateAuthority => self.issuer.put_authority(&mut data, ISSUER)?,
-            CertificateChange::TrustNext => self.issuer.put_authority(&mut data, NEXT)?,
+            CertificateChange::CreateCa => self.issuer.put_ca(&mut data, ISSUER)?,
+            CertificateChange::TrustNext => self.issuer.put_ca(&mut data, NEXT)?,
             CertificateChange::IssueByNext => {
                 let old = data.remove(&crt(ISSUER)).ok_or("cannot rotate the CA: the current CA is missing")?;
                 data.insert(crt(PREVIOUS), old);
@@ -245,11 +245,11 @@ impl Secrets<'_> {
                 return self.write(Some(holder), &name, Some(&old), given, issuer.as_deref()).await;
             }
         }
-        self.write(None, &authority, before, data, None).await
+        self.write(None, &ca, before, data, None).await
     }
 
-    async fn issue(&self, holder: &CertificateHolder, authority: &SecretData) -> Result<(), CertificateFault> {
-        let (data, by) = self.issuer.made(holder, authority)?;
+    async fn issue(&self, holder: &CertificateHolder, ca: &SecretData) -> Result<(), CertificateFault> {
+        let (data, by) = self.issuer.made(holder, ca)?;
         let name = self.name_of(holder);
         let before = self.read(&name).await?;
         self.write(Some(holder), &name, before.as_ref(), data, Some(&by)).await

@@ -44,7 +44,7 @@ impl Lease {
 
     /// Waits until this operator holds the Lease.
     pub async fn acquire(&self) {
-        let mut told = String::new();
+        let mut last_logged = String::new();
         loop {
             let text = match self.try_take().await {
                 Ok(LeaseHolder::Mine) => {
@@ -54,9 +54,9 @@ impl Lease {
                 Ok(LeaseHolder::By(holder)) => format!("waiting for the Lease, held by {holder}"),
                 Err(error) => format!("cannot take the Lease: {error}"),
             };
-            if text != told {
+            if text != last_logged {
                 tracing::info!("{text}");
-                told = text;
+                last_logged = text;
             }
             tokio::time::sleep(RENEW_EVERY).await;
         }

@@ -23,7 +23,7 @@ use super::KubernetesPlatform;
 use super::act::orphans;
 use super::client::request::timed;
 use super::observe::cache::Watches;
-use super::status::{Publisher, is_told};
+use super::status::{Publisher, is_up_to_date};
 use crate::args::RunArgs;
 use crate::members::MemberClients;
 use crate::metrics::Metrics;
@@ -117,11 +117,11 @@ pub(super) async fn run(
     let known = Mutex::default();
     let (members, (triggers, triggered)) = (MemberClients::default(), mpsc::unbounded());
     let context = Arc::new(Context { platform, members, publisher, metrics, known, swept, triggers });
-    let looked_after = context.clone();
+    let sweeper = context.clone();
     let sweeps = async {
         loop {
             tokio::time::sleep(SWEEP_EVERY).await;
-            orphans::sweep(&looked_after.platform.client, &looked_after.platform.cache).await;
+            orphans::sweep(&sweeper.platform.client, &sweeper.platform.cache).await;
         }
     };
     let Watches { clusters: (known, clusters), sets, pods, services, claims, budgets, policies, slices, recoveries } =
@@ -192,9 +192,9 @@ async fn reconcile(cached: Arc<ConsistentCluster>, context: Arc<Context>) -> Res
         known.steady = is_steady.then(|| LastSteady { at: started, requested: RequestedState::of(&cluster) });
     });
     context.poll_for_handover(&cluster, &pass);
-    let told = context.publisher.tell(&cluster, &intent, &pass).await;
+    let reported = context.publisher.publish_pass(&cluster, &intent, &pass).await;
     context.metrics.observe(&intent, &pass, started.elapsed());
-    if let Err(error) = told {
+    if let Err(error) = reported {
         context.metrics.error("StatusNotWritten");
         tracing::warn!(cluster = format!("{namespace}/{name}"), "the status was not written: {error}");
         return Ok(Action::requeue(context.backoff(uid)));
@@ -239,7 +239,7 @@ impl Context {
             return CacheCheck::Skipped;
         }
         let pass = reconcile::check_cache(&self.platform, &self.members, &intent, cached.status.as_ref()).await;
-        let Some(pass) = pass.filter(|pass| is_told(&self.platform.cache, cached, &intent, pass)) else {
+        let Some(pass) = pass.filter(|pass| is_up_to_date(&self.platform.cache, cached, &intent, pass)) else {
             return CacheCheck::Outdated;
         };
         self.platform.certificates.note_in_use(identity, &pass.seen);
@@ -266,8 +266,8 @@ impl Context {
     /// The namespace of another operator that manages this cluster.
     fn kept_by_another(&self, cluster: &ConsistentCluster) -> Option<String> {
         let uid = cluster.metadata.uid.as_deref().unwrap_or_default();
-        let told = cluster.status.as_ref().and_then(|status| status.operator.as_ref());
-        self.note(uid, |known| ownership::other_writer(&mut known.other, told, &self.platform.home, Instant::now()))
+        let reported = cluster.status.as_ref().and_then(|status| status.operator.as_ref());
+        self.note(uid, |known| ownership::other_writer(&mut known.other, reported, &self.platform.home, Instant::now()))
     }
 
     /// Leaves the cluster to another operator, and emits one Event.
@@ -284,8 +284,8 @@ impl Context {
         self.publisher.publish_once(cluster, EventReason::KeptByAnother, text).await;
     }
 
-    fn note<T>(&self, uid: &str, look: impl FnOnce(&mut ClusterMemory) -> T) -> T {
-        look(self.known.lock().expect("the lock is not poisoned").entry(uid.to_owned()).or_default())
+    fn note<T>(&self, uid: &str, update: impl FnOnce(&mut ClusterMemory) -> T) -> T {
+        update(self.known.lock().expect("the lock is not poisoned").entry(uid.to_owned()).or_default())
     }
 
     /// Drops the state of a deleted cluster.

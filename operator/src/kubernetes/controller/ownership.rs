@@ -18,15 +18,15 @@ pub(crate) struct Other {
     since: Instant,
 }
 
-/// Returns the namespace of another operator that manages the cluster, if any. `told` is the entry in the cluster's status, and `home` is
+/// Returns the namespace of another operator that manages the cluster, if any. `reported` is the entry in the cluster's status, and `home` is
 /// this operator's namespace.
 pub(crate) fn other_writer(
     known: &mut Option<Other>,
-    told: Option<&OperatorStatus>,
+    reported: Option<&OperatorStatus>,
     home: &str,
     now: Instant,
 ) -> Option<String> {
-    let Some(entry) = told.filter(|entry| entry.namespace != home) else {
+    let Some(entry) = reported.filter(|entry| entry.namespace != home) else {
         *known = None;
         return None;
     };
@@ -46,8 +46,8 @@ mod tests {
     #[test]
     fn second_operator_waits_until_the_first_stops_renewing() {
         let (mut known, start) = (None, Instant::now());
-        let mut asks = |told: Option<OperatorStatus>, seconds: u64| {
-            other_writer(&mut known, told.as_ref(), "new", start + Duration::from_secs(seconds))
+        let mut asks = |reported: Option<OperatorStatus>, seconds: u64| {
+            other_writer(&mut known, reported.as_ref(), "new", start + Duration::from_secs(seconds))
         };
         assert_eq!(asks(None, 0), None, "no operator manages the cluster");
         assert_eq!(asks(Some(entry("new", 0)), 0), None, "the operator finds its own entry");
@@ -62,13 +62,13 @@ mod tests {
     #[test]
     fn only_one_of_two_simultaneous_operators_continues() {
         let start = Instant::now();
-        let (mut told, mut known, mut worked) = (None, [None, None], Vec::new());
+        let (mut reported, mut known, mut worked) = (None, [None, None], Vec::new());
         for second in 0..600u64 {
             let now = start + Duration::from_secs(second);
-            let read = told.clone();
+            let read = reported.clone();
             for (which, home) in ["a", "b"].into_iter().enumerate() {
                 if other_writer(&mut known[which], read.as_ref(), home, now).is_none() {
-                    told = Some(entry(home, second));
+                    reported = Some(entry(home, second));
                     worked.push((second, home));
                 }
             }

@@ -175,7 +175,7 @@ where
         slim(object);
     });
     let mut warned: Option<Instant> = None;
-    let told = events.reflect(writer).touched_objects().filter(move |touched| {
+    let changed_objects = events.reflect(writer).touched_objects().filter(move |touched| {
         if let Err(error) = touched
             && warned.is_none_or(|at| at.elapsed() >= WARN_EVERY)
         {
@@ -184,7 +184,7 @@ where
         }
         std::future::ready(touched.is_ok())
     });
-    (reader, told.boxed())
+    (reader, changed_objects.boxed())
 }
 
 fn slim_set(set: &mut StatefulSet) {
@@ -235,7 +235,7 @@ impl Cache {
             refusals: HashMap::new(),
             namespace_ends: false,
             recoveries: recoveries.state_filter(|request| request.namespace().as_ref() == Some(&identity.namespace)),
-            authority: None,
+            ca: None,
         })
     }
 

@@ -15,7 +15,7 @@ use super::{Objects, annotation, deletion, is_controlled_by, millis, termination
 
 pub(crate) fn read(objects: &Objects, identity: &ClusterIdentity) -> NamespaceInventory {
     let peer = objects.services.iter().find(|service| service.name_any() == names::peer_service(&identity.name));
-    let shared = peer.map(|service| &service.metadata).into_iter().chain(&objects.authority).filter_map(|meta| {
+    let shared = peer.map(|service| &service.metadata).into_iter().chain(&objects.ca).filter_map(|meta| {
         let is_service = meta.name == Some(names::peer_service(&identity.name));
         let is_bootstrapped = annotation(meta, names::ANNOTATION_BOOTSTRAPPED).is_some();
         Some(FoundShared { group: group(meta)?, owner: owner(meta, identity), is_service, is_bootstrapped })

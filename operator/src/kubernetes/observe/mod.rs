@@ -89,7 +89,7 @@ pub struct Objects {
     pub namespace_ends: bool,
     pub recoveries: Vec<Arc<ConsistentRecovery>>,
     /// Metadata of the CA Secret. It is read only while the cluster has no peer Service.
-    pub authority: Option<ObjectMeta>,
+    pub ca: Option<ObjectMeta>,
 }
 
 /// Reads the objects live. `home` is the operator's namespace. It is None in the plugin, and is then taken from the NetworkPolicy.
@@ -156,9 +156,9 @@ async fn live(
         .iter()
         .flatten()
         .any(|s| s.metadata.name.as_ref() == Some(&peer) && is_controlled_by(&s.metadata, &identity.uid));
-    let authority = if has_peer { Ok(None) } else { authority(client, identity).await };
+    let ca = if has_peer { Ok(None) } else { ca(client, identity).await };
     Objects {
-        authority: authority.unwrap_or_else(|e| unreadable(shared, "the CA Secret", &e)),
+        ca: ca.unwrap_or_else(|e| unreadable(shared, "the CA Secret", &e)),
         recoveries: recoveries.unwrap_or_else(|e| unreadable(shared, "ConsistentRecoveries", &e)),
         namespace_ends: may_end && namespace_ends(client, &identity.namespace).await,
         refusals: pod_events::read(client, identity, &sets, &pods).await,
@@ -177,11 +177,9 @@ async fn recoveries(client: &Client, identity: &ClusterIdentity) -> Result<Vec<A
     optional(timed(api.list(&ListParams::default())).await.map(|list| list.items.into_iter().map(Arc::new).collect()))
 }
 
-async fn authority(client: &Client, identity: &ClusterIdentity) -> Result<Option<ObjectMeta>, kube::Error> {
+async fn ca(client: &Client, identity: &ClusterIdentity) -> Result<Option<ObjectMeta>, kube::Error> {
     let api = Api::<Secret>::namespaced(client.clone(), &identity.namespace);
-    optional(
-        timed(api.get_metadata(&names::authority_secret(&identity.name))).await.map(|secret| Some(secret.metadata)),
-    )
+    optional(timed(api.get_metadata(&names::ca_secret(&identity.name))).await.map(|secret| Some(secret.metadata)))
 }
 
 /// Treats a missing CRD or permission as an empty result. An installation may lack the recovery CRD, or the permission to read Secrets.
@@ -389,7 +387,7 @@ pub fn member_record(set: &StatefulSet, pod: Option<Pod>) -> MemberRecord {
         retirement: mark.and_then(retirement),
         deletion: deletion(meta),
         created_ms: millis(meta.creation_timestamp.as_ref()),
-        tls_modes: template.and_then(|t| t.metadata.as_ref()).map_or_else(TlsModes::default, spoken),
+        tls_modes: template.and_then(|t| t.metadata.as_ref()).map_or_else(TlsModes::default, tls_modes_of),
         refused: None,
         pod,
     }
@@ -437,7 +435,7 @@ fn observed_pod(pod: &core::Pod, zones: &BTreeMap<String, String>) -> Pod {
         node,
         scheduled_ms: scheduled_ms(pod),
         created_ms: millis(meta.creation_timestamp.as_ref()),
-        tls_modes: spoken(meta),
+        tls_modes: tls_modes_of(meta),
     }
 }
 
@@ -478,7 +476,7 @@ fn renamed(set: &StatefulSet, record: &MemberRecord, pod: &core::Pod) -> Option<
     })
 }
 
-fn spoken(meta: &ObjectMeta) -> TlsModes {
+fn tls_modes_of(meta: &ObjectMeta) -> TlsModes {
     objects::parse_tls_modes(annotation(meta, names::ANNOTATION_TLS))
 }
 
@@ -513,11 +511,11 @@ const VOLUME_CONFLICT: [&str; 2] = ["volume node affinity conflict", "didn't mat
 
 pub(super) fn waiting_reason(pod: &core::Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
-    let told = |c: &core::ContainerStatus| c.state.as_ref()?.waiting.as_ref()?.reason.clone();
+    let waiting_of = |c: &core::ContainerStatus| c.state.as_ref()?.waiting.as_ref()?.reason.clone();
     let passes = |reason: &String| !PASSING.contains(&reason.as_str());
     // While the member waits for init containers, report their waiting reason.
-    let before = || status.init_container_statuses.iter().flatten().filter_map(told).find(passes);
-    let reason = match member_container(pod).and_then(told) {
+    let before = || status.init_container_statuses.iter().flatten().filter_map(waiting_of).find(passes);
+    let reason = match member_container(pod).and_then(waiting_of) {
         Some(reason) if reason == INITIALIZING => before().map(|reason| format!("Init:{reason}")),
         reason => reason.filter(passes),
     };

@@ -18,9 +18,9 @@ pub(crate) struct NeighbourDirectory {
 }
 
 impl NeighbourDirectory {
-    /// Records how to reach a cluster's members. `authorities` holds the CAs that sign their certificates.
-    pub fn note(&self, cluster: &ValidatedCluster, authorities: Option<String>) {
-        if let Some(access) = ClusterAccess::of(cluster, authorities) {
+    /// Records how to reach a cluster's members. `cas` holds the CAs that sign their certificates.
+    pub fn note(&self, cluster: &ValidatedCluster, cas: Option<String>) {
+        if let Some(access) = ClusterAccess::of(cluster, cas) {
             let mut accesses = self.accesses.lock().expect("the lock is not poisoned");
             accesses.insert(cluster.identity.uid.clone(), access);
         }

@@ -99,12 +99,12 @@ mod tests {
         }))
         .expect("a StatefulSet");
         let words = "pods \"orders-x-0\" is forbidden: no PriorityClass with name hihg was found";
-        let told = |at, words: &str| {
+        let failed_create = |at, words: &str| {
             event(at, "FailedCreate", &format!("create Pod orders-x-0 in StatefulSet orders-x failed error: {words}"))
         };
-        let old = told("2026-01-01T09:59:59Z", "exceeded quota");
-        let newest = told("2026-01-01T10:05:00Z", words);
-        let between = told("2026-01-01T10:01:00Z", "exceeded quota");
+        let old = failed_create("2026-01-01T09:59:59Z", "exceeded quota");
+        let newest = failed_create("2026-01-01T10:05:00Z", words);
+        let between = failed_create("2026-01-01T10:01:00Z", "exceeded quota");
         let other = event("2026-01-01T10:06:00Z", "RecreatingFailedPod", "recreating a failed pod");
         assert_eq!(refusal(&set, std::slice::from_ref(&old)), None, "the StatefulSet was updated after the Event");
         assert_eq!(refusal(&set, &[old, newest, between, other]).as_deref(), Some(words));

@@ -288,15 +288,15 @@ fn resources(cluster: &ValidatedCluster) -> Option<ResourceRequirements> {
 /// The member's flags. A seed member bootstraps a single-member cluster, and all others fetch the configuration from their peers.
 fn arguments(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> Vec<String> {
     let identity = &cluster.identity;
-    let (spoken, speak) = (scheme(cluster.tls.peer.mode), scheme(cluster.tls.client.mode));
-    let peer = format!("{spoken}://{}:{PEER_PORT}", host(identity, facts.name));
-    let client = format!("{speak}://{}:{CLIENT_PORT}", host(identity, facts.name));
+    let (peer_scheme, client_scheme) = (scheme(cluster.tls.peer.mode), scheme(cluster.tls.client.mode));
+    let peer = format!("{peer_scheme}://{}:{PEER_PORT}", host(identity, facts.name));
+    let client = format!("{client_scheme}://{}:{CLIENT_PORT}", host(identity, facts.name));
     let own = format!("{}={peer}", facts.name);
     let (state, first) = match facts.start {
         Some(StartAs::Seed) => ("new", own),
         Some(StartAs::Member) | None => {
             let others = facts.others.iter().filter(|other| *other != facts.name);
-            let others = others.map(|other| format!("{other}={spoken}://{}:{PEER_PORT}", host(identity, other)));
+            let others = others.map(|other| format!("{other}={peer_scheme}://{}:{PEER_PORT}", host(identity, other)));
             ("existing", std::iter::once(own).chain(others).collect::<Vec<_>>().join(","))
         }
     };
@@ -305,8 +305,8 @@ fn arguments(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> Vec<String> 
         format!("--name={}", facts.name),
         // Use a subdirectory, because the root of a file system may contain entries such as lost+found.
         format!("--data-dir=/data/{}", names::DATA_DIRECTORY),
-        format!("--listen-client-urls={speak}://0.0.0.0:{CLIENT_PORT}"),
-        format!("--listen-peer-urls={spoken}://0.0.0.0:{PEER_PORT}"),
+        format!("--listen-client-urls={client_scheme}://0.0.0.0:{CLIENT_PORT}"),
+        format!("--listen-peer-urls={peer_scheme}://0.0.0.0:{PEER_PORT}"),
         format!("--listen-admin-urls=http://0.0.0.0:{ADMIN_PORT}"),
         format!("--initial-advertise-peer-urls={peer}"),
         format!("--advertise-client-urls={client}"),
@@ -321,7 +321,7 @@ fn arguments(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> Vec<String> 
         arguments.push("--await-activation".to_owned());
     } else {
         // The members listed above may all have been replaced when this pod restarts. This name resolves to the current members.
-        arguments.push(format!("--join-urls={spoken}://{}:{PEER_PORT}", peers_host(identity)));
+        arguments.push(format!("--join-urls={peer_scheme}://{}:{PEER_PORT}", peers_host(identity)));
     }
     arguments.extend(tls_arguments(cluster));
     arguments

@@ -4,7 +4,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use quorate_testbed::TestAuthority;
+use quorate_testbed::TempCa;
 use quorate_testbed::s3::{ACCESS_KEY, BUCKET, S3Server, SECRET_KEY};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -22,7 +22,7 @@ const ENCRYPTION_KEY: &str = "0123456789abcdefghijklmnopqrstuvwxyz\r\n";
 pub struct BackupSite {
     pub cluster: Cluster,
     pub s3: S3Server,
-    authority: TestAuthority,
+    test_ca: TempCa,
     /// The address at which pods reach the S3 server.
     address: SocketAddr,
     restores: RestoreWatch,
@@ -41,14 +41,14 @@ impl BackupSite {
     pub async fn start(suite: &Cluster, name: &str) -> Result<BackupSite> {
         let mut cluster = Cluster { args: suite.args.clone(), api: suite.api.clone() };
         cluster.args.namespace = format!("{}-{name}", suite.args.namespace);
-        let authority = TestAuthority::generate();
-        let s3 = S3Server::start_tls(&authority);
+        let test_ca = TempCa::generate();
+        let s3 = S3Server::start_tls(&test_ca);
         let listener = TcpListener::bind((host_address(suite).await?, 0)).await?;
         let address = listener.local_addr()?;
         let mut tasks = JoinSet::new();
         tasks.spawn(relay(listener, s3.endpoint().trim_start_matches("https://").parse()?));
         let restores = RestoreWatch::start(suite.api.clone(), &cluster.args.namespace, s3.env(), ENCRYPTION_KEY)?;
-        let site = BackupSite { cluster, s3, authority, address, restores, _relay: tasks };
+        let site = BackupSite { cluster, s3, test_ca, address, restores, _relay: tasks };
         site.delete_namespace().await?;
         Ok(site)
     }
@@ -82,7 +82,7 @@ impl BackupSite {
                 "addressType": if self.address.is_ipv4() { "IPv4" } else { "IPv6" },
                 "ports": [{"port": self.address.port()}], "endpoints": [{"addresses": [self.address.ip()]}],
             }),
-            secret("s3-ca", json!({"ca.crt": std::fs::read_to_string(self.authority.ca())?})),
+            secret("s3-ca", json!({"ca.crt": std::fs::read_to_string(self.test_ca.ca())?})),
             secret("backup-key", json!({"encryption.key": ENCRYPTION_KEY})),
             credentials("backup-credentials", SECRET_KEY),
         ];

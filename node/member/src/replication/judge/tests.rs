@@ -168,10 +168,10 @@ fn voters_in_the_same_domain_are_named_individually() {
 /// A newly joined member that is elected before it commits anything has a committed configuration without voters.
 #[test]
 fn an_empty_configuration_meets_no_policy() {
-    let nobody =
+    let no_voters =
         Drawn { config: Membership::default(), domains: Vec::new(), has: BTreeSet::new(), there: BTreeSet::new() };
     for policy in ["MAJORITY", "ALL", "FIRST 1 (*)", "ANY 1 (*)"] {
-        let report = nobody.judge(policy, false);
+        let report = no_voters.judge(policy, false);
         assert!(!report.is_met(), "{policy}: {report:?}");
     }
 }

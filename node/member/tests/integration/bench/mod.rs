@@ -21,7 +21,7 @@ pub const OTHER: MemberId = MemberId(3);
 
 /// The effects of an input, including the effects of any work that became due as a result.
 #[derive(Debug, Default)]
-pub struct Told {
+pub struct StepOutput {
     pub messages: Vec<(MemberId, PeerMessage)>,
     /// Reports of sealed indexes, which are not included in `messages`.
     pub sealed: Vec<Vec<(MemberId, Index)>>,
@@ -36,8 +36,8 @@ pub struct Told {
     pub is_over: bool,
 }
 
-impl Told {
-    pub fn add(&mut self, more: Told) {
+impl StepOutput {
+    pub fn add(&mut self, more: StepOutput) {
         self.messages.extend(more.messages);
         self.sealed.extend(more.sealed);
         self.failed.extend(more.failed);
@@ -51,12 +51,12 @@ impl Told {
 }
 
 /// The target, term and token of each forwarded write.
-pub fn forwards(told: &Told) -> Vec<(MemberId, Term, Token)> {
+pub fn forwards(output: &StepOutput) -> Vec<(MemberId, Term, Token)> {
     let forward = |(to, message): &(MemberId, PeerMessage)| match message {
         PeerMessage::Forward { number, term, .. } => Some((*to, *term, Token(*number))),
         _ => None,
     };
-    told.messages.iter().filter_map(forward).collect()
+    output.messages.iter().filter_map(forward).collect()
 }
 
 pub fn put(origin: MemberId, token: Token, key: &str, value_bytes: usize) -> Bytes {
@@ -89,26 +89,26 @@ impl Bench {
     }
 
     /// Handles an input, completing writes and applying committed entries immediately.
-    pub fn step(&mut self, input: MemberInput) -> Told {
-        let mut told = Told::default();
+    pub fn step(&mut self, input: MemberInput) -> StepOutput {
+        let mut output = StepOutput::default();
         let mut inputs = vec![input];
         while let Some(input) = inputs.pop() {
             let mut effects = Vec::new();
             self.member.step(self.now, input, &mut effects);
             for effect in effects {
-                self.carry_out(effect, &mut told, &mut inputs);
+                self.carry_out(effect, &mut output, &mut inputs);
             }
             if inputs.is_empty() && !self.committed.is_empty() {
                 inputs.push(self.apply());
             }
-            if inputs.is_empty() && self.member.deadline() <= self.now && !told.is_over {
+            if inputs.is_empty() && self.member.deadline() <= self.now && !output.is_over {
                 inputs.push(MemberInput::Tick);
             }
         }
-        told
+        output
     }
 
-    fn carry_out(&mut self, effect: MemberEffect, told: &mut Told, inputs: &mut Vec<MemberInput>) {
+    fn carry_out(&mut self, effect: MemberEffect, output: &mut StepOutput, inputs: &mut Vec<MemberInput>) {
         match effect {
             MemberEffect::Write { seq, record } => {
                 if let Record::Append(entries) = &record {
@@ -116,21 +116,23 @@ impl Bench {
                     self.last = LogPosition { term: last.term, index: last.index };
                     let is_command = |entry: &&Entry| matches!(entry.payload, Payload::Data(_));
                     if self.member.node().is_leader() {
-                        told.appended += entries.iter().filter(is_command).count();
+                        output.appended += entries.iter().filter(is_command).count();
                     }
                 }
                 self.written(seq, inputs);
             }
             MemberEffect::Send { msg: Msg::Heartbeat { round, .. }, .. } => self.round = round,
-            MemberEffect::Tell { message: PeerMessage::SealedIndexes(indexes), .. } => told.sealed.push(indexes),
-            MemberEffect::Tell { to, message } => told.messages.push((to, message)),
-            MemberEffect::Fail { token, error } => told.failed.push((token, error)),
-            MemberEffect::ReadAt { token, index } => told.reads.push((token, index)),
-            MemberEffect::Send { msg: Msg::ReadIndex { ctx, .. }, .. } => told.questions.push(ctx),
-            MemberEffect::Replicated { token, report } => told.replicated.push((token, report)),
+            MemberEffect::SendPeerMessage { message: PeerMessage::SealedIndexes(indexes), .. } => {
+                output.sealed.push(indexes)
+            }
+            MemberEffect::SendPeerMessage { to, message } => output.messages.push((to, message)),
+            MemberEffect::Fail { token, error } => output.failed.push((token, error)),
+            MemberEffect::ReadAt { token, index } => output.reads.push((token, index)),
+            MemberEffect::Send { msg: Msg::ReadIndex { ctx, .. }, .. } => output.questions.push(ctx),
+            MemberEffect::Replicated { token, report } => output.replicated.push((token, report)),
             MemberEffect::Commit { entries } => self.committed.extend(entries),
-            MemberEffect::SendClientsAway => told.sends_clients_away = true,
-            MemberEffect::End => told.is_over = true,
+            MemberEffect::DisconnectClients => output.sends_clients_away = true,
+            MemberEffect::End => output.is_over = true,
             _ => {}
         }
     }
@@ -153,11 +155,11 @@ impl Bench {
         MemberInput::Applied { overview: changes.publish().overview, answered }
     }
 
-    pub fn hear(&mut self, from: MemberId, message: PeerMessage) -> Told {
+    pub fn hear(&mut self, from: MemberId, message: PeerMessage) -> StepOutput {
         self.step(MemberInput::Peer { from, message })
     }
 
-    pub fn propose(&mut self, token: Token, command: &Command) -> Told {
+    pub fn propose(&mut self, token: Token, command: &Command) -> StepOutput {
         self.step(MemberInput::Write { token, payload: encode_proposal(OWN, token, command) })
     }
 
@@ -166,36 +168,36 @@ impl Bench {
         self.state.reader().view().get(key.as_bytes()).map(|kv| kv.shared_value())
     }
 
-    pub fn write(&mut self, token: Token, key: &str, value_bytes: usize) -> Told {
+    pub fn write(&mut self, token: Token, key: &str, value_bytes: usize) -> StepOutput {
         self.step(MemberInput::Write { token, payload: put(OWN, token, key, value_bytes) })
     }
 
     /// Advances time in steps of a millisecond, without messages from peers.
-    pub fn pass(&mut self, micros: u64) -> Told {
-        let mut told = Told::default();
+    pub fn pass(&mut self, micros: u64) -> StepOutput {
+        let mut output = StepOutput::default();
         let until = self.now.after(micros);
         while self.now < until {
             self.now = self.now.after(1_000);
             if self.member.deadline() <= self.now {
-                told.add(self.step(MemberInput::Tick));
+                output.add(self.step(MemberInput::Tick));
             }
         }
-        told
+        output
     }
 
     /// Delivers a heartbeat from the leader of `term`.
-    pub fn follow(&mut self, from: MemberId, term: Term) -> Told {
+    pub fn follow(&mut self, from: MemberId, term: Term) -> StepOutput {
         self.step(MemberInput::Msg { from, msg: Msg::Heartbeat { term, commit: 0, round: 1 } })
     }
 
     /// Delivers entries without commands from the leader of `term`, and commits and applies them.
-    pub fn commit_from(&mut self, from: MemberId, term: Term, count: u64) -> Told {
+    pub fn commit_from(&mut self, from: MemberId, term: Term, count: u64) -> StepOutput {
         let payloads = (0..count).map(|_| Payload::Noop).collect();
         self.append(from, term, payloads, true)
     }
 
     /// Delivers commands from the leader of `term`, and commits and applies them.
-    pub fn commit_commands(&mut self, from: MemberId, term: Term, commands: &[Command]) -> Told {
+    pub fn commit_commands(&mut self, from: MemberId, term: Term, commands: &[Command]) -> StepOutput {
         let payload = |command| Payload::Data(encode_proposal(from, Token(0), command));
         self.append(from, term, commands.iter().map(payload).collect(), true)
     }
@@ -209,12 +211,12 @@ impl Bench {
     }
 
     /// Delivers uncommitted puts of other members' clients from the leader of `term`.
-    pub fn append_puts(&mut self, from: MemberId, term: Term, count: u64, value_bytes: usize) -> Told {
+    pub fn append_puts(&mut self, from: MemberId, term: Term, count: u64, value_bytes: usize) -> StepOutput {
         let payloads = (0..count).map(|n| Payload::Data(put(from, Token(n), "key", value_bytes))).collect();
         self.append(from, term, payloads, false)
     }
 
-    fn append(&mut self, from: MemberId, term: Term, payloads: Vec<Payload>, is_committed: bool) -> Told {
+    fn append(&mut self, from: MemberId, term: Term, payloads: Vec<Payload>, is_committed: bool) -> StepOutput {
         let prev = self.last;
         let entries: Vec<Entry> =
             (prev.index + 1..).zip(payloads).map(|(index, payload)| Entry { term, index, payload }).collect();
@@ -224,7 +226,7 @@ impl Bench {
     }
 
     /// Delivers a snapshot from the leader that is far ahead of the log. Its last entry has the term `last_term`.
-    pub fn install(&mut self, from: MemberId, term: Term, last_term: Term) -> Told {
+    pub fn install(&mut self, from: MemberId, term: Term, last_term: Term) -> StepOutput {
         let index = self.last.index + 100;
         let mut changes = self.state.turn();
         for index in changes.machine().applied_index() + 1..=index {
@@ -234,9 +236,9 @@ impl Bench {
         self.last = LogPosition { term: last_term, index };
         let config = self.member.config().clone();
         let meta = SnapshotMeta { index, term: last_term, config, config_at: ConfigId::default() };
-        let mut told = self.step(MemberInput::SnapshotReady { from, term, meta });
-        told.add(self.step(MemberInput::Installed { overview }));
-        told
+        let mut output = self.step(MemberInput::SnapshotReady { from, term, meta });
+        output.add(self.step(MemberInput::Installed { overview }));
+        output
     }
 
     /// Elects this member, and commits and applies its first entry.
@@ -249,14 +251,14 @@ impl Bench {
     }
 
     /// Answers this leader's latest heartbeat.
-    pub fn answer_heartbeat(&mut self, from: MemberId, term: Term, matched: u64) -> Told {
+    pub fn answer_heartbeat(&mut self, from: MemberId, term: Term, matched: u64) -> StepOutput {
         let (received, durable, round) = (matched, matched, self.round);
         let alive = Msg::HeartbeatReply { term, round, received, durable, promise_us: 0, last_index: matched };
         self.step(MemberInput::Msg { from, msg: alive })
     }
 
     /// Delivers a peer's acknowledgement of entries up to `matched`.
-    pub fn acknowledge(&mut self, from: MemberId, term: Term, matched: u64) -> Told {
+    pub fn acknowledge(&mut self, from: MemberId, term: Term, matched: u64) -> StepOutput {
         self.step(MemberInput::Msg { from, msg: Msg::AppendReply { term, matched } })
     }
 

@@ -59,7 +59,7 @@ enum Message {
     Voted(usize, Vote),
     Done(usize, i64),
     /// The coordinator's response to a participant in doubt.
-    Told(usize, Fate),
+    OutcomeResponse(usize, Fate),
     /// A Paxos request during a takeover: phase 1 (`None`), or phase 2 with the value to accept.
     Ballot(usize, Ballot, Option<bool>),
     Answered(usize, Ballot, AcceptorAnswer),
@@ -316,10 +316,10 @@ impl Search<'_> {
                     let ask = |at| self.messages.bit(Message::Ballot(at, ballot, Some(commits)));
                     world.messages |= whom.into_iter().fold(0, |set, at| set | ask(at));
                 }
-                TakeoverMove::Tell { commits } => {
+                TakeoverMove::Announce { commits } => {
                     let fate = if commits { Fate::Commit } else { Fate::Abort };
-                    let tell = |at| self.messages.bit(Message::Told(at, fate));
-                    world.messages |= (0..self.scope.participants).fold(0, |set, at| set | tell(at));
+                    let respond = |at| self.messages.bit(Message::OutcomeResponse(at, fate));
+                    world.messages |= (0..self.scope.participants).fold(0, |set, at| set | respond(at));
                 }
                 TakeoverMove::GiveWay => {}
             }
@@ -343,7 +343,7 @@ impl Search<'_> {
                     Message::Voted(..) if !is_open => world.messages &= !(1 << message),
                     Message::Ask(..)
                     | Message::Voted(..)
-                    | Message::Told(..)
+                    | Message::OutcomeResponse(..)
                     | Message::Ballot(..)
                     | Message::Answered(..) => {}
                 }
@@ -387,7 +387,7 @@ impl Search<'_> {
         };
         let dead = members(world.messages).filter(|message| match self.messages.get(*message) {
             Message::Ask(at, Question::Prepare) => world.participants[at].participation.is_some(),
-            Message::Ask(at, _) | Message::Told(at, _) => world.participants[at].has_ended(),
+            Message::Ask(at, _) | Message::OutcomeResponse(at, _) => world.participants[at].has_ended(),
             Message::Ballot(at, ballot, None) => has_value(ballot) || world.participants[at].has_ended(),
             Message::Ballot(at, _, Some(_)) => world.participants[at].has_ended(),
             Message::Answered(_, ballot, AcceptorAnswer::Promised { .. }) => has_value(ballot),
@@ -436,7 +436,7 @@ impl Search<'_> {
                     acts.extend([Act::Deliver(message, true), Act::Deliver(message, false)]);
                 }
                 Message::Ask(_, Question::Accept | Question::Commit | Question::Abort)
-                | Message::Told(..)
+                | Message::OutcomeResponse(..)
                 | Message::Ballot(..) => acts.push(Act::Deliver(message, true)),
                 Message::Voted(..) => acts.push(Act::Hear(message)),
                 Message::Done(..) => {}
@@ -507,7 +507,7 @@ impl Search<'_> {
                 let own = ClusterHistory { cluster: 100, incarnation: next.incarnation };
                 let fate = fate_of(Search::id(), own, asker.history, u64::MAX, next.record.as_deref());
                 if matches!(fate, Fate::Commit | Fate::Abort) {
-                    next.messages |= self.messages.bit(Message::Told(usize::from(at), fate));
+                    next.messages |= self.messages.bit(Message::OutcomeResponse(usize::from(at), fate));
                 }
             }
             Act::Write(at) => {
@@ -543,8 +543,8 @@ impl Search<'_> {
                 return Ok(());
             }
             Message::Ask(at, question) => (at, question),
-            Message::Told(at, Fate::Commit) => (at, Question::Commit),
-            Message::Told(at, _) => (at, Question::Abort),
+            Message::OutcomeResponse(at, Fate::Commit) => (at, Question::Commit),
+            Message::OutcomeResponse(at, _) => (at, Question::Abort),
             Message::Voted(..) | Message::Done(..) | Message::Answered(..) => return Ok(()),
         };
         let cluster = Rc::make_mut(&mut world.participants[at]);
@@ -652,9 +652,12 @@ impl Search<'_> {
             if one.state().is_some() && wrong.contains(&one.state()) {
                 return Err(format!("the record is {}, participant {at} {:?}", record.state.name(), one.state()));
             }
-            let told = &record.participants[at].results;
-            if one.state() == Some(ParticipantState::Committed) && told[..] != [one.read] {
-                return Err(format!("participant {at} has committed on {}, the client is told {told:?}", one.read));
+            let recorded_results = &record.participants[at].results;
+            if one.state() == Some(ParticipantState::Committed) && recorded_results[..] != [one.read] {
+                return Err(format!(
+                    "participant {at} has committed on {}, the client is told {recorded_results:?}",
+                    one.read
+                ));
             }
         }
         Ok(())

@@ -62,7 +62,7 @@ impl PartialCommit {
 }
 
 fn naming(id: TransactionId, mut status: Status) -> Status {
-    headers::tell(status.metadata_mut(), details::TRANSACTION, id.to_string());
+    headers::set_text(status.metadata_mut(), details::TRANSACTION, id.to_string());
     status
 }
 
@@ -210,7 +210,7 @@ impl Api {
     /// Waits for the outcome. An abort is returned as soon as it is decided, and a commit when all participants have applied it or at
     /// the deadline.
     async fn outcome(&self, id: TransactionId, report_by: Option<Instant>) -> Result<TransactionRecord, Status> {
-        let mut news = self.handle().transaction_notices();
+        let mut notices = self.handle().transaction_notices();
         let limit = Instant::now() + PREPARE_TIMEOUT + self.handle().request_timeout();
         loop {
             let record = self.record(&self.handle().overview(), id).map_err(|_| status::of_call(CallError::Unknown))?;
@@ -223,7 +223,7 @@ impl Api {
                 }
                 _ => {}
             }
-            while let Ok(Ok(TransactionNotice::Changed { number, .. })) = timeout_at(deadline, news.recv()).await {
+            while let Ok(Ok(TransactionNotice::Changed { number, .. })) = timeout_at(deadline, notices.recv()).await {
                 if number == id.number {
                     break;
                 }

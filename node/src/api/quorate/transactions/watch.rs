@@ -24,7 +24,7 @@ pub(crate) struct TransactionWatch {
     api: Api,
     /// The number of the watched transaction, or `None` for all.
     wanted: Option<u64>,
-    news: broadcast::Receiver<TransactionNotice>,
+    notices: broadcast::Receiver<TransactionNotice>,
     /// The state that the watch began with.
     overview: Arc<Overview>,
     /// The number from which to continue listing the initial records, or `None` when they have all been sent.
@@ -37,13 +37,13 @@ impl TransactionWatch {
     /// Fails if the requested transaction is unknown.
     pub(crate) async fn begin(api: &Api, wanted: Option<TransactionId>) -> Result<TransactionStates, Status> {
         // Subscribe before reading the state, so that no change in between is missed.
-        let news = api.handle().transaction_notices();
+        let notices = api.handle().transaction_notices();
         let overview = api.handle().linearizable_overview().await.map_err(status::of_call)?;
         if wanted.is_none() {
             api.authorize(&overview, |rights| rights.root()).await?;
         }
         let wanted = wanted.map(|id| api.record(&overview, id).map(|_| id.number)).transpose()?;
-        let watch = TransactionWatch { api: api.clone(), wanted, news, overview, next: Some(0), is_over: false };
+        let watch = TransactionWatch { api: api.clone(), wanted, notices, overview, next: Some(0), is_over: false };
         Ok(Box::pin(futures::stream::unfold(watch, |mut watch| async move {
             let next = watch.next().await?;
             Some((next, watch))
@@ -54,13 +54,13 @@ impl TransactionWatch {
         if self.is_over {
             return None;
         }
-        if let Some((number, record)) = self.next_there() {
-            return Some(self.tell(number, record));
+        if let Some((number, record)) = self.next_initial() {
+            return Some(self.report_state(number, record));
         }
         loop {
-            let news = self.news.recv().await;
+            let notices = self.notices.recv().await;
             let latest = self.api.handle().overview();
-            let (reason, why) = match news {
+            let (reason, why) = match notices {
                 _ if latest.catalog().incarnation() != self.overview.catalog().incarnation() => {
                     ("RESTORED", "the cluster was restored".to_owned())
                 }
@@ -72,7 +72,7 @@ impl TransactionWatch {
                     let record = latest.catalog().transaction(number).map(|(record, _)| record);
                     // The record was evicted. A watcher that keeps up has already seen its final state.
                     let Some(record) = record else { continue };
-                    return Some(self.tell(number, as_of(record, state)));
+                    return Some(self.report_state(number, as_of(record, state)));
                 }
                 Ok(TransactionNotice::Jumped) => {
                     ("UNAVAILABLE", "this member caught up from a snapshot, so changes are missing".to_owned())
@@ -89,7 +89,7 @@ impl TransactionWatch {
     }
 
     /// Returns the next record of the initial listing: the requested transaction, or the next open transaction.
-    fn next_there(&mut self) -> Option<(u64, TransactionRecord)> {
+    fn next_initial(&mut self) -> Option<(u64, TransactionRecord)> {
         let from = self.next.take()?;
         if let Some(number) = self.wanted {
             return Some((number, self.overview.catalog().transaction(number)?.0));
@@ -99,7 +99,7 @@ impl TransactionWatch {
         found
     }
 
-    fn tell(&mut self, number: u64, record: TransactionRecord) -> Result<pb::Transaction, Status> {
+    fn report_state(&mut self, number: u64, record: TransactionRecord) -> Result<pb::Transaction, Status> {
         self.is_over = self.wanted.is_some() && record.state.is_over();
         let catalog = self.overview.catalog();
         let transaction = summary(catalog, catalog.transaction_id(self.api.transactions().cluster(), number), &record);

@@ -267,7 +267,10 @@ pub fn share_keys(share: &Txn) -> Result<Vec<Bytes>, String> {
             TxnOp::Put(put) => lock(&KeyRange::one(put.key.clone()))?,
             TxnOp::DeleteRange(delete) => lock(&delete.range)?,
             TxnOp::Txn(_) => {
-                return Err("a cross-cluster transaction cannot include a nested transaction: list its operations directly".to_owned());
+                return Err(
+                    "a cross-cluster transaction cannot include a nested transaction: list its operations directly"
+                        .to_owned(),
+                );
             }
         }
     }

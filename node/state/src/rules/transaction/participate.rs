@@ -154,7 +154,7 @@ impl<S: Store> State<S> {
 
     /// Removes the tombstones of the least recently active coordinator. Its highest finished number is kept, so a late message
     /// about one of those transactions is still recognized.
-    fn silence_a_coordinator(&mut self) {
+    fn evict_coordinator_tombstones(&mut self) {
         let known = self.catalog.scan(Table::Prepared, &[COORDINATOR]).take_while(|(key, _)| key[0] == COORDINATOR);
         let notes = known.map(|(key, value)| (coordinator_of(key), read(value, get_note)));
         let Some((coordinator, (note, at))) = notes.min_by_key(|(_, (_, at))| *at) else { return };
@@ -272,7 +272,7 @@ impl<S: Store> ParticipantTables for State<S> {
         let (key, silent) = (coordinator_key(COORDINATOR, coordinator), coordinator_key(SILENT, coordinator));
         let is_new = self.catalog.get(Table::Prepared, &key).is_none();
         if is_new && self.catalog.usage(COORDINATOR).count >= COORDINATORS_MAX {
-            self.silence_a_coordinator();
+            self.evict_coordinator_tombstones();
         }
         if is_new && self.catalog.get(Table::Prepared, &silent).is_some() {
             self.note(SILENT, &silent, None);

@@ -15,7 +15,7 @@ use quorate_plan::{
 use quorate_raft::io::Change;
 use quorate_raft::types::{self as core, Time};
 use quorate_raft::{RoleName, Status};
-use quorate_sim::oracle::BrokenPromise;
+use quorate_sim::oracle::SimViolation;
 use quorate_sim::rng::Rng;
 use quorate_sim::world::{Shape, World};
 
@@ -96,7 +96,7 @@ fn age_ms(now: Time, at: Option<Time>) -> u64 {
 }
 
 impl Cluster {
-    pub fn new(seed: u64) -> Result<Cluster, BrokenPromise> {
+    pub fn new(seed: u64) -> Result<Cluster, SimViolation> {
         let mut rng = Rng::new(seed);
         let mut world = World::new(rng.next_u64(), shape());
         world.start()?;
@@ -160,13 +160,13 @@ impl Cluster {
     }
 
     /// Advances the processes and the network, then runs the kubelets.
-    pub fn pass_time(&mut self, us: u64) -> Result<(), BrokenPromise> {
+    pub fn pass_time(&mut self, us: u64) -> Result<(), SimViolation> {
         self.world.run(self.world.now + us, &mut |_| Ok(()))?;
         let names: Vec<String> = self.records.keys().cloned().collect();
         names.iter().try_for_each(|name| self.kubelet(name))
     }
 
-    fn kubelet(&mut self, name: &str) -> Result<(), BrokenPromise> {
+    fn kubelet(&mut self, name: &str) -> Result<(), SimViolation> {
         let (now, now_ms) = (self.world.now, self.now_ms());
         let id = self.member_of(name);
         let runs = id.is_some_and(|id| self.world.is_up(id));
@@ -220,7 +220,7 @@ impl Cluster {
     }
 
     /// Starts a process on its own data, or on an empty disk in the mode that its record specifies.
-    fn start(&mut self, name: &str, start: Option<StartAs>, known: Option<MemberId>) -> Result<(), BrokenPromise> {
+    fn start(&mut self, name: &str, start: Option<StartAs>, known: Option<MemberId>) -> Result<(), SimViolation> {
         let Some(volume) = self.volumes.get(name).map(|volume| volume.uid.clone()) else { return Ok(()) };
         let owner = self.data.get(&volume).copied();
         let id = match (owner, start, known) {
@@ -357,7 +357,7 @@ impl Cluster {
     }
 
     /// Executes one step as the operator would: checks its preconditions, then makes one call.
-    pub fn apply(&mut self, step: &Step) -> Result<Result<(), Refused>, BrokenPromise> {
+    pub fn apply(&mut self, step: &Step) -> Result<Result<(), Refused>, SimViolation> {
         *self.steps.entry(step.name()).or_default() += 1;
         if let Intent::Run(cluster) = self.intent() {
             self.images.insert(cluster.template_hash(), cluster.image.clone());
@@ -368,7 +368,7 @@ impl Cluster {
         }
     }
 
-    fn ask(&mut self, step: &MemberStep) -> Result<Result<(), Refused>, BrokenPromise> {
+    fn ask(&mut self, step: &MemberStep) -> Result<Result<(), Refused>, SimViolation> {
         let (leader, expect, change) = match step {
             MemberStep::AddLearner { record, leader, expect } => {
                 let next = core::MemberId(2 + self.ids.len() as u64);

@@ -13,7 +13,7 @@ use cluster::Cluster;
 use quorate_api::{names, requests};
 use quorate_plan::{Decision, Step, StepName, Volume, plan};
 use quorate_raft::types::MemberId;
-use quorate_sim::oracle::BrokenPromise;
+use quorate_sim::oracle::SimViolation;
 use quorate_sim::rng::Rng;
 
 const SEEDS: u64 = 20;
@@ -46,8 +46,8 @@ struct Story {
 #[derive(Debug)]
 struct Failure(String);
 
-impl From<BrokenPromise> for Failure {
-    fn from(violation: BrokenPromise) -> Failure {
+impl From<SimViolation> for Failure {
+    fn from(violation: SimViolation) -> Failure {
         Failure(violation.0)
     }
 }
@@ -291,7 +291,8 @@ fn the_planner_over_real_cores_ends_every_story_well() {
     println!("{seeds} seeds, {faults} faults, steps {steps:?}");
     // Check that the runs included each of these steps. Otherwise the steps would be untested.
     use StepName::{DeleteVolume, Promote, RemoveMember, RestartMember, SwapVoter, TransferLeader};
-    let told = [SwapVoter, RemoveMember, Promote, TransferLeader, RestartMember, DeleteVolume];
-    let missing: Vec<_> = told.iter().filter(|step| steps.get(*step).copied().unwrap_or(0u64) < seeds / 4).collect();
+    let required = [SwapVoter, RemoveMember, Promote, TransferLeader, RestartMember, DeleteVolume];
+    let missing: Vec<_> =
+        required.iter().filter(|step| steps.get(*step).copied().unwrap_or(0u64) < seeds / 4).collect();
     assert!(missing.is_empty() || seeds < SEEDS, "these steps were rarely taken: {missing:?} of {steps:?}");
 }

@@ -737,14 +737,11 @@ impl Stage {
     }
 }
 
-/// Returns the connection details of a cluster that requires TLS, or of one without TLS if `authorities` is empty.
-fn access(authorities: &str) -> ClusterAccess {
-    let is_secure = !authorities.is_empty();
+/// Returns the connection details of a cluster that requires TLS, or of one without TLS if `cas` is empty.
+fn access(cas: &str) -> ClusterAccess {
+    let is_secure = !cas.is_empty();
     let mode = if is_secure { TlsMode::Required } else { TlsMode::Disabled };
-    ClusterAccess {
-        modes: TlsModes { client: mode, peer: mode },
-        authorities: is_secure.then(|| authorities.to_owned()),
-    }
+    ClusterAccess { modes: TlsModes { client: mode, peer: mode }, cas: is_secure.then(|| cas.to_owned()) }
 }
 
 fn decision(decision: &Decision) -> String {

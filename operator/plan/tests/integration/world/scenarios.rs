@@ -186,7 +186,7 @@ fn revive_nodes(w: &mut World) {
     w.dead.clear();
 }
 /// Shortens the repair timeout to keep the runs short.
-fn hurry(w: &mut World) {
+fn shorten_repair_timeout(w: &mut World) {
     w.edit(|s| s.repair.replace_unhealthy_after = "1m".to_owned());
 }
 fn cut_off_follower(w: &mut World) {
@@ -333,7 +333,7 @@ fn lose_other_follower_pod(w: &mut World) {
     w.lose_pod(&name);
 }
 /// Replaces a member whose node accepts no other member, as if the node were reserved for another workload.
-fn replace_on_a_node_without_room(w: &mut World) {
+fn replace_on_a_reserved_node(w: &mut World) {
     let name = w.followers()[0].clone();
     w.reserved_for = Some(name.clone());
     replace(w, &name);
@@ -380,7 +380,7 @@ fn scarcity() -> Vec<Scenario> {
             "no_spare_node_even_without_the_outgoing_voter",
             vec![
                 Do(short_deadline),
-                Do(replace_on_a_node_without_room),
+                Do(replace_on_a_reserved_node),
                 Ticks(240),
                 Do(end_reservation),
                 Do(add_node),
@@ -509,7 +509,15 @@ pub fn all() -> Vec<Scenario> {
         scenario(
             "a_pod_that_hangs_holds_up_no_replacement",
             3,
-            vec![Do(hurry), Settle, Do(cut_off_follower), Ticks(200), Settle, Do(replace_follower), Settle],
+            vec![
+                Do(shorten_repair_timeout),
+                Settle,
+                Do(cut_off_follower),
+                Ticks(200),
+                Settle,
+                Do(replace_follower),
+                Settle,
+            ],
         ),
         scenario("upgrade_and_scale_same_edit", 3, vec![Settle, Do(new_image), Do(scale_to_5), Settle]),
         scenario("upgrade_and_shrink_same_edit", 5, vec![Settle, Do(new_image), Do(scale_to_3), Settle]),
@@ -532,23 +540,23 @@ pub fn all() -> Vec<Scenario> {
         scenario(
             "silent_member_is_replaced_and_fenced",
             3,
-            vec![Do(hurry), Settle, Do(cut_off_follower), Ticks(100), Do(reconnect), Settle],
+            vec![Do(shorten_repair_timeout), Settle, Do(cut_off_follower), Ticks(100), Do(reconnect), Settle],
         ),
         scenario(
             "member_of_a_dead_node_is_replaced",
             3,
-            vec![Do(hurry), Settle, Do(kill_follower_node), Ticks(80), Settle],
+            vec![Do(shorten_repair_timeout), Settle, Do(kill_follower_node), Ticks(80), Settle],
         ),
         scenario(
             "silent_member_returns_in_time",
             3,
-            vec![Do(hurry), Settle, Do(cut_off_follower), Ticks(50), Do(reconnect), Settle],
+            vec![Do(shorten_repair_timeout), Settle, Do(cut_off_follower), Ticks(50), Do(reconnect), Settle],
         ),
         scenario(
             "silent_member_returns_while_it_is_replaced",
             3,
             vec![
-                Do(hurry),
+                Do(shorten_repair_timeout),
                 Settle,
                 Do(starve_learners),
                 Do(cut_off_follower),
@@ -562,13 +570,21 @@ pub fn all() -> Vec<Scenario> {
         scenario(
             "silent_member_is_kept_where_asked",
             3,
-            vec![Do(hurry), Settle, Do(never_replace), Do(cut_off_follower), Ticks(150), Do(reconnect), Settle],
+            vec![
+                Do(shorten_repair_timeout),
+                Settle,
+                Do(never_replace),
+                Do(cut_off_follower),
+                Ticks(150),
+                Do(reconnect),
+                Settle,
+            ],
         ),
         scenario(
             "replacement_of_the_silent_called_off",
             3,
             vec![
-                Do(hurry),
+                Do(shorten_repair_timeout),
                 Settle,
                 Do(starve_learners),
                 Do(cut_off_follower),
@@ -584,7 +600,7 @@ pub fn all() -> Vec<Scenario> {
             "silent_through_a_change_of_leaders",
             5,
             vec![
-                Do(hurry),
+                Do(shorten_repair_timeout),
                 Settle,
                 Do(cut_off_follower),
                 Ticks(40),
@@ -597,32 +613,66 @@ pub fn all() -> Vec<Scenario> {
         scenario(
             "two_silent_of_five_are_replaced_in_turn",
             5,
-            vec![Do(hurry), Settle, Do(cut_off_two), Ticks(150), Do(reconnect), Settle],
+            vec![Do(shorten_repair_timeout), Settle, Do(cut_off_two), Ticks(150), Do(reconnect), Settle],
         ),
         scenario(
             "two_silent_of_three_are_waited_for",
             3,
-            vec![Do(hurry), Settle, Do(cut_off_two), Ticks(150), Do(reconnect), Settle],
+            vec![Do(shorten_repair_timeout), Settle, Do(cut_off_two), Ticks(150), Do(reconnect), Settle],
         ),
         scenario(
             "a_template_that_does_not_start_is_no_silence",
             3,
-            vec![Do(hurry), Settle, Do(bad_image), Blocked("CanaryFailed"), Ticks(150), Do(old_image), Settle],
+            vec![
+                Do(shorten_repair_timeout),
+                Settle,
+                Do(bad_image),
+                Blocked("CanaryFailed"),
+                Ticks(150),
+                Do(old_image),
+                Settle,
+            ],
         ),
         scenario(
             "shrinking_takes_the_silent_one",
             5,
-            vec![Do(hurry), Settle, Do(cut_off_follower), Ticks(40), Do(scale_to_3), Ticks(60), Do(reconnect), Settle],
+            vec![
+                Do(shorten_repair_timeout),
+                Settle,
+                Do(cut_off_follower),
+                Ticks(40),
+                Do(scale_to_3),
+                Ticks(60),
+                Do(reconnect),
+                Settle,
+            ],
         ),
         scenario(
             "lost_zone_gives_no_other_a_majority",
             3,
-            vec![Do(three_zones), Do(hurry), Settle, Do(lose_zone), Ticks(150), Do(three_zones), Do(reconnect), Settle],
+            vec![
+                Do(three_zones),
+                Do(shorten_repair_timeout),
+                Settle,
+                Do(lose_zone),
+                Ticks(150),
+                Do(three_zones),
+                Do(reconnect),
+                Settle,
+            ],
         ),
         scenario(
             "volume_lost_with_its_zone_waits_for_the_zone",
             3,
-            vec![Do(three_zones), Do(hurry), Settle, Do(lose_zone_and_volume), Ticks(60), Do(three_zones), Settle],
+            vec![
+                Do(three_zones),
+                Do(shorten_repair_timeout),
+                Settle,
+                Do(lose_zone_and_volume),
+                Ticks(60),
+                Do(three_zones),
+                Settle,
+            ],
         ),
         scenario("record_deleted_by_hand_is_replaced", 3, vec![Settle, Do(delete_follower_record), Settle]),
         scenario("record_of_leader_deleted_by_hand_is_replaced", 3, vec![Settle, Do(delete_leader_record), Settle]),

@@ -29,6 +29,7 @@ use crate::api::middleware::server::ShutdownGuard;
 use crate::api::request::status;
 use crate::replica::handle::CallError;
 use crate::system::memory::budget::{BudgetKind, ClientAccount, Reservation};
+use crate::system::tasks;
 pub(super) use handshake::is_requested;
 use socket::{SocketMessages, SocketWriter};
 
@@ -45,7 +46,7 @@ pub(super) fn upgrade(
     let (connection, guard) = (hyper::upgrade::on(&mut request), request.extensions_mut().remove::<ShutdownGuard>());
     let call = GatewayCall::admit(gated, method, request.into_parts().0)?;
     let buffers = call.memory.account().reserve(BudgetKind::Streams, socket::BUFFER_BYTES)?;
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         if let Ok(mut connection) = connection.await.map(TokioIo::new) {
             serve(&mut connection, call, buffers).await;
             let _ = timeout(CLOSE_TIMEOUT, disconnect(connection)).await;

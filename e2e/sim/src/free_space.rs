@@ -9,7 +9,7 @@ use quorate_raft::types::{Entry, MemberId};
 use quorate_state::ClusterVersion;
 
 use crate::machine;
-use crate::oracle::{BrokenPromise, hold};
+use crate::oracle::{SimViolation, hold};
 use crate::world::{World, WorldEvent};
 
 /// Members report every second, so a leader that is connected to all of them learns of a nearly full volume within this time.
@@ -17,7 +17,7 @@ const KNOWN_US: u64 = 3 * DISK_SPACE_REPORT_EVERY_US;
 
 impl World {
     /// Runs the driver's periodic check of free space and connected peers.
-    pub(crate) fn measure(&mut self, id: MemberId, life: u64) -> Result<(), BrokenPromise> {
+    pub(crate) fn measure(&mut self, id: MemberId, life: u64) -> Result<(), SimViolation> {
         let now = self.now;
         let Some(process) = self.alive(id, life) else { return Ok(()) };
         // The machine crashed during a write. That write's failure terminates the process.
@@ -39,12 +39,12 @@ impl World {
 
     /// Checks entries that a leader appends. They must not grow the store if the leader has had time to learn that its own volume is nearly
     /// full, or that no majority has free space.
-    pub(crate) fn check_growth(&mut self, id: MemberId, entries: &[Entry]) -> Result<(), BrokenPromise> {
+    pub(crate) fn check_growth(&mut self, id: MemberId, entries: &[Entry]) -> Result<(), SimViolation> {
         let now = self.now;
         let is_known = |since: Option<u64>| since.is_some_and(|since| since + KNOWN_US <= now);
-        let is_anybody_low =
+        let is_any_volume_low =
             self.members.values().any(|member| member.process.as_ref().is_some_and(|p| is_known(p.low_since)));
-        if !is_anybody_low || !entries.iter().any(machine::grows) {
+        if !is_any_volume_low || !entries.iter().any(machine::grows) {
             return Ok(());
         }
         // Space may have been freed since the last check.
