@@ -281,6 +281,71 @@ fn comments_use_no_retired_words() {
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
+/// Words that no identifier may contain, each with the term to use instead.
+const RETIRED_IN_IDENTIFIERS: [(&[&str], &str); 9] = [
+    (&["told", "tell", "tells", "teller"], "report"),
+    (&["authority", "authorities"], "ca"),
+    (&["plane", "planes"], "listener"),
+    (&["speak", "speaks", "spoken"], "support"),
+    (&["look", "looks", "looked", "looking"], "check or poll"),
+    (&["news"], "notification"),
+    (&["room"], "capacity or space"),
+    (&["patience", "patient", "patiently", "impatient"], "timeout"),
+    (&["desk", "keeper", "keepers", "doomed", "stranger", "strangers", "anew"], "a name that says what it does"),
+];
+
+/// Standard terms, third-party names and public names that contain such a word, in lower case and without underscores.
+const ALLOWED_IN_IDENTIFIERS: [&str; 7] =
+    ["controlplane", "lookup", "lookedup", "authoritykeyidentifier", "authorityheader", "tlsplane", "nottold"];
+
+/// These files handle the HTTP/2 `:authority` or the authority of a URI.
+const FILES_WITH_URI_AUTHORITY: [&str; 3] = ["api/middleware/", "transactions/links.rs", "fuzzing/clients.rs"];
+
+/// Returns the term to use if the identifier contains a retired word.
+fn retired_in(identifier: &str) -> Option<&'static str> {
+    let joined = identifier.replace('_', "").to_lowercase();
+    if ALLOWED_IN_IDENTIFIERS.iter().any(|allowed| joined.contains(allowed)) {
+        return None;
+    }
+    let mut snake_case = String::new();
+    for (previous, c) in std::iter::once('_').chain(identifier.chars()).zip(identifier.chars()) {
+        snake_case.extend((c.is_uppercase() && previous.is_lowercase()).then_some('_'));
+        snake_case.push(c.to_ascii_lowercase());
+    }
+    let found =
+        RETIRED_IN_IDENTIFIERS.into_iter().find(|(words, _)| snake_case.split('_').any(|word| words.contains(&word)));
+    found.map(|(_, term)| term)
+}
+
+/// The identifier that follows each keyword that declares a name. Fields and parameters are not included.
+fn declared_names(line: &str) -> impl Iterator<Item = &str> {
+    const KEYWORDS: [&str; 10] = ["fn", "struct", "enum", "trait", "type", "const", "static", "mod", "let", "mut"];
+    let code = line.split(['"', '/']).next().unwrap_or_default();
+    let words = || code.split(|c: char| !c.is_alphanumeric() && c != '_');
+    words().zip(words().skip(1)).filter(|(keyword, _)| KEYWORDS.contains(keyword)).map(|(_, name)| name)
+}
+
+#[test]
+fn identifiers_use_no_retired_words() {
+    let example = "let mut is_told = RegisterDesk::new(); // let news";
+    assert_eq!(declared_names(example).filter_map(retired_in).collect::<Vec<_>>(), ["report"]);
+    assert!(retired_in("RegisterDesk").is_some() && retired_in("is_control_plane").is_none());
+    let mut found = Vec::new();
+    for file in crate_dependencies().keys().flat_map(|dir| rust_files(&root().join(dir))).collect::<BTreeSet<_>>() {
+        let path = file.display().to_string();
+        if path.contains("proto/src/generated") {
+            continue;
+        }
+        let has_uri = FILES_WITH_URI_AUTHORITY.iter().any(|part| path.contains(part));
+        let text = std::fs::read_to_string(&file).expect("source files are text");
+        for name in text.lines().flat_map(declared_names) {
+            let term = retired_in(name).filter(|term| !(has_uri && *term == "ca"));
+            found.extend(term.map(|term| format!("{path} declares `{name}`: use {term}")));
+        }
+    }
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
 /// Type names that may stand for several things, each with its reason.
 const SHARED_TYPE_NAMES: [(&str, &str); 14] = [
     ("Cli", "the command line of each program"),

@@ -327,7 +327,7 @@ impl MemberClients {
     }
 
     pub(crate) fn channel(&self, url: &str, tls: Option<&AdminTls>) -> Result<Channel, ActError> {
-        let mut channels = self.channels.lock().expect("no panic happens while connections are looked up");
+        let mut channels = self.channels.lock().expect("the lock is not poisoned");
         // The key includes the certificate, so that a renewed certificate gets a new connection.
         let known_as = tls.map_or_else(|| url.to_owned(), |tls| format!("{url} {} {}", tls.host, tls.access.sha256));
         let now = Instant::now();
@@ -350,7 +350,7 @@ impl MemberClients {
 
     /// Drops an unresponsive connection, whose peer may no longer exist.
     fn forget(&self, url: &str) {
-        let mut channels = self.channels.lock().expect("no panic happens while connections are looked up");
+        let mut channels = self.channels.lock().expect("the lock is not poisoned");
         channels.0.retain(|known_as, _| known_as.split(' ').next() != Some(url));
     }
 }

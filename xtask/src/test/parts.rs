@@ -130,9 +130,13 @@ pub static PARTS: &[TestPart] = {
         full("hosted", &[Kind, Go], |_| suite::hosted_suite(&optimized()?, &E2eArgs::on_kind(false))),
         full("monitoring", &[Build, Go], |run| suite::monitoring_suite(&run.programs()?)),
         full("linearizability", &[Build, Go], |run| linearizability::suite(&run.programs()?)),
-        full("planner-faults", &[Build], |_| {
+        full("all-faults", &[Build], |_| {
             let mut tests = BuildProfile::Test.cargo("test")?;
-            cmd::run(tests.args(["--test", "integration", "--", "enumeration::"]).env("ALL_FAULTS", "1"))
+            tests.args(["--test=integration", "--test=log", "--", "enumeration::", "cores::", "repair::", "seeds::"]);
+            cmd::run(tests.env("ALL_FAULTS", "1"))
+        }),
+        full("replicas", &[Build, Servers, Go], |_| {
+            cmd::run(BuildProfile::Test.cargo("test")?.args(["--test=integration", "--", "--ignored", "replica::"]))
         }),
         full("simulation-long", &[], |_| xtask(&["sim", "--seeds", "10000"])),
         full("raft-search", &[], |_| {

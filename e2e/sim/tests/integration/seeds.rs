@@ -7,10 +7,22 @@ fn options(profile: Option<Profile>) -> Options {
     Options { profile, ..Options::default() }
 }
 
+/// Whether the variable `ALL_FAULTS` selects the long variants of these tests.
+fn is_long() -> bool {
+    std::env::var_os("ALL_FAULTS").is_some()
+}
+
+/// Runs the seed again and compares the traces. Without `ALL_FAULTS`, only the first seed is repeated.
+fn assert_repeatable(seed: u64, options: &Options, trace_hash: u64) {
+    if seed == 1 || is_long() {
+        assert_eq!(trace_hash, run(seed, options).trace_hash, "seed {seed}");
+    }
+}
+
 #[test]
 fn no_profile_violates_an_invariant() {
     for profile in Profile::ALL {
-        for seed in 1..=3 {
+        for seed in 1..=if is_long() { 3 } else { 1 } {
             let outcome = run(seed, &options(Some(profile)));
             assert_eq!(outcome.violation, None, "profile {profile}, seed {seed}");
             assert!(outcome.operations > 50, "profile {profile}, seed {seed}: only {} calls", outcome.operations);
@@ -39,7 +51,7 @@ fn regression_seeds_pass() {
     }
 }
 
-/// Runs each seed twice. Money moves between several clusters, each of which has its own faults.
+/// Money moves between several clusters, each of which has its own faults.
 #[test]
 fn transactions_across_clusters_are_atomic() {
     let options = Options { transactions: true, ..Options::default() };
@@ -48,13 +60,13 @@ fn transactions_across_clusters_are_atomic() {
         let outcome = run(seed, &options);
         assert_eq!(outcome.violation, None, "seed {seed}");
         assert!(outcome.counts.get("transactions committed").is_some_and(|count| *count > 0), "seed {seed}");
-        assert_eq!(outcome.trace_hash, run(seed, &options).trace_hash, "seed {seed}");
+        assert_repeatable(seed, &options, outcome.trace_hash);
         unseen.retain(|event| !outcome.counts.contains_key(event));
     }
     assert!(unseen.is_empty(), "no seed had {unseen:?}");
 }
 
-/// Runs each seed twice. The primary role moves between three clusters while followers and administrators crash and repeat their
+/// The primary role moves between three clusters while followers and administrators crash and repeat their
 /// requests.
 #[test]
 fn switchovers_lose_no_write_and_never_leave_two_primaries() {
@@ -64,7 +76,7 @@ fn switchovers_lose_no_write_and_never_leave_two_primaries() {
         let outcome = run(seed, &options);
         assert_eq!(outcome.violation, None, "seed {seed}");
         assert!(outcome.operations > 50, "seed {seed}: {outcome:?}");
-        assert_eq!(outcome.trace_hash, run(seed, &options).trace_hash, "seed {seed}");
+        assert_repeatable(seed, &options, outcome.trace_hash);
         unseen.retain(|event| !outcome.counts.contains_key(event));
     }
     assert!(unseen.is_empty(), "no seed had {unseen:?}");
@@ -81,7 +93,7 @@ fn neither_reads_nor_transactions_starve_on_a_contended_range() {
     }
 }
 
-/// Runs each seed twice. Registers are read and written while members crash, are partitioned, join and leave.
+/// Registers are read and written while members crash, are partitioned, join and leave.
 #[test]
 fn registers_are_linearizable_during_faults() {
     let options = Options { registers: true, ..Options::default() };
@@ -90,7 +102,7 @@ fn registers_are_linearizable_during_faults() {
         let outcome = run(seed, &options);
         assert_eq!(outcome.violation, None, "seed {seed}");
         assert!(outcome.counts.get("register writes").is_some_and(|count| *count > 20), "seed {seed}: {outcome:?}");
-        assert_eq!(outcome.trace_hash, run(seed, &options).trace_hash, "seed {seed}");
+        assert_repeatable(seed, &options, outcome.trace_hash);
         moved += outcome.counts.get("registers moved").copied().unwrap_or_default();
     }
     assert!(moved > 0, "no member joined or left");

@@ -166,6 +166,11 @@ fn is_padding(was: &[u8], at: usize) -> bool {
     was[at..end].iter().all(|byte| *byte == 0)
 }
 
+/// The factor by which the slowest tests thin out their damaged positions. With the variable `ALL_FAULTS`, they try all of them.
+fn thinning() -> usize {
+    if std::env::var_os("ALL_FAULTS").is_some() { 1 } else { 5 }
+}
+
 #[test]
 fn every_flipped_byte_is_harmless_repaired_exactly_or_refused() {
     let (disk, model, peer) = long_log();
@@ -174,7 +179,7 @@ fn every_flipped_byte_is_harmless_repaired_exactly_or_refused() {
     for name in names_of(&disk) {
         let bytes = disk.medium(&name).expect("is there");
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-        for (at, byte) in bytes[..used].iter().enumerate() {
+        for (at, byte) in bytes[..used].iter().enumerate().step_by(thinning()) {
             // Zero bytes are mostly padding, so test only a sample of them.
             if *byte == 0 && !rng.chance(60) {
                 continue;
@@ -243,7 +248,7 @@ fn repair_never_invents_entries_if_the_peer_is_missing_or_wrong() {
     let name = &segments_of(&disk)[0];
     let used = disk.medium(name).expect("is there").iter().rposition(|byte| *byte != 0).expect("not empty");
     let (mut refused, mut local) = (0, 0);
-    for at in (0..used).step_by(97) {
+    for at in (0..used).step_by(97 * thinning()) {
         for peer in [&Peer::new(), &liar] {
             let copy = disk.fork(1);
             copy.overwrite(name, at / 512 * 512, &[0; 512]);
@@ -318,7 +323,7 @@ fn a_log_with_snapshot_marks_is_repaired() {
     for name in segments_of(&disk) {
         let bytes = disk.medium(&name).expect("is there");
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-        for at in (0..used).step_by(41) {
+        for at in (0..used).step_by(41 * thinning()) {
             let copy = disk.fork(at as u64);
             copy.rot(&name, at, 0x20);
             match open_or_repair(&copy, &hints(&disk), &peer) {

@@ -209,7 +209,7 @@ impl Store for TreeStore {
     }
 
     fn forget_change(&mut self, revision: i64) -> Option<RemovedVersions> {
-        if self.log.front()?.mod_revision < revision {
+        if self.log.front()?.mod_revision() < revision {
             let change = self.log.pop_front().expect("the log is not empty");
             let is_pruned = self.pruned > 0;
             self.pruned = self.pruned.saturating_sub(1);
@@ -226,7 +226,7 @@ impl Store for TreeStore {
     }
 
     fn can_forget(&self, revision: i64) -> bool {
-        self.log.front().is_some_and(|first| first.mod_revision < revision)
+        self.log.front().is_some_and(|first| first.mod_revision() < revision)
             || self.log.get(self.pruned).is_some_and(|change| change.mod_revision() <= revision)
     }
 

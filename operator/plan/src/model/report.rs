@@ -281,7 +281,7 @@ impl fmt::Display for Waiting {
             Waiting::TransactionsOpen { in_doubt, open, left_ms } => {
                 write!(
                     f,
-                    "{} transactions with other clusters are not over ({in_doubt} in doubt here, {open} coordinated here). They end by \
+                    "{} transactions with other clusters are unfinished ({in_doubt} in doubt here, {open} coordinated here). They end by \
                      themselves while all participants answer; `kubectl quorate tx list` shows them, and `kubectl quorate tx resolve` ends one. \
                      After {} s more, the members are stopped anyway",
                     in_doubt + open,
@@ -392,7 +392,7 @@ impl fmt::Display for Blocked {
             Blocked::MemberFenced { members } => {
                 write!(
                     f,
-                    "fenced and stopped by request: {}. `kubectl quorate unfence` starts them again",
+                    "these members are fenced and stay stopped: {}. `kubectl quorate unfence` starts them again",
                     members.join(", ")
                 )
             }

@@ -88,7 +88,7 @@ fn note_transactions(pass: &mut Pass<'_>) {
     let count = report.map_or(0, |report| report.in_doubt + report.open);
     if count > 0 && pass.report.operation == Some(Operation::ScaleIn) {
         pass.report.notes.push(format!(
-            "{count} transactions with other clusters are not over, and fewer members will hold them; `kubectl quorate tx list` shows them"
+            "{count} transactions with other clusters are unfinished, and fewer members will store them; `kubectl quorate tx list` shows them"
         ));
     }
 }

@@ -118,7 +118,9 @@ fn of_primary(facts: &StatusFacts<'_>, cluster: &ValidatedCluster, leader: &Memb
         let remedy = "Stop the clients of one cluster, save its data, and create it again as a replica of the other";
         return no(
             Reason::Superseded,
-            format!("{other} has used a handover that this cluster withdrew, so both accept writes. {remedy}"),
+            format!(
+                "{other} was promoted by a handover that this cluster had withdrawn, so both accept writes. {remedy}"
+            ),
         );
     }
     let readiness = switchover_obstacle(cluster, observed, leader)

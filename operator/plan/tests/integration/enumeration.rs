@@ -1,5 +1,5 @@
-//! Runs every scenario without faults, and again with a fault injected at each of its steps. `ALL_FAULTS=1` tries every fault at every
-//! step.
+//! Runs every scenario without faults, and again with a fault injected at a sample of its steps. `ALL_FAULTS=1` tries every
+//! fault at every step.
 //!
 //! In every run, no invariant is violated, the final state equals that of the run without faults, and no step follows for ten
 //! minutes.

@@ -2,7 +2,7 @@
 //! results.
 
 #[test]
-fn every_script_says_what_it_said() {
+fn every_script_matches_its_stored_results() {
     let mut differing = Vec::new();
     for script in crate::script::all() {
         let now = crate::script::run(&script.text);

@@ -71,7 +71,7 @@ status:
     observedGeneration: 7
     lastTransitionTime: '2025-10-09T08:40:00Z'
     reason: MemberFenced
-    message: 'fenced and stopped by request: orders-d9wpt. `kubectl quorate unfence` starts them again'
+    message: 'these members are fenced and stay stopped: orders-d9wpt. `kubectl quorate unfence` starts them again'
   - type: Available
     status: 'True'
     observedGeneration: 7
@@ -83,7 +83,7 @@ status:
     observedGeneration: 7
     lastTransitionTime: '2025-10-09T08:40:00Z'
     reason: MemberFenced
-    message: 'fenced and stopped by request: orders-d9wpt. `kubectl quorate unfence` starts them again'
+    message: 'these members are fenced and stay stopped: orders-d9wpt. `kubectl quorate unfence` starts them again'
   - type: Degraded
     status: 'True'
     observedGeneration: 7
@@ -113,4 +113,4 @@ status:
     observedGeneration: 7
     lastTransitionTime: '2025-10-09T08:40:00Z'
     reason: MemberFenced
-    message: 'fenced and stopped by request: orders-d9wpt. `kubectl quorate unfence` starts them again'
+    message: 'these members are fenced and stay stopped: orders-d9wpt. `kubectl quorate unfence` starts them again'

@@ -138,14 +138,14 @@ pub(crate) fn switchover_obstacle(
 ) -> Option<String> {
     let Some(source) = source_report(cluster, observed) else {
         let cause = follower_error(cluster, observed).map(|error| error.message);
-        return Some(cause.unwrap_or_else(|| "the follower has not reached it yet".to_owned()));
+        return Some(cause.unwrap_or_else(|| "the follower has not reached that cluster yet".to_owned()));
     };
     match source.lag_ms {
         _ if source.role != SourceRole::Replica || source.source_cluster_id != leader.cluster_id.0 => {
-            Some("it does not follow this cluster".to_owned())
+            Some("that cluster does not follow this cluster".to_owned())
         }
-        _ if source.halted => Some("it has stopped following; see its condition Following".to_owned()),
-        None => Some("it has not caught up yet".to_owned()),
+        _ if source.halted => Some("that cluster has stopped following; see its condition Following".to_owned()),
+        None => Some("that cluster has not caught up yet".to_owned()),
         Some(lag_ms) if lag_ms > SWITCHOVER_LAG_MS_MAX => Some(format!(
             "it is {} s behind, including any delay, and at most {} s are allowed",
             lag_ms / 1_000,
@@ -287,7 +287,7 @@ impl<'a> RoleFacts<'a> {
     fn rejoin(&self) -> RoleVerdict {
         if self.is_superseded() {
             return self
-                .discard("a failover has replaced this cluster, which may have writes that the new primary lacks");
+                .discard("this cluster was superseded by a failover, and may have writes that the new primary lacks");
         }
         RoleVerdict::Wait(format!(
             "this cluster has handed over, and follows {} once spec.replica.role is Primary there{}",

@@ -16,7 +16,9 @@ use quorate_raft::types::MemberId;
 use quorate_sim::oracle::SimViolation;
 use quorate_sim::rng::Rng;
 
-const SEEDS: u64 = 20;
+const SEEDS: u64 = 6;
+/// The number of seeds if the variable `ALL_FAULTS` is set.
+const SEEDS_LONG: u64 = 20;
 /// Simulated duration during which faults are injected, in microseconds.
 const FAULTY_US: u64 = 240_000_000;
 /// The interval at which the simulated kubelets run.
@@ -276,8 +278,9 @@ fn number(name: &str, otherwise: u64) -> u64 {
 }
 
 #[test]
-fn the_planner_over_real_cores_ends_every_story_well() {
-    let (start, seeds) = (number("START", 1), number("SEEDS", SEEDS));
+fn planner_converges_on_real_raft_members_under_random_edits_and_faults() {
+    let usual = if std::env::var_os("ALL_FAULTS").is_some() { SEEDS_LONG } else { SEEDS };
+    let (start, seeds) = (number("START", 1), number("SEEDS", usual));
     let (mut steps, mut faults) = (std::collections::BTreeMap::new(), 0);
     for seed in start..start + seeds {
         let mut story = Story::new(seed).unwrap();

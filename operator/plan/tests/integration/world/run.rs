@@ -289,17 +289,19 @@ impl Runner {
 
 /// Runs a scenario cleanly, then with faults around each of its steps. Returns the number of runs and the failures.
 ///
-/// With `ALL_FAULTS` set, every fault is injected at each step. Otherwise each step gets one fault, chosen in rotation.
+/// With `ALL_FAULTS` set, every fault is injected at each step. Otherwise every fourth step gets one fault, chosen in rotation.
 pub fn enumerate(scenario: &Scenario) -> (usize, Vec<String>) {
     let clean = match run(scenario, None) {
         Ok(clean) => clean,
         Err(text) => return (1, vec![text]),
     };
-    let per_step = if std::env::var_os("ALL_FAULTS").is_some() { Fault::ALL.len() } else { 1 };
-    let mut failures = Vec::new();
-    for at in 0..clean.steps {
-        // Many scenarios begin with the same steps, so the length of the scenario's name varies which fault comes first.
-        for fault in Fault::ALL.into_iter().cycle().skip(at + scenario.name.len()).take(per_step) {
+    let (per_step, stride) = if std::env::var_os("ALL_FAULTS").is_some() { (Fault::ALL.len(), 1) } else { (1, 4) };
+    // Many scenarios begin with the same steps, so the length of the scenario's name varies the first step and the first fault.
+    let offset = scenario.name.len();
+    let (mut runs, mut failures) = (1, Vec::new());
+    for at in (offset % stride..clean.steps).step_by(stride) {
+        for fault in Fault::ALL.into_iter().cycle().skip((at + offset) / stride).take(per_step) {
+            runs += 1;
             match run(scenario, Some((at, fault))) {
                 Ok(outcome) if outcome.summary == clean.summary => {}
                 Ok(outcome) => failures.push(format!(
@@ -313,5 +315,5 @@ pub fn enumerate(scenario: &Scenario) -> (usize, Vec<String>) {
             }
         }
     }
-    (1 + clean.steps * per_step, failures)
+    (runs, failures)
 }
