@@ -70,12 +70,12 @@ impl ArchiveRig {
     fn fetch_keys(&self, selector: &str) -> Vec<KeyValue> {
         let keys = self.fetch(selector).living().unwrap().image().unwrap().keys;
         let mut keys = Vec::from_iter(keys.iter().map(|kv| KeyValue {
-            key: kv.key.clone(),
-            value: kv.value.clone(),
-            create_revision: kv.create_revision,
-            mod_revision: kv.mod_revision,
-            version: kv.version,
-            lease: kv.lease,
+            key: kv.copy_key(),
+            value: kv.shared_value(),
+            create_revision: kv.create_revision(),
+            mod_revision: kv.mod_revision(),
+            version: kv.version(),
+            lease: kv.lease(),
         }));
         keys.sort_by(|a, b| a.key.cmp(&b.key));
         keys
