@@ -780,7 +780,7 @@ spec:
                   quotaBackendBytes:
                     description: |-
                       How much data the cluster may hold. Members keep it in memory. When it is reached, writes that add data fail until data is deleted
-                      and compacted. At least 16Mi. Defaults to a third of the memory limit or of the volume, whichever is less, and at most 2Gi.
+                      and compacted. At least 16Mi. Defaults to a third of the memory limit or of the volume, whichever is less.
                     maxLength: 20
                     nullable: true
                     pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
