@@ -299,7 +299,7 @@ const ALLOWED_IN_IDENTIFIERS: [&str; 7] =
     ["controlplane", "lookup", "lookedup", "authoritykeyidentifier", "authorityheader", "tlsplane", "nottold"];
 
 /// These files handle the HTTP/2 `:authority` or the authority of a URI.
-const FILES_WITH_URI_AUTHORITY: [&str; 3] = ["api/middleware/", "transactions/links.rs", "fuzzing/clients.rs"];
+const FILES_THAT_PARSE_URIS: [&str; 3] = ["api/middleware/", "transactions/links.rs", "fuzzing/clients.rs"];
 
 /// Returns the term to use if the identifier contains a retired word.
 fn retired_in(identifier: &str) -> Option<&'static str> {
@@ -336,7 +336,7 @@ fn identifiers_use_no_retired_words() {
         if path.contains("proto/src/generated") {
             continue;
         }
-        let has_uri = FILES_WITH_URI_AUTHORITY.iter().any(|part| path.contains(part));
+        let has_uri = FILES_THAT_PARSE_URIS.iter().any(|part| path.contains(part));
         let text = std::fs::read_to_string(&file).expect("source files are text");
         for name in text.lines().flat_map(declared_names) {
             let term = retired_in(name).filter(|term| !(has_uri && *term == "ca"));

@@ -188,7 +188,7 @@ mod tests {
         let lines = logs(&[(A, START), (B, SECOND)]);
         let verdict = judge(&lines, at("10.0", A, DisruptionKind::Evict));
         assert_eq!(verdict.violations.len(), 1, "{verdict:?}");
-        assert!(verdict.violations[0].contains("leads term 2"), "{verdict:?}");
+        assert!(verdict.violations[0].contains("is leader of term 2"), "{verdict:?}");
         assert!(judge(&lines, at("10.0", B, DisruptionKind::Evict)).violations.is_empty());
     }
 
@@ -237,7 +237,7 @@ mod tests {
         let lines = logs(&[(A, START), (B, SECOND)]);
         let verdict = |disruption| check(&lines, &[disruption], &asked(&edits)).violations;
         assert_eq!(verdict(at("10.0", B, DisruptionKind::Stop)), Vec::<String>::new());
-        assert!(verdict(at("10.0", A, DisruptionKind::Stop))[0].contains("leads term 2"));
+        assert!(verdict(at("10.0", A, DisruptionKind::Stop))[0].contains("is leader of term 2"));
         assert_eq!(verdict(at("09.0", B, DisruptionKind::Stop)).len(), 1, "the fence was not set yet");
         assert_eq!(verdict(at("12.0", B, DisruptionKind::Stop)).len(), 1, "the fence was removed");
         assert_eq!(verdict(at("10.0", B, DisruptionKind::DeleteRecord)).len(), 1, "a fence deletes nothing");

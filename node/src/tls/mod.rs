@@ -115,7 +115,7 @@ impl fmt::Debug for ListenerGroup {
 
 /// The validity period and fingerprints of the certificate in use.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct CertificateInfo {
+pub struct CertificateInUse {
     pub not_before: i64,
     pub not_after: i64,
     pub leaf_sha256: String,
@@ -175,10 +175,10 @@ impl ListenerGroup {
         }
     }
 
-    pub fn certificate_info(&self) -> Option<CertificateInfo> {
+    pub fn certificate_info(&self) -> Option<CertificateInUse> {
         let loaded = self.loaded.load();
         let loaded = loaded.as_ref()?;
-        Some(CertificateInfo {
+        Some(CertificateInUse {
             not_before: loaded.facts.not_before,
             not_after: loaded.facts.not_after,
             leaf_sha256: loaded.leaf_sha256.clone(),

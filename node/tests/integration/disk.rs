@@ -116,9 +116,12 @@ async fn a_duplicated_data_directory_halts_both_the_copy_and_the_original() {
 }
 
 /// Opens and closes a stopped member's log, to simulate a start that fails before it reaches any peer.
-fn start_unobserved(data_dir: &Path, nonces: std::ops::Range<u64>) {
+async fn start_unobserved(data_dir: &Path, nonces: std::ops::Range<u64>) {
     for boot_nonce in nonces {
-        let disk = RealDisk::open_dir(&data_dir.join(layout::LOG)).expect("the member is stopped");
+        // While another test starts a process, the child briefly holds a copy of the previous round's directory lock.
+        let disk =
+            until("the log directory is unlocked", || async { RealDisk::open_dir(&data_dir.join(layout::LOG)).ok() })
+                .await;
         let options = Options { segment_bytes: SEGMENT_BYTES, boot_nonce };
         let (log, _) = Log::open(disk, options, None).expect("the log is intact");
         starts::load_and_extend(data_dir, log.lineage()).expect("the directory is writable");
@@ -133,13 +136,13 @@ async fn unobserved_starts_do_not_confuse_the_detection_of_copied_directories() 
     cluster.members[2].kill();
     let (original, copy) = (cluster.data_dir(2), cluster.data_dir(2).with_extension("copy"));
     copy_dir(&original, &copy);
-    start_unobserved(&original, 0..70);
+    start_unobserved(&original, 0..70).await;
     cluster.run(2, "new");
     cluster.members[2].put_surely("k2", "v").await;
     cluster.members[2].kill();
     std::fs::remove_dir_all(&original).expect("removable");
     std::fs::rename(&copy, &original).expect("renamable");
-    start_unobserved(&original, 100..240);
+    start_unobserved(&original, 100..240).await;
     cluster.run(2, "new");
     until("the copy halts", || async { cluster.log(2).contains("two data directories").then_some(()) }).await;
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::{Cluster, Member, until};
+use crate::common::{Cluster, Member, test_size, until};
 use futures::future::join_all;
 use quorate_proto::admin::v1::ConfigureRequest;
 use quorate_proto::etcdserverpb as pb;
@@ -73,7 +73,6 @@ async fn try_lock(member: &Member, name: &str, lease: i64) -> Result<String, Sta
 
 #[tokio::test]
 async fn a_holder_paused_past_its_lease_cannot_write() {
-    const ROUNDS: usize = 100;
     let cluster = Cluster::start(3, &[]);
     cluster.leader().await;
     let members = &cluster.members;
@@ -103,7 +102,7 @@ async fn a_holder_paused_past_its_lease_cannot_write() {
         assert_eq!(found.kvs[0].value, "third");
         assert_eq!(found.kvs[0].version, 3, "two writers and three writes");
     };
-    join_all((0..ROUNDS).map(round)).await;
+    join_all((0..test_size(12, 100)).map(round)).await;
     let none = put(&members[0], ("a", "b"), &[(FENCE, "lock@1.7")]).await.expect_err("it has no line");
     assert_eq!(none.code(), Code::InvalidArgument);
     let old = put(&members[0], ("a", "b"), &[(FENCE, "lock/1@0.7")]).await.expect_err("of an earlier incarnation");
@@ -174,7 +173,7 @@ async fn a_session_token_gives_read_your_writes_on_every_member() {
     cluster.leader().await;
     let members = &cluster.members;
     let mut seen = put(&members[0], ("k", "0"), &[]).await.expect("written").1;
-    for number in 1..200 {
+    for number in 1..test_size(25, 200) {
         let value = number.to_string();
         seen = put(&members[number % 3], ("k", &value), &[(SESSION, &seen)]).await.expect("written").1;
         for member in members {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::{Cluster, Member, until};
+use crate::common::{Cluster, Member, test_size, until};
 use futures::StreamExt;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
@@ -85,18 +85,18 @@ async fn list(member: &Member) -> Option<usize> {
 
 #[tokio::test]
 async fn leases_expire_but_never_early_while_leaders_are_killed() {
-    const LEASES: i64 = 1_000;
     const KILLS: usize = 4;
     /// The maximum number of leader kills. A kill is repeated if this machine was too slow to renew the leases in time, because it then
     /// proves nothing.
     const KILLS_MAX: usize = 12;
     const TTL: Duration = Duration::from_secs(15);
+    let leases = test_size(100, 1_000);
     let mut cluster = Cluster::start(3, &[]);
     until("a lease is granted", || async { grant(&cluster.members[0], 5_000, 1).await.ok() }).await;
     // By the client's clock, a lease's TTL starts when the call that granted or renewed the lease was sent.
     let mut promised = Instant::now() + TTL;
     let ttl = i64::try_from(TTL.as_secs()).expect("short");
-    let granted = futures::future::join_all((1..=LEASES).map(|id| grant(&cluster.members[0], id, ttl))).await;
+    let granted = futures::future::join_all((1..=leases).map(|id| grant(&cluster.members[0], id, ttl))).await;
     assert!(granted.iter().all(Result::is_ok), "{granted:?}");
     let mut seen = 0;
     for _ in 0..KILLS_MAX {
@@ -106,7 +106,7 @@ async fn leases_expire_but_never_early_while_leaders_are_killed() {
         let (called, ttls) = until("all leases are renewed", || async {
             for member in &cluster.members {
                 let called = Instant::now();
-                if let Ok(ttls) = keep_alive(member, 1..=LEASES).await {
+                if let Ok(ttls) = keep_alive(member, 1..=leases).await {
                     return Some((called, ttls));
                 }
             }

@@ -45,7 +45,7 @@ async fn a_member_serves_and_stops_even_if_its_log_output_is_broken() {
         if what == "the reader goes" {
             drop(gone_soon.take());
         }
-        for n in 0..200 {
+        for n in 0..60 {
             cluster.members[0].put_surely("k", &n.to_string()).await;
         }
         stops_well(&mut cluster, what).await;

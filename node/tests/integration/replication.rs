@@ -101,7 +101,7 @@ async fn invalid_replication_headers_are_rejected_before_the_write() {
     cluster.leader().await;
     let member = &cluster.members[0];
     for (headers, part) in [
-        ([("quorate-ack", "ANY 2 (a")], "quorate-ack: \"ANY 2 (a\": column 9: go on with a comma"),
+        ([("quorate-ack", "ANY 2 (a")], "quorate-ack: \"ANY 2 (a\": column 9: continue with a comma"),
         ([("quorate-ack-timeout", "never")], "quorate-ack-timeout"),
         ([("quorate-on-timeout", "undo")], "use report or rollback"),
         ([("quorate-on-timeout", "Rollback")], "asks for a MAJORITY only"),

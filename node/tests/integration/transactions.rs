@@ -271,7 +271,7 @@ async fn a_bad_request_is_refused_with_the_reason_and_locks_nothing() {
     let shares = vec![share("a", vec![], vec![put("k0", "1")]), share("gone", vec![], vec![put("k0", "1")])];
     let refused = execute(member, shares).await.expect_err("the address is unreachable");
     assert_eq!(refused.code(), Code::Unavailable);
-    assert!(refused.message().starts_with("participant \"gone\" did not say who it is"), "{refused:?}");
+    assert!(refused.message().starts_with("participant \"gone\" did not identify itself"), "{refused:?}");
     let client_id = "00000000-0001-7000-8000-000000000001".to_owned();
     let with_id = |value: &str| {
         let shares = vec![share("a", vec![], vec![put("k0", value)])];

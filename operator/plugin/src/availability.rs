@@ -264,7 +264,7 @@ mod tests {
     fn errors_name_the_flag_value_and_remedy() {
         for (line, message) in [
             ("--node 99.9", "invalid value '99.9' for '--node <SHARE>': expected a fraction between 0 and 1"),
-            ("--node 1", "invalid value '1' for '--node <SHARE>': give"),
+            ("--node 1", "invalid value '1' for '--node <SHARE>': expected a fraction"),
             ("--node nan", "invalid value 'nan'"),
             ("--node 0.9 --members 10", "--members 10: give a size from 1 to 9"),
             ("--node 0.9 --members 0", "--members 0: give"),

@@ -132,7 +132,8 @@ pub static PARTS: &[TestPart] = {
         full("linearizability", &[Build, Go], |run| linearizability::suite(&run.programs()?)),
         full("all-faults", &[Build], |_| {
             let mut tests = BuildProfile::Test.cargo("test")?;
-            tests.args(["--test=integration", "--test=log", "--", "enumeration::", "cores::", "repair::", "seeds::"]);
+            tests.args(["--test=integration", "--test=log", "--"]);
+            tests.args(["enumeration::", "cores::", "repair::", "seeds::", "fencing::", "leases::"]);
             cmd::run(tests.env("ALL_FAULTS", "1"))
         }),
         full("replicas", &[Build, Servers, Go], |_| {

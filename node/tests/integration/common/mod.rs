@@ -24,6 +24,11 @@ use tonic::transport::{Channel, Endpoint};
 const LIMIT: Duration = Duration::from_secs(90);
 const PAUSE: Duration = Duration::from_millis(20);
 
+/// Chooses the size of a test: `short` by default, and `long` if the variable `ALL_FAULTS` is set.
+pub fn test_size<T>(short: T, long: T) -> T {
+    if std::env::var_os("ALL_FAULTS").is_some() { long } else { short }
+}
+
 /// Retries until there is a result.
 pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut() -> F) -> T {
     let asked = async {
