@@ -137,6 +137,7 @@ impl Authenticator {
 
     /// The public key that must be added to the store before other members accept this member's tokens.
     pub(crate) fn unpublished_key(&self, store: &AuthStore) -> Option<Bytes> {
+        #[cfg_attr(not(feature = "jwt"), allow(irrefutable_let_patterns, reason = "there is only one scheme"))]
         let TokenScheme::Simple(signer) = &self.scheme else { return None };
         store.token_key_index(signer.public_key()).is_none().then(|| Bytes::copy_from_slice(signer.public_key()))
     }

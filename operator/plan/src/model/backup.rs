@@ -11,6 +11,7 @@ pub struct BackupProblem {
     pub message: String,
 }
 
+#[cfg_attr(not(feature = "backups"), allow(dead_code, reason = "only the backup planner uses these"))]
 impl BackupProblem {
     /// The condition reason for work that is proceeding normally and has not finished.
     pub const IN_PROGRESS: &str = "InProgress";
