@@ -53,7 +53,7 @@ impl Bounds {
         }
     }
 
-    /// The total size of large commands that may be in flight. Each exists in about four copies on its way through the log.
+    /// The maximum total size of large commands in flight. About four copies of each command are in memory on its way through the log.
     pub(crate) fn large_bytes(&self) -> u64 {
         (self.memory_bytes / 32).min(128 << 20)
     }
@@ -63,8 +63,8 @@ impl Bounds {
         (self.memory_bytes / 32).min(64 << 20)
     }
 
-    /// Limits the Raft core's buffers to fractions of the memory. Only the log that is held during a snapshot transfer grows beyond its
-    /// default, because the transfer of a larger state takes longer.
+    /// Limits the Raft core's buffers to fractions of the memory. Only the limit on the log retained during a snapshot transfer can
+    /// rise above its default, because a larger state takes longer to transfer.
     pub(crate) fn lower(&self, cfg: &mut Settings) {
         let part = |of: u64| usize::try_from(self.memory_bytes / of).unwrap_or(usize::MAX);
         // Always leave space for a few entries of the maximum size.
@@ -289,28 +289,33 @@ impl Memory {
     fn survey(&self) {
         self.weigh();
         let rlimits = [Resource::Data, Resource::As].into_iter().filter_map(|resource| getrlimit(resource).current);
-        let of_process = rlimits.map(|limit| MemoryReading { limit, used: self.used_bytes() });
+        let rlimit = rlimits.min();
+        let of_process = rlimit.map(|limit| MemoryReading { limit, used: self.used_bytes() });
         let readings: Vec<MemoryReading> = self.levels.iter().filter_map(MemoryBound::read).chain(of_process).collect();
         let volume = rustix::fs::statvfs(&self.volume).map(|volume| volume.f_blocks.saturating_mul(volume.f_frsize));
+        let lowest_limit = readings.iter().map(|reading| reading.limit).min().unwrap_or(u64::MAX);
         self.bounds.store(Arc::new(Bounds {
-            memory_bytes: readings.iter().map(|reading| reading.limit).min().unwrap_or(u64::MAX),
+            // An rlimit also counts thread stacks and the address space that the allocator retains, so only half of it can hold data.
+            memory_bytes: rlimit.map_or(lowest_limit, |limit| lowest_limit.min(limit / 2)),
             volume_bytes: volume.unwrap_or(u64::MAX),
         }));
-        self.budgets.resize(self.bounds().memory_bytes);
+        self.budgets.resize(lowest_limit);
         let free = readings.iter().map(|reading| reading.limit.saturating_sub(reading.used)).min();
         self.allowed.store(free.map_or(u64::MAX, |free| self.used_bytes().saturating_add(free)), Ordering::Relaxed);
         self.weigh();
     }
 }
 
-/// Whether memory is low. Leaving that state needs 1.5 times the reserve, so that it does not flip with every put.
+/// Whether memory is low. Once it is low, 1.5 times the reserve must be free before the state clears, so that it does not change with
+/// every put.
 fn is_low(was_low: bool, used: u64, allowed: u64, limit: u64) -> bool {
     let reserve = (limit / RESERVE_PART).min(RESERVE_BYTES_MAX);
     let wanted = if was_low { reserve + reserve / 2 } else { reserve };
     used.saturating_add(wanted) > allowed
 }
 
-/// Returns a function that measures whether memory is low, and freeing the given number of bytes would clearly help.
+/// Returns a function that checks two conditions: memory is low, and freeing the given number of bytes would significantly relieve the
+/// shortage.
 pub(crate) fn shortage_probe() -> impl Fn(u64) -> bool + Sync {
     let memory = Memory::open_at(Path::new("/"), Path::new("/"), 0);
     move |freeable_bytes| {
@@ -376,13 +381,13 @@ mod tests {
     const V1: &str = "33 24 0:27 /docker/x /sys/fs/cgroup/memory ro shared:9 - cgroup cgroup rw,memory\n";
 
     #[test]
-    fn without_cgroups_the_limit_is_the_machines_memory() {
+    fn without_cgroups_the_memory_limit_is_the_physical_memory() {
         assert_eq!(limit_and_free(&[]), (1024, 512));
         assert_eq!(limit_and_free(&[("proc/self/cgroup", "0::/\n")]), (1024, 512), "nothing is mounted");
     }
 
     #[test]
-    fn the_tightest_ancestor_cgroup_applies_and_page_cache_is_excluded() {
+    fn the_lowest_limit_among_ancestor_cgroups_applies_and_page_cache_is_excluded() {
         let base = "sys/fs/cgroup/a/b";
         let files = [
             ("proc/self/cgroup", "0::/a/b\n"),
@@ -411,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_quota_follows_memory_and_volume_size() {
+    fn the_default_quota_is_derived_from_memory_and_volume_size() {
         let quota = |memory_bytes, volume_bytes, asked| Bounds { memory_bytes, volume_bytes }.quota_bytes(asked);
         assert_eq!(quota(300 * MIB, u64::MAX, 0), 100 * MIB);
         assert_eq!(quota(u64::MAX, 900 * MIB, 0), 300 * MIB);
@@ -434,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn raft_buffer_limits_follow_the_memory() {
+    fn raft_buffer_limits_scale_with_the_available_memory() {
         let lan = Settings::lan(quorate_raft::types::MemberId(1));
         let with = |memory_bytes| {
             let mut cfg = lan.clone();

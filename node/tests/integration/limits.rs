@@ -1,4 +1,4 @@
-//! Memory budgets, against a member whose allocations fail beyond 512 MiB.
+//! Tests memory limits, using a member whose allocations fail beyond 512 MiB.
 #![allow(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
 use std::process::Stdio;
@@ -101,7 +101,7 @@ fn assert_exhausted<T>(result: Result<T, Status>, words: &str) {
 async fn the_store_and_the_registers_fit_within_the_memory_limit_of_the_process() {
     let cluster = small_member().await;
     let (_, page) = http(cluster.members[0].client_address(), "/metrics").unwrap();
-    for (name, bytes_max) in [("quorate_quota_bytes ", 171 << 20), ("quorate_registers_size_bytes_max ", 32 << 20)] {
+    for (name, bytes_max) in [("quorate_quota_bytes ", 86 << 20), ("quorate_registers_size_bytes_max ", 16 << 20)] {
         let bytes: u64 = page.lines().find_map(|line| line.strip_prefix(name)).unwrap().parse().unwrap();
         assert!(bytes <= bytes_max, "{name}is {bytes}");
     }
