@@ -34,10 +34,12 @@ impl BuildProfile {
             BuildProfile::Quick => command
                 .args(["--no-default-features", "--jobs", &quick_jobs().to_string()])
                 .envs([("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG_ASSERTIONS", "false")]),
-            // Clippy lints while it compiles. A separate `cargo clippy` would analyze every crate and dependency again.
+            // Compile through Clippy, so that linting happens during the build. A separate `cargo clippy` would analyze every crate and
+            // dependency again.
             BuildProfile::Test => command
                 .arg("--profile=test")
-                .env("RUSTC_WORKSPACE_WRAPPER", clippy_driver()?)
+                .env("RUSTC_WORKSPACE_WRAPPER", cmd::root().join("xtask/clippy-wrapper.sh"))
+                .env("CLIPPY_DRIVER", clippy_driver()?)
                 .env("EXTRA_CFLAGS", JEMALLOC_TEST_FLAGS)
                 // CI builds once, so it gains nothing from the incremental cache, which makes a first build 15% slower.
                 .envs(std::env::var_os("CI").map(|_| ("CARGO_INCREMENTAL", "0"))),
@@ -57,7 +59,7 @@ impl BuildProfile {
         })
     }
 
-    /// Builds the named programs and examples. `QUORATE_PROGRAMS` names a directory to use instead.
+    /// Builds the named programs and examples. If `QUORATE_PROGRAMS` is set, the programs in that directory are used instead.
     pub fn build(self, programs: &[&str], examples: &[&str]) -> Result<Programs> {
         if let Some(programs) = Programs::prebuilt("QUORATE_PROGRAMS")? {
             return Ok(programs);
@@ -73,8 +75,8 @@ impl BuildProfile {
     }
 }
 
-/// The number of Cargo jobs for a quick build. With one job per core, Cargo builds the member last, and it compiles on a single core
-/// for a minute. With more jobs, the member's dependencies finish earlier, so that minute overlaps the operator's build.
+/// The number of Cargo jobs for a quick build. With one job per core, Cargo builds the member crate last, and that crate compiles on a
+/// single core for a minute. With more jobs, the member's dependencies finish earlier, so that minute overlaps the operator's build.
 fn quick_jobs() -> usize {
     cmd::processors().max(6)
 }
