@@ -36,7 +36,7 @@ impl HistoryArgs {
             Err(CheckFailure::CannotJudge(details)) => (2, "undecided", details),
         };
         let printed = format.print(format!("{verdict}: {details}"), &json!({"verdict": verdict, "details": details}));
-        // A closed output must not turn a violation into success.
+        // A failure to print the report must not turn a violation into a successful exit status.
         if code == 0 { printed.map(|()| ExitCode::SUCCESS) } else { Ok(ExitCode::from(code)) }
     }
 }

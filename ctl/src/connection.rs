@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secure_transport_covers_every_endpoint_of_a_list() {
+    fn the_secure_transport_setting_applies_to_every_endpoint_in_a_list() {
         let endpoints = vec!["a:1,https://b:2, c:3".to_owned()];
         let args = ConnectionArgs { endpoints, insecure_transport: Some(false), ..ConnectionArgs::default() };
         assert_eq!(args.config().unwrap().urls().unwrap(), ["https://a:1", "https://b:2", "https://c:3"]);

@@ -135,7 +135,7 @@ impl TxnArgs {
         let kvs: Vec<KeyValue> = reads.collect();
         let json = json!({"header": header_json(txn.header), "succeeded": txn.succeeded, "kvs": kvs_json(&kvs)});
         let printed = print_write(invocation, &txn, if txn.succeeded { "SUCCESS" } else { "FAILURE" }, &kvs, json);
-        // A false condition decides the exit status even if the output is closed.
+        // A false condition results in a failure status even if standard output is closed.
         if txn.succeeded { printed.map(|()| ExitCode::SUCCESS) } else { Ok(ExitCode::FAILURE) }
     }
 }

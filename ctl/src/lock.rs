@@ -142,7 +142,7 @@ impl HoldArgs {
             Some((program, args)) => {
                 let mut command = Command::new(program);
                 command.args(args).envs(invocation.connection.variables());
-                // A client library has no default endpoint, so the command gets the endpoints that are in effect.
+                // Pass the effective endpoints to the child command, because the client libraries have no default endpoint.
                 if !endpoints.is_empty() {
                     command.env("ETCDCTL_ENDPOINTS", endpoints.join(","));
                 }

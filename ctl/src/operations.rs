@@ -138,7 +138,7 @@ pub(crate) fn txn(mut words: &[String]) -> Result<TxnRequest, UsageError> {
     let otherwise = clauses(&mut words.get(1..).unwrap_or_default(), |_| false, false).map_err(UsageError::new)?;
     let otherwise = TxnRequest::from(otherwise);
     if !otherwise.compare.is_empty() {
-        return Err(UsageError::new("else: put all conditions before it"));
+        return Err(UsageError::new("else: conditions must come before `else`"));
     }
     Ok(TxnRequest { failure: otherwise.success, ..then.into() })
 }
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn the_not_equal_operator_is_evaluated() {
+    fn conditions_support_the_not_equal_operator() {
         let differs = Txn::new().compare("stock", CompareResult::NotEqual, TargetUnion::Value("0".into()));
         for text in ["if stock!=0", "if stock != 0"] {
             assert_eq!(txn(&words(text)).unwrap(), differs.clone().into(), "{text}");

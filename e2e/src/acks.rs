@@ -15,7 +15,8 @@ pub struct AckFile {
 }
 
 impl AckFile {
-    /// Creates the file. It must not exist, because nothing may be appended to a line that a crash truncated.
+    /// Creates the file, which must not exist yet. An existing file could end with a line truncated by a crash, and appending to that
+    /// line would corrupt the next entry.
     pub fn create(path: &Path) -> Result<AckFile> {
         let file = OpenOptions::new().create_new(true).append(true).open(path);
         Ok(AckFile {

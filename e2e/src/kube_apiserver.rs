@@ -5,7 +5,7 @@ use std::process::Command;
 
 use quorate_testbed::TestIdentity;
 
-/// `identity` is the serving certificate, and also signs service account tokens.
+/// Builds the kube-apiserver command. `identity` provides the serving certificate, and its key also signs service account tokens.
 pub fn command(program: &Path, etcd_servers: &str, port: u16, identity: &TestIdentity) -> Command {
     let mut command = Command::new(program);
     command.args([format!("--etcd-servers={etcd_servers}"), format!("--secure-port={port}")]);

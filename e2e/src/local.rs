@@ -173,7 +173,7 @@ async fn leader_killed(local: &LocalCluster, writer: &Writer) -> Result<String> 
     rustix::process::kill_process(pid, rustix::process::Signal::KILL)?;
     writer.progress(50, READY_LIMIT).await?;
     let gap = writer.take_gap_ms();
-    // The status on disk may still be the one from before the kill.
+    // The status on disk may still date from before the leader was killed.
     poll::until("a leader in a later term", READY_LIMIT, POLL, async || {
         let now = local.term()?;
         ensure!(now > term, "term {now}, was {term}");
@@ -323,7 +323,7 @@ impl LocalCluster {
                 ready && counts == (Some(replicas), Some(replicas)),
                 "Ready={ready}, voters and ready members: {counts:?}"
             );
-            // Read the leader from the same copy of the status, because a later copy may have no leader.
+            // Take the leader from the status that was just checked, because a later read of the status may have no leader.
             let leader = status["leader"]["name"].as_str().context("the status names no leader")?;
             Ok(format!("leader {leader}"))
         })

@@ -25,7 +25,7 @@ const POLL: Duration = Duration::from_millis(500);
 /// Substitutes for Grafana's template variables.
 const VARIABLES: [(&str, &str); 4] =
     [("$namespace", ".*"), ("$cluster", ".*"), ("$instance", ".*"), ("$__range", "10m")];
-/// Metrics that a local cluster lacks, because it has no certificates, scheduled backups or replicas.
+/// Metrics that a cluster in local mode does not export, because it has no certificates, scheduled backups or replicas.
 const NOT_LOCAL: [&str; 3] =
     ["quorate_tls_certificate_not_after_seconds", "quorate_operator_backup_", "quorate_operator_replica_"];
 
@@ -97,7 +97,7 @@ async fn rules_tested(args: &MonitoringArgs) -> Result<String> {
     Ok(String::new())
 }
 
-/// Populates the metrics with a failover, a scale-out and scale-in, and a change that is blocked by a pause.
+/// Populates the metrics by causing a failover, a scale-out, a scale-in, and a change that is blocked by `spec.paused`.
 async fn story(local: &LocalCluster) -> Result<String> {
     let endpoints = local.endpoints()?.join(",");
     for n in 0..20 {

@@ -82,7 +82,8 @@ impl Incident {
         }
     }
 
-    /// How long writes continue after the event: longer than two elections, or than the deadline of a transfer.
+    /// How long writes continue after the event. This is longer than two elections, or for a leadership transfer, longer than its
+    /// deadline.
     fn watched(self) -> Duration {
         Duration::from_millis(match self {
             Incident::Kill => 1_500,
@@ -217,7 +218,8 @@ fn row(kind: Incident, name: &str, samples: &[Sample]) -> String {
     )
 }
 
-/// Retries an event until the leader is stable beforehand. Elections caused by an overloaded machine must not be counted.
+/// Measures an event, and repeats the measurement if the leader changed before the event. Elections caused by an overloaded machine
+/// must not be counted.
 async fn undisturbed(side: &mut Side, kind: Incident, before: Duration, load: usize) -> Result<Sample> {
     for _ in 0..DISTURBED_MAX {
         match event(side.name, &mut side.members, kind, before, load).await? {

@@ -100,7 +100,8 @@ impl SwitchoverLoad {
         Ok(revision)
     }
 
-    /// Each worker tries its own cluster first for every write, so that the test would notice if both clusters accepted writes at once.
+    /// For every write, each worker tries its assigned cluster first, so that the test would detect both clusters accepting writes at
+    /// once.
     async fn write(&self, worker: usize, args: &SwitchoverLoadArgs) {
         for number in (0u64..).take_while(|_| !args.stop_file.exists()) {
             for site in [worker % 2, 1 - worker % 2] {
@@ -209,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pause_calculation_measures_gaps_and_rejects_two_primaries() {
+    fn the_switchover_pause_is_measured_from_write_gaps_and_two_primaries_are_rejected() {
         let put = |key: &'static str, revision, site, ms| AcknowledgedPut {
             version: (key.into(), revision),
             site,

@@ -32,7 +32,7 @@ const SUM_MAX: i64 = 10;
 const ACCOUNTS: usize = 5;
 /// Prefix of the record that each transfer writes in every participating cluster, which allows checking atomicity.
 pub const NOTES: &str = "noted/";
-/// Covers a transaction's 10 s vote timeout plus the request timeout.
+/// The timeout of a call. It covers a transaction's 10 s vote timeout plus the request timeout.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const LOCK_WAIT_MS: u64 = 1_000;

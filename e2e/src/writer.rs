@@ -170,7 +170,7 @@ impl Writer {
         })
     }
 
-    /// Worst gap since the last call, in milliseconds.
+    /// Returns the longest gap between acknowledged writes since this method was last called, in milliseconds.
     pub fn take_gap_ms(&self) -> u64 {
         self.shared.gap_us.swap(0, Ordering::SeqCst) / 1000
     }

@@ -32,7 +32,7 @@ fn read_modules(directory: &Path, parent: &[String], sources: &mut ModuleSources
     }
 }
 
-/// Identifiers and punctuation, without comment lines and the test module.
+/// Splits source code into identifiers and punctuation, skipping comment lines and the test module.
 fn tokens(source: &str) -> Vec<&str> {
     let is_word = |c: char| c.is_alphanumeric() || c == '_';
     let code = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
@@ -185,7 +185,7 @@ fn state_machine_and_planner_have_no_import_cycle() {
 }
 
 #[test]
-fn cycles_are_found_through_groups_expressions_and_root_exports() {
+fn import_cycles_are_found_through_use_groups_path_expressions_and_root_reexports() {
     let root = "pub use b::{B, C as Renamed};\npub mod facade {\n    pub use crate::b::B;\n}";
     for (a, expected) in [
         ("use crate::{b::{self, B}, c};", Some("a -> b -> a")),
@@ -201,7 +201,7 @@ fn cycles_are_found_through_groups_expressions_and_root_exports() {
 }
 
 #[test]
-fn cycles_are_found_within_a_folder() {
+fn import_cycles_are_found_within_a_directory() {
     let files = [("", ""), ("a", "use x::X;"), ("a x", "use super::{A, y};"), ("a y", "use crate::a::x::X;")];
     assert_eq!(cycle_of(&files).as_deref(), Some("a::x -> a::y -> a::x"));
 }

@@ -1,4 +1,4 @@
-//! Rules about the house itself, checked by reading it.
+//! Checks the repository's structural and naming rules by reading its source files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("e2e lies in the workspace").to_path_buf()
 }
 
-/// Crates that decide and never act, with their directories.
+/// The pure crates, which contain decision logic and perform no I/O, with their directories.
 const PURE: [(&str, &str); 10] = [
     ("quorate-api", "operator/api"),
     ("quorate-plan", "operator/plan"),
@@ -22,7 +22,8 @@ const PURE: [(&str, &str); 10] = [
     ("quorate-sim", "e2e/sim"),
 ];
 
-/// Crates that bring a runtime, a socket, a server or a random source of the operating system.
+/// Third-party crates that provide an async runtime, sockets, a server or operating system randomness. Pure crates must not depend on
+/// them.
 const ACTING: [&str; 12] = [
     "tokio",
     "mio",
@@ -38,7 +39,8 @@ const ACTING: [&str; 12] = [
     "futures-util",
 ];
 
-/// The only files of those crates that may touch the file system: the real disk, programs' own `main`, and a test that reads the sources.
+/// The only files in the pure crates that may access the file system: the real disk implementation, the `main` files of programs, and a
+/// test that reads the sources.
 const MAY_TOUCH_FILES: [&str; 5] =
     ["node/log/src/real.rs", "/main.rs", "/bin/", "/build.rs", "e2e/sim/src/promises.rs"];
 
@@ -61,7 +63,7 @@ fn pure_crates_depend_on_no_runtime_client_or_server() {
 }
 
 #[test]
-fn pure_crates_hold_no_clock_no_randomness_no_async_and_no_hash_order() {
+fn pure_crates_use_no_clock_randomness_async_code_or_hash_ordering() {
     const BANNED: [(&str, &str); 10] = [
         ("async fn", "decide in plain functions; the shell awaits"),
         ("Instant::now", "take the time as an argument"),
@@ -89,11 +91,12 @@ fn pure_crates_hold_no_clock_no_randomness_no_async_and_no_hash_order() {
     }
 }
 
-/// The top-level directories, lowest first. A crate may depend on its own directory and on those of earlier rows.
+/// The top-level directories as layers, lowest first. A crate may depend on crates in its own directory and in the directories of
+/// earlier rows.
 const DIRECTORY_ORDER: [&[&str]; 5] =
     [&["common"], &["node", "clients"], &["ctl"], &["adapters", "operator"], &["e2e", "xtask"]];
 
-/// The directory of every crate in the workspace, with those of its normal and build dependencies in the workspace.
+/// Maps the directory of every workspace crate to the directories of its normal and build dependencies within the workspace.
 fn crate_dependencies() -> BTreeMap<PathBuf, Vec<PathBuf>> {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--no-deps", "--format-version=1"])
@@ -115,7 +118,7 @@ fn crate_dependencies() -> BTreeMap<PathBuf, Vec<PathBuf>> {
 }
 
 #[test]
-fn crates_depend_only_on_their_own_and_lower_directories() {
+fn a_crate_depends_only_on_crates_in_its_own_or_a_lower_layer_directory() {
     let place = |dir: &Path| {
         let top = dir.iter().next().and_then(|top| top.to_str()).unwrap_or_default().to_owned();
         let row = DIRECTORY_ORDER.iter().position(|row| row.contains(&top.as_str()));
@@ -137,7 +140,7 @@ fn crates_depend_only_on_their_own_and_lower_directories() {
 }
 
 #[test]
-fn the_member_links_every_crate_under_node() {
+fn the_member_binary_links_every_crate_in_the_node_directory() {
     let mut unlinked = crate_dependencies();
     let mut linked = vec![PathBuf::from("node")];
     while let Some(dir) = linked.pop() {
@@ -147,7 +150,7 @@ fn the_member_links_every_crate_under_node() {
     assert!(strays.is_empty(), "quorate-node does not link {strays:?}: move them out of node/");
 }
 
-/// The modules of `node/src`, lowest first, each with the names that the crate root exports for it.
+/// The modules of `node/src` as layers, lowest first. Each module is listed with the names that the crate root re-exports from it.
 const NODE_LAYERS: &[&[&str]] = &[
     &["system", "hash", "random"],
     &["tls"],
@@ -177,7 +180,7 @@ fn node_modules_import_only_from_lower_layers() {
         let own = layer(module[0]).unwrap_or_else(|| panic!("add {} to NODE_LAYERS", module[0]));
         let text = std::fs::read_to_string(&file).expect("source files are text");
         let absolute = names_after("crate::", &text);
-        // In an inline module the same path ends below the crate root, so only names of layers count.
+        // In an inline module, the same `super::` path resolves to a module below the crate root, so count only names that are layers.
         let mut relative = names_after(&"super::".repeat(module.len()), &text);
         relative.retain(|name| layer(name).is_some());
         for name in absolute.into_iter().chain(relative) {
@@ -214,13 +217,13 @@ fn names_after(prefix: &str, source: &str) -> Vec<String> {
 }
 
 #[test]
-fn imports_are_found_in_groups_and_expressions() {
+fn imports_are_found_in_use_groups_and_path_expressions() {
     let source = "use crate::{\n a::{x, y},\n b,\n};\n// crate::comment\nlet n = crate::c::f(p, q);";
     assert_eq!(names_after("crate::", source), ["a", "b", "c"]);
 }
 
 #[test]
-fn every_script_lies_where_a_test_reads_it() {
+fn every_test_script_is_in_a_directory_that_a_test_reads() {
     for (_, dir) in PURE {
         let scripts = root().join(dir).join("tests/scripts");
         if !scripts.exists() {
@@ -235,7 +238,7 @@ fn every_script_lies_where_a_test_reads_it() {
 }
 
 #[test]
-fn the_top_level_holds_what_the_map_names() {
+fn top_level_entries_match_the_documented_repository_layout() {
     let map = std::fs::read_to_string(root().join("ARCHITECTURE.md")).expect("ARCHITECTURE.md exists");
     for entry in std::fs::read_dir(root()).expect("the root is readable") {
         let name = entry.expect("readable").file_name().to_string_lossy().into_owned();
@@ -244,7 +247,8 @@ fn the_top_level_holds_what_the_map_names() {
     }
 }
 
-/// Words that hide the actor or replace a standard term, each with its remedy.
+/// Words that comments must not use, because they obscure who acts or replace a standard term. Each is paired with advice on what to
+/// write instead.
 const RETIRED_WORDS: [(&str, &str); 9] = [
     ("nobody", "name the actor, as in `no member`"),
     ("somebody", "name the actor"),
@@ -265,7 +269,7 @@ fn retired_word(line: &str) -> Option<(&'static str, &'static str)> {
 }
 
 #[test]
-fn comments_use_no_retired_words() {
+fn comments_use_no_deprecated_terminology() {
     assert!(retired_word("f(); //! Nobody leads.").is_some() && retired_word("/// `doomed` is a name").is_none());
     let mut found = Vec::new();
     for file in crate_dependencies().keys().flat_map(|dir| rust_files(&root().join(dir))).collect::<BTreeSet<_>>() {
@@ -294,11 +298,12 @@ const RETIRED_IN_IDENTIFIERS: [(&[&str], &str); 9] = [
     (&["desk", "keeper", "keepers", "doomed", "stranger", "strangers", "anew"], "a name that says what it does"),
 ];
 
-/// Standard terms, third-party names and public names that contain such a word, in lower case and without underscores.
+/// Exceptions to `RETIRED_IN_IDENTIFIERS`: standard terms, third-party names and public names that contain a forbidden word. They are
+/// written in lower case and without underscores.
 const ALLOWED_IN_IDENTIFIERS: [&str; 7] =
     ["controlplane", "lookup", "lookedup", "authoritykeyidentifier", "authorityheader", "tlsplane", "nottold"];
 
-/// These files handle the HTTP/2 `:authority` or the authority of a URI.
+/// The files that may use the word "authority", because they handle the HTTP/2 `:authority` header or the authority of a URI.
 const FILES_THAT_PARSE_URIS: [&str; 3] = ["api/middleware/", "transactions/links.rs", "fuzzing/clients.rs"];
 
 /// Returns the term to use if the identifier contains a retired word.
@@ -317,7 +322,8 @@ fn retired_in(identifier: &str) -> Option<&'static str> {
     found.map(|(_, term)| term)
 }
 
-/// The identifier that follows each keyword that declares a name. Fields and parameters are not included.
+/// Returns the names that a line declares, which are the identifiers that follow a declaration keyword. Fields and parameters are not
+/// included.
 fn declared_names(line: &str) -> impl Iterator<Item = &str> {
     const KEYWORDS: [&str; 10] = ["fn", "struct", "enum", "trait", "type", "const", "static", "mod", "let", "mut"];
     let code = line.split(['"', '/']).next().unwrap_or_default();
@@ -326,7 +332,7 @@ fn declared_names(line: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn identifiers_use_no_retired_words() {
+fn identifiers_use_no_deprecated_terminology() {
     let example = "let mut is_told = RegisterDesk::new(); // let news";
     assert_eq!(declared_names(example).filter_map(retired_in).collect::<Vec<_>>(), ["report"]);
     assert!(retired_in("RegisterDesk").is_some() && retired_in("is_control_plane").is_none());
@@ -346,7 +352,7 @@ fn identifiers_use_no_retired_words() {
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
-/// Type names that may stand for several things, each with its reason.
+/// Type names that several different types are allowed to share, each with the reason.
 const SHARED_TYPE_NAMES: [(&str, &str); 14] = [
     ("Cli", "the command line of each program"),
     ("Command", "its subcommands; and a command of the replicated log"),
@@ -365,7 +371,7 @@ const SHARED_TYPE_NAMES: [(&str, &str); 14] = [
 ];
 
 #[test]
-fn a_type_name_stands_for_one_thing() {
+fn no_type_name_is_used_for_two_different_types() {
     let mut files_by_name = BTreeMap::<String, BTreeSet<String>>::new();
     for dir in ["operator", "node", "common", "e2e", "xtask"] {
         for file in rust_files(&root().join(dir)) {

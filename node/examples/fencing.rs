@@ -1,4 +1,5 @@
-//! Demonstrates fencing: several processes sell from one stock under a lock, and some are paused while they hold it.
+//! Demonstrates fencing: several processes sell items from a shared inventory under a lock, and some are paused while they hold the
+//! lock.
 //!
 //! ```text
 //! cargo run -p quorate-node --example fencing -- --endpoint http://127.0.0.1:2379

@@ -85,8 +85,8 @@ impl RunArgs {
     /// # Errors
     /// Fails if two flags contradict each other.
     pub fn check(&self) -> Result<()> {
-        // The next CA is distributed during the last third of the current CA's lifetime. That takes at most a fifth of a leaf certificate's
-        // lifetime.
+        // The next CA is distributed during the last third of the current CA's lifetime. Distributing it takes at most a fifth of a
+        // leaf certificate's lifetime.
         ensure!(
             self.ca_lifetime >= self.certificate_lifetime,
             "--authority-lifetime is {} s, shorter than the {} s of --certificate-lifetime: a CA must last at least as long as \
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn ca_lifetime_must_cover_the_certificate_lifetime() {
+    fn the_ca_lifetime_must_be_at_least_the_certificate_lifetime() {
         checked(&[]).expect("the defaults");
         checked(&["--certificate-lifetime", "600", "--authority-lifetime", "600"]).expect("as long");
         let error = checked(&["--authority-lifetime", "3600"]).expect_err("shorter").to_string();

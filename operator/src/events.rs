@@ -35,8 +35,8 @@ impl EventDraft {
 /// Maximum number of published Events that are remembered until the status is written.
 const AHEAD_MAX: usize = 32;
 
-/// The Events published about a cluster. The status alone is not enough to avoid duplicates: it omits the leader and the operation
-/// during an election, and cannot always be written.
+/// Tracks the Events that were published about a cluster. The status alone is not enough to avoid duplicate Events, because it omits
+/// the leader and the operation during an election, and because writing it can fail.
 #[derive(Debug, Default)]
 pub struct Published {
     /// The Events published since the status was last written, newest first.
@@ -49,12 +49,13 @@ pub struct Published {
 struct LastPublished {
     /// The last known leader.
     leader: Option<LeaderStatus>,
-    /// Whether a rolling update is in progress. None before the first pass, which reads that from the status.
+    /// Whether a rolling update is in progress. `None` until the first pass, which initializes it from the status.
     upgrading: Option<bool>,
 }
 
 impl Published {
-    /// The Events of one pass, oldest first: its step, and the differences from the stored status.
+    /// Returns the Events of one pass, oldest first. They describe the step that the pass executed and the differences from the stored
+    /// status.
     pub fn events_of(&mut self, status: Option<&ConsistentClusterStatus>, pass: &PassResult) -> Vec<EventDraft> {
         let mut before = status.cloned().unwrap_or_default();
         before.leader = self.emitted.leader.take().or(before.leader);
@@ -187,7 +188,7 @@ fn object_step_note(step: &ObjectStep, member: &str, report: &Report) -> Option<
         ObjectStep::Recovery(RecoveryStep::SetIdentity(identity)) => match &identity.origin {
             DataOrigin::Spec => EventDraft::new(
                 EventReason::NoVolumesRetained,
-                "an earlier cluster of this name left no volumes; a new one is created with its CA",
+                "an earlier cluster with this name left no volumes; a new cluster is created with the earlier CA",
             ),
             DataOrigin::Empty => EventDraft::new(
                 EventReason::NoBackupFound,
@@ -257,7 +258,8 @@ fn violation_note(before: &ConsistentClusterStatus, now: &ConsistentClusterStatu
     (is_violated(now) && !is_violated(before)).then(|| EventDraft::new(EventReason::ConsistencyViolated, message))
 }
 
-/// Warns when transactions become in doubt, when participants become unready, and when a stop begins to wait for transactions.
+/// Warns when transactions become in doubt, when participants become unready, and when a stopping cluster begins to wait for
+/// transactions.
 fn transactions_notes(before: &ConsistentClusterStatus, pass: &PassResult) -> Vec<EventDraft> {
     let on_transition = |kind: &str, bad: ConditionStatus, reason: EventReason| {
         let is_bad = |status: &ConsistentClusterStatus| status.condition(kind).filter(|c| c.status == bad).cloned();
@@ -336,13 +338,14 @@ fn upgrades(status: &ConsistentClusterStatus) -> bool {
     status.operation.as_ref().is_some_and(|o| o.kind == "Upgrade")
 }
 
-/// Whether a rolling update is still in progress. Another operation may interrupt it, and its progress is unknown without a leader.
+/// Whether a rolling update is still in progress. The current operation alone does not show that: another operation may interrupt the
+/// update, and its progress is unknown without a leader.
 fn still_upgrades(upgrading: bool, pass: &PassResult) -> bool {
     let is_over = pass.plan.report.operation.is_none() && last_member(pass).is_some();
     upgrades(&pass.status) || (upgrading && !is_over)
 }
 
-/// Returns None until every template is current. Otherwise returns the member that is still restarting, if any.
+/// Returns `None` until every member's pod template is current. After that, returns the member that is still restarting, if any.
 fn last_member(pass: &PassResult) -> Option<Option<&str>> {
     match &pass.plan.next {
         Decision::Steady => Some(None),
@@ -535,7 +538,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pass_without_a_leader_does_not_cause_a_leader_change_event() {
+    fn a_reconcile_pass_without_a_leader_does_not_cause_a_leader_change_event() {
         let mut tracker = Published::default();
         let (led_by_a, leaderless) = (led("a", 4), ConsistentClusterStatus::default());
         assert_eq!(published(&mut tracker, &led_by_a, &found(leaderless.clone(), Decision::Steady)), NOTHING);

@@ -76,7 +76,7 @@ struct ClusterMetrics {
     promised: MonotonicValues,
 }
 
-/// Values from earlier passes that must never decrease or change, which are used to detect invariant violations.
+/// Values from earlier passes that must never decrease or change. They are used to detect invariant violations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MonotonicValues {
     pub cluster_id: Option<u64>,
@@ -239,7 +239,7 @@ impl Metrics {
         known.promised = promised(known.promised, pass);
     }
 
-    /// Records the duration of a step when the next one begins.
+    /// Records the duration of a planner step when the next step begins.
     fn operation(&self, known: &mut ClusterMetrics, pass: &PassResult) {
         let now = pass.status.operation.as_ref().map(|o| (o.kind.clone(), o.step.clone().unwrap_or_default()));
         let before = known.operation.as_ref().map(|(kind, step, _)| (kind.clone(), step.clone()));
@@ -270,7 +270,7 @@ impl Metrics {
 
     /// Renders the Prometheus text format.
     pub fn text(&self) -> String {
-        // The lock is held throughout, so that a concurrent scrape sees no partial state.
+        // Hold the lock until rendering is complete, so that a concurrent scrape sees no partial state.
         let mut clusters = self.clusters.lock().expect("the lock is not poisoned");
         let gauges = self.of_cluster.iter().map(|(gauge, _)| gauge);
         gauges.chain([&self.age, &self.lag, &self.waiting, &self.blocked]).for_each(GaugeVec::reset);
@@ -411,7 +411,8 @@ impl ImpossibleReading {
     }
 }
 
-/// Compares a pass with the earlier ones. Only a confirmed leader's report is checked for monotonicity.
+/// Compares a pass with earlier passes and returns the violated invariants. Only a confirmed leader's report is checked for
+/// monotonicity.
 fn violations(before: &MonotonicValues, pass: &PassResult) -> Vec<ImpossibleReading> {
     let reports = &pass.seen.observation.reports;
     let leads = |term: u64| reports.iter().filter(move |w| w.role == Role::Leader && w.term == term).count();

@@ -1,7 +1,7 @@
 //! The interface between the reconcile loop and a platform: an `Observer` reads the state, and an `Executor` makes one change.
 //!
-//! Implementations make no decisions. An executor sends each step's preconditions with the change, and if one fails the loop observes
-//! again.
+//! Implementations make no decisions. An executor sends each step's preconditions with the change. If a precondition fails, the
+//! reconcile loop observes the cluster again.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -90,8 +90,9 @@ pub enum ActError {
     NotExpandable(String),
 }
 
-/// Reads a platform's objects, to which the loop adds the members' reports. It never fails as a whole, but lists unreadable parts in the
-/// observation. The only objects it modifies are the certificates and NetworkPolicies needed to query members and followers.
+/// Reads a platform's objects. The reconcile loop then adds the members' reports. Reading never fails as a whole; unreadable parts are
+/// listed in the observation. The only objects that an observer modifies are the certificates and NetworkPolicies needed to query
+/// members and follower pods.
 pub trait Observer {
     fn observe(&self, intent: &Intent) -> impl Future<Output = ObservedCluster> + Send;
 

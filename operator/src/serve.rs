@@ -1,5 +1,5 @@
-//! Serves the operator's metrics and health endpoints. Health does not depend on the API server, so that its outage does not restart every
-//! operator.
+//! Serves the operator's metrics and health endpoints. Health does not depend on the API server, so that an API server outage does not
+//! restart every operator.
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;

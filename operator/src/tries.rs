@@ -14,8 +14,8 @@ const PAUSE_FIRST: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A step's backoff resets after this long without an attempt.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(150);
-/// How often a step may be repeated before this counts as a conflict with another controller. Some repetitions are normal, because
-/// users also delete objects.
+/// How many times a successful step may be repeated before the repetition counts as a conflict with another controller. Some
+/// repetitions are normal, because users also delete objects.
 const DONE_MAX: u32 = 8;
 /// Maximum number of steps tracked per cluster. The newest are kept.
 const TRIES_MAX: usize = 32;
@@ -50,7 +50,7 @@ impl Try {
 }
 
 impl Tries {
-    /// Records the outcome of a step. A failed precondition does not count against it.
+    /// Records the outcome of a step. A failed precondition does not count as a failed attempt.
     pub fn note(&mut self, uid: &str, step: &Step, outcome: &Result<(), ActError>, now: Instant) {
         let (step, tries) = (step.without_versions(), self.0.entry(uid.to_owned()).or_default());
         tries.retain(|tried| now.duration_since(tried.at) < FORGOTTEN_AFTER);
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_or_undone_steps_back_off_but_are_never_abandoned() {
+    fn failed_or_reverted_steps_back_off_but_are_never_abandoned() {
         let refused = tried_in_ten_minutes(&Err(ActError::Failed("exceeded quota".to_owned())));
         assert!((10..=15).contains(&refused), "{refused}");
         let undone = tried_in_ten_minutes(&Ok(()));

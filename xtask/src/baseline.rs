@@ -20,7 +20,8 @@ pub struct Baseline {
 /// The latest release.
 pub const RELEASE_0_3: Baseline = Baseline { commit: "e9a9ecd58d24b0e90d2006cb46ef43a835d0ed9a", version: "0.3" };
 pub const RELEASE_0_1: Baseline = Baseline { commit: "de912f3a59c99a65d9a64488c6340b290d706548", version: "0.1" };
-/// A development build from before 0.1. Its data must open, but it cannot share a cluster with a release.
+/// A development build from before 0.1. Its data must remain readable, but its members cannot run in the same cluster as those of a
+/// release.
 pub const PRERELEASE: Baseline = Baseline { commit: "c8fc396dec649e1545cb5490d81d0abcae69e4a8", version: "pre-0.1" };
 
 /// Returns an optimized member binary of the release with this version or short commit, or `None` if there is no such release.
@@ -55,7 +56,8 @@ impl Baseline {
         Ok(source)
     }
 
-    /// The named programs, built on first use. `QUORATE_PROGRAMS_<short commit>` names a directory to use instead.
+    /// Returns the named programs, building them on first use. If `QUORATE_PROGRAMS_<short commit>` is set, the programs in that
+    /// directory are used instead.
     pub fn programs(&self, names: &[&str]) -> Result<Programs> {
         if let Some(programs) = Programs::prebuilt(&format!("QUORATE_PROGRAMS_{}", self.name()))? {
             return Ok(programs);
@@ -112,7 +114,8 @@ impl Baseline {
     }
 }
 
-/// Replaces the profile tables of a workspace manifest, which are its last tables in every commit.
+/// Replaces the `[profile]` tables of a workspace manifest with those of `other`. In every commit, they are the last tables of the
+/// manifest.
 fn with_profiles_of(manifest: &str, other: &str) -> String {
     let profiles = |text: &str| text.find("\n[profile.").unwrap_or(text.len());
     [&manifest[..profiles(manifest)], &other[profiles(other)..]].concat()
@@ -123,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_commit_is_reported_with_the_remedy() {
+    fn a_missing_baseline_commit_is_reported_with_a_remedy() {
         let dir = tempfile::tempdir().unwrap();
         let into = dir.path().join("source");
         let error = RELEASE_0_1.extract(dir.path(), &into).unwrap_err().to_string();

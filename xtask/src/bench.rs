@@ -57,7 +57,7 @@ pub fn bench(args: &BenchArgs) -> Result<()> {
     }
 }
 
-/// Builds what the benchmark that `args` describe needs, and returns the command that runs it.
+/// Builds the programs needed by the benchmark that `args` describe, and returns the command that runs the benchmark.
 fn command(args: &[String]) -> Result<Command> {
     let mut words = args.to_vec();
     let subject = if words.first().is_some_and(|word| !word.starts_with('-')) { Some(words.remove(0)) } else { None };
@@ -90,7 +90,7 @@ fn command(args: &[String]) -> Result<Command> {
     Ok(command)
 }
 
-/// Builds or finds what the benchmark needs besides the current programs. Returns it as flags of `quorate-e2e`.
+/// Builds or finds the tools that the benchmark needs besides the current programs. Returns their paths as flags of `quorate-e2e`.
 fn provide(subject: Option<&str>, words: &mut Vec<String>) -> Result<Vec<(&'static str, PathBuf)>> {
     let is_about_costs = words.iter().any(|word| ["--policies", "--levels", "--redraw"].contains(&word.as_str()));
     Ok(match subject {

@@ -1,7 +1,7 @@
 //! `cargo xtask chaos`: fault injection on real processes.
 //!
-//! Everything runs in new PID, network and mount namespaces. Ports therefore cannot collide with other programs, and anything that a failed
-//! run leaves behind (members, mounts, network namespaces, firewall rules) disappears with its last process.
+//! Everything runs in new PID, network and mount namespaces. Ports therefore cannot collide with other programs, and anything that a
+//! failed run leaves behind (members, mounts, network namespaces, firewall rules) disappears when the run's last process exits.
 
 use std::path::Path;
 use std::process::Command;
@@ -46,12 +46,12 @@ pub fn chaos(args: &ChaosCommandArgs) -> Result<()> {
 pub fn isolated(program: &Path) -> Result<Command> {
     tools::apt(&SYSTEM_TOOLS)?;
     if !tools::is_root() {
-        bail!("faults on processes, disks and networks need root: run `sudo -E cargo xtask …`");
+        bail!("fault injection for processes, disks and networks needs root: run `sudo -E cargo xtask …`");
     }
     let mut command = Command::new("unshare");
     command.args(["--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child", "sh", "-c"]);
-    // The shell remains PID 1, because PID 1 ignores Ctrl-C and the test driver must receive it. Network namespace names are files in
-    // /run/netns, so a new tmpfs there hides those of earlier runs.
+    // Keep the shell as PID 1 instead of the test driver, because PID 1 ignores Ctrl-C and the driver must receive it. Network
+    // namespace names are files in /run/netns, so mounting a new tmpfs there hides the names from earlier runs.
     let prepare = "mkdir -p /run/netns && mount -t tmpfs tmpfs /run/netns && ip link set lo up";
     command.arg(format!("{prepare} && \"$0\" \"$@\"; exit $?")).arg(program);
     Ok(command)

@@ -14,7 +14,8 @@ pub fn check_format() -> Result<()> {
     cmd::run(cmd::cargo().args(["fmt", "--all", "--check"]))
 }
 
-/// Fails on any warning of the test build, which Clippy compiles. Cargo repeats the warnings of crates that are up to date.
+/// Fails on any warning from the test build, which is compiled through Clippy. Cargo replays the cached warnings of crates that are up
+/// to date.
 pub fn lints() -> Result<()> {
     let mut build = BuildProfile::Test.cargo("build")?;
     build.args(["--all-targets", "--keep-going", "--message-format=json"]).stderr(Stdio::inherit());
@@ -59,7 +60,7 @@ pub fn generate() -> Result<()> {
     let update = |targets: &[&str], filters: &[&str]| {
         cmd::run(BuildProfile::Test.cargo("test")?.args(targets).arg("--").args(filters).env("UPDATE", "1"))
     };
-    // Generate the protobuf code first and separately, because the other crates compile only if it is current.
+    // Generate the protobuf code first and separately, because the other crates compile only if that code is up to date.
     update(&["--test", "generated"], &[])?;
     update(&["--tests"], &["crd::", "chart::", "objects::", "network::", "reference"])
 }

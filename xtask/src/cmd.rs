@@ -13,7 +13,8 @@ pub fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask lies in the workspace").to_path_buf()
 }
 
-/// The directory for files that outlive a clone: third-party tools, builds of earlier releases and the state of kind.
+/// The directory for files that are kept independently of any checkout: third-party tools, builds of earlier releases and the state of
+/// kind.
 pub fn cache_dir() -> PathBuf {
     std::env::var_os("QUORATE_CACHE").map(PathBuf::from).unwrap_or_else(|| {
         let home = std::env::var_os("HOME").map(PathBuf::from).unwrap_or_else(|| PathBuf::from("/root"));
@@ -32,7 +33,8 @@ pub fn report_path(name: &str) -> Result<PathBuf> {
     Ok(dir.join(name))
 }
 
-/// A command that runs xtask again. It cannot use the program's path, because the test build replaces that file.
+/// Returns a command that runs xtask again. It cannot use the path of the running executable, because the test build replaces that
+/// file.
 pub fn xtask() -> Command {
     Command::new("/proc/self/exe")
 }

@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lock_file_names_no_registry() {
+    fn the_npm_lock_file_contains_no_registry_url() {
         let locked = fs::read_to_string(source_dir().join("package-lock.json")).unwrap();
         assert!(
             locked.contains("\"integrity\"") && !locked.contains("\"resolved\""),

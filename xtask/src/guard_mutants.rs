@@ -55,9 +55,9 @@ fn survivors_in(program: &Path, package: &str, target: &str) -> Result<String> {
             None => command.env_remove(name),
         };
     }
-    // The target directory is shared with other builds. Cargo caches workspace crates separately for each compiler wrapper, so a
-    // harmless wrapper that no other build uses keeps mutated artifacts apart. Parallel jobs are disabled, because they would overwrite
-    // each other's artifacts.
+    // The target directory is shared with other builds. Cargo caches workspace crates separately for each compiler wrapper, so using a
+    // harmless wrapper that no other build uses keeps the mutated artifacts separate. Parallel jobs are disabled, because they would
+    // overwrite each other's artifacts.
     command.env("RUSTC_WORKSPACE_WRAPPER", "nice").env_remove("CARGO_MUTANTS_JOBS").current_dir(cmd::root());
     command.args(["mutants", "--package", package, &format!("--cargo-arg={target}"), "--output"]).arg(&report);
     let status = command.status().with_context(|| format!("cannot start {}", program.display()))?;
@@ -84,7 +84,7 @@ mod tests {
 
     /// cargo-mutants silently ignores a pattern that matches no file.
     #[test]
-    fn the_configuration_names_existing_files() {
+    fn the_mutants_configuration_names_only_existing_files() {
         let config = fs::read_to_string(cmd::root().join(".cargo/mutants.toml")).unwrap();
         let files: Vec<_> = config.split('"').filter(|text| text.ends_with(".rs")).collect();
         assert!(files.len() >= TARGETS.len(), "{files:?}");

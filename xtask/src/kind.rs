@@ -99,8 +99,8 @@ pub fn down() -> Result<()> {
         };
         cluster.delete()?;
         if own {
-            // kind keeps its network for the next cluster, so remove the network from a private engine. It does not exist if
-            // no cluster was ever created.
+            // kind keeps its Docker network for the next cluster, so remove the network explicitly if the engine is private. The
+            // network does not exist if no cluster was ever created.
             let network = cluster.engine.docker("removing kind's network").args(["network", "rm", "kind"]);
             network.end()?;
         }
@@ -113,7 +113,7 @@ pub fn down() -> Result<()> {
     Ok(())
 }
 
-/// Removes the cluster if an interrupted suite left this namespace in it, because that suite may have left other objects too.
+/// Removes the kind cluster if an interrupted suite left this namespace in it, because that suite may have left other objects too.
 pub fn down_if_left(namespace: &str) -> Result<()> {
     if !is_up() {
         return Ok(());
@@ -165,10 +165,10 @@ fn ip_family() -> Result<String> {
     Ok(family)
 }
 
-/// Returns kind's configuration for this machine and image, and a string that identifies clusters created from it.
+/// Returns kind's configuration for this machine and image, and a string that identifies clusters created from that configuration.
 fn configuration(image: &NodeImage) -> Result<(String, String)> {
     let policy = rig_file("audit-policy.yaml")?;
-    // The nodes mount this file, so it must be outside the clone, which may be deleted while the cluster runs.
+    // The nodes mount this file, so it must be outside the checkout, which may be deleted while the cluster runs.
     let policy_path = state_dir().join("audit-policy.yaml");
     let cgroup_v1 = !Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
     let mut kubelet = Vec::new();
@@ -305,15 +305,17 @@ impl KindCluster {
         self.kubectl("creating the check's pods").args(["apply", "-f", "-"]).input(manifest).run()?;
         let wait =
             ["-n", "quorate-check", "wait", "pod/client", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=150s"];
-        self.kubectl("waiting for the check's client to reach its server").args(wait).limit(160).run().inspect_err(
-            |_| {
+        self.kubectl("waiting for the smoke test's client to reach its server")
+            .args(wait)
+            .limit(160)
+            .run()
+            .inspect_err(|_| {
                 for what in [&["get", "pods,pvc,events", "-o", "wide"][..], &["describe", "pods"], &["logs", "client"]]
                 {
                     let shown = self.kubectl("showing the check").args(["-n", "quorate-check"]).args(what).output();
                     eprintln!("--- kubectl {}\n{}", what.join(" "), shown.unwrap_or_else(|error| format!("{error:#}")));
                 }
-            },
-        )?;
+            })?;
         let said =
             self.kubectl("reading the check's answer").args(["-n", "quorate-check", "logs", "client"]).output()?;
         if said.trim() != "written to the volume" {
@@ -397,8 +399,8 @@ pub fn build_image(programs: &Programs, image: &str) -> Result<()> {
     })
 }
 
-/// Returns the Dockerfile without its stage `compiled`. Docker's legacy builder runs every stage, even an unused stage, and this stage
-/// needs a base image.
+/// Returns the Dockerfile without its `compiled` stage. Docker's legacy builder runs every stage, even an unused one, and the
+/// `compiled` stage needs a base image.
 fn without_compiling(dockerfile: &str) -> Result<String> {
     let mut kept = String::new();
     let mut dropping = false;
@@ -468,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn the_configuration_has_no_unfilled_placeholder() {
+    fn the_kind_configuration_has_no_unfilled_placeholder() {
         for local in [true, false] {
             let image = NodeImage { name: "n".to_owned(), local };
             let (config, _) = configuration(&image).unwrap();

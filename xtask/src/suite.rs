@@ -75,7 +75,8 @@ enum Which {
 }
 
 impl E2eArgs {
-    /// The options that `cargo xtask test` uses. They keep kind running, because that command removes it after its last part.
+    /// The options that `cargo xtask test` uses. They keep the kind cluster running, because `cargo xtask test` removes it after the
+    /// last test part.
     pub fn on_kind(all: bool) -> E2eArgs {
         E2eArgs { which: Which::Kubernetes, current_context: false, keep: true, all, only: None, release: false }
     }
@@ -123,8 +124,8 @@ pub fn monitoring_suite(programs: &Programs) -> Result<()> {
     cmd::run(&mut command)
 }
 
-/// Runs the suite that migrates data between a real etcd and Quorate. It finds `quoratectl` and the member in its own program's
-/// directory.
+/// Runs the suite that migrates data between a real etcd and Quorate. The suite expects `quoratectl` and `quorate-node` in the same
+/// directory as its own executable.
 pub fn migration_suite(programs: &Programs) -> Result<()> {
     let mut command = Command::new(programs.e2e());
     command.arg("migration").arg("--etcd").arg(tools::etcd()?).arg("--etcdctl").arg(tools::etcdctl()?);
@@ -149,7 +150,7 @@ pub fn kubernetes_suite(programs: &Programs, args: &E2eArgs) -> Result<()> {
     result
 }
 
-/// Removes kind. A failure to remove it does not change the result of the tests.
+/// Removes the kind cluster. A failure to remove it does not change the result of the tests.
 fn take_down(args: &E2eArgs) {
     if args.keep || args.current_context {
         return;
@@ -202,7 +203,7 @@ impl TestCluster {
         }
         let kubeconfig = cluster.kubeconfig.clone();
         let target = TestCluster { kubeconfig, kubectl, helm, kind: Some(cluster) };
-        // An operator pod of an earlier run has the same image tag, so it would keep running the old program.
+        // Delete any operator pod from an earlier run. It has the same image tag, so it would otherwise keep running the old program.
         target.kubectl(&["delete", "pods", "--all", "--namespace", NAMESPACE])?;
         Ok(target)
     }

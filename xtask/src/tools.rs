@@ -1,8 +1,8 @@
 //! Third-party programs that the tests run: etcd and its tools, kubectl, Helm, kind, MinIO and the Kubernetes control plane.
 //!
-//! A program is installed prebuilt from conda-forge if a recent version is published there and a conda client is available.
-//! Otherwise it is built from its Go module, which `e2e/rig/go/` pins. Either happens once: a stamp in the cache records
-//! the origin of each program.
+//! A program is installed prebuilt from conda-forge if a recent version is published there and a conda client is available. Otherwise
+//! it is built from its Go module, which `e2e/rig/go/` pins. Each program is installed only once: a stamp file in the cache records its
+//! origin.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,9 +18,10 @@ pub mod run;
 
 use run::{Run, step};
 
-/// Allows for a cold build of all of Kubernetes on a small, busy machine. A longer build is assumed to hang.
+/// The time limit of a Go build. It allows for a cold build of all of Kubernetes on a small, busy machine. A longer build is assumed to
+/// hang.
 const BUILD_LIMIT_SECONDS: u64 = 45 * 60;
-/// Allows for installing Debian packages from a nearby mirror. A longer installation is assumed to hang.
+/// The time limit of apt-get. It allows for installing Debian packages from a nearby mirror. A longer installation is assumed to hang.
 const APT_LIMIT_SECONDS: u64 = 10 * 60;
 
 /// Turns off optimization, inlining and debug data. Builds share compiled packages only if they have the same flags.
@@ -196,7 +197,8 @@ impl GoProgram {
         root().join("e2e/rig/go").join(self.folder)
     }
 
-    /// Identifies all inputs of the built program except the Go toolchain, because any toolchain that can build it is acceptable.
+    /// Returns a stamp that identifies all build inputs of the program. The Go toolchain is excluded, because any toolchain that can
+    /// build the program is acceptable.
     fn stamp(&self) -> Result<String> {
         let read = |file: &str| {
             let path = self.go_dir().join(file);
@@ -273,7 +275,7 @@ impl GoProgram {
     }
 }
 
-/// Version after `module` in a go.mod, in a `require` block or line.
+/// Returns the version that a go.mod requires for `module`, from either a `require` block or a single `require` line.
 fn pinned_version<'a>(go_mod: &'a str, module: &str) -> Option<&'a str> {
     go_mod.lines().find_map(|line| {
         let mut words = line.split_whitespace().skip_while(|word| *word == "require");
@@ -334,7 +336,7 @@ pub fn as_root(program: &str, purpose: impl Into<String>) -> Run {
     if is_root() { Run::new(program, purpose) } else { Run::new("sudo", purpose).arg("-n").arg(program) }
 }
 
-/// Installs the Debian packages of those programs that are missing.
+/// Installs the Debian package of each listed program that is missing.
 pub fn apt(wanted: &[(&str, &str)]) -> Result<()> {
     let _lock = lock("apt")?;
     let packages: Vec<&str> = wanted
@@ -353,7 +355,7 @@ pub fn apt(wanted: &[(&str, &str)]) -> Result<()> {
         bail!("missing on this machine: {list}; neither root nor sudo: run `apt-get install {list}` as root");
     }
     step("tools", &format!("apt-get install {list}"), || {
-        // A package index that is a day old can name files that no longer exist, and an update takes only seconds.
+        // Always update the package index. Even a day-old index can name files that no longer exist, and an update takes only seconds.
         as_root("apt-get", "apt-get update").args(["update", "-q"]).limit(APT_LIMIT_SECONDS).run()?;
         as_root("env", format!("apt-get install {list}"))
             .args(["DEBIAN_FRONTEND=noninteractive", "apt-get", "install", "-y", "-q", "--no-install-recommends"])
@@ -368,7 +370,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pinned_version_is_found_in_lines_and_blocks() {
+    fn the_pinned_version_is_found_in_single_line_and_block_requires_of_go_mod() {
         let text = "module x\ntool a.b/c\nrequire a.b/c v1.2.3\nrequire (\n\ta.b/d v0.1.0 // indirect\n)\nreplace a.b/e => a.b/e v9.9.9\n";
         assert_eq!(pinned_version(text, "a.b/c"), Some("v1.2.3"));
         assert_eq!(pinned_version(text, "a.b/d"), Some("v0.1.0"));

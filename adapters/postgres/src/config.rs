@@ -14,7 +14,7 @@ use tokio_postgres::config::SslNegotiation;
 
 use crate::url::{DatabaseUrl, TlsMode};
 
-/// The upper limit for configured timeouts. It is below the ten seconds for which a coordinator waits for a vote.
+/// The upper limit for configured timeouts. It is less than the ten seconds that a coordinator waits for a vote.
 const TIMEOUT_MAX: Duration = Duration::from_secs(8);
 /// The value of `sslrootcert` that selects the CAs of the operating system.
 const SYSTEM_ROOTS: &str = "system";
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tls_mode_follows_libpq_and_database_tls_never_allows_plain_text() {
+    fn the_tls_mode_follows_libpq_but_the_database_tls_setting_never_allows_plain_text() {
         for (suffix, mode) in [
             ("", TlsMode::Prefer),
             ("?sslmode=require", TlsMode::Require),
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn the_manual_example_loads_in_windows_encodings() {
+    fn the_example_config_from_the_manual_loads_in_windows_text_encodings() {
         let page = include_str!("../../../docs/develop/postgres.md");
         let example = page.split("```yaml\n").nth(1).unwrap().split("```").next().unwrap();
         let text = format!("\u{feff}{}", example.replace('\n', "\r\n"));

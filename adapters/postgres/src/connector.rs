@@ -16,7 +16,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use crate::config::AdapterConfig;
 use crate::url::TlsMode;
 
-/// The default limit for the whole handshake with one address, if there are others to try.
+/// The default time limit for the handshake with one address. It applies only if there are other addresses to try.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const ONLY_ADDRESS_TIMEOUT: Duration = Duration::from_secs(9);
 const DEFAULT_PORT: u16 = 5432;
@@ -158,7 +158,8 @@ fn for_address(all: &Config, address: &ServerAddress) -> Config {
     one
 }
 
-/// In the modes `allow` and `prefer`, a failed attempt is repeated with the other kind of transport.
+/// Connects to one server. In the TLS modes `allow` and `prefer`, a failed attempt is repeated with TLS switched on or off,
+/// respectively.
 async fn handshake(mut parameters: Config, mode: TlsMode, tls: &MakeRustlsConnect) -> Result<ServerConnection> {
     let attempts: &[SslMode] = match mode {
         TlsMode::Disable => &[SslMode::Disable],

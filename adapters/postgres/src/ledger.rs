@@ -1,9 +1,9 @@
 //! The participant's side of two-phase commit.
 //!
-//! The primary key of `quorate.outcomes` serializes everything that concerns one transaction. Prepare inserts the row
-//! "committed" *inside* the prepared transaction, so the row appears exactly when the work does. An abort inserts the row
-//! "aborted". That insert waits for any Prepare still running, even one whose adapter has died, and excludes all later ones.
-//! A Prepare also holds an advisory lock, by which an abort finds and terminates its backend if it does not end soon.
+//! The primary key of `quorate.outcomes` serializes all operations on one transaction. Prepare inserts a "committed" row *inside* the
+//! prepared transaction, so the row becomes visible exactly when the transaction commits. An abort inserts an "aborted" row. That
+//! insert waits for any running Prepare, even if its adapter has died, and makes all later Prepare calls fail. A Prepare also holds an
+//! advisory lock, which lets an abort find and terminate the Prepare's backend if it does not finish soon.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -33,7 +33,7 @@ const ABORT_POLL: Duration = Duration::from_millis(5);
 const ABORT_GRACE: Duration = Duration::from_millis(50);
 /// After this time an abort fails, and the coordinator repeats it.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long after an abort further aborts are considered likely.
+/// For this long after an abort, the adapter assumes that further aborts are likely.
 const RECENT_ABORT: Duration = Duration::from_secs(1);
 
 /// Deletes a batch of old outcomes, and the votes of finished transactions.
@@ -151,8 +151,8 @@ impl Ledger {
             return Err(AdapterError::rejected(AbortKind::Unavailable, why));
         }
         let reads = pb::Reads { kvs: statements::execute(session, calls).await?, ..Default::default() };
-        // The current role becomes the owner of the prepared transaction. Deferred triggers must still run as any role that a
-        // statement has set, so they are fired first.
+        // The current role becomes the owner of the prepared transaction, so the role is reset. Deferred triggers are fired before the
+        // reset, because they must run under the role that a statement has set.
         let prepare = format!("SET CONSTRAINTS ALL IMMEDIATE; {RESET_ROLE}; PREPARE TRANSACTION '{gid}'");
         session.client().batch_execute(&prepare).await?;
         let store = "INSERT INTO quorate.votes VALUES ($1, $2) ON CONFLICT (gid) DO UPDATE SET reads = $2";
@@ -187,7 +187,8 @@ impl Ledger {
 
     pub async fn inspect(&self, id: TransactionId) -> Result<pb::InspectResponse> {
         let read = async |session: &mut DatabaseSession| {
-            // In this order, a concurrent commit is seen by at least one of the two queries.
+            // Check for a prepared transaction before reading the stored outcome, so that at least one of the two queries sees a
+            // concurrent commit.
             let (share, commit) = match (is_prepared(session, id).await?, stored_outcome(session, id).await?) {
                 (_, StoredOutcome::Decided { commit }) => (ShareState::Ended, Some(commit)),
                 (true, _) => (ShareState::Prepared, None),
@@ -247,7 +248,8 @@ async fn finish_prepared(session: &DatabaseSession, id: TransactionId, verb: &st
 async fn abort(session: &DatabaseSession, id: TransactionId) -> SqlResult<()> {
     let began = Instant::now();
     let mut terminate_at = began + ABORT_GRACE;
-    // A Prepare keeps the lock on its row when it becomes a prepared transaction, so the insert must not simply wait for it.
+    // A Prepare keeps the lock on its outcome row after the transaction is prepared, so the insert must not wait for that lock
+    // indefinitely.
     let busy = [SqlState::LOCK_NOT_AVAILABLE, SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE];
     loop {
         match try_abort(session, id).await {
@@ -296,8 +298,7 @@ fn cannot_finish(error: tokio_postgres::Error) -> AdapterError {
     if error.code() != Some(&SqlState::INSUFFICIENT_PRIVILEGE) {
         return retry(error);
     }
-    let remedy =
-        "the adapter's role needs access to its tables, and must be a member of the owner in pg_prepared_xacts";
+    let remedy = "the adapter's role needs access to its tables, and must be a member of the role that owns the prepared transaction";
     Unavailable(format!("{}: {remedy}", retry(error)))
 }
 
@@ -332,8 +333,8 @@ fn gid(session: &DatabaseSession, id: impl std::fmt::Display) -> String {
     format!("quorate:{:x}:{id}", session.identity.cluster_id)
 }
 
-/// Makes an error retryable. Queries on the adapter's own tables fail while another session works on the same transaction, which is not
-/// a reason to abort the transaction.
+/// Makes an error retryable. Queries on the adapter's own tables can fail because another session is working on the same transaction.
+/// Such a failure must not abort the transaction.
 fn retry(error: tokio_postgres::Error) -> AdapterError {
     Unavailable(AdapterError::from(error).to_string())
 }

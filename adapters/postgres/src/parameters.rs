@@ -35,7 +35,9 @@ fn text(json: &str, target: &Type, depth: usize) -> anyhow::Result<Option<String
         _ if is_json(target) => json.to_owned(),
         (Some(b'"'), _) => serde_json::from_str(json)?,
         (Some(b'['), Kind::Array(element)) => array(json, element, depth + 1)?,
-        (Some(b'[' | b'{'), _) => anyhow::bail!("this JSON value does not fit type {target}: pass a string"),
+        (Some(b'[' | b'{'), _) => {
+            anyhow::bail!("this JSON value cannot be converted to type {target}: pass it as a string")
+        }
         _ => json.to_owned(),
     }))
 }

@@ -22,14 +22,14 @@ const POLL_MAX: Duration = Duration::from_millis(500);
 pub struct SessionPool {
     connector: Arc<Connector>,
     permits: Arc<Semaphore>,
-    /// Each session with the connector's generation at the time it was opened.
+    /// The idle sessions, each with the connector generation in which it was opened.
     idle: Mutex<Vec<(DatabaseSession, u64)>>,
-    /// The pool that is used to check whether abandoned backends have exited. A read-only pool does not need it, because reads never
-    /// wait for a standby.
+    /// The pool that is used to check whether abandoned backends have exited. A read-only pool needs no such monitor, because reads
+    /// never wait for a standby.
     monitor: Option<Arc<SessionPool>>,
 }
 
-/// A place in the pool. If it is dropped while `backend` is set, the place stays taken until that backend has ended.
+/// A slot in the pool. If it is dropped while `backend` is set, the slot stays occupied until that backend has exited.
 struct PoolSlot {
     permit: Option<OwnedSemaphorePermit>,
     backend: Option<BackendId>,
@@ -63,7 +63,7 @@ impl SessionPool {
     ) -> Result<T, AdapterError> {
         let Ok(Ok(permit)) = timeout(WORK_TIMEOUT, self.permits.clone().acquire_owned()).await else {
             return Err(Unavailable(format!(
-                "no connection to PostgreSQL became free within {WORK_TIMEOUT:?}: see what they wait for in pg_stat_activity"
+                "no connection to PostgreSQL became free within {WORK_TIMEOUT:?}: check pg_stat_activity for blocked sessions"
             )));
         };
         let (mut session, generation) = self.session().await?;

@@ -1,7 +1,8 @@
 //! Finishes prepared transactions whose decision does not arrive.
 //!
-//! A coordinator keeps its record until the adapter acknowledges the decision. A prepared transaction without a record
-//! therefore means that one side was restored, and it may have committed. Recovery never presumes an abort.
+//! A coordinator keeps its transaction record until the adapter acknowledges the decision. If a prepared transaction has no such
+//! record, either the coordinator or the database was restored, and the transaction may have committed. Recovery therefore never
+//! presumes an abort.
 
 use std::time::Duration;
 
@@ -20,8 +21,7 @@ use crate::ledger::{Ledger, outcome_name};
 
 const INTERVAL: Duration = Duration::from_secs(3);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// A transaction that stays prepared for this long causes a warning. The value exceeds the time for which a coordinator waits for
-/// votes.
+/// The adapter logs a warning if a transaction stays prepared for this long. The value exceeds the coordinator's vote timeout.
 const WARN_AFTER: Duration = Duration::from_secs(15);
 
 type ClusterConnection = Result<Connection, quorate_client::Error>;
@@ -44,7 +44,9 @@ impl OutcomeReports {
     fn permit(&self, commit: bool, coordinator_is_gone: bool) -> Result<()> {
         match (self.decision(), self.fate, &self.failure) {
             (Some(decided), ..) => ensure!(decided == commit, "a cluster recorded it as {}", outcome_name(decided)),
-            (None, Some(Fate::Undecided), _) => bail!("the coordinator has not decided yet: wait, or abort it there"),
+            (None, Some(Fate::Undecided), _) => {
+                bail!("the coordinator has not decided yet: wait, or abort the transaction on the coordinator")
+            }
             (None, _, Some(failure)) => bail!("a cluster could not be asked for the outcome: {failure}"),
             (None, Some(_), None) => {}
             (None, None, None) => ensure!(
@@ -85,7 +87,7 @@ impl OutcomeReports {
         }
         let inspected = timeout(CALL_TIMEOUT, client.inspect(pb::InspectRequest { id: id.to_string() })).await??;
         self.decisions.extend(inspected.get_ref().commit);
-        // A cluster that was restored under a new ID responds for its predecessor.
+        // A cluster that was restored under a new ID responds on behalf of the cluster from whose backup it was restored.
         let coordinator =
             pb::ClusterHistory { cluster_id: id.coordinator.cluster, incarnation: id.coordinator.incarnation };
         if inspected.get_ref().predecessors.contains(&coordinator) {
@@ -95,7 +97,8 @@ impl OutcomeReports {
     }
 }
 
-/// Recovery connects only when a transaction is overdue, which is too late to learn of a wrong endpoint or certificate.
+/// Checks the connections to the configured clusters. Recovery itself connects only when a transaction is overdue, which is too late to
+/// discover a wrong endpoint or certificate.
 pub async fn check_clusters(config: &AdapterConfig) -> Result<()> {
     for (index, cluster) in config.clusters.iter().enumerate() {
         Connection::open(cluster.client_config()).await.with_context(|| format!("clusters[{index}]"))?;
@@ -147,7 +150,7 @@ async fn finish_overdue(config: &AdapterConfig, ledger: &Ledger) -> Result<()> {
     Ok(())
 }
 
-/// Applies an administrator's decision, unless a cluster has decided the opposite or may still do so.
+/// Applies an administrator's commit or abort decision, unless a cluster has made the opposite decision or may still make it.
 pub async fn resolve(
     config: &AdapterConfig,
     ledger: &Ledger,
@@ -168,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_recorded_and_unanimous_decisions_are_applied() {
+    fn recovery_applies_a_decision_only_if_it_is_recorded_and_all_clusters_agree() {
         assert_eq!(OutcomeReports { fate: Some(Fate::Abort), ..Default::default() }.decision(), None);
         assert_eq!(OutcomeReports { decisions: vec![true, false], ..Default::default() }.decision(), None);
         assert_eq!(OutcomeReports { decisions: vec![true, true], ..Default::default() }.decision(), Some(true));

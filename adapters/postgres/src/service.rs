@@ -51,9 +51,9 @@ impl Participant for PostgresParticipant {
     async fn prepare(&self, request: Request<pb::PrepareRequest>) -> Reply<pb::PrepareResponse> {
         let request = request.into_inner();
         let (id, to) = (transaction_id(&request.id)?, addressee(request.to)?);
-        // Defer the work if the transaction may wait for keys or aborts are likely. Holding row locks while waiting for a key can cause
-        // a deadlock that the coordinator cannot detect. Under contention, most transactions abort in a cluster and need not lock any
-        // rows.
+        // Defer the SQL statements if the transaction may wait for locked keys or if aborts are likely. Holding row locks while waiting
+        // for a key can cause a deadlock that the coordinator cannot detect. Under contention, most transactions are aborted by a
+        // cluster participant, so they need not lock any rows.
         if request.may_defer && (request.waits || self.0.has_recent_abort()) {
             return Ok(Response::new(pb::PrepareResponse { deferred: true, ..Default::default() }));
         }

@@ -49,7 +49,8 @@ pub fn connector(database: &DatabaseConfig) -> Result<MakeRustlsConnect> {
     Ok(MakeRustlsConnect::new(config))
 }
 
-/// Checks that a verified certificate is a coordinator's. The same CA usually issues application certificates too.
+/// Checks that a verified certificate belongs to a coordinator. This is necessary because the same CA usually also issues application
+/// certificates.
 pub fn authorize(tls: &ListenerTls, certificate: &CertificateDer<'_>) -> Result<()> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate)?;
     // A common name must not be accepted as a URI name, because users can choose their common names.
@@ -79,7 +80,7 @@ fn identity(cert: &Path, key: &Path) -> Result<Arc<SingleCertAndKey>> {
     let identity = CertifiedKey::new(certificates(cert)?, signer);
     // Other errors are ignored, because rustls cannot parse X.509 v1 certificates, which the peer may accept.
     let is_mismatch = identity.keys_match() == Err(InconsistentKeys::KeyMismatch.into());
-    ensure!(!is_mismatch, "{} is not the key of {}", key.display(), cert.display());
+    ensure!(!is_mismatch, "{} is not the private key for the certificate {}", key.display(), cert.display());
     Ok(Arc::new(identity.into()))
 }
 

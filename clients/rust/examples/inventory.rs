@@ -1,4 +1,5 @@
-//! `inventory SECRET_DIR SELLER` sells from a shared stock. A seller that pauses past its lock cannot oversell.
+//! Example: `inventory SECRET_DIR SELLER` sells items from a shared stock. A seller that is paused until its lock expires cannot
+//! oversell.
 
 use quorate_client::{Client, ClientConfig, Lock, Txn};
 use std::{env, error::Error, time::Duration};

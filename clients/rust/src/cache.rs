@@ -52,7 +52,7 @@ struct CacheSource {
 #[derive(Debug)]
 struct CacheState {
     snapshot: CacheSnapshot,
-    /// Counts reloads and updates that had events.
+    /// The number of reloads, plus the number of watch updates that contained events.
     changes: u64,
     error: Option<Error>,
 }
@@ -167,13 +167,14 @@ fn entry(kv: KeyValue) -> (Bytes, KeyValue) {
 }
 
 impl CacheSource {
-    /// Reads all keys in one request. With pages, frequent compaction could keep a load from ever finishing.
+    /// Reads all keys in one request. A paginated load might never finish if compaction is frequent.
     async fn load(&self) -> Result<CacheSnapshot> {
         let (response, position) = self.client.range_with_position(self.keys.clone().into()).await?;
         Ok(CacheSnapshot { position, kvs: Arc::new(response.kvs.into_iter().map(entry).collect()) })
     }
 
-    /// The cluster's current position. The read covers the whole prefix, so it waits for cross-cluster transactions on any key.
+    /// Returns the cluster's current read position. The read covers the whole prefix, so it waits for any cross-cluster transaction
+    /// that has locked a key under the prefix.
     async fn position(&self) -> Result<ReadPosition> {
         Ok(self.client.range_with_position(RangeRequest { count_only: true, ..self.keys.clone().into() }).await?.1)
     }

@@ -147,7 +147,7 @@ impl Client {
         Client { connection, ..self.clone() }
     }
 
-    /// A client for the library's own calls: its reads are linearizable, and its writes have none of the caller's options.
+    /// Returns a client for the library's internal calls. Its reads are linearizable, and its writes use none of the caller's options.
     pub(crate) fn plain(&self) -> Client {
         let replication = Replication::default();
         Client { consistency: None, replication, fence: None, request_id: None, idempotency_key: None, ..self.clone() }

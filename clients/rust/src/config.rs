@@ -34,7 +34,7 @@ pub struct ClientConfig {
     pub dial_timeout: Duration,
     /// The client pings a member from which it has received nothing for this long.
     pub keepalive_time: Duration,
-    /// The client fails over if a ping takes longer.
+    /// The client fails over if a ping is not answered within this time.
     pub keepalive_timeout: Duration,
 }
 
@@ -138,7 +138,8 @@ impl ClientConfig {
     pub(crate) fn load(&self) -> Result<LoadedConfig> {
         let Some(directory) = &self.secret_dir else { return self.load_files() };
         std::fs::read_dir(directory).map_err(|error| unreadable("Secret directory", directory, &error))?;
-        // The kubelet replaces all files at once by switching this link. Do not mix two versions.
+        // The kubelet replaces all files at once by switching this symbolic link. Check the link to avoid reading files from two
+        // versions of the Secret.
         let version = || std::fs::read_link(directory.join("..data")).ok();
         loop {
             let (before, loaded) = (version(), self.load_files());
@@ -316,7 +317,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_variables_of_quoratectl_apply_only_to_a_process_without_its_own_cluster() {
+    fn inherited_quoratectl_variables_are_ignored_if_the_process_configures_its_own_cluster() {
         let exported = [("ETCDCTL_ENDPOINTS", "lock:1"), ("ETCDCTL_USER", "shop:a:b")];
         let (secret, fence) = (("QUORATE_SECRET_DIR", "/secret"), ("QUORATE_FENCE", "l/1@1.2"));
         for (own, endpoints) in [
@@ -369,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_endpoints_name_the_cause_but_no_password() {
+    fn an_invalid_endpoint_error_names_the_cause_and_omits_the_password() {
         for (text, cause) in [
             ("", "no endpoints"),
             ("a:", "invalid port"),

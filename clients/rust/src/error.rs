@@ -63,7 +63,7 @@ wire_enum! {
         Overloaded = "OVERLOADED",
         NoSpace = "NO_SPACE",
         TooManySessions = "TOO_MANY_SESSIONS",
-        /// The token or fence predates a restore, or belongs to another cluster.
+        /// The session token or lock fence predates a restore, or belongs to another cluster.
         Restored = "RESTORED",
         LockLost = "LOCK_LOST",
         /// The cluster no longer knows the request ID.
@@ -85,9 +85,9 @@ wire_enum! {
         Unsupported = "UNSUPPORTED",
         InvalidArgument = "INVALID_ARGUMENT",
         Other = "OTHER",
-        /// The cluster is working, and another key holds the lock. See [`Error::blocking_key`].
+        /// The cluster is available, but another caller holds the lock. See [`Error::blocking_key`].
         LockBusy = "LOCK_BUSY",
-        /// An update met conflicting writes until its timeout.
+        /// Every attempt of an update conflicted with another write until the timeout expired.
         Conflict = "CONFLICT",
         /// An earlier call with the same idempotency key took effect.
         AlreadyApplied = "ALREADY_APPLIED",
@@ -97,7 +97,8 @@ wire_enum! {
         TransactionUnknown = "TRANSACTION_UNKNOWN",
         /// The cluster is a replica, which refuses writes and linearizable reads.
         Replica = "REPLICA",
-        /// The request exceeds a quota or the user's share. The message names the quota and its limit.
+        /// The request exceeds a quota, or the part of a shared table that one user may occupy. The message names the quota and its
+        /// limit.
         QuotaExceeded = "QUOTA_EXCEEDED",
         /// The write exceeds a rate limit. The member has already delayed it, so the client does not retry it.
         RateLimited = "RATE_LIMITED",
@@ -177,7 +178,7 @@ impl Error {
         Error { outcome, ..self }
     }
 
-    /// The caller chose the call's ID, so an earlier call with that ID may have been applied.
+    /// Adjusts the outcome for a call whose ID the caller chose: an earlier call with the same ID may have been applied.
     pub(crate) fn under_caller_id(self) -> Error {
         let is_inconclusive = self.is_transient()
             || self.is_access_denied()
@@ -207,7 +208,7 @@ impl Error {
         self.abort_cause.as_deref()
     }
 
-    /// With [`Reason::LockBusy`], the oldest key in the lock's queue. `None` if the key is longer than a trailer can be.
+    /// With [`Reason::LockBusy`], the oldest key in the lock's queue. `None` if the key is too long to fit in a gRPC trailer.
     pub fn blocking_key(&self) -> Option<Bytes> {
         Some(percent_encoding::percent_decode_str(trailer(&self.status, "quorate-blocking-key")?).collect())
     }
@@ -342,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn error_trailers_override_the_message_and_may_have_unknown_values() {
+    fn error_trailers_take_precedence_over_the_message_and_unknown_values_are_tolerated() {
         let mut status = Status::unavailable("etcdserver: no leader");
         status.metadata_mut().insert(REASON, MetadataValue::from_static("NEW"));
         assert_eq!(classify(&status), (Reason::Other, Outcome::Unknown));

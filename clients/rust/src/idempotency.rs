@@ -30,7 +30,7 @@ const TTL_MARGIN: Duration = Duration::from_secs(60);
 /// The maximum number of markers per lease. It is limited because an expiring lease deletes all of its keys in one revision, and the
 /// permission check of a put visits all keys of its lease.
 const MARKERS_PER_LEASE: u32 = 1_000;
-/// How long a committed transaction may be delayed by attaching the lease to its marker.
+/// The time limit for attaching a lease to the idempotency marker after a transaction has committed.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Identifies one operation across processes and restarts. See [`Client::with_idempotency_key`].
@@ -187,7 +187,8 @@ impl Client {
         Error::new(Reason::AlreadyApplied, message).with_outcome(Outcome::Applied).with_revision(revision)
     }
 
-    /// Makes an existing marker expire. If this fails, the marker only stays longer than it has to.
+    /// Attaches a lease to an existing idempotency marker so that it expires. If this fails, the marker is merely kept longer than
+    /// necessary.
     async fn attach_lease(&self, key: &IdempotencyKey) {
         let Ok(marker) = key.marker() else { return };
         let client = self.plain().with_timeout(self.timeout.min(ATTACH_TIMEOUT));
@@ -195,7 +196,7 @@ impl Client {
             client.send_put(PutRequest { key: marker.clone(), lease, ignore_value: true, ..PutRequest::default() })
         };
         if let Err(error) = client.with_marker_lease(key, attach).await {
-            tracing::warn!(?marker, %error, "the marker of an idempotency key may have no lease, and would then not expire");
+            tracing::warn!(?marker, %error, "cannot attach a lease to the marker of an idempotency key, so the marker may never expire");
         }
     }
 
@@ -227,7 +228,7 @@ impl Client {
         }
         let reuse = retention / 10;
         let request = LeaseGrantRequest { id: 0, ttl: ((retention + reuse + TTL_MARGIN).as_secs() + 1).cast_signed() };
-        // A lease whose response is lost has no keys and expires, so the grant may be repeated.
+        // The grant is safe to retry: if its response is lost, the unused lease has no keys and expires.
         let granted =
             self.call_read(|connection| async move { LeaseClient::new(connection).lease_grant(request).await }).await?;
         leases.insert(retention, MarkerLease { id: granted.id, usable_until: now + reuse, uses: 1 });

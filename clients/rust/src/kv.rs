@@ -211,7 +211,8 @@ fn is_full(error: &Error) -> bool {
     error.outcome() == Outcome::NotApplied && matches!(error.reason(), Reason::NoSpace | Reason::TooManySessions)
 }
 
-/// Members before 0.4 report every executed `Txn` as applied, even if it wrote nothing, and may omit which branch ran.
+/// Corrects the outcome of a failed `Txn`. Members older than 0.4 report every executed `Txn` as applied, even if it wrote nothing, and
+/// may not report which branch ran.
 fn by_branch(txn: &TxnRequest, error: Error) -> Error {
     let outcome = match error.succeeded().or(txn.compare.is_empty().then_some(true)) {
         _ if error.outcome() != Outcome::Applied => return error,
@@ -244,7 +245,7 @@ mod tests {
     use crate::Txn;
 
     #[test]
-    fn a_false_condition_at_an_older_member_is_not_reported_as_applied() {
+    fn a_false_txn_on_an_older_member_is_reported_as_applied_only_if_its_else_branch_writes() {
         let create = || Txn::new().if_absent("k").put("k", "");
         for (txn, succeeded, outcome) in [
             (create().otherwise(Txn::new().get("k")), Some("false"), Outcome::NotApplied),
@@ -262,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn prefixes_may_be_empty_or_end_in_the_highest_byte() {
+    fn prefix_ranges_handle_an_empty_prefix_and_trailing_0xff_bytes() {
         assert_eq!(Keys::prefix(b"a\xff"), Keys::between(b"a\xff", "b"));
         assert_eq!(Keys::prefix(b"\xff"), Keys::between(b"\xff", [0]));
         assert_eq!(Keys::prefix(""), Keys::between([0], [0]));

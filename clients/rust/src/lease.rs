@@ -40,7 +40,8 @@ impl Client {
     pub async fn renew_lease(&self, id: i64) -> Result<Duration> {
         let deadline = self.deadline();
         match renew(&self.connection, id, deadline).await {
-            // The connection does not resend a stream that failed in its trailers, but it now logs in again.
+            // The connection does not resend a stream whose error arrived in the trailers. It does log in again before the next call,
+            // so a retry can succeed.
             Err(error) if error.reason() == Reason::Unauthenticated => {
                 Ok(renew(&self.connection, id, deadline).await?.1)
             }
@@ -86,7 +87,7 @@ impl Lease {
         self.valid_until.borrow().is_some_and(|until| now < until)
     }
 
-    /// Whether the lease has ended, or may have because no renewal was confirmed for a whole TTL.
+    /// Whether the lease has ended, or may have expired because no renewal was confirmed for a whole TTL.
     pub fn is_lost(&self) -> bool {
         !self.is_valid_at(Instant::now())
     }
@@ -104,7 +105,7 @@ impl Lease {
     }
 }
 
-/// Returns when the lease is lost. `confirmed` is the time at which the last successful request was sent.
+/// Renews the lease until it is lost. `confirmed` is the time at which the last successful request was sent.
 async fn keep_alive(
     connection: &Connection,
     id: i64,

@@ -37,7 +37,8 @@ pub struct Lock {
     monitor: KeyMonitor,
 }
 
-/// Detects that the lock's key was deleted. The lease stays alive in that case, so its renewals would not reveal the loss.
+/// Detects that the lock's key was deleted. The lease stays alive in that case, so lease renewals would not reveal that the lock is
+/// lost.
 #[derive(Debug)]
 struct KeyMonitor {
     is_deleted: Arc<AtomicBool>,
@@ -68,7 +69,7 @@ impl Drop for KeyMonitor {
     }
 }
 
-/// A won election: a [`Lock`] with a published value.
+/// The leadership of an election: a [`Lock`] with a published value.
 #[derive(Debug)]
 #[must_use = "dropping the leadership resigns"]
 pub struct Leadership(Lock);
@@ -153,7 +154,7 @@ impl Client {
             }
         };
         let Some(wait) = options.wait else { return acquire.await };
-        // The member ends the wait for a busy lock, so this limit is reached only if no member answers.
+        // The member itself times out the wait for a busy lock, so this client-side limit is reached only if no member answers.
         let limit = if wait.is_zero() { self.timeout } else { ANSWER_TIMEOUT_MIN.max(wait + ANSWER_GRACE) };
         timeout(limit, acquire).await.unwrap_or_else(|_| Err(timed_out("a member to grant or refuse the lock")))
     }
@@ -171,7 +172,8 @@ impl Client {
             () = lease.lost() => None,
         };
         let response = response.filter(|_| !lease.is_lost());
-        let response = response.ok_or_else(|| Error::new(Reason::LeaseNotFound, "the lease expired in the queue"))?;
+        let response = response
+            .ok_or_else(|| Error::new(Reason::LeaseNotFound, "the lease expired while waiting for the lock"))?;
         self.record_session(response.metadata());
         let Some((fence, holder)) = trailer(&response, FENCE).zip(response.into_inner().leader) else {
             let message = "the server issued no fence; connect to Quorate, and use a lock name shorter than 1 KiB";
@@ -197,7 +199,8 @@ impl Client {
                     Err(error) if error.is_transient() => delay.wait_after(&error).await,
                     result => return result,
                 },
-                // The old call stays open while the new one takes over its key, which keeps the place in the queue.
+                // Keep the old call open until the new call has taken over its queue key, so that the client keeps its position in the
+                // lock queue.
                 () = self.member_left() => drop(previous.replace(call)),
             }
         }

@@ -40,8 +40,8 @@ impl LockOptions {
 
     /// Fails with [`Reason::LockBusy`] if the lock is still held after `limit`. With zero, the call does not wait at all.
     ///
-    /// If no member answers, the call fails with another reason: up to three seconds after a positive limit, and at the
-    /// client's timeout with a limit of zero.
+    /// If no member answers, the call fails with a different reason. With a positive `limit`, it fails up to three seconds after the
+    /// limit. With a `limit` of zero, it fails at the client's timeout.
     pub fn wait(self, limit: Duration) -> LockOptions {
         LockOptions { wait: Some(limit.min(MAX_TIMEOUT)), ..self }
     }

@@ -1,7 +1,7 @@
 //! Issues request IDs from a pool of leases.
 //!
-//! A member remembers the 32 highest numbers of each lease. A lease therefore issues no number that could displace an
-//! unfinished write, and further writes use another lease.
+//! A member remembers only the 32 highest request numbers of each lease. The client therefore issues no number that could push an
+//! unfinished write out of that window, and uses another lease for further writes.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unfinished_write_stops_the_window_from_advancing_past_its_number() {
+    fn an_unfinished_write_keeps_its_request_id_inside_the_deduplication_window() {
         let mut window = NumberWindow::default();
         assert_eq!(window.issue(), Some(1));
         for number in 2..=32 {

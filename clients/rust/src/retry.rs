@@ -18,7 +18,7 @@ pub(crate) enum CallKind {
 }
 
 impl CallKind {
-    /// The outcome of a call whose earlier attempts had the outcome `before`.
+    /// Combines the outcome of the latest attempt with `before`, the outcome of the earlier attempts.
     fn outcome(self, before: Outcome, error: &Error) -> Outcome {
         // These errors are stored under the request ID, so no other attempt can have a different result.
         let is_stored = matches!(error.reason(), Reason::LockLost | Reason::LeaseNotFound | Reason::ResponseLost);

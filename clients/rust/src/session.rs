@@ -40,7 +40,7 @@ impl fmt::Display for Consistency {
     }
 }
 
-/// A position in a cluster's history. Send it to another process as text for causal consistency.
+/// A position in a cluster's sequence of writes. For causal consistency, send the token to another process as text.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SessionToken {
     cluster: u64,
@@ -54,7 +54,7 @@ impl SessionToken {
     }
 }
 
-/// The history and the revision at which a read was answered.
+/// The cluster incarnation and the revision at which a read was answered.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadPosition {
     cluster: u64,
@@ -74,7 +74,7 @@ impl ReadPosition {
         }
     }
 
-    /// Whether this position is in the same history as `other`, and not before it.
+    /// Whether this position belongs to the same cluster incarnation as `other` and is not earlier than `other`.
     pub fn includes(self, other: ReadPosition) -> bool {
         (self.cluster, self.incarnation) == (other.cluster, other.incarnation) && self.revision >= other.revision
     }

@@ -34,7 +34,7 @@ const LOG_LINES: usize = 20;
 pub struct TestMember {
     program: PathBuf,
     flags: Vec<String>,
-    /// Unique, so that a probe can tell this member from another process on the same port.
+    /// The member name. It is unique, so that a probe can distinguish this member from another process on the same port.
     name: String,
     directory: PathBuf,
     /// The client, peer and admin URLs.
@@ -119,7 +119,7 @@ impl TestMember {
         let mut command = Command::new(&self.program);
         command.args(["--name", &self.name, "--data-dir"]).arg(self.directory.join("data"));
         command.args(["--listen-client-urls", client, "--listen-peer-urls", peer, "--listen-admin-urls", admin]);
-        // With the default size, each start would write 128 MiB.
+        // With the default log segment size, each start would write 128 MiB.
         if !self.flags.iter().any(|flag| flag.starts_with("--log-segment-bytes")) {
             command.arg("--log-segment-bytes=8388608");
         }

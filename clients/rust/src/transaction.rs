@@ -37,7 +37,8 @@ impl Transaction {
         self
     }
 
-    /// Waits for keys that other transactions have locked, for less than ten seconds, instead of aborting.
+    /// Makes the transaction wait for keys that other transactions have locked, instead of aborting. The wait is limited to less than
+    /// ten seconds.
     pub fn lock_wait(mut self, limit: Duration) -> Transaction {
         self.0.lock_wait_ms = limit.as_millis().try_into().unwrap_or(u64::MAX);
         self
@@ -70,7 +71,8 @@ pub fn transaction_outcome(transaction: &pb::Transaction) -> Outcome {
     }
 }
 
-/// Whether every participant has applied the commit. Only then does a later write get a higher revision in each of them.
+/// Whether every participant has applied the commit. Only then is a later write in any participant guaranteed a higher revision than
+/// the transaction.
 pub fn all_applied(transaction: &pb::Transaction) -> bool {
     transaction.state() == pb::TransactionState::Committed && !transaction.participants.iter().any(|one| one.abandoned)
 }
@@ -164,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_decision_to_commit_counts_as_applied() {
+    fn a_transaction_is_reported_as_applied_only_after_a_commit_decision() {
         use pb::TransactionState::{Aborting, Committing, PreCommitting, Prepared, Preparing};
         for (state, message, outcome) in [
             (Preparing, "", Outcome::Unknown),

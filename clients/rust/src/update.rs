@@ -19,7 +19,7 @@ use crate::{Client, Error, KeyValue, Keys, Outcome, Reason, Result, Transaction,
 const LOCK_WAIT: Duration = Duration::from_secs(2);
 const BACKOFF_MIN: Duration = Duration::from_millis(2);
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
-/// The name under which an attempt records the keys of an update within one cluster.
+/// The participant name that is used for the keys of a single-cluster update.
 const LOCAL: &str = "";
 
 /// One attempt of [`Client::update`]. Its reads see one revision, and its own writes.
@@ -36,7 +36,8 @@ struct Attempt {
     scope: Scope,
     participants: BTreeMap<String, Footprint>,
     read_count: usize,
-    /// The function may ignore a failed read, but its writes must not be committed without that key's condition.
+    /// The error of a failed read. The update function may ignore it, but the writes must not be committed, because the commit would
+    /// lack the condition on that key.
     failed_read: Option<Error>,
 }
 
@@ -228,7 +229,8 @@ impl Attempt {
         }
     }
 
-    /// A read has no effect, but an earlier call with the same idempotency key may have had one.
+    /// Returns the error for a failed read. The read itself has no effect, but an earlier call with the same idempotency key may have
+    /// been applied.
     fn read_failure(&self, error: Error) -> Error {
         let error = error.with_outcome(Outcome::NotApplied);
         if self.client.idempotency_key.is_some() { error.under_caller_id() } else { error }
@@ -295,7 +297,7 @@ fn abort_kind(error: &Error) -> Kind {
     error.abort_cause().map_or(Kind::Unspecified, |cause| cause.kind())
 }
 
-/// Spaces out the attempts of one update, and ends them at the client's timeout.
+/// Adds delays between the attempts of one update, and stops retrying at the client's timeout.
 #[derive(Debug)]
 struct Backoff {
     deadline: Instant,
@@ -326,7 +328,10 @@ fn timeout_error(last: Error, attempts: u32) -> Error {
     if last.reason() == Reason::Aborted && matches!(abort_kind(&last), Kind::Unavailable | Kind::Unspecified) {
         return last;
     }
-    Error::new(Reason::Conflict, format!("the update timed out after {attempts} conflicts; the last was: {last}"))
+    Error::new(
+        Reason::Conflict,
+        format!("the update timed out after {attempts} conflicts; the last conflict was: {last}"),
+    )
 }
 
 #[cfg(test)]

@@ -22,8 +22,8 @@ pub struct Watcher {
     client: Client,
     /// `start_revision` is the first revision that has not been received.
     request: WatchCreateRequest,
-    /// The origin cluster ID of the first stream. A stream with a different origin belongs to another history and cannot resume this
-    /// watch.
+    /// The origin cluster ID reported by the first stream. A stream with a different origin has unrelated revisions and cannot resume
+    /// this watch.
     origin: u64,
     progress_requests: ProgressRequests,
     stream: Option<EventStream>,
@@ -46,10 +46,10 @@ pub(crate) enum WatchUpdate {
 #[derive(Debug)]
 struct EventStream {
     responses: Streaming<WatchResponse>,
-    /// The ID of the cluster in which the watched history began. A replica and its source have the same origin.
+    /// The ID of the cluster in which the watched revisions originated. A replica cluster and its source have the same origin.
     origin: u64,
     isolation: Isolation,
-    /// Dropping it ends the request body, so that HTTP/2 can release the stream.
+    /// Dropping this sender ends the request body, so that HTTP/2 can release the stream.
     _open: oneshot::Sender<()>,
 }
 

@@ -1,4 +1,4 @@
-//! The duration syntax of every flag, header, setting and manifest field: Go's, plus the unit `d` for 24 hours.
+//! Parses the durations in flags, headers, settings and manifest fields. The syntax is that of Go, plus the unit `d` for 24 hours.
 
 use std::time::Duration;
 
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_quotes_the_text() {
+    fn a_duration_parse_error_quotes_the_input() {
         for text in ["", "+", "10", "m", ".s", "1.2.3s", "-1s", "++1s", "1 s", "1w", "1h30", "1e3s", "99999999999h"] {
             assert!(parse(text).unwrap_err().to_string().starts_with(&format!("{text:?}")), "{text}");
         }

@@ -27,8 +27,8 @@ pub fn prepare() {
     }
 }
 
-/// Lowers the CPU priority of this thread, and of the threads and processes that it starts. On a busy core it keeps
-/// about a tenth of the time. Only Linux has priorities per thread; elsewhere this does nothing.
+/// Lowers the CPU priority of this thread, and of the threads and processes that it starts. On a busy core, the thread then gets about
+/// a tenth of the CPU time. Only Linux has per-thread priorities; on other systems this function does nothing.
 pub fn lower_thread_priority() {
     if cfg!(target_os = "linux") {
         // Ignore errors, because a sandbox may forbid changing the priority.

@@ -105,8 +105,8 @@ impl Log {
         Log { outputs: logs.iter().flat_map(|log| log.outputs.iter().cloned()).collect() }
     }
 
-    /// Logs to the same outputs through a separate queue of `bytes_max`, so that other lines cannot displace the lines of the new handle.
-    /// The lines are written in batches.
+    /// Returns a handle that logs to the same outputs through a separate queue with a capacity of `bytes_max`, so that other log lines
+    /// cannot displace its lines. Its lines are written in batches.
     pub fn for_records(&self, bytes_max: usize) -> Log {
         Log {
             outputs: self.outputs.iter().map(|(items, _)| (items.clone(), LineQueue::new(bytes_max, true))).collect(),
@@ -270,8 +270,8 @@ mod tests {
 
     const LINES_MAX: usize = MESSAGE_BYTES_MAX / LINE_BYTES_MIN;
 
-    /// An output that passes its text to the test. Each write waits for the number of bytes that it may accept, or for an error. Once
-    /// the test has dropped its sender, all writes succeed.
+    /// A fake output that passes the written text to the test. Each write blocks until the test sends either the number of bytes to
+    /// accept or an error. After the test drops its sender, all writes succeed.
     struct ScriptedOutput {
         results: Receiver<io::Result<usize>>,
         text: Sender<String>,

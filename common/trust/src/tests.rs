@@ -81,8 +81,8 @@ fn completes(server: ServerConfig, client: ClientConfig, host: &'static str) -> 
     true
 }
 
-/// Lists the checks that accept the certificate: the initial of each [`ServerCheck`], with `W` for `FullWithCommonName`,
-/// and `c` for the check of a client certificate.
+/// Returns one letter for each check that accepts the certificate. The letter is the initial of the [`ServerCheck`] variant, except
+/// that `W` stands for `FullWithCommonName` and `c` for the client certificate check.
 fn accepted_by(trusted: &TestCa, certificate: &CertificateDer<'static>, key: &KeyPair, host: &'static str) -> String {
     use ServerCheck::{ChainOnly, Full, FullWithCommonName};
     let (store, identity) = (TrustStore::new(vec![trusted.der().clone()]).unwrap(), identity(certificate, key));
@@ -128,7 +128,7 @@ fn a_self_signed_certificate_must_be_in_the_store_and_valid_for_its_use() {
 }
 
 #[test]
-fn the_common_name_counts_only_without_an_alternative_name_of_the_same_type() {
+fn the_common_name_is_used_only_if_no_subject_alternative_name_has_the_same_type() {
     let (ca, key) = (self_signed(params("ca", &[])), KeyPair::generate().unwrap());
     for (common_name, alternative_names, host, expected) in [
         ("other", &["db"][..], "db", "FWCNc"),
@@ -158,7 +158,7 @@ fn a_version_1_certificate_needs_a_trusted_signature_and_its_private_key() {
 }
 
 #[test]
-fn edited_pem_text_has_the_same_certificates() {
+fn pem_parsing_tolerates_utf16_and_changed_whitespace() {
     let ca = self_signed(params("ca", &[]));
     let pem = ca.pem();
     let utf16: Vec<u8> = format!("\u{feff}{pem}").encode_utf16().flat_map(u16::to_be_bytes).collect();

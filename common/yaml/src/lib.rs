@@ -31,7 +31,7 @@ pub fn documents(text: &str) -> Result<Vec<Value>, Error> {
 /// Deserializes the only document. An empty file is an empty mapping.
 ///
 /// # Errors
-/// As for [`documents`]; the file has several documents; or the document does not match `T`.
+/// Fails if [`documents`] fails, if the file has several documents, or if the document does not match `T`.
 pub fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
     refuse_repeated_keys(text)?;
     let Document { position, value, has_merge_keys } = only(text)?;
@@ -107,7 +107,8 @@ fn key_with_no_break_space(value: &Value) -> Option<&str> {
     }
 }
 
-/// Explicit keys take precedence, then earlier sources. Returns whether there was a merge key.
+/// Expands `<<` merge keys, and returns whether there were any. Explicit keys take precedence over merged keys, and earlier merged
+/// mappings over later mappings.
 fn expand_merge_keys(value: &mut Value) -> bool {
     let children: Vec<&mut Value> = match value {
         Value::Array(items) => items.iter_mut().collect(),
@@ -135,8 +136,8 @@ fn explain(text: &str, error: &serde_yaml_ng::Error) -> Error {
     Error(likely_cause(text, line).map_or_else(|| error.to_string(), |cause| format!("{cause} ({error})")))
 }
 
-/// Looks for a mistake that is hard to see in an editor. The parser may notice it only on a later line than the one that has
-/// it, so the nearest line up to `error_line` is reported.
+/// Searches for a mistake that is hard to see in an editor. The parser may report the error on a later line than the mistake, so this
+/// function returns the nearest suspicious line at or before `error_line`.
 fn likely_cause(text: &str, error_line: usize) -> Option<String> {
     let lines: Vec<&str> = text.lines().take(error_line).collect();
     lines.iter().enumerate().rev().find_map(|(index, line)| {
@@ -162,14 +163,14 @@ mod tests {
 
     type Nested = BTreeMap<String, BTreeMap<String, u32>>;
 
-    /// The error of each of the three readers.
+    /// Returns the error message that each of the three parsing functions produces for `text`.
     fn errors(text: &str) -> [String; 3] {
         let errors = [documents(text).err(), from_str::<Nested>(text).err(), mapping(text).err()];
         errors.map(|error| error.expect("the text is refused").to_string())
     }
 
     #[test]
-    fn all_readers_explain_hard_to_see_syntax_mistakes() {
+    fn all_yaml_readers_explain_syntax_errors_that_are_hard_to_see() {
         for (text, cause) in [
             ("a:\n\tb: 1\n", "line 2 is indented with a tab"),
             ("a:\u{a0}1\nb: 2\n", "line 1 has a non-breaking space"),

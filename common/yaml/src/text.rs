@@ -39,7 +39,7 @@ mod tests {
     }
 
     #[test]
-    fn other_encodings_are_refused() {
+    fn unsupported_text_encodings_are_rejected() {
         assert!(decode(b"a: b\nname: \xe9").is_err_and(|error| error.to_string().contains("line 2")));
         assert!(decode(b"\xff\xfea").is_err());
         assert!(decode(b"a\0:\0").is_err());

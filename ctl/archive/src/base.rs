@@ -1,4 +1,4 @@
-//! A base is a checkpoint of the state machine. This module stores and reads it in parts.
+//! Stores and reads the bases of the log archive in parts. A base is a checkpoint of the state machine.
 //!
 //! A backup file cannot serve as a base. It omits state on which later entries depend, such as request IDs, pending
 //! writes and the progress of compaction.

@@ -1,7 +1,7 @@
 //! Extracts the changes of a range of keys from the archive, for `quoratectl history` and `undo`.
 //!
-//! A log entry does not say which keys it changed: that depends on the state to which it was applied. The entries are therefore
-//! replayed from a base, and their events are released only after the replayed state has matched the recorded hash.
+//! A log entry does not record which keys it changed, because that depends on the state to which it was applied. The entries are
+//! therefore replayed from a base. Their events are returned only after the hash of the replayed state has matched the recorded hash.
 
 use bytes::Bytes;
 use prost::Message;
@@ -17,13 +17,14 @@ use crate::replay::{check_mark, check_version, command_of};
 use crate::segment::LogSegment;
 use crate::target::RestoreTarget;
 
-/// When reading the changes stored in a base, a page ends after the revision that brings it to this number of events.
+/// The target number of events per page when reading the changes stored in a base. A page ends with the revision that reaches this
+/// number.
 const STORED_EVENTS_PER_PAGE: usize = 4_096;
 
 /// The changes to read. Queries and pages are encoded as protobuf, so that another process can read the archive.
 #[derive(Clone, PartialEq, Message)]
 pub struct ChangeQuery {
-    /// The name of the history's folder.
+    /// The name of the backup history's folder in the repository.
     #[prost(string, tag = "1")]
     pub history: String,
     #[prost(bytes = "bytes", tag = "2")]
@@ -45,7 +46,7 @@ pub struct ChangeQuery {
     pub time_us: u64,
 }
 
-/// Every change in a span of revisions. Pages ascend, and leave out the revisions that the archive lacks.
+/// All changes in a range of revisions. Pages are in ascending order, and omit revisions that are missing from the archive.
 #[derive(Clone, PartialEq, Message)]
 pub struct ChangePage {
     /// 0 if the page covers no revision.
@@ -60,7 +61,7 @@ pub struct ChangePage {
     pub warnings: Vec<String>,
     #[prost(message, optional, tag = "5")]
     pub at_time: Option<RevisionAtTime>,
-    /// In a page that describes the archive, the histories of the same data from before a restore, newest first.
+    /// The backup histories of the same dataset from before a restore, newest first. Set only in a page that describes the archive.
     #[prost(string, repeated, tag = "6")]
     pub earlier_histories: Vec<String>,
 }
@@ -79,8 +80,8 @@ impl ArchiveListing {
         starts
     }
 
-    /// The last revision that a replay from `start` may report. After the cluster's volumes were rolled back, a newer window has
-    /// different changes under the same revisions, and takes precedence.
+    /// Returns the last revision that a replay from `start` may report. If the cluster's volumes were rolled back, a newer restore
+    /// window has different changes under the same revision numbers, and that window takes precedence.
     pub fn superseded_after(&self, start: i64) -> i64 {
         let windows = self.windows();
         let newer = windows.iter().rev().take_while(|window| !window.contains(RestoreTarget::Revision(start)));

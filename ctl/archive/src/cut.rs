@@ -1,4 +1,4 @@
-//! One consistent state of several clusters that share transactions, computed without pausing any of them.
+//! Computes a consistent cut: a mutually consistent state of several clusters that share transactions. No cluster is paused.
 //!
 //! The caller works in three rounds, each finished on all clusters before the next begins: it takes a snapshot, reads the log up to an
 //! index called the *floor*, and reads the log again. The instant between the last two rounds is a consistent cut, so a cut exists

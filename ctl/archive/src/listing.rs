@@ -1,4 +1,5 @@
-//! Uses the object names of one history to compute its restore windows, the objects that a restore reads, and the expired objects.
+//! Computes, from the object names of one backup history, the restore windows, the objects that a restore must read, and the expired
+//! objects.
 
 mod summary;
 
@@ -8,7 +9,7 @@ use crate::error::ArchiveError;
 use crate::name::{ArchiveName, ArchiveObjectKind};
 use crate::target::{ArchiveWindow, RestoreTarget};
 
-/// Objects without a base may belong to an upload in progress for this long.
+/// For this long, objects without a base are assumed to belong to an upload that is still in progress.
 const UPLOAD_GRACE_US: u64 = 6 * 3600 * 1_000_000;
 const ENTRIES_PER_BASE_MAX: u64 = 10_000_000;
 
@@ -22,8 +23,8 @@ pub struct ReplayPlan {
     pub base: ArchiveName,
     /// The segments in replay order. The replay may reach its target before the last segment.
     pub segments: Vec<ArchiveName>,
-    /// The last object of the restore window. Segments that only record idle time are not read, because the archiver keeps replacing
-    /// them.
+    /// The last object of the restore window. If it is a segment that only records idle time, it is not read, because the archiver
+    /// keeps replacing such segments.
     pub end: ArchiveName,
 }
 
@@ -34,7 +35,7 @@ impl ReplayPlan {
             || self.end.index - self.base.index >= ENTRIES_PER_BASE_MAX
     }
 
-    /// The name under which a failure of this replay is recorded.
+    /// Returns the name of the object that records a failure of this replay.
     pub fn failure(&self) -> ArchiveName {
         ArchiveName::failure(self.base.index, self.end)
     }
@@ -115,7 +116,8 @@ impl ArchiveListing {
         self.names.iter().any(|name| is_failure(name) && name.time_us >= time_us)
     }
 
-    /// Returns the chains, oldest first. Concurrent archivers can write separate timelines, so the chain that ends last is the newest.
+    /// Returns the gap-free chains of bases and segments, oldest first. Concurrent archivers can write separate timelines, so chains
+    /// are ordered by their end time.
     fn chains(&self) -> Vec<LogChain> {
         let links =
             self.names.iter().filter_map(|name| Some((name.timeline, first_index(name)?, !is_base(name), *name)));
@@ -195,13 +197,13 @@ impl ArchiveListing {
         }
         let windows: Vec<_> = chains.iter().rev().take(5).map(|chain| chain.window().to_string()).collect();
         ArchiveError::OutsideWindow(if windows.is_empty() {
-            format!("{target}: the log archive has no base: restore a backup instead")
+            format!("{target}: the log archive has no base snapshot: restore a backup instead")
         } else {
-            format!("{target} is not in the log archive: choose within {}", windows.join(" or "))
+            format!("{target} is not in the log archive: choose a target within {}", windows.join(" or "))
         })
     }
 
-    /// The newest copy of the registers that was made by `time_us`.
+    /// Returns the newest copy of the registers that was made at or before `time_us`.
     pub fn registers_at(&self, time_us: u64) -> Option<ArchiveName> {
         let copies = self.names.iter().filter(|name| name.kind == ArchiveObjectKind::Registers);
         copies.filter(|name| name.time_us <= time_us).max_by_key(|name| name.time_us).copied()

@@ -1,4 +1,5 @@
-//! Object names. They carry everything that planning and retention need, so both work from a listing.
+//! The names of archive objects. A name contains everything that restore planning and retention need, so both work from a listing
+//! alone.
 
 use std::fmt;
 
@@ -43,7 +44,8 @@ impl ArchiveName {
         ArchiveName { timeline, index: 0, time_us, revision: 0, kind: ArchiveObjectKind::Registers }
     }
 
-    /// The record that the objects after index `base`, up to the position of `end`, cannot be replayed.
+    /// Returns the name of a failure record, which states that the objects after index `base`, up to the position of `end`, cannot be
+    /// replayed.
     pub fn failure(base: u64, end: ArchiveName) -> ArchiveName {
         ArchiveName { kind: ArchiveObjectKind::Failure { base }, ..end }
     }

@@ -58,7 +58,7 @@ pub(crate) fn apply(machine: &mut Machine, entry: &CommittedEntry) -> Result<(),
     check_version(machine)
 }
 
-/// An ordinary backup of a replayed state.
+/// Converts a replayed state into an ordinary backup.
 pub fn backup_of(view: &View, cluster_id: u64, copy: ReadRegistersResponse, mut warnings: Vec<String>) -> Backup {
     warnings.extend(copy.warnings);
     let registers = copy.registers.into_iter().map(|register| (register.key, register.value)).collect();
@@ -77,11 +77,12 @@ pub struct ReplayedState {
 pub struct LogReplay {
     machine: Machine,
     target: RestoreTarget,
-    /// The last mark that was verified.
+    /// The last log mark whose state hash was verified.
     mark: LogMark,
-    /// The state at the target. Replay continues to the next revision, whose mark verifies it and bounds its time.
+    /// The state at the restore target. The replay continues to the next revision, whose log mark verifies this state and bounds its
+    /// time.
     chosen: Option<View>,
-    /// The first mark with a revision beyond the target.
+    /// The first log mark whose revision is beyond the restore target.
     next: Option<LogMark>,
     /// Applied entries that a later segment may overlap.
     recent: VecDeque<CommittedEntry>,
@@ -175,7 +176,7 @@ impl LogReplay {
         let mut state = ReplayedState { time_us: complete_us.max(self.mark.committed_us), view, warnings: Vec::new() };
         match target {
             RestoreTarget::Revision(revision) if revision != state.view.revision() => {
-                let why = "the cluster skipped this revision when its revision was raised: choose another";
+                let why = "the cluster skipped this revision in a revision bump: choose another revision";
                 return Err(ArchiveError::OutsideWindow(format!("{target}: {why}")));
             }
             RestoreTarget::Time(time_us) => {
@@ -185,7 +186,7 @@ impl LogReplay {
                     let (revision, from, to) =
                         (state.view.revision(), timestamp(complete_us), timestamp(next.committed_us));
                     let why = format!(
-                        "{target}: the writes after revision {revision} are only known to begin between {from} and {to}"
+                        "{target}: the writes after revision {revision} began at an unknown time between {from} and {to}"
                     );
                     if uncertainty_us > UNCERTAINTY_MAX_US {
                         let remedy = "choose a time outside that range, or use --to-revision";

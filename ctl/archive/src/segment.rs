@@ -1,4 +1,5 @@
-//! Consecutive committed entries and their marks.
+//! Archive segments: consecutive committed log entries, with the log marks that record the revision, state hash and time at some
+//! indexes.
 
 use prost::Message;
 use quorate_member::decode_proposal;

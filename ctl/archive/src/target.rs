@@ -13,7 +13,7 @@ pub enum RestoreTarget {
     Time(u64),
 }
 
-/// A range without gaps. Both ends are included.
+/// A restore window: a range of restorable points without gaps. Both ends are inclusive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ArchiveWindow {
     pub from_revision: i64,

@@ -1,6 +1,6 @@
 //! Tests which objects retention removes from a log archive.
 //!
-//! These tests are a program of their own, because mutation testing builds and runs them for every mutant.
+//! These tests are a separate test binary, because mutation testing builds and runs them for every mutant.
 
 use quorate_archive::{ArchiveError, ArchiveListing, ArchiveName, ArchiveObjectKind, ReplayPlan, RestoreTarget};
 
@@ -36,7 +36,7 @@ fn listing(names: &[ArchiveName]) -> ArchiveListing {
     ArchiveListing { names: names.iter().copied().collect() }
 }
 
-/// `removed` is in the order of removal. A second pass removes nothing more.
+/// Asserts that retention keeps `kept` and removes `removed` in that order, and that a second pass removes nothing more.
 #[track_caller]
 fn assert_retention(hours: u64, kept: &[ArchiveName], removed: &[ArchiveName]) {
     assert_eq!(listing(&[kept, removed].concat()).expired(hours * HOUR), removed);
@@ -54,7 +54,7 @@ fn the_last_base_before_the_retention_period_is_kept_with_all_later_objects() {
 }
 
 #[test]
-fn bases_are_removed_first_so_that_an_interruption_leaves_no_broken_window() {
+fn base_snapshots_are_removed_first_so_an_interruption_leaves_no_broken_recovery_window() {
     let removed = [base(1), base(3), base(1).part(0), base(3).part(0), segment(1, 3), segment(3, 4)];
     assert_retention(0, &[base(5), segment(4, 6)], &removed);
 }
@@ -66,7 +66,7 @@ fn idle_time_counts_toward_the_retention_period() {
 }
 
 #[test]
-fn a_window_is_kept_until_its_end_is_older_than_the_retention_period() {
+fn a_recovery_window_is_kept_until_its_end_is_older_than_the_retention_period() {
     let old = [base(1), segment(1, 4)];
     for timeline in [0, 1, 2] {
         let new = [base(8), segment(8, 10)].map(|name| on(timeline, name));
@@ -76,7 +76,7 @@ fn a_window_is_kept_until_its_end_is_older_than_the_retention_period() {
 }
 
 #[test]
-fn timelines_with_the_same_indexes_are_separate_windows() {
+fn timelines_with_the_same_log_indexes_form_separate_recovery_windows() {
     let late = |name: ArchiveName| on(2, at(name.time_us + 20 * HOUR, name));
     assert_retention(5, &[late(base(2)), late(segment(2, 3))], &[base(1), segment(1, 9)]);
     // A segment without a base does not extend the window of another timeline.
@@ -86,12 +86,12 @@ fn timelines_with_the_same_indexes_are_separate_windows() {
 }
 
 #[test]
-fn a_segment_that_spans_the_first_base_extends_its_window() {
+fn a_segment_that_spans_the_first_base_snapshot_extends_the_recovery_window() {
     assert_retention(4, &[base(6), segment(1, 7), segment(7, 10)], &[base(3)]);
 }
 
 #[test]
-fn segments_after_a_gap_are_kept_for_the_next_base() {
+fn segments_after_a_log_gap_are_kept_for_the_next_base_snapshot() {
     let names = [base(1), segment(1, 2), segment(5, 30)];
     assert_retention(0, &names, &[]);
     for target in [RestoreTarget::Revision(30), RestoreTarget::Time(30 * HOUR)] {
@@ -100,7 +100,7 @@ fn segments_after_a_gap_are_kept_for_the_next_base() {
 }
 
 #[test]
-fn the_last_copy_of_the_registers_before_the_oldest_base_stays() {
+fn retention_keeps_the_last_register_copy_made_before_the_oldest_base_snapshot() {
     assert_retention(0, &[base(5), registers(4), registers(6)], &[registers(1), registers(3)]);
     assert_retention(0, &[base(5), registers(5)], &[registers(4)]);
     assert_retention(0, &[base(5), registers(6), registers(7)], &[]);
@@ -108,7 +108,7 @@ fn the_last_copy_of_the_registers_before_the_oldest_base_stays() {
 }
 
 #[test]
-fn an_upload_without_a_base_stays_for_six_hours() {
+fn an_uploaded_object_that_belongs_to_no_base_snapshot_is_kept_for_six_hours() {
     for upload in [base(30).part(0), on(2, base(1).part(0)), on(2, segment(1, 2))] {
         assert_retention(0, &[base(20), at(14 * HOUR, upload)], &[at(14 * HOUR - 1, upload)]);
     }
@@ -121,7 +121,7 @@ fn a_failure_record_expires_with_the_objects_that_it_describes() {
 }
 
 #[test]
-fn a_base_from_a_failed_replay_does_not_expire_an_older_base() {
+fn a_base_snapshot_that_failed_replay_does_not_cause_an_older_base_to_expire() {
     let whole = [base(1), segment(1, 3), base(3), segment(3, 5), base(5), base(5).part(0), segment(5, 9)];
     assert!(!listing(&whole).has_failed_since(0));
     for (failure, suspects, removed) in [
@@ -138,6 +138,6 @@ fn a_base_from_a_failed_replay_does_not_expire_an_older_base() {
 }
 
 #[test]
-fn nothing_expires_without_a_base() {
+fn no_archive_object_expires_while_there_is_no_base_snapshot() {
     assert_retention(0, &[base(1).part(0), segment(1, 2), segment(2, 30), registers(1), registers(2)], &[]);
 }

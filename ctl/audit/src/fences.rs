@@ -9,7 +9,9 @@ use crate::history::KeyChange;
 
 /// A write by a former lock holder that was not rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the holder with token {token} wrote {key} at revision {revision}, after the one with token {newer}")]
+#[error(
+    "the lock holder with token {token} wrote {key} at revision {revision}, after the one with the newer token {newer}"
+)]
 pub struct LateHolder {
     pub key: String,
     pub revision: i64,
@@ -17,7 +19,7 @@ pub struct LateHolder {
     pub newer: i64,
 }
 
-/// The state of the lock at a holder's first write, as far as the history shows it.
+/// The holders of the lock at the time of one holder's first write, as far as the recorded history shows them.
 struct Overlap {
     /// The tokens of the older holders that still held the lock.
     older: BTreeSet<i64>,

@@ -17,7 +17,7 @@ pub enum Call {
         key: String,
         value: String,
     },
-    /// `range_end` as in etcd: empty is one key, `"\0"` everything from `key` on.
+    /// `range_end` has etcd's meaning: an empty string selects one key, and `"\0"` selects all keys from `key` on.
     DeleteRange {
         key: String,
         #[serde(default)]
@@ -180,7 +180,7 @@ pub struct Batch {
     pub revision: i64,
     #[serde(default)]
     pub events: Vec<KeyChange>,
-    /// More of the same revision follows in the next response.
+    /// Whether more events of the same revision follow in the next response.
     #[serde(default)]
     pub fragment: bool,
 }
@@ -199,7 +199,7 @@ impl Default for Start {
     }
 }
 
-/// One line of a recording.
+/// One line of a recorded history file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Line {
@@ -243,7 +243,7 @@ impl Line {
     }
 }
 
-/// A whole recording.
+/// A complete recorded history of client calls, watches and changes.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct History {
     pub start: Start,

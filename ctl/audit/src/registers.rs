@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_write_may_take_effect_but_reads_must_be_monotonic() {
+    fn a_write_with_an_unknown_outcome_may_take_effect_but_reads_must_be_monotonic() {
         let (first, second) = ((1, 7), (2, 3));
         let mut calls = vec![
             call(1, Some("a"), (1, 2), RegisterEnd::Wrote(first)),

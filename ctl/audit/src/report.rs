@@ -76,7 +76,8 @@ mod tests {
         {"change":{"revision":2,"key":"stock","kv":{"key":"stock","value":"7 40","create_revision":2,"mod_revision":2,"version":1}}}
         {"final":{"revision":2}}"#;
 
-    /// The reason why `history` gets no verdict. The reader returns its argument, so the text is passed as the path.
+    /// Returns the reason why `history` cannot be checked. The file reader used here returns its argument, so the history text is
+    /// passed as the path.
     fn refusal(history: &str, fenced_key: Option<&str>) -> Option<String> {
         match check_history(|text| Ok(text.to_owned()), history, fenced_key) {
             Err(CheckFailure::CannotJudge(reason)) => Some(reason),

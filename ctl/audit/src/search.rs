@@ -20,7 +20,7 @@ pub enum Verdict {
     Linearizable,
     #[error("no order of the calls explains every answer; at best {explained} of {returned} are explained")]
     Impossible { explained: usize, returned: usize },
-    #[error("{calls} calls are more than the {CALLS_MAX} that can be searched")]
+    #[error("the history has {calls} calls, but the search supports at most {CALLS_MAX}")]
     TooLarge { calls: usize },
     #[error("gave up after {STATES_MAX} states")]
     GaveUp,

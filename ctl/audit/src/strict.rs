@@ -51,7 +51,7 @@ pub enum Violation {
     RealTime { earlier: u64, later: u64 },
 }
 
-/// How many calls of each kind a successful check covered. Low counts make the result weak evidence.
+/// The number of calls of each kind that a successful check covered. If the counts are low, the check proves little.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Covered {
     pub writes: usize,
@@ -175,8 +175,8 @@ fn replay(
     }
 }
 
-/// Finds a write with an unknown outcome that accounts for an unclaimed revision. If several match, picks the earliest,
-/// because it constrains real-time order least.
+/// Finds a write with an unknown outcome that explains a revision that no acknowledged write produced. If several writes match, the
+/// earliest is chosen, because it constrains the real-time order least.
 fn settle(
     history: &History,
     sorted: &mut Sorted,
@@ -251,7 +251,8 @@ fn with_header(answer: Answer, header: i64) -> Answer {
     }
 }
 
-/// Checks real-time order. Walks the serial order backward, tracking the earliest return; a call invoked after that is misplaced.
+/// Checks that the serial order respects real time. It walks the order backward and tracks the earliest return time seen so far. A call
+/// that was invoked after that time is a violation.
 fn check_real_time(operations: &[Operation], order: &[(OrderPosition, usize)]) -> Result<(), Violation> {
     let mut order = order.to_vec();
     order.sort_unstable();

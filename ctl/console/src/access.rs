@@ -23,7 +23,8 @@ pub(crate) struct BrowserAccess {
     link: watch::Sender<String>,
 }
 
-/// Comparing digests keeps the time of a check independent of how much of a secret matches.
+/// Digests of the login token and the session keys. Comparing digests keeps the duration of a check independent of how much of a secret
+/// matches.
 struct SecretDigests {
     token: Vec<u8>,
     sessions: VecDeque<Vec<u8>>,

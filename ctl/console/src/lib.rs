@@ -23,10 +23,10 @@ pub use source::{ConsoleEndpoint, ConsoleEvent, ConsoleSource, Document, MemberR
 
 /// Serves the console on a port of 127.0.0.1 until the runtime ends. Port 0 selects a free port.
 ///
-/// Returns the link that admits one browser. The link is replaced whenever a browser has used it.
+/// Returns a one-time login link for one browser. The link is replaced whenever a browser has used it.
 ///
 /// # Errors
-/// The port is in use, or the system provides no random numbers.
+/// Fails if the port is in use or the operating system provides no random numbers.
 pub async fn start(port: u16, source: Arc<dyn ConsoleSource>) -> io::Result<watch::Receiver<String>> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
     let access = access::BrowserAccess::new(format!("http://{}/", listener.local_addr()?))?;

@@ -36,7 +36,7 @@ const SECURITY_HEADERS: [(&str, &str); 7] = [
 const JSON: &str = "application/json";
 /// A request holds at most two keys, and a member limits the size of a key.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
-/// Allows for listing a large backup repository.
+/// The time limit for producing a JSON document. It is long enough to list a large backup repository.
 const DOCUMENT_TIME_LIMIT: Duration = Duration::from_secs(30);
 
 pub(crate) struct ConsoleServer {
@@ -88,7 +88,7 @@ impl ConsoleServer {
             (&Method::POST, _) if let Some(method) = name.strip_prefix("call/") => call(&member, method, body).await,
             _ => return not_found(),
         };
-        // A failure of a member or of the API server is a result for the page, which reads its gRPC code.
+        // Report an error from a member or the API server as an HTTP response, from which the page reads the gRPC status code.
         result.unwrap_or_else(|status| failure(StatusCode::BAD_GATEWAY, &status))
     }
 

@@ -56,7 +56,7 @@ impl ConsoleEndpoint {
     }
 }
 
-/// An Event of the operator.
+/// A Kubernetes Event that the operator emitted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConsoleEvent {
     /// Milliseconds since the Unix epoch.

@@ -1,4 +1,4 @@
-//! Tests of the HTTP interface with a source that records what it is asked to send. `tests/*.js` test the page with real members.
+//! Tests of the HTTP interface with a fake `ConsoleSource` that records requests. `tests/*.js` test the page with real members.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -62,7 +62,7 @@ async fn send_as(server: &ConsoleServer, line: &str, secret: &str) -> (StatusCod
 }
 
 #[tokio::test]
-async fn a_token_opens_one_session_and_is_not_a_session_key() {
+async fn a_login_token_opens_only_one_session_and_cannot_be_used_as_a_session_key() {
     let (server, _) = server();
     let token = current_token(&server);
     assert_eq!(send_as(&server, "GET /api/clusters", &token).await.0, StatusCode::UNAUTHORIZED);
@@ -119,7 +119,7 @@ async fn foreign_hosts_and_origins_are_refused() {
 }
 
 #[tokio::test]
-async fn only_listed_methods_reach_a_member_and_without_the_browsers_headers() {
+async fn the_relay_forwards_only_allowed_methods_and_drops_the_browser_headers() {
     let (server, source) = server();
     let session = new_session(&server);
     for method in [

@@ -53,8 +53,8 @@ fn configured<T, E: std::error::Error + 'static>(built: Result<T, E>) -> Result<
     })
 }
 
-/// `unusual_modes` are the provider's switches that change the URL or the signature of requests. If any is on, the
-/// repository sends no requests of its own.
+/// Builds the additional clients of a storage service. `unusual_modes` holds the provider options that change request URLs or
+/// signatures. If any is enabled, the repository sends requests only through `object_store`.
 fn extras(
     connector: &StorageConnector,
     bucket_url: &str,
@@ -103,7 +103,7 @@ fn s3(options: &RepositoryOptions, bucket: &str, retry: RetryConfig) -> Result<S
         builder = builder.with_config(S3Endpoint, &url);
     }
     let connector = StorageConnector::new(options, endpoint.as_deref())?;
-    // Bulk deletion needs checksum headers on which compatible services disagree.
+    // Bulk deletion is disabled because it needs checksum headers, which S3-compatible services handle inconsistently.
     let builder = builder.with_bucket_name(bucket).with_region(&region).with_disable_bulk_delete(true);
     let builder = builder.with_virtual_hosted_style_request(is_virtual).with_retry(retry);
     let builder = builder.with_client_options(connector.options.clone()).with_http_connector(connector.clone());
@@ -204,7 +204,8 @@ fn variables<K: FromStr>(prefix: &str) -> impl Iterator<Item = (K, String)> {
     })
 }
 
-/// Without this check, a misspelled Secret key would silently select the identity of the machine.
+/// Fails if no credentials are configured. Without this check, a misspelled Secret key would silently select the machine's cloud
+/// identity.
 fn require_credentials(options: &RepositoryOptions, is_static: bool, names: &str) -> Result<()> {
     if is_static || options.workload_identity {
         return Ok(());
@@ -233,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_amazon_receives_checksums_from_the_first_upload() {
+    fn only_amazon_s3_hosts_are_sent_upload_checksums_by_default() {
         for (host, expected) in [
             ("b.s3.eu-west-1.amazonaws.com", true),
             ("s3.cn-north-1.amazonaws.com.cn", true),

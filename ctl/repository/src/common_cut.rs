@@ -1,4 +1,5 @@
-//! Makes clusters that are backed up at consistent cuts choose the same cut, although each restores on its own.
+//! Ensures that clusters that were backed up together at consistent cuts all restore the same cut, although each cluster restores
+//! independently.
 
 use jiff::Timestamp;
 
@@ -8,12 +9,14 @@ use crate::inventory::{BackupHealth, Inventory, StoredBackup};
 use crate::manifest::HistoryId;
 use crate::store::Repository;
 
-/// The folder that lists the partner clusters, written before a cluster's first cut is uploaded.
+/// The folder that lists a cluster's partners, which are the other clusters in its consistent cuts. It is written before the first cut
+/// is uploaded.
 const PARTNERS: &str = "partners";
 const PARTNER_SUFFIX: &str = ".partner";
 
 impl Repository {
-    /// Call this for every cluster without backups before the first upload of a cut, which may be interrupted.
+    /// Records the partner clusters of a consistent cut. Before any part of the cut is uploaded, call this for every cluster that has
+    /// no backups, because the upload may be interrupted.
     pub async fn announce_cut(&self, clusters: &[String]) -> Result<()> {
         let known = self.partners().await?;
         for cluster in clusters.iter().filter(|cluster| !known.contains(cluster)) {
@@ -28,13 +31,14 @@ impl Repository {
         Ok(names.map(str::to_owned).collect())
     }
 
-    /// A cluster must not start empty while a partner's backup contains transactions that involved both.
+    /// Fails if a partner cluster has a backup from a shared consistent cut. This cluster must not start empty then, because that
+    /// backup contains transactions that involved both clusters.
     pub(crate) async fn ensure_no_partner_has_cut(&self) -> Result<()> {
         for partner in self.partners().await? {
             let theirs = self.sibling(&partner).inventory().await?;
             let unreadable = theirs.ensure_readable_since(Timestamp::MIN, None);
             unreadable.map_err(|error| {
-                error.about(format!("this cluster has no backup, and its partner {partner} may have a cut"))
+                error.about(format!("this cluster has no backup, but its partner {partner} may have a consistent cut"))
             })?;
             if let Some(cut) = theirs.backups.iter().rfind(|backup| !backup.manifest.cut.is_empty()) {
                 return Err(BackupNotFound.error(format!(
@@ -46,7 +50,7 @@ impl Repository {
         Ok(())
     }
 
-    /// The clusters of the last cut in a history, with their backups.
+    /// Returns the clusters that took part in the last consistent cut of a backup history, with their backups.
     pub(crate) async fn cut_members<'a>(
         &self,
         own: &'a Inventory,
@@ -93,7 +97,8 @@ pub(crate) fn complete_cut<'a>(
     })
 }
 
-/// The cut to restore, or `None` if the newest backup is not part of one. `members` are the clusters of the last cut.
+/// Returns the consistent cut to restore, or `None` if the newest backup is not part of a cut. `members` lists the clusters that took
+/// part in the last cut.
 pub(crate) fn common_cut<'a>(
     own: &'a Inventory,
     history: HistoryId,
@@ -104,12 +109,13 @@ pub(crate) fn common_cut<'a>(
     let Some(cut) = complete_cut(own, history, members, |health| !health.is_failed()) else {
         let clusters = newest.manifest.cut.join(", ");
         let why = format!(
-            "no cut is complete in the folders of {clusters}: give the cluster's folder as --prefix, or choose with --backup"
+            "the folders of {clusters} have no complete consistent cut: set --prefix to the cluster's folder, or use --backup"
         );
         return if is_separate { Ok(None) } else { Err(BackupNotFound.error(why)) };
     };
     for (cluster, theirs) in members {
-        // A later cut that this cluster cannot read may be readable by the partner, which would then choose it.
+        // If this process cannot read a partner's backup from a later cut, the partner itself may still be able to read it, and would
+        // then choose that later cut.
         let is_later_cut = |name: &str| {
             own.of_history(history).any(|backup| {
                 let StoredBackup { manifest, .. } = backup;
@@ -153,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn all_clusters_choose_the_same_cut() {
+    fn all_clusters_choose_the_same_consistent_cut_for_a_restore() {
         for (a, b, expected) in [
             ("12", "12", Ok(Some("2"))),
             ("12", "1", Ok(Some("1"))),

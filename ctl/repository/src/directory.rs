@@ -10,14 +10,16 @@ use std::path::Path;
 
 use crate::store::StoredObject;
 
-/// Maximum passes over a directory. A busy folder or a dangling link adds a name in every pass.
+/// The maximum number of passes over a directory. The limit is needed because a busy folder or a dangling link adds a name in every
+/// pass.
 const LISTINGS_MAX: usize = 3;
 
 /// The entries of `folder`, which is empty or ends with a slash. Paths are relative to `root`, which must exist.
 pub(crate) fn children(root: &Path, folder: &str) -> io::Result<Vec<(String, Metadata)>> {
     fs::metadata(root)?;
     let mut found = BTreeMap::new();
-    // One pass can miss both an object that is deleted meanwhile and its successor, so repeat until a pass adds nothing.
+    // A single pass can miss both an object that is deleted concurrently and the object that replaces it, so repeat until a pass finds
+    // no new name.
     for _ in 0..LISTINGS_MAX {
         let mut is_stable = true;
         for entry in if_present(fs::read_dir(root.join(folder)))?.into_iter().flatten() {
@@ -107,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_return_every_file_once_and_in_order() {
+    fn a_paged_listing_returns_every_file_once_and_in_order() {
         let root = tempfile::tempdir().unwrap();
         let files = ["h/a/1", "h/a/2", "h/b", "h/c/d/3", "h/e", "h/f"];
         for file in files.iter().rev().chain(&["other/4"]).map(|file| root.path().join(file)) {

@@ -54,7 +54,7 @@ impl Keyring {
         if keys.is_empty() {
             return Err(invalid("the file has no key"));
         }
-        // A comment or a PEM header would otherwise become a key that anyone can guess.
+        // Reject comments and PEM headers, which would otherwise be used as easily guessed encryption keys.
         if let Some(bad) =
             keys.iter().position(|key| key.len() < KEY_CHARS_MIN || key.starts_with("# ") || key.starts_with("-----"))
         {
@@ -76,8 +76,8 @@ impl Keyring {
         self.allows_lost_keys
     }
 
-    /// The positions, from 1, of the keys that are older than every key that has decrypted an object. The first key encrypts,
-    /// so it is always in use.
+    /// Returns the 1-based positions of the keys that are older than every key that has decrypted an object. The first key is used for
+    /// encryption, so it is never reported.
     pub(crate) fn unused(&self) -> Vec<usize> {
         let oldest_used = self.used.iter().rposition(|used| used.load(Ordering::Relaxed)).unwrap_or_default();
         (oldest_used + 2..=self.keys.len()).collect()
@@ -119,7 +119,7 @@ impl Keyring {
                     decrypt(key, path, sealed).inspect(|_| used.store(true, Ordering::Relaxed))
                 };
                 self.keys.iter().zip(&self.used).find_map(attempt).ok_or_else(|| {
-                    WrongKey.error("no key decrypts the object; add the key that wrote it to the key file")
+                    WrongKey.error("no key decrypts the object; add the key that encrypted it to the key file")
                 })
             }
             Some(_) => Err(UnsupportedFormat.error("a newer release wrote the object; use that release")),
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn older_keys_and_plain_objects_are_accepted_only_if_listed() {
+    fn old_encryption_keys_and_unencrypted_objects_are_accepted_only_if_the_key_file_lists_them() {
         let rotated = keys(&format!("\u{feff}{NEW} \r\n\r\n{OLD}\r\nunencrypted\r\n"));
         assert_eq!(rotated.unused(), [2]);
         for earlier in [keys(OLD), Keyring::default()] {

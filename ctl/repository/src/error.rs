@@ -24,7 +24,7 @@ pub enum FailureReason {
     LogDiverged,
     StorageUnreachable,
     AccessDenied,
-    /// The archiver may not delete expired objects. Unlike after `AccessDenied`, archiving continues.
+    /// The storage denied the deletion of expired objects. Archiving continues, unlike after `AccessDenied`.
     DeletionRefused,
     BucketNotFound,
     StorageFull,
@@ -133,7 +133,7 @@ fn reason_of_io(kind: ErrorKind) -> Option<FailureReason> {
 
 /// `object_store` exposes the status and the body of most failed responses only as text.
 fn reason_of_response(text: &str) -> FailureReason {
-    // The second form is the result of a deletion within a batch on Azure.
+    // Azure uses the `(code: ` form for the result of one deletion within a batch.
     let Some((_, response)) = text.split_once("status code: ").or_else(|| text.rsplit_once("(code: ")) else {
         let is_redirect = text.contains("redirect without LOCATION");
         return if is_redirect { FailureReason::InvalidConfiguration } else { FailureReason::StorageUnreachable };
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cold_and_locked_objects_are_distinguished_from_outages() {
+    fn cold_storage_and_object_lock_errors_are_distinguished_from_outages() {
         for (response, reason) in [
             ("status code: 403 Forbidden: <Code>InvalidObjectState</Code>", FailureReason::ColdStorage),
             ("status code: 409 Conflict: <Code>BlobArchived</Code>", FailureReason::ColdStorage),

@@ -15,9 +15,10 @@ use crate::store::{CONCURRENCY, Repository, StoredObject};
 
 #[derive(Clone, Default, Debug)]
 pub struct Inventory {
-    /// Grouped by history, oldest first within each.
+    /// The backups, grouped by backup history and ordered from oldest to newest within each history.
     pub backups: Vec<StoredBackup>,
-    /// Backups whose manifest cannot be read: it is damaged, too new, in cold storage, denied, or has an unknown key.
+    /// Backups whose manifest cannot be read: it is damaged, has a newer format, is in cold storage or is encrypted with an unknown
+    /// key, or access to it is denied.
     pub(crate) unreadable: Vec<(BackupFolder, RepositoryError)>,
     /// Folders without a manifest: uploads and deletions that are running or were killed.
     pub(crate) unfinished: Vec<BackupFolder>,
@@ -143,7 +144,8 @@ impl Inventory {
         inventory
     }
 
-    /// Revisions order the backups of an identified history even if a clock was wrong.
+    /// Sorts the backups. Within a backup history with a known ID, they are ordered by revision, which is correct even if a clock was
+    /// wrong.
     pub(crate) fn sort(&mut self) {
         self.backups.sort_by_key(|StoredBackup { manifest, .. }| {
             (manifest.history, (manifest.history.dataset_id != 0).then_some(manifest.revision), manifest.created_at)
@@ -180,7 +182,8 @@ impl Repository {
         Ok(inventory)
     }
 
-    /// The inventory before an upload. Fails if the key file is not the one that the repository uses.
+    /// Reads the inventory before an upload. Fails if the key file does not match the keys that the repository's data is encrypted
+    /// with.
     pub async fn inventory_for_upload(&self) -> Result<Inventory> {
         let inventory = self.inventory().await?;
         self.check_key(&inventory).await?;
@@ -193,7 +196,7 @@ impl Repository {
         let bytes = self.get(&format!("{}/{MANIFEST}", folder.path)).await?;
         let manifest = BackupManifest::decode(&bytes)?;
         if (&manifest.data.folder, manifest.history) != (&folder.path, folder.history) {
-            return Err(Corrupt.error("the manifest describes another folder"));
+            return Err(Corrupt.error("the manifest belongs to a different backup folder"));
         }
         Ok(manifest)
     }

@@ -1,7 +1,7 @@
-//! Decides whether new objects may be written to a repository with a given key file.
+//! Decides whether new objects may be written to a repository using a given encryption key file.
 //!
-//! A key file that cannot read the newest data is probably wrong or outdated, and would add objects that the right key
-//! file cannot read. Older data may have a key that was lost, which must not prevent new backups.
+//! If the key file cannot decrypt the newest data, it is probably wrong or outdated, and objects written with it would be unreadable
+//! with the correct key file. Older data may be encrypted with a lost key, which must not prevent new backups.
 
 use jiff::Timestamp;
 
@@ -11,7 +11,7 @@ use crate::error::Result;
 use crate::inventory::Inventory;
 use crate::store::Repository;
 
-/// When an object was written, and whether the key file can read it.
+/// The time at which an object was written, and whether the keys in the key file can decrypt it.
 pub(crate) type KeyEvidence = (Timestamp, Result<()>);
 
 fn newest_is_readable(evidence: Vec<KeyEvidence>) -> Result<()> {
@@ -38,7 +38,7 @@ impl Repository {
         self.check_key_of_newest_data(inventory).await
     }
 
-    /// Fails unless the key file can read the newest of all backups and archived objects, or declares that keys are lost.
+    /// Fails unless the key file can decrypt the newest object among all backups and log archives, or contains the `lost-keys` line.
     pub(crate) async fn check_key_of_newest_data(&self, inventory: &Inventory) -> Result<()> {
         if self.keys().allows_lost_keys() {
             return Ok(());

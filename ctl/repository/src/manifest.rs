@@ -14,7 +14,8 @@ use crate::parts::StoredParts;
 pub(crate) const MANIFEST: &str = "manifest";
 pub(crate) const FORMAT: u64 = 1;
 
-/// Identifies a history, which is the lifetime of a cluster between two restores. Revisions are comparable only within one history.
+/// Identifies a backup history, which is the lifetime of a cluster between two restores. Revisions are comparable only within one
+/// history.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct HistoryId {
@@ -75,7 +76,7 @@ impl TryFrom<String> for HistoryId {
 pub struct BackupName(String);
 
 impl BackupName {
-    /// Selects the newest backup, so no backup can have this name.
+    /// The reserved name that selects the newest backup. No backup can have this name.
     pub const LATEST: &str = "latest";
 
     pub fn generate(now: Timestamp) -> BackupName {
@@ -113,7 +114,7 @@ pub struct BackupManifest {
     pub keys: usize,
     #[serde(default)]
     pub registers: usize,
-    /// Whether there is nothing to restore.
+    /// Whether the backup contains no data to restore.
     pub empty: bool,
     /// The source's [`quorate_backup::KeyHash`].
     pub key_hash: String,

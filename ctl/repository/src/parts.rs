@@ -11,7 +11,8 @@ use crate::store::Repository;
 
 const PART_BYTES: usize = 8 << 20;
 
-/// Describes a complete stream. Storing this in another object commits the stream and protects it from truncation.
+/// Describes a completely uploaded stream. Storing this description in another object commits the stream and makes truncation
+/// detectable.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct StoredParts {
     pub folder: String,

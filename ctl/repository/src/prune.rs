@@ -33,8 +33,8 @@ pub struct PruneOutcome {
 }
 
 impl Repository {
-    /// Applies the policy to one history and its predecessors, and removes abandoned uploads. A locked backup does not prevent the
-    /// removal of other backups. Unreadable backups are kept, because it is unknown whether other backups replace them.
+    /// Applies the retention policy to one backup history and its predecessors, and removes abandoned uploads. A locked backup does not
+    /// prevent the removal of other backups. Unreadable backups are kept, because it is unknown whether other backups replace them.
     pub async fn prune(
         &self,
         inventory: &Inventory,
@@ -72,7 +72,8 @@ impl Repository {
         outcome
     }
 
-    /// Applies the policy after `backup` was stored or reused. That backup stays, because the caller reports it.
+    /// Applies the retention policy after `backup` was stored or reused. That backup is never removed, because the caller reports it as
+    /// its result.
     pub async fn prune_after(
         &self,
         backup: &StoredBackup,
@@ -86,7 +87,8 @@ impl Repository {
         self.prune(&inventory, history, policy, false).await
     }
 
-    /// The expired backups, except for the last cuts that all their clusters can restore.
+    /// Returns the expired backups that may be removed. The latest consistent cuts that all participating clusters can restore are
+    /// kept.
     async fn removable<'a>(
         &self,
         inventory: &'a Inventory,
@@ -105,7 +107,7 @@ impl Repository {
         }
         match self.cut_members(inventory, history).await {
             Ok(members) => {
-                // A cut that a partner has, but that is unreadable now, may be the last complete cut.
+                // A partner cluster's backup that is currently unreadable may belong to the last complete consistent cut.
                 let unreadable: Vec<_> = members.iter().flat_map(|(_, theirs)| &theirs.unreadable).collect();
                 expired.retain(|StoredBackup { manifest, .. }| {
                     manifest.cut.is_empty() || unreadable.iter().all(|(folder, _)| folder.name != manifest.name)
@@ -126,8 +128,8 @@ impl Repository {
         expired
     }
 
-    /// Uploads a backup. If the storage is full and the backups that have already expired are at least as large as
-    /// the new one, this removes them and tries again.
+    /// Uploads a backup. If the storage is full and the expired backups together are at least as large as the new backup, they are
+    /// removed and the upload is retried.
     pub async fn upload_or_prune(
         &self,
         file: &Path,

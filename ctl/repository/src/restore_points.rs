@@ -91,7 +91,8 @@ impl RestorePoints {
         self.inventory.ends().into_iter().chain(archived).collect()
     }
 
-    /// The chosen history, or else the newest. `None` if the repository has nothing to restore.
+    /// Returns the backup history `chosen`, or the newest history if none is chosen. Returns `None` if the repository has nothing to
+    /// restore.
     pub fn history(&self, chosen: Option<HistoryId>) -> Result<Option<HistoryId>> {
         let ends = self.ends();
         match chosen {
@@ -131,7 +132,7 @@ impl RestorePoints {
             let why = if newer.health.is_failed() {
                 "it failed verification"
             } else {
-                "it is empty or its cut is incomplete"
+                "it is empty or belongs to an incomplete consistent cut"
             };
             cautions.push(format!("the newer backup {} was not used, because {why}", newer.manifest.name));
         }
@@ -142,7 +143,7 @@ impl RestorePoints {
         cautions
     }
 
-    /// A warning if the log archive has writes after `revision` that no window contains.
+    /// Returns a warning if the log archive has writes after `revision` that are outside every restore window.
     pub fn stranded_writes(&self, history: HistoryId, revision: i64) -> Option<String> {
         let reachable = self.archived(history).map_or(revision, |window| window.to_revision.max(revision));
         let last = self.listings.get(&history)?.last_revision().filter(|last| *last > reachable)?;
@@ -172,7 +173,8 @@ impl RestorePoints {
             return self.inventory.ensure_readable_since(Timestamp::MIN, None).map(|()| None);
         };
         let backup = self.inventory.newest(history);
-        // The archives of clusters that share transactions end at different points, so a cut takes precedence.
+        // Prefer a backup from a consistent cut to the log archive, because the archives of clusters that share transactions end at
+        // different points.
         let is_better = |window: &HistoryWindow| {
             backup.as_ref().ok().is_none_or(|StoredBackup { manifest, .. }| {
                 manifest.cut.is_empty()
@@ -195,7 +197,8 @@ impl RestorePoints {
     }
 
     fn at(&self, selector: &RestoreSelector, target: RestoreTarget) -> Result<RestorePoint<'_>> {
-        // This fails if the repository has unrelated clusters. A cluster is not chosen just because its history covers the target.
+        // This call fails if the repository contains unrelated clusters. A cluster is not chosen merely because its backup history
+        // covers the restore target.
         let newest = self.history(selector.history)?;
         let backups = self.inventory.backups.iter().filter(|backup| !backup.health.is_failed());
         let backups = backups.map(|backup| (HistoryWindow::of_backup(backup), RestorePoint::Backup(backup)));
@@ -269,7 +272,7 @@ mod tests {
     use crate::BackupHealth;
 
     #[test]
-    fn a_target_needs_a_history_if_the_repository_has_unrelated_clusters() {
+    fn a_restore_target_needs_the_history_flag_if_the_repository_holds_unrelated_clusters() {
         let [orders, billing] = [1, 2].map(|id| HistoryId { dataset_id: id, incarnation: 1, cluster_id: id });
         let mut points = RestorePoints::default();
         for (history, to_revision) in [(orders, 5), (billing, 20)] {
@@ -286,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_that_ended_before_a_rollback_is_not_the_default() {
+    fn an_archive_that_ended_before_a_rollback_is_not_the_default_restore_source() {
         let history = HistoryId { dataset_id: 7, incarnation: 1, cluster_id: 1 };
         let window = ArchiveWindow { from_revision: 1, to_revision: 50, from_us: 0, to_us: 3_600_000_000 };
         for (second, expected) in [(60, Ok(true)), (7_200, Err(AmbiguousHistory))] {

@@ -14,7 +14,7 @@ const ABANDONED_AFTER: SignedDuration = SignedDuration::from_hours(1);
 /// local clock must eventually decide that an upload is abandoned.
 const CLOCK_ERROR_MAX: SignedDuration = SignedDuration::from_hours(23);
 
-// A backup is kept if either flag keeps it. Without flags, all backups are kept.
+// The retention policy. A backup is kept if either `--keep` or `--keep-for` retains it. Without these flags, all backups are kept.
 #[derive(clap::Args, Clone, Copy, Default, Debug)]
 pub struct RetentionPolicy {
     /// Keep this many of the newest backups of the history
@@ -36,7 +36,7 @@ impl RetentionPolicy {
             return Vec::new();
         }
         let all: Vec<_> = inventory.of_history(history).collect();
-        // Below cluster version 0.2, only a falling revision reveals that the cluster was replaced.
+        // Below cluster version 0.2, a decrease in revision between two backups is the only sign that the cluster was replaced.
         let backups = all.chunk_by(|a, b| a.manifest.revision <= b.manifest.revision).next_back().unwrap_or_default();
         let newest = |count, matches: fn(&StoredBackup) -> bool| {
             (0..backups.len()).rev().filter(move |index| matches(backups[*index])).take(count)
@@ -170,14 +170,14 @@ mod tests {
     }
 
     #[test]
-    fn an_upload_is_abandoned_after_an_hour_on_the_local_and_storage_clocks() {
+    fn an_upload_counts_as_abandoned_once_an_hour_has_passed_on_both_local_and_storage_clocks() {
         // The upload last changed in hour 0.
         for (storage, local, is_abandoned) in [
             (2, 2, true),
             (1, 1, false),
             (0, 20, false),
             (20, 0, false),
-            // The storage shows no later time, because it is full.
+            // The storage is full, so it has no newer objects whose timestamps would show that time has passed.
             (0, 24, false),
             (0, 25, true),
         ] {

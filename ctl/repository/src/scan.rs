@@ -21,7 +21,7 @@ const REWRITTEN_PARTS_READ_MAX: usize = 2;
 /// An unreadable backup can become readable without a change in the listing, so it is read again after this time.
 const UNREADABLE_RETRY: Duration = Duration::from_hours(1);
 
-/// The names are part of the JSON output.
+/// The state of a backup. The variant names are part of the JSON output.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub enum BackupState {
     Intact,
@@ -38,7 +38,7 @@ pub(crate) struct BackupScanner {
 }
 
 impl BackupScanner {
-    /// The state of each backup among `objects`, by name. Fails if the key file or the credentials can read none of them.
+    /// Returns the state of each backup among `objects`, by name. Fails if no backup can be read with the key file and the credentials.
     pub async fn scan(
         &mut self,
         repository: &Repository,

@@ -1,4 +1,4 @@
-//! Chooses a history and a backup. If the choice is not certain, the user must make it.
+//! Chooses a backup history and a backup to restore. If the choice is ambiguous, the user must specify it.
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -13,7 +13,7 @@ const ORDER_TOLERANCE: SignedDuration = SignedDuration::from_mins(5);
 
 const UNKNOWN_REVISION: i64 = 0;
 
-/// A point that a history is known to have reached, from a backup or the archived log.
+/// A revision and time that a backup history is known to have reached, according to a backup or the log archive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct HistoryEnd {
     pub history: HistoryId,
@@ -44,9 +44,10 @@ impl HistoryEnd {
     }
 }
 
-/// The history that was active last. It must descend from all others that ever held data.
+/// Returns the most recently active backup history. Fails unless it descends from every other history that contains data.
 pub(crate) fn newest_history(ends: &[HistoryEnd]) -> Result<Option<HistoryId>> {
-    // An empty replacement of a lost cluster must not hide the backups of that cluster.
+    // If a cluster loses its data and is recreated empty, backups of the empty cluster must not take precedence over those of the
+    // original.
     let is_written = |end: &HistoryEnd| end.revision > 1 || end.revision == UNKNOWN_REVISION || end.has_registers;
     let Some(newest) = ends.iter().max_by_key(|end| (is_written(end), end.time)) else { return Ok(None) };
     match ends.iter().find(|other| is_written(other) && !newest.continues(other)) {
@@ -86,7 +87,7 @@ impl Inventory {
             time: manifest.created_at,
             has_registers: manifest.registers > 0,
         });
-        // A history whose backups are all unreadable may hold the real data, so it takes part in the choice.
+        // A backup history is a candidate even if all its backups are unreadable, because it may hold the data that the user wants.
         let hidden = self.unreadable.iter().filter(|(folder, _)| self.of_history(folder.history).next().is_none());
         let hidden = hidden.map(|(folder, _)| HistoryEnd {
             history: folder.history,
@@ -103,7 +104,7 @@ impl Inventory {
 
     /// The newest backup of a history that has not failed verification.
     pub fn newest(&self, history: HistoryId) -> Result<&StoredBackup> {
-        // Below cluster version 0.2, an empty replacement has the same history as the lost cluster.
+        // Below cluster version 0.2, a cluster that was recreated empty has the same backup history ID as the original cluster.
         let is_written = |backup: &StoredBackup| backup.manifest.revision > 1;
         let unreadable = self.unreadable.iter().filter(|(folder, _)| folder.history == history);
         let unreadable = unreadable.max_by_key(|(folder, _)| folder.stored_at());
@@ -159,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lower_revision_at_a_later_time_requires_an_explicit_choice() {
+    fn a_newer_backup_with_a_lower_revision_requires_an_explicit_choice() {
         let manifest = crate::BackupManifest { revision: 50, ..Default::default() };
         let backup = StoredBackup { manifest, health: crate::BackupHealth::Unverified };
         for (revision, second, is_certain) in [(40, 3_600, false), (40, 5, true), (50, 3_600, true), (1, 3_600, true)] {
@@ -183,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_history_must_descend_from_the_others() {
+    fn the_newest_backup_history_is_selected_only_if_it_descends_from_all_others() {
         // Dataset, incarnation and revision, in the order of time.
         for (case, points, expected) in [
             ("restored", [(7, 1, 10), (7, 99, 99)], Some(1)),

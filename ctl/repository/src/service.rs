@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_version_listing_yields_the_keys_that_have_data_and_the_next_page() {
+    fn an_object_version_listing_returns_the_keys_that_have_data_and_the_next_page_marker() {
         let s3 = "<IsTruncated>true</IsTruncated><NextKeyMarker>a&amp;b</NextKeyMarker>\
                   <NextVersionIdMarker>7</NextVersionIdMarker><DeleteMarker><Key>marker</Key></DeleteMarker>\
                   <Version><Key>a&amp;b</Key><VersionId>7</VersionId></Version>";

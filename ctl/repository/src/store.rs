@@ -49,7 +49,7 @@ pub(crate) struct StorageExtras {
     /// An S3 client that sends a checksum with each upload. Object Lock requires that, but some services reject it.
     pub checksummed: Option<Arc<dyn ObjectStore>>,
     pub needs_checksums: AtomicBool,
-    /// Whether a read has failed before any key could be tried.
+    /// Whether a read has failed before decryption was attempted, so that the object's encryption key is unknown.
     pub has_failed_reads: AtomicBool,
 }
 
@@ -97,7 +97,7 @@ impl Repository {
         &self.keys
     }
 
-    /// Whether the object is known to be encrypted with an older key, or not encrypted although there is a key.
+    /// Whether the object is known to be encrypted with an older key, or to be unencrypted although a key is configured.
     pub(crate) async fn has_older_key(&self, path: &str) -> bool {
         let current = Repository { keys: Arc::new(self.keys.current_key_only()), ..self.clone() };
         current.get(path).await.is_err_and(|error| error.reason == WrongKey)
@@ -177,7 +177,8 @@ impl Repository {
         read.map(drop).or_else(|error| if error.is_unreadable_object() { Err(error) } else { Ok(()) })
     }
 
-    /// Returns the error of a failed read if it concerns only that object. Fails if the whole storage is failing.
+    /// Classifies a failed read. Returns `Ok(error)` if only that object is affected, and an error if the whole storage service is
+    /// failing.
     pub(crate) async fn isolate(&self, error: RepositoryError) -> Result<RepositoryError> {
         if !error.is_unreadable_object() && error.reason != UnsupportedFormat {
             self.histories().await?;
@@ -195,8 +196,8 @@ impl Repository {
         Ok(objects)
     }
 
-    /// The first matching path below `folder` in a listing that includes deleted objects whose versions the bucket keeps.
-    /// Returns `None` if the storage offers no such listing, or if the credentials do not permit it.
+    /// Returns the first matching path below `folder`, including deleted objects of which the bucket retains versions. Returns `None`
+    /// if the storage cannot list versions or the credentials do not permit it.
     pub(crate) async fn find_version(&self, folder: &str, matches: fn(&str) -> bool) -> Result<Option<String>> {
         let Some(service) = &self.extras.service else { return Ok(None) };
         let (prefix, mut cursor) = (format!("{}/", self.locate(folder)?), Vec::new());
@@ -269,7 +270,7 @@ impl Repository {
     async fn limited<T>(&self, request: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::time::timeout(self.timeout, request).await.unwrap_or_else(|_| {
             Err(StorageUnreachable.error(format!(
-                "the storage did not complete a request within {:?}; check it, or raise --storage-timeout",
+                "the storage did not complete a request within {:?}; check the storage service, or raise --storage-timeout",
                 self.timeout
             )))
         })

@@ -1,4 +1,4 @@
-//! Verifies a backup: downloads it, restores a scratch member from it, loads that member's data, and compares.
+//! Verifies a backup by downloading it, restoring it into a scratch member, and comparing that member's data with the backup.
 //!
 //! The scratch member never opens a socket. If it ran, it would expire leases, and it would contact the real
 //! participants of the transactions that were open at the time of the backup.
@@ -27,7 +27,7 @@ use crate::store::Repository;
 
 /// A step is considered hung if it takes longer than this plus one second per MiB.
 const STEP_TIMEOUT: Duration = Duration::from_mins(10);
-const REQUIREMENTS: &str = "verification needs the memory of a member and disk space for two copies of the data";
+const REQUIREMENTS: &str = "verification needs as much memory as a member, and disk space for two copies of the data";
 
 #[derive(Debug)]
 pub struct Verifier {
@@ -141,7 +141,7 @@ async fn run(command: &mut Command, data_dir: &Path, limit: Duration) -> Result<
     }
 }
 
-/// What a restore must preserve.
+/// The state that a restore must preserve, which verification compares.
 struct RestoredState {
     key_hash: String,
     leases: BTreeMap<i64, i64>,

@@ -204,7 +204,9 @@ impl DuArgs {
         let mut notes = Vec::new();
         if response.is_stale {
             let (member, revision) = (hex(response.member_id), response.revision);
-            notes.push(format!("member {member} has no quorum: these are its sizes at revision {revision}"));
+            notes.push(format!(
+                "member {member} has no quorum: the sizes shown are from its local data at revision {revision}"
+            ));
         }
         if response.is_restricted {
             notes.push("only the keys that you may read are counted".to_owned());
@@ -218,7 +220,7 @@ impl DuArgs {
             let hint =
                 if self.kubernetes.is_none() && !self.separator.is_empty() { "; try --separator ''" } else { "" };
             notes.push(format!(
-                "a level has too many children to rank them all: rows of up to {bound} may be missing{hint}"
+                "a prefix has too many children to rank them all: rows with values of up to {bound} may be missing{hint}"
             ));
         }
         if !response.next_start.is_empty() {
@@ -238,7 +240,8 @@ impl DuArgs {
     }
 }
 
-/// Relates the keys to the quota. With the tables, the parts add up to the size of the store.
+/// Returns the summary lines that compare the store's size with its quota. The listed components, including the internal tables, add up
+/// to the size of the store.
 fn store_lines(prefix: &[u8], response: &SizesResponse) -> Vec<String> {
     let (store, quota, total) = (response.store_bytes, response.quota_bytes, response.total.unwrap_or_default());
     let mut lines = vec![String::new()];
@@ -297,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn unlisted_children_follow_their_siblings_and_control_characters_are_escaped() {
+    fn the_row_for_omitted_children_follows_its_siblings_and_control_characters_are_escaped() {
         let found = names(&[], &[(b"a/", 1, Some(1)), (b"a/\x1b[2J\n\xff/", 2, None), (b"b/", 1, Some(0))]);
         assert_eq!(found, ["PREFIX", "a/", r"  a/\u{1b}[2J\n\xff/", "  (others)", "b/", "(others)", "(total)"]);
     }

@@ -1,4 +1,4 @@
-//! The commands `du` and `top`, which show what fills a cluster and what loads it.
+//! The `du` and `top` commands, which show the sources of a cluster's storage use and request load.
 
 mod du;
 mod kubernetes;

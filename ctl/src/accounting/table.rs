@@ -1,4 +1,4 @@
-//! Formats sizes and shares, and aligns them in columns.
+//! Formats sizes and percentages, and aligns them in columns.
 
 /// For example `512 B` or `1.5 MiB`.
 pub(super) fn size(bytes: u64) -> String {

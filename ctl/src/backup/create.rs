@@ -67,7 +67,10 @@ impl CreateBackupArgs {
         let mut report = CommandReport::of_backup(&backup);
         report.warnings.extend(warnings);
         report.warnings.extend(existing.map(|old| {
-            format!("no new backup was stored, because this name exists since {:.0}", old.manifest.created_at)
+            format!(
+                "no new backup was stored, because a backup with this name was created at {:.0}",
+                old.manifest.created_at
+            )
         }));
         match repository.restore_points().await {
             Ok(mut points) => {

@@ -180,8 +180,10 @@ impl CutBackupArgs {
             .map(|(inventory, new)| inventory.named(&new.name, Some(new.history)).ok());
         let existing: Vec<_> = existing.collect();
         if existing.iter().flatten().any(|old| old.manifest.cut != cut) {
-            let message =
-                format!("--name {} belongs to a backup of other clusters: choose another name", name.as_str());
+            let message = format!(
+                "--name {} is already used by a backup of a different set of clusters: choose another name",
+                name.as_str()
+            );
             return Err(InvalidConfiguration.error(message).into());
         }
         let taken_at =
@@ -189,26 +191,30 @@ impl CutBackupArgs {
         if let Some(time) =
             taken_at(&existing[0]).filter(|time| existing.iter().all(|old| taken_at(old) == Some(*time)))
         {
-            warnings.push(format!("no new cut was stored, because this name exists since {time:.0}"));
+            warnings.push(format!(
+                "no new cut was stored, because a consistent cut with this name was created at {time:.0}"
+            ));
             return Ok(existing.into_iter().flatten().cloned().collect());
         }
         // Backups left by an interrupted attempt must not be restored together with backups from this attempt.
         if existing.iter().flatten().any(|old| old.health.is_verified()) {
-            let message =
-                format!("--name {} belongs to a cut that is only partly usable: choose another name", name.as_str());
+            let message = format!(
+                "--name {} belongs to a consistent cut that is only partly usable: choose another name",
+                name.as_str()
+            );
             return Err(InvalidConfiguration.error(message).into());
         }
         for (cluster, old) in clusters.iter().zip(existing).filter_map(|(cluster, old)| Some((cluster, old?))) {
             let removed =
                 root.child(&cluster.name).delete_backup(name.as_str(), Some(old.manifest.history), false).await;
-            removed.context("an incomplete cut of this --name cannot be removed; choose another name")?;
+            removed.context("cannot remove the incomplete consistent cut that has this --name; choose another name")?;
         }
         for ((cluster, manifest), inventory) in clusters.iter().zip(&manifests).zip(&inventories) {
             let repository = root.child(&cluster.name);
             // Abandoned uploads may occupy the space that this cut needs.
             repository.prune(inventory, manifest.history, RetentionPolicy::default(), false).await;
-            // Announce the cut first. Otherwise, if the uploads are interrupted, the empty folder would look like that of a new
-            // cluster.
+            // Record the partner clusters before uploading. Otherwise, if the uploads are interrupted, this cluster's empty folder
+            // would be mistaken for that of a new cluster.
             if inventory.backups.is_empty() {
                 repository.announce_cut(&cut).await?;
             }
@@ -243,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sources_accept_endpoint_lists_and_explain_mistakes() {
+    fn the_source_flag_accepts_endpoint_lists_and_explains_invalid_values() {
         let source: CutSourceArg = "endpoints=a:1, b:2,name=x,endpoints=c:3,\n".parse().unwrap();
         assert_eq!(source.connection.endpoints, ["a:1", "b:2", "c:3"]);
         for (text, expected) in [

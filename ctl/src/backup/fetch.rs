@@ -136,7 +136,8 @@ async fn download(
         }
         RestorePoint::Archive(history, target) => {
             note("replaying the log archive");
-            // A backup can have register writes from after its start, which a chosen target must exclude.
+            // A backup can include register writes made after the backup started. A restore to a specific revision or time must exclude
+            // them.
             let is_latest = selector.to_revision.is_none() && selector.to_time.is_none();
             let last_backup = points.inventory.newest(history).ok().filter(|_| is_latest).map(|last| &last.manifest);
             let replayed = repository.replay(history, target, last_backup, path).await?;
@@ -168,7 +169,7 @@ async fn download(
     {
         let effect =
             "they may be the only copy of committed writes, so they are kept and can change keys after the restore";
-        report.warnings.push(format!("transactions are prepared at revision {revision}: {effect}"));
+        report.warnings.push(format!("prepared transactions are still open at revision {revision}: {effect}"));
     }
     let cluster_version = file.as_ref().and_then(files::cluster_version);
     Ok(CommandReport { found: Some(true), cluster_version, ..report })

@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_failure_keeps_its_reason_in_a_termination_message() {
+    fn a_long_failure_report_keeps_its_reason_when_truncated_for_the_termination_message() {
         let error = anyhow::Error::new(FailureReason::WrongKey.error("é\"".repeat(9_000))).context("context");
         let compact =
             CommandReport { warnings: vec!["w".repeat(500); 50], ..CommandReport::of_failure(&error) }.compact();

@@ -72,7 +72,7 @@ impl ArchiveArgs {
         }
         if let Some(history) = self.history.filter(|_| remote.is_none()) {
             return Err(
-                UsageError::new(format!("--history {history} is read from the archive: add --repository")).into()
+                UsageError::new(format!("--history {history} requires the log archive: add --repository")).into()
             );
         }
         Ok(remote.map(ArchiveSource::Remote))

@@ -22,7 +22,8 @@ use crate::usage::UsageError;
 
 /// An empty store is at revision 1.
 pub(crate) const FIRST_CHANGE: i64 = 2;
-/// If the bounds on a time are further apart than this, the time counts as unknown. A restore to a time has the same limit.
+/// If the earliest and latest possible time of a write are further apart than this, its time is treated as unknown. A point-in-time
+/// restore uses the same limit.
 pub(crate) const UNCERTAINTY_MAX_US: u64 = 10_000_000;
 /// The number of members to try before concluding that the History service is unsupported. During an upgrade, only some members have
 /// it.
@@ -47,7 +48,7 @@ impl KeySelection {
         }
     }
 
-    /// The remedy for the most likely reason that no change was found.
+    /// Returns a hint about `--prefix`, because omitting that flag is the most likely reason why no change was found.
     pub fn prefix_hint(&self) -> &'static str {
         if self.is_prefix { "" } else { "; add --prefix to select all keys that begin with KEY" }
     }
@@ -222,8 +223,8 @@ impl<'a> ChangeReader<'a> {
         Ok(known.map(|at| RevisionAtTime { revision: at.revision.min(self.last_revision), ..at }))
     }
 
-    /// The last revision that only the archive can supply. With `needs_times`, it includes the revisions whose time and user the member
-    /// does not remember.
+    /// Returns the last revision that must be read from the log archive instead of the cluster. With `needs_times`, this includes
+    /// revisions whose time and user the member no longer retains.
     pub fn archived_until(&self, needs_times: bool) -> i64 {
         let head = &self.live.head;
         match self.archive {
@@ -299,7 +300,7 @@ impl<'a> ChangeReader<'a> {
     }
 }
 
-/// Continues `scan` up to `last` without the archive. The cluster has no changes from a history before a restore.
+/// Continues `scan` up to `last` from the cluster alone. The cluster cannot supply changes that predate a restore.
 async fn fill(
     live: &mut LiveChanges,
     is_earlier_history: bool,

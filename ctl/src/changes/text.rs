@@ -37,7 +37,7 @@ pub(crate) fn parse_point(text: &str) -> Result<Point> {
     point.ok().with_context(|| format!("use a positive revision, or {TIME_FORM}"))
 }
 
-/// Like [`parse_point`], but also accepts a duration before now.
+/// Like [`parse_point`], but also accepts a duration, which means that long ago.
 pub(crate) fn parse_point_or_age(text: &str) -> Result<Point> {
     let before_now = || Timestamp::now().checked_sub(quorate_duration::parse(text).ok()?).ok().map(Point::Time);
     let point = parse_point(text).ok().or_else(before_now);
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stored_bytes_are_escaped_and_shortened() {
+    fn keys_and_values_are_escaped_and_shortened_for_display() {
         assert_eq!(printable(b"a\n\x1b[2J\xff\xc3\xa9\""), r#"a\n\u{1b}[2J\xffé""#);
         assert_eq!(value(&[b'x'; 1000]), format!("\"{}...\" (1000 bytes)", "x".repeat(48)));
     }

@@ -22,7 +22,8 @@ use crate::backup::list_repository;
 const CLUSTER_ID: &str = "cluster";
 /// If listing the members takes longer, the page gets the previous list.
 const LIST_TIME_LIMIT: Duration = Duration::from_secs(1);
-/// The interval between requests for the member list. It is long because a member writes each refused call to its audit log.
+/// The interval between requests for the member list. It is long because, if the user lacks permission, the member writes each refused
+/// request to its audit log.
 const LIST_INTERVAL: Duration = Duration::from_secs(15);
 
 pub(super) struct EndpointSource {

@@ -52,7 +52,7 @@ pub async fn serve(port: Option<u16>, source: Arc<dyn ConsoleSource>, format: Ou
     let link = links.borrow_and_update().clone();
     format.print(format!("Console: {link}"), &json!({"link": link}))?;
     if format == OutputFormat::Simple {
-        quorate_process::note("Each link admits one browser. Press Ctrl-C to stop.");
+        quorate_process::note("Each link works once, in one browser. Press Ctrl-C to stop.");
     }
     loop {
         tokio::select! {

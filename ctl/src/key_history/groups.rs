@@ -1,7 +1,7 @@
 //! Summarizes changes as the rows of `history`. This module does no I/O.
 //!
-//! Writes of the same kind by the same user form one row until they pause, even if other writes come between them. A busy
-//! application therefore takes a few rows, and does not push a mass deletion out of the list.
+//! Writes of the same kind by the same user are grouped into one row until there is a pause between them, even if other writes are
+//! interleaved. A busy application therefore occupies only a few rows, and does not push a mass deletion out of the list.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -158,8 +158,8 @@ impl HistoryRows {
         if continues { self.groups.remove(index) } else { None }
     }
 
-    /// Returns the rows, newest first, and whether earlier rows were left out. Writes are grouped only if they exceed the limit.
-    /// The largest deletion is always among grouped rows, in addition to the limit if necessary.
+    /// Returns the rows, newest first, and whether earlier rows were omitted. Writes are grouped only if their number exceeds the row
+    /// limit. Grouped output always includes the largest deletion, as an extra row if necessary.
     pub fn newest_first(&self) -> (Vec<&HistoryRow>, bool) {
         if self.lists_keys || self.single_count <= self.limit {
             return (self.single.iter().rev().collect(), self.single_count > self.limit);
@@ -177,7 +177,7 @@ mod tests {
 
     use super::*;
 
-    /// A write at `revision` tenths of a second. Version 0 deletes the keys.
+    /// Builds a write whose time is `revision` tenths of a second. Version 0 deletes the keys.
     fn write(
         revision: i64,
         user: &'static str,
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn deletions_have_their_own_rows_among_continuous_writes() {
+    fn deletions_get_their_own_rows_when_surrounding_writes_are_grouped() {
         let mut rows = HistoryRows::new(5, false);
         for revision in 2..1_000 {
             rows.add(&match revision {
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_deletion_is_listed_beyond_the_limit() {
+    fn the_largest_deletion_is_listed_even_if_it_falls_outside_the_row_limit() {
         let mut rows = HistoryRows::new(2, false);
         rows.add(&write(2, "app", 0, ["a/1".to_owned(), "a/2".to_owned()]));
         (1..=400).for_each(|pause| rows.add(&write(pause * 100, "app", 0, ["k".to_owned()])));

@@ -18,16 +18,17 @@ use super::sync::EtcdSync;
 use super::{Migration, MigrationResult, ProgressNotes, fence, is_transient};
 use crate::replica::{FollowError, FollowReason, ReplicaCall};
 
-/// Writes pause while the backlog is replayed, so Quorate is demoted only when etcd lacks at most this many revisions. After
-/// [`CATCH_UP_STEPS`] steps, the revisions that arrive during a step no longer count, so that a high write rate cannot block the move.
+/// Quorate is demoted only when etcd is at most this many revisions behind, because writes pause while the backlog is replayed. After
+/// [`CATCH_UP_STEPS`] replay steps, revisions that arrive during a step no longer count, so that a high write rate cannot block the
+/// move.
 const BACKLOG_MAX: i64 = 20;
 const CATCH_UP_STEPS: usize = 100;
-/// A backlog of more revisions than this causes advice to reduce the write rate. etcd replays one revision at a time, so it can be
-/// slower than Quorate.
+/// If the backlog exceeds this many revisions, the user is advised to reduce the write rate. etcd replays one revision at a time, so it
+/// can be slower than Quorate.
 const BACKLOG_HIGH: i64 = 5_000;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Adds the remedy to an error which means that etcd can no longer be kept in sync.
+/// Adds recovery instructions to an error if the error means that etcd can no longer be kept in sync.
 fn with_remedy(error: anyhow::Error) -> anyhow::Error {
     match error.downcast_ref() {
         Some(FollowError { reason: FollowReason::LogGap | FollowReason::Diverged, message }) => {
@@ -63,7 +64,7 @@ impl Migration {
             sync.wait_for_changes().await;
         }
         guard.reduce_to(Unfinished::default()).await;
-        Ok(MigrationResult::new("etcd is the primary again, so it is no longer kept in step."))
+        Ok(MigrationResult::new("etcd is the primary again, so it is no longer synchronized from Quorate."))
     }
 
     pub async fn move_back(&self, guard: &mut Guard) -> Result<MigrationResult> {
@@ -74,7 +75,7 @@ impl Migration {
             Relation::MovingBack => settle_demotion(clusters).await?.is_some(),
             Relation::Following => true,
             Relation::Empty | Relation::Occupied => {
-                bail!("the Quorate cluster is empty or is not a primary, so it cannot move back")
+                bail!("the Quorate cluster is empty or is not a primary, so it cannot be migrated back")
             }
         };
         if has_moved {
@@ -88,8 +89,9 @@ impl Migration {
         guard.start().await?;
         let mut notes = ProgressNotes::every(Duration::from_secs(2));
         for steps in 0.. {
-            let backlog =
-                step(&mut sync, guard, &mut notes).await?.context("another command has moved back to etcd")?;
+            let backlog = step(&mut sync, guard, &mut notes)
+                .await?
+                .context("another command has already migrated back to etcd")?;
             if backlog <= BACKLOG_MAX && sync.has_current_users().await? && fence::fences(clusters).await?.is_empty() {
                 // A step that copies the users downloads snapshots, and Quorate may be far ahead again afterwards.
                 let current_backlog = quorate.status().await?.revision - sync.revision();

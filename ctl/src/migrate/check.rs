@@ -10,7 +10,7 @@ use super::fence::CorruptAlarms;
 use super::store::{Clusters, Result, call};
 use crate::replica::{FollowError, FollowReason, replica_status};
 
-/// Earlier releases can lose watch events.
+/// The oldest supported etcd version. Earlier releases can lose watch events.
 const ETCD_VERSION_MIN: [u64; 3] = [3, 5, 22];
 
 /// How the Quorate cluster relates to one etcd cluster.
@@ -21,11 +21,11 @@ pub(super) enum Relation {
     Following,
     /// A primary that was promoted from this etcd.
     Promoted,
-    /// Fenced by an unfinished move back to etcd.
+    /// The cluster is fenced against writes because a move back to etcd is unfinished.
     MovingBack,
     /// A primary with data from elsewhere.
     Unrelated,
-    /// A replica of another source, or fenced for another Quorate cluster.
+    /// The cluster is a replica of another source, or is fenced for a switchover to another Quorate cluster.
     Occupied,
 }
 
@@ -43,8 +43,8 @@ pub(super) fn relation(status: &ReplicaStatus, etcd_id: u64) -> Relation {
     }
 }
 
-/// Fails if a copy of etcd must not replace this cluster's data. The cluster would also refuse such a copy itself, but only after it
-/// has stopped accepting writes.
+/// Fails if it is unsafe to replace this cluster's data with a copy of etcd's data. The cluster would also refuse such a copy itself,
+/// but only after it has stopped accepting writes.
 pub(super) async fn ensure_can_replace(clusters: &Clusters, empty: &ReplicaStatus) -> Result<()> {
     let Clusters { etcd, quorate } = clusters;
     let revision = etcd.revision().await?;
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_compared_as_numbers() {
+    fn etcd_versions_are_compared_numerically() {
         for version in ["3.5.22", "3.5.100", "3.6.0", "3.7.0-rc.1", "3.10.0", "3.5.22+vendor.1"] {
             assert!(is_supported(version), "{version}");
         }
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn the_relation_depends_on_the_cluster_role_and_the_etcd_cluster_id() {
+    fn the_migration_state_is_derived_from_the_cluster_role_and_the_etcd_cluster_id() {
         let with_role = |role: Role| ReplicaStatus { role: role.into(), ..ReplicaStatus::default() };
         let following = |kind: replica_source::Kind, cluster_id| ReplicaStatus {
             source: Some(ReplicaSource { kind: kind.into(), cluster_id, ..ReplicaSource::default() }),

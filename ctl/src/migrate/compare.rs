@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_is_compared_and_values_are_not_shown() {
+    fn key_comparison_covers_every_field_and_does_not_print_values() {
         let cases = [
             (KeyValue { value: "other".into(), ..kv("a") }, "key a has different values"),
             (KeyValue { mod_revision: 4, ..kv("a") }, "key a has mod revision 3 in etcd and 4 in Quorate"),

@@ -92,7 +92,8 @@ impl ChangeFeed {
         self.peeked.is_some()
     }
 
-    /// Returns at least one revision, and none above `last`. Call it only if the cluster has a revision above the position.
+    /// Returns a batch of one or more revisions, none of them above `last`. Call this only if the cluster has a revision above
+    /// [`ChangeFeed::position`].
     pub async fn next_batch(&mut self, last: i64) -> Result<Vec<Revision>> {
         if !self.wait(STALL_LIMIT).await {
             return Err(self

@@ -12,7 +12,8 @@ use quorate_proto::quorate::v1::ReplicaDeclineRequest;
 use super::store::{ClusterConnection, Clusters, Result, call};
 use crate::replica::{FollowReason, ReplicaCall};
 
-/// The upper 24 bits of every fence, "QRT" in ASCII. 20 bits of the target's cluster ID and 20 bits of the attempt follow.
+/// The upper 24 bits of the alarm's member ID in every write fence: "QRT" in ASCII. They are followed by 20 bits of the target's
+/// cluster ID and 20 bits of the attempt number.
 const MARK: u64 = 0x51_52_54;
 const FIELD_BITS: u32 = 20;
 const FIELD_MASK: u64 = (1 << FIELD_BITS) - 1;
@@ -34,7 +35,7 @@ impl EtcdFence {
     }
 
     pub async fn raise(self, etcd: &ClusterConnection) -> Result<()> {
-        // The read confirms that the endpoint still leads to etcd.
+        // This read confirms that the endpoint still points to etcd.
         etcd.revision().await?;
         alarm(etcd, AlarmAction::Activate, self.0).await.map(drop)
     }
@@ -63,7 +64,7 @@ impl CorruptAlarms {
         ))
     }
 
-    /// The fences of migrations to any cluster.
+    /// Returns the write fences on etcd, regardless of which Quorate cluster they were set for.
     pub fn fences(&self) -> Vec<EtcdFence> {
         self.0.iter().copied().filter_map(EtcdFence::of_alarm).collect()
     }
@@ -97,8 +98,8 @@ pub(super) async fn lift_all(etcd: &ClusterConnection, fences: &[EtcdFence]) -> 
     Ok(())
 }
 
-/// Starts a new cutover attempt, and returns the number that its promotion must present. No earlier attempt can promote the replica
-/// afterwards, even if its request is still in flight. Fails if the replica has been promoted.
+/// Starts a new cutover attempt, and returns the attempt number that the promotion request must include. Afterwards, no earlier attempt
+/// can promote the replica, even if its request is still in flight. Fails if the replica has been promoted.
 pub(super) async fn new_cutover(quorate: &ClusterConnection) -> Result<u64> {
     Ok(quorate.send(ReplicaCall::Decline(ReplicaDeclineRequest::default())).await?.cutover)
 }
@@ -121,7 +122,7 @@ mod tests {
     const TARGET: u64 = 0xABCD_1234_5678;
 
     #[test]
-    fn each_attempt_and_each_target_has_its_own_fence() {
+    fn each_migration_attempt_and_each_target_cluster_gets_a_distinct_fence() {
         let (first, second, other) =
             (EtcdFence::new(TARGET, 7), EtcdFence::new(TARGET, u64::MAX), EtcdFence::new(1, 7));
         let alarms = CorruptAlarms(vec![first.0, 0, other.0, 0x8E9E_05C5_2164_694D, second.0]);

@@ -42,8 +42,8 @@ pub(super) struct EtcdFollower<'a> {
 }
 
 impl<'a> EtcdFollower<'a> {
-    /// Attaches the replica, and copies etcd's data if the replica has none. With `reseed`, it also replaces the data of a replica
-    /// that cannot continue.
+    /// Attaches the replica to etcd, and copies etcd's data if the replica is empty. With `reseed`, it also replaces the data of a
+    /// replica that can no longer follow etcd.
     pub async fn start(
         clusters: &'a Clusters,
         reseed: bool,
@@ -82,7 +82,7 @@ impl<'a> EtcdFollower<'a> {
         })
     }
 
-    /// The last revision of etcd that this follower has seen in the replica.
+    /// Returns the last etcd revision that the replica is known to have applied.
     pub fn revision(&self) -> i64 {
         self.feed.position()
     }
@@ -92,7 +92,7 @@ impl<'a> EtcdFollower<'a> {
         self.status.auth_revision
     }
 
-    /// Applies everything that etcd has acknowledged so far, and polls the rest of its state if that is due.
+    /// Applies all writes that etcd has acknowledged so far. When a poll is due, it also copies etcd's leases, users and compactions.
     pub async fn step(&mut self) -> Result<()> {
         let is_due = self.polled_at.is_none_or(|at| at.elapsed() >= POLL_INTERVAL);
         let result = if is_due { self.poll(false).await } else { self.catch_up().await };
@@ -192,7 +192,8 @@ impl<'a> EtcdFollower<'a> {
                 return Err(ClusterKind::Quorate.unavailable("another follower has replaced the replica's data"));
             }
             if let Some(large) = batch.iter().find(|revision| revision.size_bytes() > REVISION_BYTES_MAX) {
-                let problem = format!("revision {} of etcd changes too many keys to be copied by itself", large.number);
+                let problem =
+                    format!("revision {} of etcd changes too many keys to be copied in one request", large.number);
                 return Err(FollowReason::LogGap.error(problem));
             }
             let named = puts(&batch).into_iter().map(|(_, lease)| lease);
@@ -264,7 +265,7 @@ impl<'a> EtcdFollower<'a> {
         refusal(&self.status, self.status.position != after).map_or(Ok(false), Err)
     }
 
-    /// Stores a gap or a divergence in the replica's status, where it outlasts this process.
+    /// Records a log gap or a divergence in the replica's status, so that it is still reported after this process exits.
     async fn record_halt(&self, result: Result<()>) -> Result<()> {
         let Err(error) = result else { return Ok(()) };
         let halt = match error.reason {

@@ -25,7 +25,7 @@ use super::{Migration, MigrationResult, ProgressNotes, store};
 use crate::replica::{FollowReason, FollowerProgress, ReplicaCall};
 
 const COPY_ATTEMPTS: usize = 5;
-/// etcd is fenced once a comparison round covers at most this many keys, or after [`ROUNDS_MAX`] rounds.
+/// etcd is fenced once a round of comparing recently written keys covers at most this many keys, or after [`ROUNDS_MAX`] rounds.
 const ROUND_KEYS_MAX: usize = 100;
 const ROUNDS_MAX: usize = 10;
 
@@ -137,8 +137,7 @@ impl Migration {
             return Box::pin(self.keep_in_step(guard, Some(monitor), checked.relation != Relation::Promoted)).await;
         }
         self.wait_for_clients_to_leave(&mut monitor).await;
-        report.text +=
-            " etcd is fenced, but still serves reads: stop it, or run `migrate sync` to keep the way back open.";
+        report.text += "etcd is fenced, but still serves reads: stop it, or run `migrate sync` so that you can migrate back later.";
         Ok(report)
     }
 
@@ -189,7 +188,7 @@ impl Migration {
         Ok(Promotion { revision, paused_at, auth_version: follower.auth_version() })
     }
 
-    /// Copies etcd, and compares every key while etcd serves.
+    /// Copies etcd's data and compares every key, while etcd continues to serve clients.
     async fn copy<'a>(&'a self, progress: &'a FollowerProgress) -> store::Result<EtcdFollower<'a>> {
         let mut follower = EtcdFollower::start(&self.clusters, self.reseed, progress).await?;
         note(&format!("following etcd from revision {}", progress.status().revision.max(follower.revision())));

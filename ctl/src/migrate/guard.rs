@@ -1,8 +1,8 @@
-//! A second process that recovers if the migration is killed.
+//! The guard process, which runs recovery if the migration process is killed.
 //!
-//! The migration starts its own command line again as the guard, and announces each step on the guard's standard input before it takes
-//! the step. If the input ends while a step is unfinished, the guard recovers. The same command line gives the guard the same
-//! connections, including the port forwards of the kubectl plugin.
+//! The migration process starts a second copy of its own command line as the guard. Before each migration step, it writes the step to
+//! the guard's standard input. If the input closes while a step is unfinished, the guard runs recovery. Because the command line is the
+//! same, the guard has the same connections, including the port forwards of the kubectl plugin.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -48,7 +48,7 @@ impl Guard {
         let started = async {
             let mut command = Command::new(std::env::current_exe()?);
             command.args(std::env::args_os().skip(1)).env(GUARD_VARIABLE, "1");
-            // In a group of its own, the guard survives a signal to the migration's whole group.
+            // Start the guard in its own process group, so that it survives a signal sent to the migration's process group.
             let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0).spawn()?;
             let (input, output) = child.stdin.take().zip(child.stdout.take()).context("it has no pipes")?;
             let line = timeout(START_LIMIT, BufReader::new(output).lines().next_line()).await??;
@@ -94,8 +94,8 @@ pub(super) async fn serve(clusters: &Clusters, switch_command: Option<&str>, max
         match timeout(max_pause + OVERRUN, lines.next_line()).await {
             Ok(Ok(Some(line))) => unfinished = serde_json::from_str(&line)?,
             Ok(_) => break,
-            // The frozen migration may resume, so the only safe actions are those that Quorate's log orders relative to the migration's
-            // commit.
+            // The migration process is frozen and may resume. The guard may therefore take only actions that go through Quorate's log,
+            // which orders them relative to the migration's commit.
             Err(_) => match unfinished.step {
                 MigrationStep::Idle => {}
                 MigrationStep::Fencing(cutover) | MigrationStep::Promoting(cutover) => {

@@ -1,7 +1,7 @@
 //! Resets the TTLs of leases that expired while etcd was fenced.
 //!
-//! etcd cannot renew such a lease, and would revoke it as soon as the fence is lifted. The deletion of its keys would use up a revision
-//! that belongs to Quorate's history. Only a change of leader gives every lease its full TTL again.
+//! etcd cannot renew such a lease, and would revoke it as soon as the write fence is lifted. Deleting its keys would consume a revision
+//! number that belongs to Quorate's sequence of writes. Only a leader change resets every lease to its full TTL.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ pub(super) async fn revive_leases(etcd: &ClusterConnection, config: &ClientConfi
             && member.cluster_id == etcd.cluster_id
             && resign(&member).await?
         {
-            quorate_process::note("moved etcd's leadership, to revive the leases that expired under the fence");
+            quorate_process::note("moved etcd's leadership to renew the leases that expired while etcd was fenced");
             break;
         }
     }

@@ -249,7 +249,7 @@ impl Migration {
         if status != EXIT_UNKNOWN {
             guard.reduce_to(Unfinished::default()).await;
         }
-        // An interruption is the normal end of a replay.
+        // An interruption is the normal way to stop replaying writes to etcd, so it is not a failure.
         let is_replay =
             unfinished.step == MigrationStep::Idle && (unfinished.is_replaying || action == Some(MigrateAction::Sync));
         if error.is::<Interrupted>() && is_replay && status != EXIT_UNKNOWN {
@@ -276,7 +276,7 @@ impl Migration {
         anyhow!("the last changes could not be copied within --max-pause {:?}", self.max_pause)
     }
 
-    /// Switches the clients after a commit, and reports the pause.
+    /// Switches the clients to the new primary after the move is committed, and reports how long writes were paused.
     async fn complete(
         &self,
         guard: &mut Guard,
@@ -303,7 +303,7 @@ impl Migration {
     async fn wait_for_clients_to_leave(&self, monitor: &mut RenewalMonitor) {
         note("checking that no client renews a lease on etcd");
         if let Some(reason) = monitor.wait_until_quiet(self.drain_timeout).await {
-            note(&format!("warning: a client may be left on etcd, because not every lease was checked: {reason}"));
+            note(&format!("warning: a client may still be using etcd, because not every lease was checked: {reason}"));
         }
     }
 }
@@ -314,7 +314,7 @@ fn ending(unfinished: Unfinished, recovered: Result<Recovered>, has_moved: bool)
         Err(error) if error.is::<SwitchFailed>() => (EXIT_APPLIED, format!("{error}.")),
         Err(error) => {
             let remedy =
-                "A background process keeps trying. If it fails too, run the command again or run `migrate abort`";
+                "A background process keeps retrying. If that also fails, run the command again or run `migrate abort`";
             (EXIT_UNKNOWN, format!("Recovery failed: {error:#}. {remedy}."))
         }
         Ok(recovered @ Recovered::Completed(_)) => (EXIT_APPLIED, unfinished.describe(recovered).to_owned()),

@@ -17,7 +17,8 @@ use super::store::{ClusterConnection, ClusterKind, Clusters, call};
 use super::switch::switch_clients;
 use crate::replica::ReplicaCall;
 
-/// A lease without keys on etcd. Its holder is the only process that replays revisions there. The ID is "QUORATE" in ASCII.
+/// The ID of an etcd lease that acts as a lock and has no keys. Only its holder replays revisions to etcd. The ID is "QUORATE" in
+/// ASCII.
 pub(super) const REPLAY_LEASE: i64 = 0x51_55_4F_52_41_54_45;
 
 /// A request whose sender has stopped may still take effect during this time.
@@ -72,7 +73,8 @@ impl Unfinished {
         Ok(Recovered::Completed(side))
     }
 
-    /// Undoes the step again after a while, because its fence or demotion may have been in flight during the first recovery.
+    /// Waits and then undoes the migration step a second time, because its fence or demotion request may still have been in flight
+    /// during the first recovery.
     pub async fn undo_late_request(self, clusters: &Clusters) -> Result<()> {
         let fence = match self.step {
             MigrationStep::Idle | MigrationStep::Promoting(_) => return Ok(()),
@@ -90,13 +92,13 @@ impl Unfinished {
         match (recovered, self.step) {
             (Recovered::Completed(ClusterKind::Etcd), _) => "etcd is the primary.",
             (Recovered::Completed(ClusterKind::Quorate), _) => {
-                "Quorate is the primary, and etcd is fenced. Run the command again to check for clients that are left on etcd."
+                "Quorate is the primary, and etcd is fenced. Run the command again to check for clients that still use etcd."
             }
             (Recovered::Undone, MigrationStep::Fencing(_) | MigrationStep::Promoting(_)) => {
                 "The fence is lifted, and etcd serves as before."
             }
             (Recovered::Undone, _) if self.is_replaying => {
-                "Quorate is the primary. etcd is fenced and no longer kept in step."
+                "Quorate is the primary. etcd is fenced and no longer synchronized."
             }
             (Recovered::Undone, _) => "Quorate is the primary.",
         }
@@ -149,7 +151,7 @@ pub(super) async fn release_replay_lease(etcd: &ClusterConnection) -> super::sto
     }
 }
 
-/// Prepares etcd for clients after the move back. Once the replay lease is gone, [`stop_replaying`] leaves no fence behind.
+/// Prepares etcd for clients after the move back. Once the replay lease is revoked, [`stop_replaying`] no longer leaves etcd fenced.
 pub(super) async fn open_etcd(clusters: &Clusters) -> Result<()> {
     if release_replay_lease(&clusters.etcd).await.is_err() {
         fence::cancel_cutovers(clusters).await?;
@@ -202,7 +204,7 @@ pub(super) async fn abort(clusters: &Clusters) -> Result<&'static str> {
     }
 }
 
-/// `migrate abort --force`, for a Quorate cluster that is lost.
+/// Implements `migrate abort --force`, which lifts etcd's write fence when the Quorate cluster is permanently unavailable.
 pub(super) async fn force_open(etcd: &ClusterConnection) -> Result<String> {
     let fences = CorruptAlarms::read(etcd).await?.fences();
     fence::lift_all(etcd, &fences).await?;

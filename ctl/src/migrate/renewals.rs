@@ -1,7 +1,8 @@
 //! Monitors etcd's leases for renewals by clients that should have moved to Quorate.
 //!
-//! A fenced etcd still renews leases. A client that stays there would believe that it holds its lock, while the lease expires in
-//! Quorate and another client takes the lock. The monitor detects such a renewal by the rising TTL, repeats it in Quorate, and warns.
+//! A fenced etcd still renews leases. A client that remains connected to etcd would believe that it holds its lock, while the lease
+//! expires in Quorate and another client takes the lock. The monitor detects such a renewal from the increase in the remaining TTL,
+//! renews the lease in Quorate too, and prints a warning.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -72,7 +73,7 @@ struct WatchedLease {
 #[derive(Clone, Default, Debug)]
 struct Observed {
     leases: BTreeMap<i64, WatchedLease>,
-    /// When the last round that read all due leases began.
+    /// The start time of the last polling round that read every lease that was due.
     as_of: Option<Instant>,
     error: Option<String>,
 }
@@ -82,8 +83,8 @@ impl Observed {
         self.leases.iter().filter(|(id, _)| **id != REPLAY_LEASE).map(|(_, lease)| lease)
     }
 
-    /// Whether etcd has been monitored since `start` for long enough to conclude that no client renews a lease. `limit` caps the time
-    /// for leases that no client has renewed.
+    /// Whether etcd has been monitored long enough since `start` to conclude that no client still renews a lease there. `limit` caps
+    /// the monitoring time for leases that have not been renewed.
     fn is_quiet(&self, start: Instant, limit: Duration) -> bool {
         let Some(as_of) = self.as_of.filter(|as_of| *as_of >= start) else { return false };
         self.of_clients().all(|lease| {
@@ -112,8 +113,8 @@ impl RenewalMonitor {
         RenewalMonitor { observed, _task: task }
     }
 
-    /// Waits until no client renews a lease on etcd. A client that does so extends the wait without limit, because its lock is safe
-    /// only while the monitor runs. Returns the reason if some leases could not be checked.
+    /// Waits until no client renews a lease on etcd. A client that keeps renewing extends the wait indefinitely, because its lock is
+    /// safe only while the monitor runs. If some leases could not be checked, returns the reason.
     pub async fn wait_until_quiet(&mut self, limit: Duration) -> Option<String> {
         let start = Instant::now();
         let is_over = |observed: &Observed| observed.error.is_some() || observed.is_quiet(start, limit);

@@ -8,8 +8,8 @@ use quorate_proto::mvccpb::event::EventType;
 
 use super::feed::Revision;
 
-/// etcd's default for `--max-txn-ops`. A nested transaction may use only the part of the limit that the enclosing levels leave, so four
-/// levels of this width fit.
+/// etcd's default for `--max-txn-ops`. A nested transaction may use only what the enclosing transactions leave of this limit, so four
+/// levels of [`NESTED_WIDTH`] operations fit.
 const OPERATIONS_MAX: usize = 128;
 const NESTED_WIDTH: usize = 32;
 
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn the_conditions_describe_the_key_before_the_revision() {
+    fn txn_conditions_check_the_state_of_each_key_before_the_replayed_revision() {
         let conditions = |version| -> Vec<_> {
             let compare = transaction(&revision(2, version), None).compare;
             compare.iter().map(|compare| (compare.result(), compare.target_union.clone().unwrap())).collect()

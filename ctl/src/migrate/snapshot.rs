@@ -21,8 +21,8 @@ fn unreadable(side: ClusterKind, error: impl Into<anyhow::Error>) -> FollowError
     FollowReason::Failed.error(format!("cannot use the snapshot of {side}: {:#}", error.into()))
 }
 
-/// The file has no name, so a killed process leaves no data behind. Call this after a linearizable read, which brings the member
-/// up to date.
+/// Downloads a snapshot into an unnamed temporary file, so that a killed process leaves no data behind. Call this after a linearizable
+/// read, which brings the member up to date.
 async fn download(store: &ClusterConnection) -> Result<BackupFile> {
     let side = store.side;
     let unwritable = |error: std::io::Error| {
@@ -54,7 +54,7 @@ pub(super) async fn users(store: &ClusterConnection) -> Result<AuthImage> {
 
 /// Returns etcd's state, with all versions that it retains, as the chunks of a checkpoint.
 pub(super) async fn checkpoint(etcd: &ClusterConnection) -> Result<impl Iterator<Item = Bytes> + Send + use<>> {
-    // The version is read first, so that a change during the download causes another read of the users.
+    // Read the auth version before the snapshot, so that the users are read again if they change during the download.
     let auth_revision = etcd.auth_version().await?;
     let file = download(etcd).await?;
     let convert = move || Ok::<_, anyhow::Error>(Machine::from_etcd(history(&file, auth_revision)?)?);

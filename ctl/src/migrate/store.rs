@@ -119,7 +119,8 @@ impl ClusterConnection {
         result.map_err(|error| self.side.error(&error.into()))
     }
 
-    /// Fails if another cluster answered. That happens if the endpoint is the address that the migration switches.
+    /// Fails if the response came from a different cluster. That happens if the configured endpoint is the client address that the
+    /// migration redirects.
     pub fn check_header(&self, header: Option<ResponseHeader>) -> Result<ResponseHeader> {
         let header = header.unwrap_or_default();
         if header.cluster_id == self.cluster_id {
@@ -159,7 +160,8 @@ impl ClusterConnection {
         }
     }
 
-    /// Finds the compacted revision between `known` and `current` by bisection. etcd reports it only with a hash of all keys.
+    /// Finds the compacted revision between `known` and `current` by binary search. etcd reports that revision directly only in a call
+    /// that hashes all keys.
     pub async fn compact_revision(&self, known: i64, current: i64) -> Result<i64> {
         let (mut low, mut high) = (known.max(1), current);
         let mut probe = low;

@@ -1,7 +1,8 @@
 //! Keeps the old etcd in sync with Quorate, so that the migration can be reversed.
 //!
-//! etcd cannot be given revision numbers. It assigns the same numbers only if it executes each revision of Quorate as one transaction,
-//! and changes in no other way. A watch on etcd confirms every revision, so that a client's write there is detected at once.
+//! etcd does not accept revision numbers from a client. It assigns the same numbers as Quorate only if it executes each Quorate
+//! revision as one transaction and receives no other writes. A watch on etcd confirms every revision, so that a direct client write to
+//! etcd is detected immediately.
 //!
 //! Only the process that holds the replay lease writes to etcd. Any other process only verifies etcd's revisions, and takes over if the
 //! lease ends.
@@ -81,7 +82,8 @@ impl<'a> EtcdSync<'a> {
     pub async fn compare(&self) -> Result<()> {
         let (clusters, mut comparison) = (&self.migration.clusters, Comparison::new());
         while !comparison.is_done() {
-            // If another process replays, each page is read at its newest revision, so that compactions do not overtake the comparison.
+            // If another process is replaying writes to etcd, each page is read at etcd's newest revision, so that the revision is not
+            // compacted during the comparison.
             let revision = clusters.etcd.revision().await?;
             if let Err(error) = comparison.next_page(clusters, revision).await
                 && (error.reason != FollowReason::LogGap || clusters.etcd.revision().await? == revision)
@@ -182,7 +184,8 @@ impl<'a> EtcdSync<'a> {
         Ok(())
     }
 
-    /// Writes and confirms one batch on the way to revision `target`. Quorate has no revision above `latest`.
+    /// Writes one batch of revisions to etcd, up to revision `target`, and confirms it. `latest` is an upper bound on Quorate's
+    /// revision.
     async fn advance(&mut self, target: i64, latest: i64) -> Result<()> {
         if self.revision() >= target {
             return Ok(());
@@ -246,9 +249,11 @@ impl<'a> EtcdSync<'a> {
             };
             self.etcd_revision = etcd.check_header(response.header)?.revision;
             if self.etcd_revision < revision.number {
-                return Err(
-                    diverged(revision.number, "etcd has another version of a key that the revision changes").into()
-                );
+                return Err(diverged(
+                    revision.number,
+                    "a key that this revision changes has an unexpected version in etcd",
+                )
+                .into());
             }
             if !response.succeeded || self.etcd_revision > revision.number {
                 break;
@@ -308,7 +313,8 @@ impl<'a> EtcdSync<'a> {
             self.etcd_leases.insert(id);
         }
         for id in ended {
-            // The keys of an ended lease are deleted by the replay. Revoking the lease before that would use up a revision.
+            // The replay deletes the keys of a lease that has ended in Quorate. Revoking the lease on etcd before then would consume a
+            // revision number.
             if etcd.lease(id, true).await?.is_some_and(|lease| lease.keys.is_empty()) {
                 match call!(etcd, LeaseClient::lease_revoke, LeaseRevokeRequest { id }) {
                     Err(error) if error.reason() == Reason::LeaseNotFound => {}

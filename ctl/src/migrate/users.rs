@@ -12,8 +12,8 @@ use quorate_state::auth::{AuthCommand, AuthImage, PasswordHash};
 
 use super::store::{ClusterConnection, Result, call};
 
-/// The commands that turn `from` into `to`. Users lose roles and get new passwords last, so that the caller stays logged in for as
-/// long as possible.
+/// Returns the commands that turn `from` into `to`. Role revocations and password changes come last, so that the caller stays logged in
+/// for as long as possible.
 pub(super) fn changes(from: &AuthImage, to: &AuthImage) -> Vec<AuthCommand> {
     let (mut commands, mut removals, mut passwords) = (Vec::new(), Vec::new(), Vec::new());
     commands.extend((from.is_enabled && !to.is_enabled).then_some(AuthCommand::Disable));
@@ -79,7 +79,7 @@ pub(super) async fn apply(etcd: &ClusterConnection, command: AuthCommand) -> Res
         AuthCommand::Disable => send!(auth_disable, pb::AuthDisableRequest {}),
         AuthCommand::AddUser { user, password } => {
             let options = Some(UserAddOptions { no_password: password.is_none() });
-            // etcd ignores a hash in this request, so the user has a random password until the hash is set.
+            // etcd ignores a password hash in this request, so the user gets a random password until a later request sets the hash.
             let random = |part: u8| format!("{:016x}", RandomState::new().hash_one(part));
             let temporary = password.as_ref().map(|_| random(0) + &random(1)).unwrap_or_default();
             let request =

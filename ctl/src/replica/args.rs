@@ -76,8 +76,8 @@ impl ReplicaSourceArgs {
     }
 }
 
-/// Returns the configuration of the cluster that follows `source`. If it has no credentials, it gets the source's user name and
-/// password, because a replica has the users of its source.
+/// Returns the configuration of the replica cluster that follows `source`. If no credentials are given for the replica, the source's
+/// user name and password are used, because a replica has the same users as its source.
 pub(crate) fn replica_config(connection: &ConnectionArgs, source: Option<&ClientConfig>) -> Result<ClientConfig> {
     let mut config = connection.config()?;
     config.urls().map_err(UsageError::new)?;

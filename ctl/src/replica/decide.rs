@@ -61,17 +61,19 @@ fn follows(replica: &ReplicaStatus, source: ReplicaSource) -> bool {
     replica.role() == Role::Replica && replica.source == Some(source)
 }
 
-/// Whether `primary` was promoted with the token that `other` has issued or received.
+/// Whether `primary` was promoted with the switchover token that `other` has issued or received.
 fn has_succeeded(primary: &ReplicaStatus, other: &ReplicaStatus) -> bool {
     !other.token.is_empty() && primary.promoted_with == other.token
 }
 
 /// The error for a replica that has halted, with its remedy.
 pub(super) fn halt_error(reason: FollowReason, cause: &str, revision: i64) -> FollowError {
-    let discard = format!("to replace the replica's data with a new copy, follow with --discard-revision {revision}");
+    let discard = format!(
+        "to replace the replica's data with a new copy, run `replica follow` with --discard-revision {revision}"
+    );
     reason.error(match reason {
         FollowReason::LogGap => {
-            format!("{cause}; follow with --reseed to take a new copy, or add the source's --repository")
+            format!("{cause}; run `replica follow` with --reseed to take a new copy, or add the source's --repository")
         }
         FollowReason::Diverged | FollowReason::SourceChanged | FollowReason::TargetNotEmpty => {
             format!("{cause}; {discard}")
@@ -115,7 +117,7 @@ pub(super) fn follow_step(
     }
     let is_attached = follows(replica, source.id);
     let position = replica.position.filter(|_| is_attached);
-    // A replica of a demoted source may still need that source's log, up to the demotion.
+    // If the source was demoted, the replica may still need the source's log up to the point of the demotion.
     if source_role == Role::Replica && (position.is_none() || !replica.token.is_empty()) {
         return Err(FollowReason::InvalidConfiguration
             .error(format!("the source is itself a replica of cluster {upstream:x}: follow the primary instead")));
@@ -220,14 +222,14 @@ mod tests {
     }
 
     #[test]
-    fn a_demoted_cluster_rejoins_a_successor_that_was_demoted_in_turn() {
+    fn a_demoted_cluster_can_follow_its_successor_after_the_successor_is_also_demoted() {
         let successor = ReplicaStatus { token: "u".into(), promoted_with: "t".into(), ..fenced(2, 1) };
         assert_eq!(step(&fenced(1, 2), successor.clone(), FollowPolicy::default()), Ok(FollowStep::Attach));
         assert_eq!(switchover_step(&successor, &fenced(1, 2)), Ok(SwitchoverStep::Attach));
     }
 
     #[test]
-    fn replacing_existing_data_requires_the_matching_flag() {
+    fn replacing_the_data_of_a_replica_requires_the_matching_confirmation_flag() {
         let (none, seed) = (FollowPolicy::default(), Ok(FollowStep::Seed { reseed: true }));
         let (reseed, standby) = (FollowPolicy { reseed: true, ..none }, FollowPolicy { standby: true, ..none });
         let discard = |revision| FollowPolicy { discard_revision: Some(revision), ..none };
@@ -257,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_switchover_resumes_at_every_step_and_never_demotes_an_unrelated_cluster() {
+    fn a_switchover_can_resume_from_any_step_and_never_demotes_an_unrelated_cluster() {
         for (source, successor, expected) in [
             (primary(1), replica(2, 1), Some(SwitchoverStep::HandOver(POSITION))),
             (fenced(1, 2), replica(2, 1), Some(SwitchoverStep::HandOver(POSITION))),

@@ -37,7 +37,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// In standby, the follower reads its own cluster's role this many times between two inspections of the source.
 const STANDBY_POLLS: u32 = 10;
 const STANDBY_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// If another follower's upload advances within this time, this follower does not start its own.
+/// How long this follower observes another follower's upload. It starts its own upload only if the other upload makes no progress in
+/// that time.
 const UPLOAD_OBSERVATION: Duration = Duration::from_secs(3);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The longest pause after a failed copy or a refused login, because these attempts put load on the source.

@@ -56,14 +56,16 @@ impl PendingLog {
         self.entries.is_empty()
     }
 
-    /// A delayed follower can release entries only up to a mark, so the buffer does not count as full until it contains a mark.
+    /// Whether the buffer is full. A delayed follower can apply entries only up to a log mark, so the buffer does not count as full
+    /// until it contains a mark.
     pub fn is_full(&self) -> bool {
         self.bytes >= BUFFER_BYTES && self.marks.back().is_some_and(|mark| mark.index > self.position.index)
     }
 
-    /// Appends what the source has sent, without the entries and marks that are already known.
+    /// Appends the entries and log marks received from the source, skipping duplicates.
     pub fn push(&mut self, entries: Vec<CommittedEntry>, marks: &[LogMark]) -> Result<(), FollowError> {
-        // A source that was rolled back can reach the same index and term again. Its entries must not reach the replica's data.
+        // A source whose volumes were rolled back can reach the same index and term with different entries. Compare the data hashes so
+        // that those entries are never applied to the replica.
         let (index, hash) = self.last_hash;
         // An archiver of release 0.3 stores 0 in place of the hash.
         if hash != 0 && marks.iter().any(|mark| mark.index == index && ![0, hash].contains(&mark.data_hash)) {
@@ -156,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn overlaps_are_skipped_but_gaps_and_other_histories_are_errors() {
+    fn overlapping_entries_are_skipped_but_gaps_and_diverged_logs_are_errors() {
         let mut log = log();
         log.push(entries(5..=12, 1), &[mark(7, 1), LogMark { data_hash: 5, ..mark(12, 2) }]).unwrap();
         log.push(entries(11..=13, 1), &[mark(12, 3)]).unwrap();
@@ -169,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delay_releases_an_entry_only_when_a_later_mark_is_old_enough() {
+    fn a_delayed_replica_applies_an_entry_only_once_a_later_timestamp_mark_is_old_enough() {
         let mut log = log();
         log.push(entries(11..=15, 1), &[mark(12, 100), mark(14, 200)]).unwrap();
         // A member that has restarted reports the current time for an old entry.
@@ -181,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_and_the_buffer_are_bounded() {
+    fn batches_and_the_buffer_of_pending_entries_are_bounded() {
         let mut log = log();
         log.push(entries(11..=266, BATCH_BYTES / 2), &[]).unwrap();
         assert!(!log.is_full(), "a delayed follower could never empty a full buffer without a mark");

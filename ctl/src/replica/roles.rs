@@ -67,7 +67,7 @@ pub struct ResumeArgs {
     force: bool,
 }
 
-/// Demotes the primary, unless it has been demoted and made the primary again since it reported `status`.
+/// Demotes the primary. The demotion is refused if, since reporting `status`, the cluster has been demoted and made the primary again.
 pub(super) async fn demote(
     primary: &Client,
     status: &ReplicaStatus,
@@ -141,7 +141,9 @@ impl FailoverArgs {
         match status.role() {
             Role::Primary if status.predecessor_cluster_id != 0 => return print_primary(invocation, &status),
             Role::Primary => bail!("cluster {id:x} is not a replica"),
-            Role::Fenced => bail!("cluster {id:x} is demoted and has all its writes: use `quoratectl replica resume`"),
+            Role::Fenced => {
+                bail!("cluster {id:x} is a demoted primary and has lost no writes: use `quoratectl replica resume`")
+            }
             Role::Replica => ensure!(
                 status.position.is_some() || status.has_earlier_data,
                 "cluster {id:x} has no copy of the source's data yet"

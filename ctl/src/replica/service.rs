@@ -12,7 +12,7 @@ use quorate_proto::quorate::v1::{
 };
 use tonic::{Response, Status};
 
-/// A follower's limit for one call and its retries. It is short, so that the follower reports an outage promptly.
+/// The time limit for one call by a follower, including retries. It is short, so that the follower reports an outage promptly.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
@@ -93,7 +93,7 @@ pub(super) async fn connect(config: &ClientConfig) -> Result<Client> {
     Ok(Box::pin(Client::connect(config.clone())).await?.with_timeout(FOLLOWER_TIMEOUT))
 }
 
-/// The identity under which replicas follow the cluster that has this status.
+/// Returns the source identity that replicas record when they follow the cluster with this status.
 pub(super) fn identity(status: &ReplicaStatus) -> ReplicaSource {
     let LogHistory { cluster_id, incarnation, dataset_id } = status.history.unwrap_or_default();
     ReplicaSource { kind: Kind::Quorate.into(), cluster_id, incarnation, dataset_id }

@@ -44,8 +44,9 @@ fn source_of(HistoryId { dataset_id, incarnation, cluster_id }: HistoryId) -> Re
     ReplicaSource { kind: Kind::Quorate.into(), cluster_id, incarnation, dataset_id }
 }
 
-/// Whether `found` has replaced the followed history through a restore, a failover or the loss of all data. Any other cluster may be the
-/// source's successor or a wrong address, so it does not halt the replica.
+/// Whether the backup history `found` has replaced the history `followed` through a restore, a failover or the loss of all data. An
+/// unrelated cluster does not count, because it may be the source's successor or a misconfigured address, which must not halt the
+/// replica.
 pub(super) fn is_restored(followed: HistoryId, found: HistoryId) -> bool {
     found != followed
         && (found.cluster_id == followed.cluster_id
@@ -66,14 +67,15 @@ impl SourceCluster {
     }
 }
 
-/// The name under which a replica displays its source. URLs of endpoints cannot contain credentials.
+/// Returns the name under which a replica displays its source. Endpoint URLs are safe to display, because they cannot contain
+/// credentials.
 pub(super) fn display_name(config: &ClientConfig) -> String {
     config.urls().unwrap_or_default().join(",")
 }
 
 impl LogSource {
-    /// Reads the source's identity and role without changing anything. An initial copy from the archive would be no later than
-    /// `seed_before_us`.
+    /// Reads the source's identity and role without changing anything. If the source is a log archive, `seed_before_us` is the latest
+    /// time of the base to use for the initial copy.
     pub async fn inspect(&self, replica: &ReplicaStatus, seed_before_us: u64) -> Result<SourceState, FollowError> {
         match self {
             LogSource::Cluster(cluster, _) => {
@@ -139,7 +141,7 @@ async fn usable_base(
     Ok(base)
 }
 
-/// Returns the history that has replaced `followed` in the repository through a restore, or else `followed`.
+/// Returns the backup history that has replaced `followed` in the repository through a restore, or `followed` if there is none.
 pub(super) async fn newest_successor(
     repository: &Repository,
     followed: HistoryId,

@@ -24,14 +24,15 @@ use super::service::{Refusal, ReplicaCall, identity};
 use super::source::{LogSource, SourceCluster, history_of, is_restored, newest_successor};
 use super::{locked, unix_us};
 
-/// The follower reports to an idle replica this often. The replica's lag and its watches depend on these reports.
+/// The interval at which the follower sends heartbeats to an idle replica. The replica's reported lag and its watches depend on these
+/// heartbeats.
 const HEARTBEAT: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which all members of the source are polled. The poll finds the leader, and makes every member retain its recent
 /// entries.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
-/// The limit for each message of the log. Pings detect a dead member sooner.
+/// The time limit for receiving each message of the log stream. Keepalive pings detect a dead member sooner.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval between listings of the archive. Object stores charge for each listing.
 const ARCHIVE_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -67,7 +68,8 @@ struct StreamState {
 }
 
 impl StreamState {
-    /// Records that the source's clock showed `source_us` at some time between `asked_us` and `answered_us`.
+    /// Updates the clock offset bounds, given that the source's clock showed `source_us` between the local times `asked_us` and
+    /// `answered_us`.
     fn compare_clocks(&mut self, asked_us: u64, source_us: u64, answered_us: u64) {
         let offset = |local_us: u64| local_us.wrapping_sub(source_us).cast_signed();
         self.clock_offset_us = (offset(asked_us), offset(answered_us));
@@ -169,7 +171,7 @@ impl<'a> LogStream<'a> {
             let earlier = std::mem::replace(&mut previous, result.as_ref().err().map(|error| error.reason));
             match result {
                 Ok(()) => sleep(self.timing.poll_interval.saturating_sub(started.elapsed())).await,
-                // The first failure only makes the reader choose another member.
+                // Do not report the first failure. The reader only switches to another member of the source.
                 Err(_) if earlier.is_none() => {}
                 Err(error) if earlier == previous && error.reason.halt() != Halt::None => {
                     let halt = error.reason.halt();
@@ -262,7 +264,7 @@ impl<'a> LogStream<'a> {
         Ok(end() > start)
     }
 
-    /// Returns the next request, and the reader's failure that it reports.
+    /// Returns the next apply request for the replica, and the reader failure that the request reports, if any.
     fn next_request(&self) -> (ReplicaApplyRequest, Option<FollowError>) {
         let state = locked(&self.state);
         // Use the conservative bound in each case, so that the lag is never understated and no entry is released early.
@@ -286,8 +288,8 @@ impl<'a> LogStream<'a> {
         (request, state.problem.clone())
     }
 
-    /// Applies the buffer as it fills. Returns `Ok` if the cluster's role, source or position has changed, so that the caller must
-    /// choose its step again.
+    /// Applies buffered entries to the replica as they arrive. Returns `Ok` if the replica's role, source or position has changed, in
+    /// which case the caller must choose its next step again.
     pub async fn apply(&self) -> Result<(), FollowError> {
         let mut sent = Instant::now();
         loop {
@@ -321,7 +323,7 @@ impl<'a> LogStream<'a> {
             }
             if !response.accepted {
                 match FollowReason::of_halt(status.halt()) {
-                    // Keep running, because entries that have not arrived yet may clear the halt.
+                    // Keep running, because entries that have not arrived yet may let the halted replica continue.
                     Some(reason) if count == 0 && reason != FollowReason::Diverged => continue,
                     Some(reason) => return Err(halt_error(reason, &status.problem, status.revision)),
                     None => return Ok(()),

@@ -73,7 +73,7 @@ impl SwitchoverArgs {
             let old = replica_status(&switchover.source).await.map_err(|error| FollowError::of_source(&error))?;
             let new = replica_status(&switchover.successor).await.map_err(|error| FollowError::of_replica(&error))?;
             let step = switchover_step(&old, &new);
-            // A successor that can no longer take over, for example because it has diverged, can still decline the token.
+            // A successor that can no longer take over, for example because it has diverged, can still decline the switchover token.
             if self.cancel && (step.is_ok() || old.role() == Role::Fenced) {
                 if new.role() == Role::Primary {
                     bail!("too late to cancel: cluster {:x} is already a primary", new.cluster_id);
@@ -88,7 +88,7 @@ impl SwitchoverArgs {
                     pause = Box::pin(switchover.hand_over(&old, &new, position)).await?
                 }
                 SwitchoverStep::Rejoin => attach(&switchover.source, &new, display_name(&config)).await.context(
-                    "the new primary serves, but the former primary does not follow it yet: run this command again",
+                    "the new primary is serving, but the former primary does not follow it yet: run this command again",
                 )?,
                 SwitchoverStep::Done => return print_result(invocation, &old, &new, pause),
             }
@@ -121,8 +121,8 @@ async fn attach(cluster: &Client, primary: &ReplicaStatus, source_name: String) 
 }
 
 impl Switchover<'_> {
-    /// Returns how long writes were paused, unless an earlier run demoted the source. After a failure, the source remains the primary
-    /// if both clusters are reachable.
+    /// Demotes the source and promotes the successor. Returns how long writes were paused, or `None` if an earlier run demoted the
+    /// source. After a failure, the source remains the primary if both clusters are reachable.
     async fn hand_over(
         &self,
         old: &ReplicaStatus,
@@ -201,8 +201,8 @@ impl Switchover<'_> {
         Ok(Some(paused.elapsed()))
     }
 
-    /// Makes the source the primary again if it was demoted for the successor. The successor first gives up the token, so that the two
-    /// clusters never both accept writes.
+    /// Makes the source the primary again if it was demoted in favor of the successor. The successor first declines the switchover
+    /// token, so that the two clusters never both accept writes.
     async fn cancel(&self, successor: &ReplicaStatus) -> Result<()> {
         let old = replica_status(&self.source).await?;
         match old.role() {

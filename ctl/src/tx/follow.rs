@@ -35,7 +35,9 @@ pub(super) async fn run(client: &Client, id: String, format: OutputFormat) -> Re
             Err(status) if !is_interruption(&status) => return Err(Error::from(status).into()),
             // A member that stops may also end the stream without an error.
             Ok(None) | Err(_) => {
-                quorate_process::note("quoratectl: the watch was interrupted; changes until it resumes are not shown");
+                quorate_process::note(
+                    "quoratectl: the watch was interrupted; changes made before it resumes will not be shown",
+                );
                 if !has_moved {
                     client.connection().fail_over();
                 }

@@ -22,7 +22,7 @@ pub(super) fn list(listed: &pb::ListTransactionsResponse, format: OutputFormat) 
         text.push(format!("{id} in doubt here for {age_ms} ms, keys locked: {}", keys.join(" ")));
     }
     if text.is_empty() {
-        text.push("no transaction is open here, and none is in doubt".to_owned());
+        text.push("no transaction is open or in doubt in this cluster".to_owned());
     }
     let coordinated: Value = listed.coordinated.iter().map(to_json).collect();
     format.print_lines(text, &json!({"coordinated": coordinated, "in_doubt": in_doubt}))

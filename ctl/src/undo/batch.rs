@@ -45,8 +45,8 @@ pub(super) fn encoded_bytes(write: &PlannedKey) -> usize {
     2 * write.key.len() + write.target.as_ref().map_or(0, |target| target.value.len()) + WRITE_OVERHEAD_BYTES
 }
 
-/// The writes of `plan` in execution order. Puts of keys that the mistaken write changed come first, because the next attempt uses them
-/// to recognize an interrupted undo.
+/// Returns the writes of `plan` in execution order. Puts of keys that the mistaken write changed come first, because a repeated command
+/// uses those puts to recognize an interrupted undo.
 pub(super) fn write_queue(plan: &[PlannedKey]) -> VecDeque<PlannedKey> {
     let mut writes: Vec<_> = plan.iter().filter(|planned| planned.decision == Decision::Write).cloned().collect();
     writes.sort_by_key(|write| (!write.is_mistaken, write.target.is_none()));
@@ -55,8 +55,9 @@ pub(super) fn write_queue(plan: &[PlannedKey]) -> VecDeque<PlannedKey> {
 
 /// Builds one transaction that applies each write only if its key is unchanged since the undo was planned.
 ///
-/// Each key has its own nested transaction, so a concurrent write makes the undo skip only that key and never forces a retry. The
-/// members' limit on operations applies to the sum of the list lengths along a path, so three levels of nesting fit thousands of keys.
+/// Each key has its own nested transaction, so a concurrent write makes the undo skip only that key and never forces a retry.
+/// `--max-txn-ops` applies to the sum of the list lengths along each nesting path, so three levels of nesting can hold thousands of
+/// keys.
 pub(super) fn transaction(batch: &[PlannedKey]) -> TxnRequest {
     let fanout = (2..).find(|fanout: &usize| fanout.pow(3) >= batch.len()).expect("the range is unbounded");
     nest(batch, fanout).into()

@@ -28,7 +28,7 @@ pub(super) struct UndoRun {
     pub limit: BatchLimit,
     /// The number of transactions that wrote at least one key.
     pub transactions: usize,
-    /// Whether a transaction was applied whose keys the ledger does not show yet.
+    /// Whether an undo transaction has been applied but its writes are not yet reflected in the ledger.
     pub has_uncounted_writes: bool,
 }
 
@@ -50,7 +50,7 @@ impl UndoRun {
         self.read_keys().await
     }
 
-    /// Brings the ledger up to date from the keys themselves, if a part of their history is missing.
+    /// Updates the ledger by reading the current keys. This is used if part of their change history is unavailable.
     pub async fn read_keys(&mut self) -> Result<()> {
         self.live.refresh().await?;
         let (position, mut existing) = (self.live.head.revision, BTreeMap::new());
@@ -123,7 +123,8 @@ impl UndoRun {
         first_refusal.map_or(Ok(()), |error| Err(error.into()))
     }
 
-    /// Sends one transaction, and reads from the history which of its writes took effect. The inner result is the transaction's.
+    /// Sends one transaction, and reads the change history to find out which of its writes took effect. The inner `Result` is the
+    /// result of the transaction.
     async fn send(&mut self, writer: &Client, writes: &[PlannedKey]) -> Result<quorate_client::Result<()>> {
         writes.iter().for_each(|write| self.ledger.expect(write));
         let result = match writer.txn(batch::transaction(writes)).await {
@@ -162,7 +163,7 @@ impl UndoRun {
                 let keys = writes.iter().chain(queue).map(|write| &write.key).filter(|key| locked.contains(key));
                 Some(keys.cloned().collect::<Vec<_>>()).filter(|keys| !keys.is_empty())
             }
-            // The members' limits on the size and the operations of a request are not known in advance.
+            // Retry with smaller batches, because the members' limits on request size and operation count are not known in advance.
             Reason::InvalidArgument if writes.len() > 1 => {
                 self.limit.bytes = bytes / 2;
                 Some(Vec::new())

@@ -1,7 +1,7 @@
 //! Decides what an undo does with each key. This module does no I/O.
 //!
-//! The ledger tracks each key's changes from the mistaken write up to the present. It is derived only from the history, so a repeated
-//! command reaches the same decisions, except that it recognizes its own earlier writes and skips those keys.
+//! The ledger tracks the changes of each key from the mistaken write up to the present. It is derived only from the change history, so
+//! a repeated command reaches the same decisions, except that it recognizes its own earlier writes and skips those keys.
 
 #[cfg(test)]
 mod tests;
@@ -20,11 +20,11 @@ use quorate_state::HolderLimit;
 pub(super) enum Mistake {
     /// All changes in these revisions, or only their deletions.
     Revisions { revisions: RangeInclusive<i64>, only_deletions: bool },
-    /// The first write after this revision. The keys that only later writes changed are conflicts.
+    /// The first write after this revision. Keys that were changed only by later writes count as conflicts.
     NextWrite { after: i64 },
-    /// The deletions in each write that deleted a key which existed without a lease at revision `after`. Collection stops at the first
-    /// write that restores a deleted key, because that write may be the start of an undo. With `keeps_newer_values`, a key is restored
-    /// to the value that was deleted instead of its value at `after`.
+    /// All deletions in every write that deleted a key which, at revision `after`, existed and had no lease. The search stops at the
+    /// first write that restores a deleted key, because that write may be the start of an earlier undo. With `keeps_newer_values`, a
+    /// key is restored to the value that it had when it was deleted, instead of its value at `after`.
     Deletions { after: i64, keeps_newer_values: bool },
 }
 
@@ -65,7 +65,8 @@ struct KeyRecord {
     is_mistaken: bool,
     /// Whether the key's last change came from a write other than the write that is being undone.
     changed_later: bool,
-    /// The write that this command has sent, until the next change of the key shows whether it took effect.
+    /// The contents that this command has sent for the key. They are kept until the key's next change shows whether that write took
+    /// effect.
     sent: Option<Option<Contents>>,
     written_at: Option<i64>,
 }
@@ -117,8 +118,8 @@ impl KeyRecord {
         }
     }
 
-    /// Whether a write would take the key away from the owner of its present lease, who may use the key as a lock or a registration.
-    /// A permanent key that the mistake itself attached to a lease is not protected, because the lease would delete it.
+    /// Whether writing the key would take it from the owner of its current lease, who may be using it as a lock or a registration. This
+    /// does not apply if the mistaken write itself attached a permanent key to a lease, because the lease would delete the key.
     fn belongs_to_other_lease(&self) -> bool {
         let Some(current) = self.current.as_ref().filter(|current| current.lease != 0) else { return false };
         self.before
@@ -130,9 +131,9 @@ impl KeyRecord {
 /// The options and lease states that, together with the history, determine the action for each key.
 #[derive(Clone, Default, Debug)]
 pub(super) struct UndoChoices {
-    /// Later changes up to this revision are overwritten. 0 keeps all of them.
+    /// Changes after the mistaken write are overwritten if they were made at or before this revision. With 0, none are overwritten.
     pub overwrite_until: i64,
-    /// Whether keys whose lease has ended come back without a lease.
+    /// Whether keys whose lease has ended are restored without a lease.
     pub without_lease: bool,
     pub ended_leases: BTreeSet<i64>,
 }
@@ -175,9 +176,10 @@ pub(super) struct UndoLedger {
     pub mistaken_revisions: Option<RangeInclusive<i64>>,
     pub mistaken_writes: usize,
     pub includes_transaction: bool,
-    /// The number of deleted keys that come back with a value from after the last good revision.
+    /// The number of deleted keys that are restored with a value that was written after the last good revision.
     pub newer_values: usize,
-    /// The first revision that put a key of the mistake back. An earlier attempt at this undo may have begun there.
+    /// The first revision that restored a key changed by the mistaken write. An earlier attempt at this undo may have begun at that
+    /// revision.
     pub undo_began_at: Option<i64>,
     is_sealed: bool,
 }
@@ -196,12 +198,12 @@ impl UndoLedger {
         }
     }
 
-    /// Closes the set of changes to undo, so that changes made after the preview cannot add writes to the undo.
+    /// Freezes the set of changes to undo, so that changes made after the preview cannot add writes to the undo.
     pub fn seal(&mut self) {
         self.is_sealed = true;
     }
 
-    /// Follows one complete revision. Revisions must ascend.
+    /// Updates the ledger with the changes of one complete revision. Revisions must be passed in ascending order.
     pub fn apply(&mut self, changes: &RevisionChanges) {
         let (revision, is_suspect, mut has_mistake) = (changes.revision, self.is_suspect(changes), false);
         for event in &changes.events {
@@ -262,8 +264,8 @@ impl UndoLedger {
             self.newer_values += usize::from(is_open_ended && record.before != previous);
             record.before = previous;
         }
-        // If the range to undo has no end, a deletion does not prove an earlier undo: an application may have consumed a key that the
-        // first write created.
+        // If the range to undo is open-ended, a deletion is not evidence of an earlier undo, because an application may have consumed a
+        // key that the first write created.
         let is_put_back = record.is_put_back_by(&contents) && (contents.is_some() || !is_open_ended);
         if is_mistake {
             self.undo_began_at = None;
@@ -282,7 +284,8 @@ impl UndoLedger {
         self.keys.contains_key(key)
     }
 
-    /// Updates the ledger across a gap in the history. `existing` has the ledger's keys that existed at `revision` or later.
+    /// Updates the ledger across a gap in the change history. `existing` contains those of the ledger's keys that existed at `revision`
+    /// or later.
     pub fn observe(&mut self, existing: &BTreeMap<Bytes, KeyValue>, revision: i64) {
         for (key, record) in &mut self.keys {
             let found = existing.get(key);
@@ -290,14 +293,14 @@ impl UndoLedger {
             if contents != record.current || found.is_some_and(|kv| kv.mod_revision != record.changed_at) {
                 record.change(found.map_or(revision, |kv| kv.mod_revision), contents, false);
             } else if found.is_none() {
-                // A deletion in another history can have a revision that this cluster has not reached.
+                // A deletion from before a restore can have a revision that this cluster has not reached.
                 record.changed_at = record.changed_at.min(revision);
             }
         }
     }
 
-    /// The revision up to which `--overwrite` without a value replaces later changes. It stops where an earlier attempt began, so
-    /// that repeating the command never overwrites a write that followed that attempt.
+    /// Returns the revision up to which `--overwrite` without a value replaces later changes. The limit is the start of any earlier
+    /// undo attempt, so that repeating the command never overwrites a write that followed that attempt.
     pub fn default_overwrite_limit(&self, current_revision: i64) -> i64 {
         self.undo_began_at.map_or(current_revision, |revision| current_revision.min(revision - 1))
     }

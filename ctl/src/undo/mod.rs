@@ -1,4 +1,4 @@
-//! `undo`: writes earlier values back as ordinary guarded writes, while the cluster serves.
+//! The `undo` command, which restores earlier values with ordinary conditional writes while the cluster stays online.
 //!
 //! [`ledger`] decides about each key, [`batch`] builds the transactions, and [`execute`] sends them. The command keeps no state of
 //! its own, so it is resumed by running it again.
@@ -147,7 +147,7 @@ impl UndoArgs {
         match last {
             Some(last) if last < first => {
                 let message = format!(
-                    "--until means revision {last}, which is not after revision {}: name a later end",
+                    "--until resolves to revision {last}, which is not after revision {}: specify a later --until",
                     first - 1
                 );
                 Err(UsageError::new(message).into())
@@ -172,7 +172,7 @@ impl UndoArgs {
         let ledger = search.finish();
         if ledger.includes_transaction {
             note(
-                "warning: the mistake includes a cross-cluster transaction, whose writes to other clusters are not undone",
+                "warning: the changes to undo include a cross-cluster transaction, whose writes to other clusters are not undone",
             );
         }
         let (position, is_continuous) = (reader.last_revision, gaps.is_empty() && !reader.is_earlier_history);
@@ -200,7 +200,8 @@ impl UndoArgs {
         Ok(run)
     }
 
-    /// Fails unless the changes of the mistake itself are complete. Returns the later revisions that are missing.
+    /// Reads the changes into the ledger. Fails if any of the changes to undo are unavailable. Returns the later revisions that are
+    /// unavailable.
     async fn read_changes(
         &self,
         reader: &mut ChangeReader<'_>,
@@ -277,7 +278,7 @@ impl UndoArgs {
         format!("writing; if this is interrupted, resume by running the command with {flags}")
     }
 
-    /// Prints what was written, and adds the context that determines the exit status to any error.
+    /// Prints what was written. If there is an error, adds the context that determines the exit status.
     fn report(&self, format: OutputFormat, run: &UndoRun, previewed: &[PlannedKey], result: Result<()>) -> Result<()> {
         let plan = run.plan();
         let failed_call = result.as_ref().err().and_then(|error| error.downcast_ref::<quorate_client::Error>());

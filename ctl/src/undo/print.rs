@@ -16,7 +16,7 @@ const KEPT: [(Decision, &str, &str); 4] = [
     (Decision::Conflict, "conflicts", "Conflicts, kept because a write outside the mistake changed them"),
     (Decision::Lock, "locks", "Skipped because they belong to a lock or an election"),
     (Decision::Leased, "leased", "Skipped because they now belong to another lease"),
-    (Decision::LeaseEnded, "lease_ended", "Skipped because their lease has ended (--without-lease brings them back)"),
+    (Decision::LeaseEnded, "lease_ended", "Skipped because their lease has ended (--without-lease restores them)"),
 ];
 
 pub(super) fn with_decision(plan: &[PlannedKey], decision: Decision) -> impl Iterator<Item = &PlannedKey> {
@@ -94,7 +94,7 @@ pub(super) fn preview_text(run: &UndoRun, plan: &[PlannedKey], lists_all: bool) 
     }));
     if run.ledger.newer_values > 0 {
         lines.push(format!(
-            "The value that was deleted is newer than the last good point for {}. That value comes back, unless you add --until.",
+            "For {}, the deleted value was written after the last good point. That value will be restored unless you add --until.",
             text::count(run.ledger.newer_values, "key")
         ));
     }
@@ -115,7 +115,7 @@ pub(super) fn preview_text(run: &UndoRun, plan: &[PlannedKey], lists_all: bool) 
     lines.push(match run.limit.batch_count(write_queue(plan)) {
         0 => format!("Nothing to write.{}", kept_summary(plan)),
         1 => "The undo is planned as one transaction.".to_owned(),
-        count => format!("The undo takes {count} transactions, so clients will see it partly done."),
+        count => format!("The undo needs {count} transactions, so clients can see intermediate states."),
     });
     lines
 }
@@ -163,7 +163,7 @@ pub(super) fn result(
                 count @ 2.. => format!("The undo was not atomic: it took {count} transactions."),
                 _ if remaining > 0 => "The undo is incomplete.".to_owned(),
                 _ => format!(
-                    "The undo was not atomic: other writes had already put back {}.",
+                    "The undo was not atomic: other writes had already restored {}.",
                     text::count(earlier, "key")
                 ),
             };

@@ -1,4 +1,4 @@
-//! The file of `undo --changes-file`, which lets an undo continue after the cluster has compacted the mistake.
+//! The file written by `undo --changes-file`, which lets an undo continue after the cluster has compacted the revisions to undo.
 //!
 //! It has two lines: the query, and one page with all of its changes.
 

@@ -1,8 +1,8 @@
 //! Chooses the changes to undo if the user knows only the last good revision or time. This module does no I/O.
 //!
-//! The next write after that point may be the mistake, or ordinary traffic that preceded a mistaken deletion. One ledger tracks each
-//! possibility, and the ledger that covers more keys is chosen. On a tie the deletions are chosen, because undoing them replaces no
-//! existing value.
+//! The next write after that point may be the mistake, or it may be ordinary traffic that preceded a mistaken deletion. Each
+//! possibility is tracked in its own ledger, and the ledger that covers more keys is chosen. On a tie the deletions are chosen, because
+//! undoing them replaces no existing value.
 
 use quorate_proto::quorate::v1::RevisionChanges;
 
@@ -15,7 +15,8 @@ pub(super) struct MistakeSearch {
 }
 
 impl MistakeSearch {
-    /// Only [`Mistake::NextWrite`] has an alternative. `overwrites` says whether the user asked to replace conflicts.
+    /// Creates the search. Only [`Mistake::NextWrite`] needs a second ledger, which tracks deletions. `overwrites` is true if the user
+    /// asked to overwrite conflicts.
     pub fn new(mistake: &Mistake, overwrites: bool) -> MistakeSearch {
         let deletions = match *mistake {
             Mistake::NextWrite { after } => Some(Mistake::Deletions { after, keeps_newer_values: !overwrites }),

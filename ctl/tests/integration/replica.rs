@@ -110,7 +110,7 @@ impl Site {
     }
 }
 
-/// An application that has the endpoints of both sites. It counts in one key under a lock, and watches that key.
+/// A test application that has the endpoints of both sites. It increments a counter key under a lock, and watches that key.
 struct Application {
     client: Client,
     watcher: Watcher,
@@ -170,7 +170,7 @@ async fn put(client: &Client, key: &str) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_writer_a_watch_and_a_lock_continue_across_a_switchover_and_back() {
+async fn a_writer_a_watch_and_a_lock_survive_a_switchover_and_a_switchback() {
     let test_ca = TempCa::generate();
     let (a, b) = (Site::with_tls(1, &test_ca), Site::with_tls(1, &test_ca));
     a.enable_authentication().await;
@@ -275,7 +275,8 @@ async fn ten_switchovers_lose_nothing_while_commands_followers_and_members_are_k
         let (watched, role) = [(old, "fenced"), (new, "primary"), (old, "replica")][round % 3];
         let command = sites[new].spawn(&format!("replica switchover --timeout=90s {}", sites[old].as_source()));
         wait_for("a step of the switchover", || {
-            // If the successor is a primary and the source is still a primary afterwards, both accepted writes at once.
+            // If the successor is a primary, and the source is still a primary when it is checked afterwards, both accepted writes at
+            // the same time.
             let roles = [new, old].map(|site| sites[site].status()["role"].clone());
             assert_ne!(roles, ["primary", "primary"]);
             (roles[usize::from(watched == old)] == role || roles == ["primary", "replica"]).then_some(())

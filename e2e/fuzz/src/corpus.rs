@@ -13,7 +13,7 @@ pub fn archive_of(corpus: &Path, target: &str) -> PathBuf {
     corpus.join(format!("{target}.hex"))
 }
 
-/// A missing archive is empty, as for a new target.
+/// Reads a corpus archive. A missing file counts as an empty corpus, as is the case for a new target.
 pub fn read(archive: &Path) -> Result<Inputs> {
     let text = match fs::read_to_string(archive) {
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),

@@ -25,8 +25,8 @@ fn target() -> Result<&'static Target> {
 }
 
 fn archive_of(target: &str) -> Result<PathBuf> {
-    let dir =
-        std::env::var_os("QUORATE_FUZZ_CORPUS").context("set QUORATE_FUZZ_CORPUS to the directory of archives")?;
+    let dir = std::env::var_os("QUORATE_FUZZ_CORPUS")
+        .context("set QUORATE_FUZZ_CORPUS to the directory of corpus archives")?;
     Ok(corpus::archive_of(dir.as_ref(), target))
 }
 
@@ -47,7 +47,7 @@ fn act(action: &str) -> Result<()> {
     Ok(())
 }
 
-/// Runs the command that the environment selects. Returns only if that command is to fuzz a target.
+/// Runs the command that the environment selects. Returns only if the command is to fuzz a target; other commands exit the process.
 fn start() {
     let started = match std::env::var("QUORATE_FUZZ_ACTION") {
         Ok(action) => act(&action).map(|()| std::process::exit(0)),

@@ -20,7 +20,7 @@ use quorate_state::{
 
 use crate::targets::ID;
 
-/// The seeds of every target, by its name.
+/// Returns the seed inputs of every target, keyed by target name.
 pub fn by_target() -> BTreeMap<&'static str, Vec<Vec<u8>>> {
     let mut all = BTreeMap::new();
     let mut add = |target, seeds: Vec<Vec<u8>>| all.insert(target, seeds);

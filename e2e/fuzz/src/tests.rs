@@ -12,7 +12,7 @@ fn directory() -> &'static Path {
 }
 
 #[test]
-fn every_target_passes_its_corpus_and_seeds() {
+fn every_fuzz_target_passes_on_its_corpus_and_seed_inputs() {
     let mut seeds = seeds::by_target();
     for target in TARGETS {
         let packed = corpus::read(&corpus::archive_of(directory(), target.name)).unwrap();
@@ -28,7 +28,7 @@ fn every_target_passes_its_corpus_and_seeds() {
 }
 
 #[test]
-fn every_archive_has_a_target_and_repacks_to_the_same_bytes() {
+fn every_corpus_archive_has_a_fuzz_target_and_repacks_to_the_same_bytes() {
     let archives: BTreeSet<_> = fs::read_dir(directory()).unwrap().map(|file| file.unwrap().path()).collect();
     assert_eq!(archives, TARGETS.iter().map(|target| corpus::archive_of(directory(), target.name)).collect());
     for archive in archives {
@@ -40,7 +40,7 @@ fn every_archive_has_a_target_and_repacks_to_the_same_bytes() {
 }
 
 #[test]
-fn damaged_archive_error_names_the_line() {
+fn the_error_for_a_damaged_corpus_archive_names_the_line() {
     let archive = tempfile::NamedTempFile::new().unwrap();
     for damaged in ["0", "zz", "0é0"] {
         fs::write(&archive, format!("00ff\n{damaged}\n")).unwrap();

@@ -14,7 +14,7 @@ const OUTAGE_MIXED_US: u64 = 10 * 600_000 + 1_500_000;
 const TERM_WINDOW_US: u64 = 10_000_000;
 /// A member cannot start a new term until its vote in the previous term is durable, which limits the rate.
 const TERMS_PER_WINDOW: u64 = 60;
-/// Number of checkpoints after which an oversized log must have been compacted.
+/// An oversized log must have been compacted by the time this many further checkpoints have completed.
 const CUTS_MISSED_MAX: u64 = 3;
 /// Allowance for segments without live entries: the active segment, a spare, and segments awaiting deletion.
 const EXTRA_SEGMENTS: u64 = 8;

@@ -25,7 +25,7 @@ use crate::world::{World, WorldEvent};
 const CLIENT_TIMEOUT_US: u64 = 1_500_000;
 /// The number of keys that the clients share. It is small, so that reads see other clients' writes.
 const KEYS: u64 = 12;
-/// The client number of writes whose response is ignored.
+/// The client number assigned to writes whose responses are ignored.
 const IGNORED_CLIENT: u64 = 1_000;
 /// The maximum number of times that a client resends a write.
 const SENT_AGAIN_MAX: u64 = 4;
@@ -34,7 +34,7 @@ const SESSION_TTL: i64 = 1_000_000;
 /// Revisions kept by a compaction.
 const KEPT_REVISIONS: i64 = 20;
 
-/// Identifies one client call. It wraps the number of the call's request token.
+/// Identifies one client call by the number of its request token.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Ticket(u64);
 
@@ -135,7 +135,7 @@ impl Calls {
     }
 }
 
-/// The lease that is a client's session.
+/// Returns the ID of the lease that serves as the client's session.
 fn session_of(client: u64) -> i64 {
     i64::try_from(client).unwrap_or(i64::MAX - 1) + 1
 }
@@ -260,7 +260,7 @@ impl World {
         }
     }
 
-    /// Opens a client's session. The cluster refuses until its version supports leases, and while its store is full.
+    /// Opens a client's session. The request is refused until the cluster version supports leases, and also while the store is full.
     fn open_session(&mut self, client: u64, target: MemberId) -> Result<(), SimViolation> {
         let token = self.token();
         self.ask(target, token, TokenPurpose::Session(client));
@@ -459,7 +459,7 @@ impl World {
         self.end_call(ticket, Outcome::Unknown, None);
     }
 
-    /// Handles a client timeout. If the member is running, it learns of the cancellation, as it would from a closed connection.
+    /// Handles a client timeout. If the member is running, it is notified of the cancellation, as it would be by a closed connection.
     pub(crate) fn client_gives_up(&mut self, ticket: Ticket) -> Result<(), SimViolation> {
         if self.calls.call(ticket).is_none() {
             return Ok(());

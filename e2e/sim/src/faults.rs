@@ -15,7 +15,7 @@ use crate::world::{Shape, World};
 
 /// Maximum number of entries by which a learner may lag when it is promoted.
 const LAG_MAX: u64 = 500;
-/// Range of clock rates when lease reads are enabled. The slowest clock is at most 5% slower than the fastest.
+/// Range of clock rates, in parts per thousand, when lease reads are enabled. The slowest clock is at most 5% slower than the fastest.
 const LEASE_RATES: [u64; 2] = [975, 1026];
 /// Maximum number of members created in one run.
 const MEMBERS_MAX: usize = 12;
@@ -124,7 +124,8 @@ enum Fault {
     Lie,
     CopyVolume,
     OldCopy,
-    /// Removes the tail of a log in a way that peers cannot detect from the data directory's identity.
+    /// Removes the tail of a member's log but keeps the data directory's identity, so that the peers' identity check cannot detect the
+    /// loss.
     ForgetTail,
     LostVolume,
     Twin,
@@ -321,14 +322,14 @@ pub fn shape(rng: &mut Rng, profile: Profile) -> Shape {
     let is_congested = profile == Profile::Congested;
     let tiny = !is_congested && (profile == Profile::SnapshotHeavy || rng.chance(500));
     let bytes_per_s = if is_congested { rng.between(50_000, 130_000) } else { rng.between(300_000, 3_000_000) };
-    // Size the window to 125 ms of bandwidth, which is much longer than a heartbeat round trip.
+    // Size the window of in-flight appends to 125 ms of bandwidth, which is much longer than a heartbeat round trip.
     let window = usize::try_from(bytes_per_s / 8).expect("a small number fits");
     let (max_append_bytes, inflight_bytes_max) = match (tiny, is_congested) {
         (true, _) => (400, 2_000),
         (false, true) => (window / 16, window),
         (false, false) => (1 << 20, 1 << 20),
     };
-    // In most runs the queue holds more than one window.
+    // In most runs, the link's queue is larger than the window of in-flight appends.
     let queue_bytes = inflight_bytes_max as u64 * 4 / *rng.pick(&[1, 1, 1, 8]).expect("not empty");
     let wire = (is_congested || rng.chance(300)).then_some(Wire { bytes_per_s, queue_bytes });
     Shape {
@@ -810,7 +811,8 @@ fn bad_change(world: &mut World, leader: MemberId, rng: &mut Rng) -> Result<(), 
         2 => {
             let members: Vec<MemberId> = config.members.keys().copied().collect();
             let Some(id) = rng.pick(&members) else { return Ok(()) };
-            // If an uncommitted entry removes the ID, this leader may no longer list it as a member, but it still cannot be reused.
+            // The entry that removes this ID may still be uncommitted. The leader may then no longer list the ID as a member, but must
+            // still refuse to reuse it.
             world.change_wrongly(leader, None, World::add_learner(*id))
         }
         _ => {

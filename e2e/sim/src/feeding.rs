@@ -15,7 +15,7 @@ const REPEATS_MAX: u32 = 8;
 const LEVEL_US: u64 = 3_000_000;
 /// A member counts as caught up if it lags by at most this many entries, which allows for entries in flight.
 const LAG_MAX: u64 = 100;
-/// If fewer entries are retained, members catch up by snapshot and the time limit does not apply.
+/// If the leader retains fewer log entries than this, members catch up by snapshot and the catch-up time limit does not apply.
 const KEPT_MIN: u64 = 2_000;
 
 /// The entries that a leader has sent to one follower since the last fault.

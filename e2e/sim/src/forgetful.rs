@@ -1,8 +1,10 @@
-//! Simulates a log that loses acknowledged entries, in a way that peers cannot detect from the data directory's identity.
+//! Simulates a log that loses acknowledged entries while the data directory keeps its identity, so that the peers' identity check
+//! cannot detect the loss.
 //!
-//! The volume is rolled back to a copy taken since the last start. The leader sees from the member's responses that its log is too short
-//! and notifies it, and the member halts permanently before it votes. The product guarantees nothing beyond that, so no other fault is
-//! injected until the member is notified, and if an election starts anyway the member is treated as replaced.
+//! The volume is rolled back to a copy taken since the member last started. The leader detects from the member's responses that the
+//! member's log is too short and notifies the member, which then halts permanently before it can vote. The product guarantees nothing
+//! beyond that. Therefore no other fault is injected until the member is notified, and if an election starts anyway, the member is
+//! treated as replaced.
 
 use quorate_raft::types::{Index, MemberId};
 
@@ -58,7 +60,7 @@ impl World {
         self.members.values().any(|member| member.forgot.is_some() && !member.is_dead)
     }
 
-    /// Halts the affected member when an election starts, because a new leader cannot detect the loss.
+    /// Halts the member that lost log entries when an election starts, because a new leader cannot detect the loss.
     pub(crate) fn give_up_forgetful(&mut self) {
         let forgetful = self.members.iter().find(|(_, member)| member.forgot.is_some() && !member.is_dead);
         if let Some(id) = forgetful.map(|(id, _)| *id) {
@@ -85,7 +87,7 @@ impl World {
             let since = member.forgot.as_ref().map_or(self.now, |forgot| forgot.since);
             hold!(
                 self.now - since <= NOTIFIED_WITHIN_US,
-                "I14 {id} lost acknowledged entries and was not notified within {NOTIFIED_WITHIN_US} µs; {}",
+                "I14 {id} lost acknowledged entries and was not notified of the loss within {NOTIFIED_WITHIN_US} µs; {}",
                 self.describe()
             );
         }

@@ -20,7 +20,8 @@ impl World {
     pub(crate) fn measure(&mut self, id: MemberId, life: u64) -> Result<(), SimViolation> {
         let now = self.now;
         let Some(process) = self.alive(id, life) else { return Ok(()) };
-        // The machine crashed during a write. That write's failure terminates the process.
+        // Measuring fails if the machine crashed during a write. The failure of that write terminates the process, so there is nothing
+        // to do here.
         let Ok(space) = process.log.space() else { return Ok(()) };
         if !space.is_low {
             // Small segments are created and deleted often, so a volume near the threshold can cross it repeatedly.

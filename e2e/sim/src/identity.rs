@@ -92,8 +92,8 @@ impl World {
         others.map(|(_, member)| member.seen.get(&id)).all(knows)
     }
 
-    /// Restarts a member on an old copy of its volume, and returns whether it did. Skips copies from when the member was the only voter:
-    /// such a member elects itself without contacting a peer, so the rollback cannot be detected.
+    /// Restarts a member on an old copy of its volume, and returns whether it did. Copies taken while the member was the only voter are
+    /// skipped: such a member elects itself without contacting a peer, so the rollback cannot be detected.
     pub fn restore_copy(&mut self, id: MemberId) -> Result<bool, SimViolation> {
         let Some(copy) = self.members.get(&id).and_then(|member| member.copies.first()) else { return Ok(false) };
         // The next boot increments the generation.

@@ -1,6 +1,6 @@
 //! The seed ledger, which records the seeds that were run, the commit of the Raft and log code, and the result.
 //!
-//! Only rows with the same commit are summed, because a seed that passed on other code says nothing about this code.
+//! Only rows with the same commit are summed, because a seed that passed at one commit may fail at another.
 
 use std::fmt::Write;
 
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn total_covers_only_the_given_commit_and_counts_each_seed_once() {
+    fn the_ledger_total_covers_only_the_given_commit_and_counts_each_seed_once() {
         let mut ledger = append("", &row((1, 101), "abc", 0));
         for next in [row((51, 151), "abc", 1), row((1, 1001), "other", 0), row((500, 600), "abc", 0)] {
             ledger = append(&ledger, &next);

@@ -1,7 +1,7 @@
 //! Read consistency levels: draws the level of each read and computes the oldest revision that it may return.
 //!
-//! The member under test decides when to serve a read. The bound is computed independently, from the state that the client has already seen
-//! and from the writes acknowledged before the read's staleness limit.
+//! The member under test decides when to serve a read. The simulator computes the oldest permitted revision independently, from the
+//! state that the client has already seen and from the writes acknowledged before the read's staleness limit.
 
 use quorate_member::{Consistency, ReadDefaults, ReadLevel, RequestedConsistency};
 

@@ -31,8 +31,8 @@ const REPAIR_ROUNDS_MAX: u32 = 3;
 const TIME_ALLOWED: RequestTimeouts = RequestTimeouts { whole_us: 1_200_000, leaderless_us: 600_000 };
 
 impl SimMember {
-    /// Treats a member that runs on a stale copy of its volume, or on a truncated log, as replaced. After enough restarts its peers
-    /// could no longer distinguish it from the original.
+    /// Treats a member that runs on a stale copy of its volume, or on a truncated log, as replaced. Otherwise, after enough restarts,
+    /// its peers could no longer distinguish it from the original member.
     fn give_up_copy(&mut self) {
         self.is_dead |= self.lost.is_some() || self.forgot.is_some();
     }
@@ -128,7 +128,8 @@ impl World {
         self.restart(id)
     }
 
-    /// Returns the entries in a range from all reachable members, occasionally including an incorrect entry.
+    /// Collects the log entries in a range from all reachable members. Occasionally includes an incorrect entry, to test the repair's
+    /// validation.
     fn others_entries(&mut self, id: MemberId, first: Index, last: Index) -> Vec<Entry> {
         let mut found = Vec::new();
         for peer in self.up() {
@@ -160,8 +161,8 @@ impl World {
         member.is_behind = false;
         let was_lying = std::mem::take(&mut member.is_lying);
         if was_lying {
-            // Stop dropping flushes before the crash. Recovery can detect a dropped flush only if the newest metadata slot records it
-            // as durable.
+            // Before the crash, persist the flushes that the disk only pretended to complete. Recovery can detect a dropped flush only
+            // if the newest metadata slot records it as durable.
             member.storage.disk.persist_false_flushes();
         }
         member.storage.disk.fake_flushes_of(None);
@@ -419,7 +420,8 @@ impl World {
     pub fn rot(&mut self, id: MemberId) -> Result<bool, SimViolation> {
         let Some(member) = self.members.get_mut(&id) else { return Ok(false) };
         let Some(process) = member.process.as_mut() else { return Ok(false) };
-        // Corruption of an unsealed last batch looks like a torn write, so the batch is discarded. This is a known limitation.
+        // Corruption of a last batch that is not yet recorded as durable looks like a torn write, so recovery discards the batch. This
+        // is a known limitation.
         if process.flushing.is_some() {
             return Ok(false);
         }

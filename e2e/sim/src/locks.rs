@@ -1,8 +1,9 @@
 //! Lock clients that sometimes sleep past their lease expiry, and leaders that expire leases with the production lessor.
 //!
-//! Each locker obtains a lease, joins the lock's wait queue with a leased key, and makes fenced writes once it holds the lock. It renews
-//! the lease except while it sleeps. A former holder's writes must never follow those of the next holder, and no lease may expire early.
-//! Some lockers ask for a shared lock or a semaphore permit in the same queue, and may overlap as far as their limits allow.
+//! Each locker (a simulated lock client) obtains a lease, joins the lock's wait queue with a leased key, and makes fenced writes once
+//! it holds the lock. It renews the lease except while it sleeps. A former holder's writes must never follow those of the next holder,
+//! and no lease may expire early. Some lockers request a shared lock or a semaphore permit in the same queue, and may hold the lock
+//! concurrently up to their holder limits.
 
 use quorate_audit::{Answer, Call, Outcome};
 use quorate_member::{MemberInput, ReadLevel, Renewal, encode_proposal};
@@ -26,7 +27,7 @@ pub(crate) const LINE: &str = "lock/";
 pub(crate) const STOCK: &str = "stock";
 const PAUSE_US: (u64, u64) = (20_000, 300_000);
 const SLEEP_US: (u64, u64) = (1_000_000, 6_000_000);
-/// Lease TTLs in seconds. The remaining time is recorded in the log for TTLs of five seconds or more.
+/// Lease TTLs in seconds. For TTLs of five seconds or more, the leader records the lease's remaining time in the log.
 const TTLS: [u64; 6] = [1, 2, 2, 3, 5, 6];
 /// Maximum number of leases expired by one check.
 const ENDED_AT_ONCE: usize = 100;
@@ -34,7 +35,7 @@ const SECOND_US: u64 = 1_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum LockStage {
-    /// The locker has no lease yet. If a grant does not arrive, it requests another lease.
+    /// The locker has no lease yet. If its grant request gets no response, it requests another lease.
     Leaseless,
     Leased,
     InLine {
@@ -53,7 +54,7 @@ pub(crate) struct Locker {
     lease: i64,
     /// Whether the locker has a write in flight.
     is_busy: bool,
-    /// The global time until which the lease is guaranteed to live.
+    /// The global simulated time before which the lease must not expire.
     promised: u64,
     writes: u64,
 }
@@ -81,7 +82,7 @@ pub(crate) enum LeaderQuery {
     },
 }
 
-/// A lease deadline that is guaranteed once its renewal succeeds.
+/// The time before which a lease must not expire. The guarantee takes effect once the renewal succeeds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LeaseDeadline {
     locker: usize,
@@ -95,7 +96,7 @@ impl Locker {
     }
 }
 
-/// The kind of lock that the locker with this lease asks for. Half of all leases are exclusive.
+/// Returns the kind of lock that the locker with this lease requests. Half of all leases request an exclusive lock.
 fn holder_limit(lease: i64) -> HolderLimit {
     match lease % 4 {
         0 => HolderLimit::SHARED,
@@ -174,7 +175,7 @@ impl World {
             let command = machine::command(&call);
             return self.locker_writes(number, target, call, command);
         }
-        // The checker reads the holder's limit from the suffix of its token.
+        // The history checker reads the holder limit from the suffix of the fencing token.
         let suffix = key.find('.').map_or("", |at| &key[at..]);
         let call = Call::Put { key: STOCK.to_owned(), value: format!("{token}{suffix} {number}.{writes}") };
         let request = locker.rng.chance(500).then_some(RequestId { session: locker.lease, number: writes });

@@ -1,4 +1,4 @@
-//! One member's state machine: the production store, driven as the member drives it.
+//! The state machine of one simulated member. It wraps the production store and calls it in the same way as a real member.
 
 use std::sync::Arc;
 
@@ -26,12 +26,12 @@ impl AppliedCommand {
         self.events.iter().map(change).collect()
     }
 
-    /// For a command that opens a session, whether the session is now open.
+    /// Returns whether the session is now open. Call this only for a command that opens a session.
     pub fn opens_session(&self) -> bool {
         matches!(self.outcome, Ok(_) | Err(StateError::LeaseExists))
     }
 
-    /// The store revision of a command that was not refused.
+    /// Returns the store revision after the command, or `None` if the command was refused.
     pub fn revision(&self) -> Option<i64> {
         self.outcome.as_ref().ok().map(Response::revision)
     }
@@ -272,7 +272,7 @@ pub fn guarded(write: Command, guard: Guard) -> Command {
     if guard == Guard::default() { write } else { Command::Guarded { guard, write: Box::new(write) } }
 }
 
-/// Whether a lock client must expect this error, because it means that the lock, the lease or the leader was lost.
+/// Whether this error is normal for a lock client, because it means that the lock, the lease or the leader was lost.
 pub fn is_too_late(error: StateError) -> bool {
     matches!(
         error,

@@ -108,7 +108,7 @@ impl Cli {
         }
     }
 
-    /// The flags that force a scenario. A replay must repeat them.
+    /// Returns the command-line flags that force a scenario. A command that replays a seed must include them.
     fn forcing_flags(&self) -> String {
         let flags = [
             (self.transactions, " --transactions"),
@@ -144,7 +144,7 @@ fn main() -> ExitCode {
         println!("RED: {problem}");
         return ExitCode::FAILURE;
     }
-    // The switchover scenario has none of the fault classes of single clusters.
+    // The switchover scenario triggers none of the single-cluster fault classes, so skip the check that every class was triggered.
     if sum.is_red(if cli.switchovers { 0 } else { count }) { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 

@@ -98,7 +98,8 @@ pub struct Net {
     pub lost: u64,
     pub duplicated: u64,
     pub stragglers: u64,
-    /// Arrival time of the last append sent during a storm. Later appends queue behind it.
+    /// Arrival time of the last append sent during a network storm (a period of degraded network conditions). Later appends queue
+    /// behind it.
     storm_ends: u64,
     pub overtaken: u64,
     pub waited: u64,
@@ -190,8 +191,8 @@ impl Net {
         copies
     }
 
-    /// Returns the arrival time of an append sent now with latency `delay`, or `None` if it is dropped. Appends are reordered only during a
-    /// storm.
+    /// Returns the arrival time of an append sent now with latency `delay`, or `None` if it is dropped. Appends are reordered only
+    /// while network conditions are degraded.
     pub fn carry(&mut self, link: (MemberId, MemberId), bytes: u64, now: u64, delay: u64) -> Option<u64> {
         let (busy_until, last_arrival) = self.busy_until.entry(link).or_default();
         let mut left = now;

@@ -193,7 +193,8 @@ impl Oracle {
     /// I5: leader completeness, and election by a majority of the newest configuration. Source: Raft thesis §3.6.3, figure 3.2.
     pub fn elected(&self, node: &Node) -> Result<(), SimViolation> {
         let (id, term) = (node.id(), node.term());
-        // Compare by commit term: a stale leader may lack an older entry that was committed in a later term.
+        // Use the term in which each entry was committed, not the entry's own term: a stale leader may lack an older entry that was
+        // committed in a later term.
         let before = self.committed_in.partition_point(|committed_in| *committed_in < term);
         if let Some(last) = self.committed[..before].last() {
             let held = node.term_at(last.index);

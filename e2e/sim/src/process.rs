@@ -25,7 +25,8 @@ use crate::storage::SimLog;
 use crate::watch::{self, Watch};
 use crate::world::{World, WorldEvent};
 
-/// A snapshot takes five message delays. This caps each delay, so that the wait for a stalled receiver is not multiplied.
+/// A snapshot transfer takes five message delays. This is the upper limit on four of them, so that the wait for a stalled receiver is
+/// counted only once.
 const SNAPSHOT_STEP_US_MAX: u64 = 100_000;
 
 /// Delay before a connection retransmits a lost message.
@@ -40,7 +41,7 @@ const STALL_US: u64 = 500_000;
 const NOSPACE_RETRY_US: u64 = 50_000;
 /// The in-memory log is compared with the disk once in this many flushes.
 const COMPARE_EVERY: u64 = 16;
-/// The log does background work after one in this many flushes.
+/// The log performs its background work once in this many flushes, on average.
 const TEND_EVERY: u64 = 12;
 /// One in this many messages is encoded and decoded to test the codec.
 const CODEC_EVERY: u64 = 8;
@@ -53,7 +54,7 @@ pub(crate) enum TokenPurpose {
     Read(Ticket, Option<Index>),
     /// The grant of a client's session lease.
     Session(u64),
-    /// The grant of a locker's lease, with its deadline if granted.
+    /// The grant of a lock client's lease, with the deadline that applies if the grant succeeds.
     Lease(i64, u64),
     Leader(LeaderQuery),
     /// An update of the leases' remaining times, or a renewal.
@@ -76,7 +77,7 @@ pub(crate) struct Process {
     pub(crate) member: quorate_member::Member,
     /// Identifies this boot of the data directory.
     pub(crate) boot: Boot,
-    /// The accepted boot of each peer.
+    /// For each peer, the process start (`Boot`) from which this member accepts messages.
     pub(crate) admitted: BTreeMap<MemberId, Boot>,
     pub(crate) log: SimLog,
     pub(crate) machine: SimMachine,
@@ -90,7 +91,7 @@ pub(crate) struct Process {
     pub(crate) flushing: Option<Vec<(WriteSeq, Record)>>,
     pub(crate) flush_number: u64,
     pub(crate) written: WriteSeq,
-    /// The last write that this process made as leader.
+    /// The sequence number of the last log write that this process made as leader.
     pub(crate) led_upto: WriteSeq,
     pub(crate) held: VecDeque<(WriteSeq, MemberId, Msg)>,
     pub(crate) staged: Option<(SnapshotMeta, SimMachine)>,
@@ -149,7 +150,7 @@ impl World {
         let Some(member) = self.members.get_mut(&id).filter(|m| m.life == life) else { return Ok(()) };
         let clock = member.clock;
         let Some(process) = member.process.as_mut() else { return Ok(()) };
-        // Ignore a superseded wakeup. It would schedule another, and the duplicates would never end.
+        // Ignore a superseded wakeup. Handling it would schedule another wakeup, and such duplicates would continue indefinitely.
         if process.next_wake.is_some_and(|planned| planned > now) {
             return Ok(());
         }
@@ -331,7 +332,7 @@ impl World {
         Ok(())
     }
 
-    /// Sends a Raft message. Returns false if it was dropped and the sender is notified.
+    /// Sends a Raft message. Returns false if the message was dropped and the sender must be notified of that.
     fn send(&mut self, from: MemberId, to: MemberId, msg: Msg) -> Result<bool, SimViolation> {
         let member = &self.members[&from];
         if let Some(process) = &member.process {
@@ -743,7 +744,8 @@ impl World {
         };
         hold!(machine.applied() == meta.index, "I3 a snapshot at {} holds {}", meta.index, machine.applied());
         let arrived = match self.process(to) {
-            // An installation in progress keeps its own image, and the Raft node ignores the new snapshot.
+            // If a snapshot is already being installed, that installation keeps its staged state, and the Raft node ignores the new
+            // snapshot.
             Some(process) => {
                 process.staged = Some((meta.clone(), machine));
                 true
@@ -875,7 +877,7 @@ impl World {
             let count = voters.iter().filter(refuses).count();
             hold!(
                 voters.is_empty() || count > voters.len() / 2,
-                "I7 {id} holds a lease in term {}, though only {count} of {voters:?} refuse to vote",
+                "I7 {id} holds a leader lease in term {}, but only {count} of {voters:?} would refuse to vote for another member",
                 status.term
             );
         }
@@ -938,7 +940,7 @@ impl World {
         Ok(())
     }
 
-    /// Checks that every request older than `age_us` to a running process has an outcome.
+    /// Checks that every request sent to a running process more than `age_us` ago has an outcome.
     pub fn check_answered(&self, age_us: u64) -> Result<(), SimViolation> {
         for (id, member) in &self.members {
             let Some(process) = member.process.as_ref() else { continue };

@@ -1,5 +1,5 @@
-//! The invariants that every run checks. A violation message begins with the invariant's ID, which the minimizer compares.
-//! The name is for people who read the report.
+//! The invariants that every run checks. A violation message begins with the invariant's ID, which the minimizer uses to recognize the
+//! same failure. The invariant's name appears only in reports.
 
 /// The ID, name and description of each invariant.
 pub const INVARIANTS: [(&str, &str, &str); 19] = [
@@ -11,13 +11,13 @@ pub const INVARIANTS: [(&str, &str, &str); 19] = [
     (
         "I6",
         "MembershipChangesAreSafe",
-        "changes happen one at a time, majorities overlap, and removed IDs are not reused",
+        "membership changes happen one at a time, majorities overlap, and removed IDs are not reused",
     ),
     ("I7", "LeasesExcludeOthers", "while a leader lease is valid, a majority votes for no other member"),
     (
         "I8",
         "ReadsKeepTheirLevel",
-        "a read includes all that its client has seen and all writes older than its staleness limit",
+        "a read reflects every write that its client has seen and every write older than its staleness limit",
     ),
     ("I9", "LocksHold", "no lease expires early, and a former lock holder cannot write after the next holder"),
     (

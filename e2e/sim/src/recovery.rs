@@ -1,4 +1,4 @@
-//! Recovery from a single disk, with the shipped log reader, salvage and restore.
+//! Checks recovery from a single member's disk, using the production log reader, salvage and restore code.
 //!
 //! The check works on copies of the disks after a simulated power loss, so it does not affect the run itself.
 

@@ -71,7 +71,7 @@ struct SimRegisterWorker {
     has_file: bool,
     /// The newest epoch that this member knows.
     epoch: Arc<Epoch>,
-    /// The newest epoch from the log that this replica has made durable.
+    /// The newest register epoch from the Raft log that this replica has stored durably.
     durable_epoch: u64,
     waiting: Vec<AskUnderway>,
     flushing: Vec<AskUnderway>,
@@ -172,7 +172,7 @@ impl SimRegisters {
         let durable_replica = DurableReplica::open(worker.disk.clone(), owner, BYTES_MAX, !worker.has_file);
         let durable_replica =
             durable_replica.map_err(|error| SimViolation(format!("I1 {id} does not find {error}")))?;
-        // Until it hears from a leader, the member knows only the epoch on its disk.
+        // Until it receives a message from a leader, the member knows only the register epoch stored on its disk.
         (worker.has_file, worker.durable_epoch, worker.epoch) = (true, 0, durable_replica.replica().epoch().clone());
         worker.durable_replica = Some(durable_replica);
         Ok(())
@@ -351,7 +351,8 @@ impl World {
         self.registers.is_none() || self.newest_epoch().1.outlives(&left.map(|(id, _)| *id).collect())
     }
 
-    /// Returns the configuration that a change should expect, or `None` if the change would remove too many replicas during a handover.
+    /// Returns the expected configuration to send with a membership change, or `None` if the change would remove too many register
+    /// replicas during a handover.
     pub(crate) fn after_registers(
         &self,
         leader: MemberId,

@@ -19,14 +19,14 @@ use crate::world::{SimMember, World};
 
 /// One write in this many stays pending until the required replicas acknowledge it.
 const PENDING_EVERY: u64 = 5;
-/// After one in this many entries is applied, the member queries which replicas have that entry.
+/// For one in this many applied entries, the member queries which replicas have the entry.
 const ASKED_EVERY: u64 = 4;
 /// The replication timeout. Many faults last longer.
 const WITHIN_US: u64 = 400_000;
-/// How long a member waits for the decision on a write. Its client gives up long before.
+/// How long a member waits for the decision to commit or roll back a pending write. The client's timeout is much shorter.
 const DECIDED_US: u64 = 8_000_000;
 
-/// The policy of the request with this number.
+/// Returns the replication policy for the request with this number.
 fn demand(number: u64) -> ReplicationDemand {
     let policy = ["ALL", "ANY 2 (*)", "FIRST 2 (m1, m2, *)"][usize::try_from(number / 2 % 3).expect("small")];
     ReplicationDemand {
@@ -114,7 +114,7 @@ impl World {
         self.request(target, MemberInput::Write { token: kept, payload })
     }
 
-    /// Handles a pending write that did not reach the log, and for which no decision will therefore follow.
+    /// Handles a pending write that never reached the log. No decision to commit or roll back will follow for such a write.
     pub(crate) fn not_kept(&mut self, id: MemberId, token: Token, error: &CallError) {
         let asked = self.process(id).and_then(|process| process.asked.remove(&token));
         if let Some((_, TokenPurpose::Write(ticket))) = asked {
@@ -153,7 +153,7 @@ impl World {
         }
     }
 
-    /// Queries which replicas have some of the entries that were just applied.
+    /// Selects some of the entries that were just applied, and queries which replicas have them.
     pub(crate) fn ask_replicas(&mut self, id: MemberId, entries: Vec<Index>) -> Result<(), SimViolation> {
         for index in entries.into_iter().filter(|index| index.is_multiple_of(ASKED_EVERY)) {
             let token = self.token();

@@ -15,13 +15,14 @@ const FAULTY_US: (u64, u64) = (15_000_000, 45_000_000);
 /// After all faults are healed, new writes must be acknowledged within this time, which is ten election timeouts.
 const SERVE_US: u64 = 10 * 300_000;
 const SERVE_MIXED_US: u64 = 10 * 600_000;
-/// All running members must have equal states within this time after the cluster serves again.
+/// Once the cluster serves requests again, all running members must reach the same state within this time.
 const CONVERGE_US: u64 = 20_000_000;
 
 /// A request counts as lost if a running process has not answered it for this long.
 const ANSWER_US: u64 = 3_000_000;
 
-/// A run with fewer calls per simulated second, or with rarer faults, is too idle for its simulated time to be counted.
+/// The minimum call rate per simulated second. A run with a lower rate, or with too few faults, is considered idle, and its simulated
+/// time is excluded from the totals.
 const CALLS_PER_SECOND_MIN: u64 = 20;
 const FAULT_EVERY_US: u64 = 10_000_000;
 
@@ -38,7 +39,7 @@ pub struct RunOutcome {
     pub trace_hash: u64,
     /// The largest number of terms that began within ten seconds.
     pub most_terms: u64,
-    /// With several clusters: the longest read during their transactions, including reads that timed out.
+    /// In multi-cluster runs, the latency of the slowest read while transactions were running, including reads that timed out.
     pub slowest_read_us: u64,
     /// The simulated time at which the run ended.
     pub lasted_us: u64,
@@ -112,7 +113,7 @@ fn run_federation(seed: u64, mut rng: Rng, workload: FederationWorkload, duratio
     }
 }
 
-/// The simulated time of these runs is not counted, because they do not run Raft.
+/// Runs the switchover scenario. Its simulated time is excluded from the totals, because the scenario does not run Raft.
 fn run_switchovers(seed: u64, trace: bool) -> RunOutcome {
     let mut sites = Sites::new(Rng::new(seed), trace);
     let violation = guarded(|| sites.run()).err().map(|v| v.0);
@@ -179,7 +180,7 @@ pub fn run(seed: u64, options: &Options) -> RunOutcome {
     }
 }
 
-/// Reports a panic as a violation, because it means that the code under test detected a broken invariant.
+/// Runs `body` and reports a panic as a violation, because a panic means that the code under test detected a broken invariant.
 fn guarded(body: impl FnOnce() -> Result<(), SimViolation>) -> Result<(), SimViolation> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(body)).unwrap_or_else(|panic| {
         let text =

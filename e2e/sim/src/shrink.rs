@@ -44,7 +44,7 @@ pub fn shrink(seed: u64, options: &Options) -> Option<Shrunk> {
 }
 
 impl ShrinkSearch {
-    /// Runs with these options and keeps them if the same invariant is violated. Returns whether it was.
+    /// Runs the seed with these options, and keeps the options if the same invariant is still violated. Returns whether they were kept.
     fn tries(&mut self, options: Options) -> bool {
         if self.runs >= RUNS_MAX {
             return false;

@@ -84,7 +84,7 @@ impl Storage {
     /// Whether a process with the identity `expected` refuses to open this volume.
     pub fn is_refused_as(&self, expected: DirectoryOwner) -> bool {
         let opened = Log::open(self.disk.clone(), Options::new(1), Some(&expected));
-        // A lost volume stays empty until its member rejoins, and opening it fails too.
+        // A volume that was lost stays empty until its member rejoins. Opening an empty volume also fails, so it counts as refused.
         matches!(opened, Err(LogError::ForeignIdentity { .. } | LogError::Missing))
     }
 
@@ -127,7 +127,7 @@ impl Storage {
         if !self.exists {
             let disk = self.disk.clone();
             match Log::create(disk, options, self.identity, self.bootstrap.clone()) {
-                // An earlier attempt may have crashed after its last step.
+                // The log may already exist if an earlier start crashed just after creating it.
                 Ok(_) | Err(LogError::Exists) => self.exists = true,
                 Err(error) => return Err(error),
             }
@@ -163,7 +163,7 @@ impl Storage {
         self.disk.power_loss(survival);
     }
 
-    /// Corrupts durable data and returns the fault class. The member must be down, and its log tail sealed.
+    /// Corrupts durable data and returns the fault class. The member must be down, and its last log batch must be recorded as durable.
     pub fn rot(&self, rng: &mut Rng) -> &'static str {
         if rng.chance(150) {
             let at = usize::try_from(rng.below(2) * BLOCK_BYTES + rng.below(200)).expect("a small number fits");

@@ -1,9 +1,10 @@
 //! Simulates three clusters that pass the primary role between them, under load.
 //!
-//! The other scenarios check that Raft gives each cluster one durable log. Here a cluster is just that log with the production state
-//! machine, lessor and [`quorate_member::PushPlan`]. Followers and administrators keep no state between their steps, as if each were
-//! killed after every call, and several act at once. Their proposals are lost, repeated, reordered and delayed by up to several
-//! switchovers. Clusters crash, change leaders and truncate their logs.
+//! The other scenarios check that Raft gives each cluster one durable log. This scenario therefore models a cluster as just that log,
+//! with the production state machine, lessor and [`quorate_member::PushPlan`]. Followers (the processes that copy a primary to a
+//! replica) and administrators keep no state between their steps, as if each were killed after every call, and several act at once.
+//! Their proposals are lost, repeated, reordered, or delayed until several switchovers later. Clusters crash, change leaders and
+//! truncate their logs.
 
 mod actors;
 mod cluster;
@@ -35,7 +36,7 @@ enum Reaction {
     Ignore,
     /// Record the writer's request with this number as acknowledged.
     Acknowledge(u64),
-    /// If the target declines the switchover, an administrator may make this cluster the primary again.
+    /// If the target cluster declines the switchover, an administrator may make the cluster with this index the primary again.
     Resume(usize, HandoverToken),
 }
 
@@ -49,7 +50,7 @@ pub(crate) struct Sites {
     /// Proposals in flight, keyed by arrival step and then by the order in which they were sent.
     in_flight: BTreeMap<(u64, u64), (usize, Command, Reaction)>,
     sent: u64,
-    /// The revision of each request of the writer, in the order of their numbers.
+    /// The revision at which each of the writer's requests was acknowledged, ordered by request number.
     acknowledged: Vec<i64>,
     /// The time before which each renewed lease must not expire.
     promised_us: BTreeMap<i64, u64>,

@@ -57,7 +57,7 @@ const CUT_US: (u64, u64) = (100_000, 14_000_000);
 const SETTLED_US: u64 = 45_000_000;
 const ROUND_MS: u64 = 300;
 const ROUNDS_MAX: u64 = 10;
-/// Differences between the members' wall clocks. The largest exceeds the time for which transactions wait for locks.
+/// The possible offsets between the members' wall clocks. The largest offset exceeds the lock wait timeout of transactions.
 const SKEWS_MS: [u64; 3] = [0, 500, 90_000];
 const PROFILES: [Profile; 6] =
     [Profile::Calm, Profile::Lossy, Profile::Partition, Profile::CrashStorm, Profile::Churn, Profile::Clock];
@@ -93,7 +93,7 @@ impl World {
 
 /// Identifies a leader by its member ID, its process start and its term.
 type Leadership = (MemberId, u64, Term);
-/// A placeholder sender, for requests whose response no leader is waiting for.
+/// A placeholder sender for requests whose responses are not awaited by any leader.
 const NO_LEADERSHIP: Leadership = (MemberId(0), 0, 0);
 /// Identifies a process by its cluster, its member ID and the member's start count.
 type ProcessId = (usize, MemberId, u64);
@@ -158,7 +158,7 @@ enum RemoteCallKind {
     },
     /// Sends the commit or abort decision to a participant.
     Decision,
-    /// Validates the read of the client call with this number.
+    /// Validates a read. The number identifies the client call that made the read.
     Read {
         number: u64,
         ticket: WriterTicket,
@@ -367,8 +367,8 @@ impl Federation {
         let opening = Txn { compares, success: (0..ACCOUNTS).map(put).collect(), failure: Vec::new() };
         for cluster in &mut self.clusters {
             let world = &mut cluster.world;
-            // Only the contention workload waits for the cluster version to be raised. Runs with faults also exercise clusters at an
-            // older version.
+            // Only the contention workload waits for the cluster version to be raised. Runs with faults do not wait, so that they also
+            // exercise clusters at an older version.
             let is_too_old = |view: &View| self.workload.is_contended && view.require(Feature::VoteHolds).is_err();
             while world.newest_view().is_none_or(|view| balance(&view, 0).is_none() || is_too_old(&view)) {
                 hold!(world.now < self.now + 60_000_000, "I18 no account was opened; {}", world.describe());
@@ -766,7 +766,8 @@ impl Federation {
         false
     }
 
-    /// Aborts transactions that have waited too long for locks. This runs far more often than in a real member, to provoke short races.
+    /// Aborts transactions that have waited too long for locks. This runs far more often than in a real member, to provoke races with
+    /// short time windows.
     fn forget_waiting(&mut self, at: usize, by: Leadership, view: &View) {
         let own = history(at);
         let wall_ms = self.wall_ms(at, by.0);

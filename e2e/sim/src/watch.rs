@@ -1,4 +1,5 @@
-//! Per-member Raft invariants, checked against the member's output. They detect bugs that would only rarely cause visible harm.
+//! Per-member Raft invariants, checked against the member's output. These checks detect bugs that would only rarely cause a
+//! client-visible failure.
 //!
 //! The checks use only external observations: the messages delivered, their times, and the durable records. Times are on the member's own
 //! clock. Source: the rules of `quorate_raft`'s modules, Ongaro's thesis §3.6, §4.2, §6.2.
@@ -23,7 +24,7 @@ pub struct Watch {
     honours_hints: bool,
     /// When the last message from a current leader arrived.
     contact: Option<Time>,
-    /// The highest index that an append or snapshot has matched, with the term in which it matched.
+    /// The highest log index that an append or snapshot has shown to match the leader's log, and the term in which that happened.
     matched: (Term, Index),
     /// While leading: when each member last responded in this term.
     heard: (Term, BTreeMap<MemberId, Time>),
@@ -71,7 +72,8 @@ impl Watch {
 
     /// Records an input before the member processes it.
     ///
-    /// `reading` is the member's clock, and `now` its highest reading so far. After a jump backward, the core's time lies between them.
+    /// `reading` is the current value of the member's clock, and `now` is its highest value so far. After the clock jumps backward, the
+    /// Raft node's notion of time lies between the two.
     pub fn before(&mut self, reading: Time, now: Time, input: &MemberInput, node: &Node) {
         self.forced_vote = false;
         let is_forwarded =
@@ -83,7 +85,7 @@ impl Watch {
         }
         self.is_tick = matches!(input, MemberInput::Tick);
         self.commit_before = match input {
-            // These inputs come from the engine and are not limited by the previous commit index.
+            // These inputs come from the storage engine, so the previous commit index does not limit them.
             MemberInput::Persisted { .. } | MemberInput::Installed { .. } => Index::MAX,
             _ => node.commit(),
         };
@@ -235,7 +237,7 @@ impl Watch {
         };
         self.leading_since = Some((node.term(), since));
         if !self.is_tick {
-            // After a pause, other inputs may precede the tick that makes the leader step down. That is harmless.
+            // After a pause, the leader may handle other inputs before the tick that makes it step down. That delay is harmless.
             return Ok(());
         }
         let config = node.status().newest_config.config.clone();
@@ -299,7 +301,7 @@ impl Watch {
         }
         let term = node.term();
         let live = |voter: &&MemberId| {
-            // A new leader has no responses yet, but it accepts no change until its no-op entry commits.
+            // A new leader has not received any responses yet, but it accepts no membership change until its no-op entry commits.
             self.silence(now, Time(0), **voter, term) <= 2 * self.election_us
         };
         for voters in [&config.voters, &config.voters_outgoing] {

@@ -14,7 +14,7 @@ use crate::world::{World, WorldEvent};
 
 /// Interval between a watcher's polls.
 const CHECK_INTERVAL_US: (u64, u64) = (20_000, 400_000);
-/// One in this many events finds the watcher's queue full.
+/// On average, the watcher's queue is simulated as full for one in this many events.
 const BEHIND_EVERY: u64 = 24;
 
 #[derive(Debug)]
@@ -115,7 +115,7 @@ impl World {
             watcher.begin(machine.revision() + 1);
         }
         if watcher.is_live {
-            // Send no progress notification if this member is behind the revisions that the watcher saw elsewhere.
+            // Send no progress notification if this member is behind the revisions that the watcher has received from other members.
             let is_past_start = watcher.next == machine.revision() + 1;
             if is_past_start && watcher.rng.chance(300) {
                 let revision = machine.revision();

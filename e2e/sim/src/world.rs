@@ -37,7 +37,7 @@ const EVENTS_MAX: u64 = 3_000_000;
 
 /// Number of clients that compete for the lock.
 const LOCKER_COUNT: usize = 3;
-/// The minimum election timeouts that a run can use. The maximum is twice the minimum.
+/// The possible values of a run's minimum election timeout. The maximum election timeout is twice the minimum.
 const ELECTION_US: [u64; 2] = [150_000, 300_000];
 
 /// Sizes and limits of one run, drawn from its seed.
@@ -78,7 +78,7 @@ pub(crate) enum WorldEvent {
     Deliver {
         from: MemberId,
         to: MemberId,
-        /// The sender's boot when it sent the message.
+        /// The sender's process start (`Boot`) at the time the message was sent.
         boot: Boot,
         msg: Msg,
     },
@@ -279,7 +279,7 @@ pub struct SimMember {
     pub(crate) has_leases: bool,
     pub(crate) process: Option<Process>,
     pub(crate) paused: bool,
-    /// The newest boot seen of each peer. This survives restarts.
+    /// The newest process start (`Boot`) that this member has seen for each peer. This map survives restarts.
     pub(crate) seen: BTreeMap<MemberId, Boot>,
     /// Copies of the member's volume, oldest first.
     pub(crate) copies: Vec<VolumeCopy>,
@@ -315,7 +315,7 @@ pub(crate) struct Forgot {
     pub(crate) since: u64,
 }
 
-/// A copy of a member's volume, as a backup or a clone of it.
+/// A copy of a member's volume, such as a backup or a clone.
 #[derive(Debug)]
 pub(crate) struct VolumeCopy {
     pub(crate) storage: Storage,
@@ -328,7 +328,7 @@ pub(crate) struct VolumeCopy {
 }
 
 impl SimMember {
-    /// Whether the member has failed permanently, or has lost data and will fail once that is detected.
+    /// Whether the member has failed permanently, or has lost data and will fail once the loss is detected.
     pub(crate) fn is_gone(&self) -> bool {
         self.is_dead || self.is_lying || self.lost.is_some() || self.forgot.is_some()
     }
@@ -697,7 +697,7 @@ impl World {
         if let Some(member) = self.members.get_mut(&id) {
             member.clock.jump(now, by_us);
             if let Some(process) = member.process.as_mut() {
-                // After a jump, peers' disk space reports may appear to have expired.
+                // After a clock jump, the disk space reports from peers may appear to have expired.
                 (process.low_since, process.led_since) = (None, process.led_since.map(|_| now));
             }
         }
@@ -750,7 +750,7 @@ impl World {
         self.ask_change(leader, token, None, change)
     }
 
-    /// Whether all members are running and have the newest committed configuration as their latest.
+    /// Whether all members are running and the latest configuration in each member's log is the newest committed configuration.
     pub fn is_config_settled(&self) -> bool {
         let same = |member: &SimMember| {
             member.process.as_ref().is_none_or(|p| *p.member.node().status().newest_config.config == self.oracle.config)
@@ -759,7 +759,7 @@ impl World {
         members.filter_map(|id| self.members.get(id)).all(|member| member.process.is_some() && same(member))
     }
 
-    /// Whether this voter can be lost permanently while a majority of intact copies remains.
+    /// Whether a majority of voters would still have intact data if this voter were lost permanently.
     pub fn may_lose(&self, id: MemberId) -> bool {
         let voters = &self.config().voters;
         let gone = voters.iter().filter(|id| self.members.get(id).is_some_and(SimMember::is_gone)).count();

@@ -1,7 +1,7 @@
 //! Compares a three-member cluster with etcd or another Quorate build, on the same machine and in the same run.
 //!
-//! Absolute times drift, so rounds alternate between the two, in alternating order, and the result is the median of the paired ratios.
-//! Server CPU time is read from /proc around each round and excludes the load generator.
+//! Absolute times drift, so each round measures both sides, in alternating order, and the result is the median of the paired ratios.
+//! Server CPU time is read from /proc before and after each round and excludes the load generator.
 
 use std::path::Path;
 

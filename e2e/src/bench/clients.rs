@@ -1,4 +1,4 @@
-//! `cargo xtask bench clients`: the put rate of the libraries, with request IDs, relative to clients without them.
+//! `cargo xtask bench clients`: the put rate of the client libraries, which send request IDs, relative to clients that send none.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;

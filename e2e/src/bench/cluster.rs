@@ -59,7 +59,7 @@ impl BenchCluster {
         BenchCluster::launch((0..size).map(member).collect(), None, dir, &[])
     }
 
-    /// Starts the members `zone-a`, `zone-b` and so on, behind a relay that gives each one its one-way delay.
+    /// Starts the members `zone-a`, `zone-b` and so on, behind a relay that adds each member's one-way delay from `delays_us`.
     pub fn in_zones(programs: &BenchPrograms, dir: &Path, delays_us: &[u64], flags: &[&str]) -> Result<BenchCluster> {
         let (mut members, mut routes) = (Vec::new(), Vec::new());
         for (letter, delay_us) in ('a'..).zip(delays_us) {

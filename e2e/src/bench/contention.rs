@@ -1,5 +1,5 @@
-//! `cargo xtask bench contention`: the commit rate of transactions that all write the same key and the same PostgreSQL row, paired
-//! with the rate when a second cluster takes the place of PostgreSQL.
+//! `cargo xtask bench contention`: the commit rate of transactions that all write the same key and the same PostgreSQL row. It is
+//! compared with the rate of the same workload when a second Quorate cluster replaces PostgreSQL.
 
 use std::fs::File;
 use std::num::NonZeroU8;

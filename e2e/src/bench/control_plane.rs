@@ -15,7 +15,7 @@ use super::cluster::BenchCluster;
 use super::measure::{median, wait_for};
 use super::programs::{BenchPrograms, output};
 
-/// The workloads of `quorate-e2e load`, in the order in which they run, with [`WATCHER_COST`] and [`MEMORY`].
+/// The rows of the table: the workloads of `quorate-e2e load` in the order in which they run, plus [`WATCHER_COST`] and [`MEMORY`].
 const ROWS: [&str; 11] = [
     "sorted-scan",
     "unpaged-list",
@@ -29,14 +29,15 @@ const ROWS: [&str; 11] = [
     "delete-all",
     MEMORY,
 ];
-/// The duration of the `idle-watchers` workload as a percentage of that of `puts`. It is the median of alternating pairs on one
-/// cluster.
+/// The row that gives the duration of the `idle-watchers` workload as a percentage of the duration of `puts`. The value is the median
+/// over pairs of runs, in alternating order, on one cluster.
 const WATCHER_COST: &str = "idle-watcher-cost";
 const WATCHER_COST_PAIRS: usize = 7;
 const MEMORY: &str = "memory";
-/// A second result of the memory row: the resident bytes per key beyond the key, its value and the memory of an empty member.
+/// A second result of the memory row: the resident bytes per key, after subtracting the key, its value and the memory of an empty
+/// member.
 const KEY_OVERHEAD: &str = "bytes-per-key";
-/// The size of a key of the memory row and its value.
+/// The combined size of one key and its value in the memory row.
 const MEMORY_PAIR_BYTES: f64 = 23.0 + 256.0;
 const MEMBERS: u8 = 3;
 /// Time for checkpoints to finish and for freed memory to return to the kernel.

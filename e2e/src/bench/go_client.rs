@@ -131,7 +131,7 @@ impl GoClientBench<'_> {
         let mut command = kube_apiserver::command(&self.options.kube_apiserver, endpoints, port, &self.client);
         command.arg("--etcd-certfile").arg(&self.client.cert).arg("--etcd-keyfile").arg(&self.client.key);
         command.arg("--etcd-cafile").arg(self.ca.ca()).arg("--client-ca-file").arg(self.ca.ca());
-        // Priority and fairness would limit the concurrency of the single user.
+        // Disable API Priority and Fairness, which would limit the concurrency of the single user.
         command.arg("--enable-priority-and-fairness=false");
         OwnedProcess::spawn(command.stdin(Stdio::null()).stderr(File::create(dir.join("kube-apiserver.log"))?))
     }
@@ -145,7 +145,7 @@ impl GoClientBench<'_> {
 
     /// Returns one pair of samples for each round. The order of the two sides alternates.
     fn compare(&self, targets: &[GoLoadTarget; 2], row: &GoClientRow) -> Result<Vec<[GoLoadSample; 2]>> {
-        // A short run on each side keeps the startup of one side out of the other's first sample.
+        // Warm up both sides with a short run, so that the startup work of one side does not affect the first sample of the other.
         for target in targets {
             self.sample(target, row, 0.1)?;
         }
@@ -159,11 +159,11 @@ impl GoClientBench<'_> {
     }
 }
 
-/// Returns the row of the table and that of the chart.
+/// Summarizes the samples as one table row and one chart row.
 fn summarize(label: &str, pairs: &[[GoLoadSample; 2]], cores: f64) -> (String, PictureRow) {
     let own = |field: fn(&GoLoadSample) -> f64| median(pairs.iter().map(|[ours, _]| field(ours)).collect());
     let ratio = |field: fn(&GoLoadSample) -> f64| median(pairs.iter().map(|[a, b]| field(a) / field(b)).collect());
-    // The rate ratio that servers without any cost could reach, if the generator had all cores to itself.
+    // The highest rate ratio that the load generator allows: the ratio if the servers used no CPU time and the generator had all cores.
     let ceiling = median(pairs.iter().map(|[ours, other]| cores * 1e6 / ours.generator_cpu_us / other.rate).collect());
     let (rate, rate_ratio, cpu_ratio) = (own(|one| one.rate), ratio(|one| one.rate), ratio(|one| one.server_cpu_us));
     let line = format!(
@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_shows_the_medians_of_paired_ratios_and_the_ceiling() {
+    fn a_result_row_shows_the_median_paired_ratios_and_the_throughput_ceiling() {
         let sample = |rate: f64, server_cpu_us: f64| GoLoadSample {
             rate,
             p50_us: 2_000.0,

@@ -28,8 +28,8 @@ use crate::poll;
 
 const MEMBERS: u8 = 3;
 const VALUE: &[u8] = &[b'v'; 256];
-/// Size of the filler keys that make the store larger than the quota's byte limit. Without them, members would never need to measure
-/// the prefix.
+/// Size of the filler keys that make the store larger than the quota's byte limit. In a smaller store, members could skip measuring the
+/// size of the prefix.
 const FILLER_MIB: u64 = 128;
 const QUIET_CLIENTS: usize = 6;
 

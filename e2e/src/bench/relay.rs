@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn round_trip_takes_twice_the_delay() {
+    async fn a_round_trip_through_the_relay_takes_twice_the_delay() {
         let mut stream = echo(DELAY).await;
         let mut shortest = Duration::MAX;
         for _ in 0..20 {
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn data_is_pipelined_and_stays_in_order() {
+    async fn the_relay_pipelines_data_and_keeps_it_in_order() {
         const WORDS: u64 = 2 << 20;
         let (mut from, mut to) = echo(Duration::from_millis(200)).await.into_split();
         let sent = async move {
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn link_uses_the_larger_delay_in_both_directions() {
+    fn a_link_uses_the_larger_of_its_two_delays_in_both_directions() {
         let near = route("127.0.0.1:1001=127.0.0.1:1=1000").expect("a route");
         let far = route("127.0.0.1:1002=127.0.0.1:2=20000").expect("a route");
         let other = route("127.0.0.1:1003=127.0.0.1:3=1000").expect("a route");

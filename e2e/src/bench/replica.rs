@@ -152,7 +152,8 @@ pub fn run(options: &ReplicaBenchOptions, programs: &BenchPrograms) -> Result<()
     Ok(())
 }
 
-/// Returns the primary's figures, and with a replica also the largest lag and the pause of a switchover under the same load.
+/// Returns the primary's measurements. With a replica, also returns the largest lag and the write pause during a switchover under the
+/// same load.
 fn load_new_cluster(
     options: &ReplicaBenchOptions,
     programs: &BenchPrograms,

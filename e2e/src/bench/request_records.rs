@@ -44,7 +44,7 @@ pub fn run(options: &RecordBenchOptions, programs: &BenchPrograms) -> Result<()>
         let cluster = BenchCluster::start(&programs.node(), &dir.path().join(name), 3, flags)?;
         wait_for(&programs.e2e(), &cluster, &endpoints(&cluster), name).map(|()| cluster)
     };
-    // Each comparison has new clusters, so that both sides hold the same amount of data.
+    // Start new clusters for each comparison, so that both sides hold the same amount of data.
     let accounted = [start("accounted", &[])?, start("unaccounted", &["--disable-load-accounting"])?];
     block_in_place(|| Handle::current().block_on(set_limits(&accounted[0])))?;
     compare("accounting and limits", &accounted, options, programs)?;

@@ -23,7 +23,8 @@ use crate::poll;
 use crate::transfers::put;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
-/// Number of keys that transactions write in turn. Fewer transactions than this are open at once, so they do not conflict.
+/// Number of keys that transactions write in rotation. Fewer transactions than this are open at any time, so transactions do not
+/// conflict.
 const KEYS: usize = 200;
 const OPEN_MAX: usize = KEYS / 2;
 const READER_PAUSE: Duration = Duration::from_millis(20);

@@ -1,7 +1,8 @@
 //! Flips bits in the files of a stopped member.
 //!
 //! After a restart, the member must either serve correct data (unaffected or repaired) or refuse to start with a clear error. If it
-//! refuses, the copy from before the flip is restored. That is safe, because the member has sent no messages since.
+//! refuses, the test restores the copy of its data directory from before the flip. That is safe, because the member has sent no
+//! messages since the copy was made.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -22,7 +23,8 @@ use crate::writer::read_all;
 const ROUNDS: u32 = 50;
 /// The log message of a member that has halted and must be replaced.
 const SILENCED: &str = "this member has halted permanently";
-/// Rounds before a new cluster is created. This limits undetected damage and the length of the history.
+/// Number of rounds after which the cluster is replaced by a new one. This limits the accumulation of undetected damage and the length
+/// of the client history.
 const ROUNDS_PER_CLUSTER: u32 = 50;
 const BITS_MAX: u64 = 3;
 /// Timeout for a member to exit after a signal or after rejecting its data.
@@ -125,7 +127,7 @@ async fn round(campaign: &mut Campaign, rng: &mut Rng, outcomes: &mut BTreeMap<S
     Ok(u32::try_from(bits)?)
 }
 
-/// Groups files for the statistics by replacing the numbers in their paths.
+/// Returns the file's category for the statistics, which is its path with the numbers replaced by placeholders.
 fn kind(file: &str) -> String {
     let words = file.split(['/', '-', '.']).map(|w| if w.chars().any(|c| c.is_ascii_digit()) { "N" } else { w });
     words.collect::<Vec<_>>().join(".")
@@ -171,7 +173,7 @@ async fn verdict(campaign: &mut Campaign, victim: usize, log_from: u64) -> Resul
     )
 }
 
-/// Returns the member's revision. Fails until it follows the current leader and has caught up.
+/// Returns the member's revision. Fails unless the member follows the current leader and has caught up.
 async fn serves(campaign: &Campaign, victim: usize) -> Result<i64> {
     let leader = campaign.members.leader().await?;
     let status = campaign.members.list[victim].status().await?;

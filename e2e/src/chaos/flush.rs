@@ -97,7 +97,7 @@ fn no_second_try(lines: &[String]) -> Result<()> {
         ensure!(
             again.is_none(),
             "the thread flushed again after a failed flush: {}",
-            again.expect("a failed assertion implies a matching trace line")
+            again.expect("the assertion fails only if a trace line matched")
         );
     }
     Ok(())
@@ -112,7 +112,7 @@ async fn hangs(campaign: &mut Campaign, victim: usize) -> Result<Duration> {
         ensure!(tamper.lines().iter().any(|l| l.contains("sync(")), "no flush was called");
         Ok(())
     });
-    // strace writes the line of a delayed call when it begins.
+    // strace starts the trace line of a delayed call as soon as the call begins.
     seen.await?;
     campaign.recorder().forget_gap();
     tokio::time::sleep(HANG / 2).await;

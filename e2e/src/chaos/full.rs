@@ -1,5 +1,6 @@
-//! Fills members' disks. A follower waits for space while the others continue. A leader rejects writes that add data, or transfers
-//! leadership. A member that exits must log the reason. Reads continue, and freeing space is enough to recover.
+//! Fills members' disks. A follower with a full disk waits for space while the other members continue. A leader with a full disk
+//! rejects writes that add data, or transfers leadership. A member that exits must log the reason. Reads must continue, and the cluster
+//! must recover once space is freed.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -24,7 +25,7 @@ const FILL_LIMIT: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(50);
 /// How long to wait for other members to exit after the first one.
 const LAST_ENDS: Duration = Duration::from_secs(2);
-/// The number of reads that must succeed on a full disk. The number of writes, `WRITES`, applies if only one member's disk is full.
+/// The number of reads that must succeed while a disk is full. If only one member's disk is full, `WRITES` writes must succeed as well.
 const READS: u64 = 50;
 const WRITES: u64 = 50;
 const READ_LIMIT: Duration = Duration::from_secs(10);
@@ -97,7 +98,7 @@ async fn fill(campaign: &mut Campaign, images: &[Image], victims: &[usize]) -> R
     Ok(1)
 }
 
-/// Whether a member has exited. Fails if it exited without logging the lack of space.
+/// Returns whether a member has exited. Fails if it exited without logging that its disk is full.
 fn ended_clearly(campaign: &mut Campaign, at: usize, log_from: u64) -> Result<bool> {
     let member = &mut campaign.members.list[at];
     let Some(status) = member.try_ended()? else { return Ok(false) };

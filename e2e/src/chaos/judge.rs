@@ -1,8 +1,8 @@
 //! Verifies a run: no acknowledged write is lost, the history is strictly serializable, and all members have the same data.
 //!
-//! There are three largely independent checks: acknowledged writes against a listing of the keys, the whole history by revision, and
-//! samples of the history by an exhaustive search that does not rely on revision order. Finally, each member's local data and hash are
-//! compared.
+//! There are three largely independent checks. Acknowledged writes are compared with a listing of the keys. The whole history is
+//! checked in revision order. Samples of the history are checked by an exhaustive search that does not rely on revision order. Finally,
+//! the members' local data and hashes are compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -32,10 +32,10 @@ const AGREE_LIMIT: Duration = Duration::from_secs(30);
 /// The number of history windows to search, and the calls per window. Search time grows exponentially with the calls.
 const WINDOWS_MAX: usize = 200;
 const WINDOW_CALLS: usize = 24;
-/// Maximum number of calls with an unknown outcome in a searched window. Each such call can be ordered anywhere, which makes the search
-/// too slow, so other windows get only the strict check.
+/// Maximum number of calls with an unknown outcome in a searched window. Each such call can be ordered anywhere, which slows the
+/// search, so windows with more such calls get only the strict serializability check.
 const WINDOW_OPEN_MAX: usize = 2;
-/// The client's limit on one message of the full history.
+/// The client's size limit for one message when it reads the full history.
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
 
 /// Counts of what a run verified. A passing run with low counts proves little.
@@ -169,7 +169,7 @@ fn commit(kvs: &mut BTreeMap<String, Kv>, change: &KeyChange) {
 
 /// Waits until a member's local data equals `wanted` at `revision`.
 pub async fn same_as(endpoint: &str, wanted: &BTreeMap<String, Kv>, revision: i64) -> Result<()> {
-    poll::until("the member to have applied everything", AGREE_LIMIT, Duration::from_millis(100), async || {
+    poll::until("the member to apply all committed entries", AGREE_LIMIT, Duration::from_millis(100), async || {
         for prefix in [ONCE_PREFIX, "r/"] {
             let (own, stored) = read_all(endpoint, prefix, Some(0)).await?;
             ensure!(own == revision, "at revision {own}, not {revision}");
@@ -218,7 +218,7 @@ fn search_windows(history: &History) -> Result<usize> {
 }
 
 /// Splits the history into windows at points where no call is in flight. A call with an unknown outcome may take effect later, so it is
-/// carried into later windows while it could explain an unclaimed change.
+/// carried into later windows as long as it could explain a change that no acknowledged write accounts for.
 fn windows(history: &History) -> Vec<History> {
     let mut found = Vec::new();
     let mut cursor = Cursor { kvs: BTreeMap::new(), revision: history.start.revision, changes: &history.changes };
@@ -226,7 +226,8 @@ fn windows(history: &History) -> Vec<History> {
     let mut open: Vec<&Operation> = Vec::new();
     let mut current: Vec<&Operation> = Vec::new();
     let (mut latest_end, mut seen_revision) = (0, history.start.revision);
-    // The history has every change, so a call with an unknown outcome that matches no unclaimed change had no effect.
+    // The history contains every change. A call with an unknown outcome therefore had no effect if it matches none of the changes that
+    // acknowledged writes leave unexplained.
     let left_no_trace =
         |o: &Operation| o.outcome == Outcome::Unknown && !unclaimed.iter().any(|c| might_make(&o.call, c));
     for operation in history.operations.iter().filter(|o| !left_no_trace(o)) {
@@ -358,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn window_with_a_wrong_revision_is_rejected() {
+    fn a_window_of_calls_with_a_wrong_revision_is_rejected() {
         assert!(search_windows(&history(true, 4)).is_err());
     }
 }

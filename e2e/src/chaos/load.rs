@@ -159,7 +159,8 @@ impl ChaosRecorder {
     pub fn reads(&self) -> u64 {
         self.reads.load(Ordering::Relaxed)
     }
-    /// Returns the longest gap between acknowledged writes since the previous call, including the current gap.
+    /// Returns the longest gap between acknowledged writes since this method was last called, including a gap that is still in
+    /// progress.
     pub fn take_gap(&self) -> Duration {
         let now = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
         let open = now.saturating_sub(self.last_ack_us.load(Ordering::SeqCst));

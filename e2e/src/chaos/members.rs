@@ -1,6 +1,6 @@
 //! Async access to a cluster of testbed members: its status, its leader and the exit of its processes.
 //!
-//! The program is quorate-node or etcd. Both take the same flags, so the same prober can measure them.
+//! The server program is either quorate-node or etcd. Both take the same flags, so the same measurement code works for both.
 
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};

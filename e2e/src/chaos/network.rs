@@ -1,7 +1,7 @@
 //! Network faults. Each member has its own network namespace on a bridge, and iptables drops packets at chosen receivers.
 //!
-//! One rule cuts only one direction. Clients are on the bridge and can always reach every member, which tests that an isolated member never
-//! returns a wrong result.
+//! Each firewall rule blocks only one direction. Clients are attached to the bridge and can always reach every member, so the test can
+//! verify that an isolated member never returns a wrong result.
 
 use std::path::Path;
 use std::time::Duration;
@@ -99,7 +99,7 @@ async fn classes(campaign: &mut Campaign, setting: &Setting) -> Result<()> {
             cut_for_a_while(&[Cut::between(from, at)], &[], &mut rng).await
         })
         .await?;
-    // Only one pair is disconnected. The leader may be one of the pair, or the member that reaches both.
+    // Disconnect only one pair of members. The leader may be in that pair, or it may be the third member, which can still reach both.
     campaign
         .class("partial partition", rounds, async |_, n| {
             let (a, b) = (n as usize % 3, (n as usize + 1) % 3);
@@ -155,7 +155,7 @@ async fn rule(action: &str, cut: &Cut, condition: &[&str]) -> Result<()> {
     tool("ip", args).await.map(drop)
 }
 
-/// Returns the number of packets that a cut's rule has dropped.
+/// Returns the number of packets that the firewall rule has dropped.
 async fn dropped(cut: &Cut) -> Result<u64> {
     let listing = run(&format!("ip netns exec {} iptables -w -nvxL INPUT", namespace(cut.at))).await?;
     let line = listing.lines().find(|l| l.contains("DROP") && l.split_whitespace().any(|w| w == cut.from));
@@ -188,7 +188,7 @@ pub async fn build(members: usize) -> Result<()> {
     Ok(())
 }
 
-/// Checks that a cut drops only one sender's packets at one receiver, and only while it is in place.
+/// Checks that a firewall rule drops only one sender's packets at one receiver, and only while the rule is installed.
 pub async fn self_test() -> Result<()> {
     // The port is closed, so a delivered packet causes an immediate reset. The exit code distinguishes that from a timeout.
     ensure!(reaches(0, 1).await? && reaches(1, 0).await?, "the namespaces do not reach each other without a fault");
@@ -198,10 +198,10 @@ pub async fn self_test() -> Result<()> {
     let count = dropped(&cut).await?;
     rule("-D", &cut, &[]).await?;
     ensure!(!through && count > 0, "packets pass the cut ({count} dropped)");
-    ensure!(others, "the cut also drops packets from other senders");
-    ensure!(reaches(0, 1).await?, "packets are still dropped after the cut was removed");
+    ensure!(others, "the partition rule also drops packets from other senders");
+    ensure!(reaches(0, 1).await?, "packets are still dropped after the partition was removed");
     eprintln!(
-        "    self-test: a cut dropped {count} packet(s) of one sender at one receiver, and none without the rule"
+        "self-test: a partition rule dropped {count} packet(s) from one sender to one receiver; none were dropped without it"
     );
     Ok(())
 }

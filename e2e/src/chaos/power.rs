@@ -42,14 +42,14 @@ pub async fn run(setting: &Setting) -> Result<Vec<ClassResult>> {
 
 async fn start(setting: &Setting, prefix: Vec<String>) -> Result<(Campaign, Vec<Image>)> {
     let (images, homes) = setting.on_images(IMAGE_MIB).await?;
-    // Checkpoint often, so that cuts also interrupt checkpoints.
+    // Checkpoint often, so that power cuts also interrupt checkpoints.
     let program = setting.program(&["--snapshot-count", "300", "--snapshot-catchup-entries", "100"]);
     let members = Members::new(Program { prefix, ..program }, homes, &setting.dir)?;
     Ok((Campaign::start(setting, members).await?, images))
 }
 
-/// Checks that the cuts lose acknowledged writes if flushes are disabled. Otherwise, a passing run would prove nothing about the fault
-/// injection or the acknowledgement check.
+/// Checks that power cuts lose acknowledged writes if flushes are disabled. Without this self-test, a passing run would not prove that
+/// the fault injection and the acknowledgement check work.
 async fn lying_disks_lose(setting: &Setting) -> Result<()> {
     let setting = Setting { dir: setting.dir.join("lying"), ..setting.clone() };
     std::fs::create_dir_all(&setting.dir)?;
@@ -64,7 +64,8 @@ async fn lying_disks_lose(setting: &Setting) -> Result<()> {
             break;
         }
     }
-    // Stop these clients before the next cluster reuses the ports, or their writes would be missing from its history.
+    // Stop these clients before the next cluster reuses the ports. Otherwise they would write to that cluster, and its recorded history
+    // would lack those writes.
     campaign.load.stop().await?;
     campaign.members.end().await;
     for image in &mut images {
@@ -101,7 +102,7 @@ async fn cut(campaign: &mut Campaign, images: &mut [Image]) -> Result<u32> {
     Ok(1)
 }
 
-/// Writes 4096 bytes with a flush and 4096 without, and checks that only the first part survives a cut.
+/// Writes 4096 bytes with a flush and 4096 without, and checks that only the first part survives a power cut.
 async fn self_test(dir: &Path) -> Result<()> {
     let mut image = Image::create(dir, "self-test", 64).await?;
     let path = image.mount.join("probe");

@@ -13,7 +13,7 @@ use crate::poll;
 
 const KILL_ROUNDS: u32 = 10;
 const STOP_ROUNDS: u32 = 5;
-/// Maximum downtime of a killed member. Restarts then happen both before and after a new leader is elected.
+/// Maximum downtime of a killed member. With this value, some restarts happen before a new leader is elected and some after.
 const AWAY_MS_MAX: u64 = 800;
 /// Maximum time that a member is paused. The longer pauses outlast an election.
 const PAUSED_MS_MAX: u64 = 3_000;

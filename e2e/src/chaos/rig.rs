@@ -1,7 +1,7 @@
 //! Fault injection through system tools: loop-mounted file systems, power cuts and failing system calls.
 //!
-//! Run this inside private namespaces, as `cargo xtask chaos` does, so that leftovers disappear with the process. This module must not
-//! depend on how members behave.
+//! Use this module inside private Linux namespaces, as `cargo xtask chaos` does, so that leftover mounts disappear when the process
+//! exits. This module must not depend on how members behave.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -80,7 +80,7 @@ impl Image {
 impl Drop for Image {
     fn drop(&mut self) {
         if self.is_mounted {
-            // After a failure, a process may still use the mount. It then disappears with the mount namespace.
+            // After a failure, a process may still use the mount. In that case the mount disappears with the mount namespace.
             let _ = std::process::Command::new("umount").arg("-l").arg(&self.mount).status();
         }
     }

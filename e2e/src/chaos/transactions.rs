@@ -35,7 +35,8 @@ const ROUNDS: u32 = 2;
 /// Time after a fault ends by which all earlier transactions must be resolved.
 const DOUBT_LIMIT: Duration = Duration::from_secs(10);
 const DOUBT_GRACE: Duration = Duration::from_secs(1);
-/// Time limit for participants to decide without their coordinator. They wait 10 s for it, and then decide in rounds of 5 s.
+/// Time limit for participants to decide without their coordinator. They wait 10 s for the coordinator, and then try to decide in
+/// rounds of 5 s.
 const TAKEOVER_LIMIT: Duration = Duration::from_secs(25);
 /// Maximum attempts to cut the network in the middle of the pre-commit phase.
 const CUTS_MAX: usize = 50;
@@ -490,8 +491,8 @@ impl Trial {
         ))
     }
 
-    /// Checks that each transfer is in all of its clusters or in none, that this matches its client's result, and that the transfers
-    /// account for the balances.
+    /// Checks three properties: each transfer is applied in all of its clusters or in none, that outcome matches the result that its
+    /// client received, and the applied transfers account for the balances.
     async fn compare_clusters(&self) -> Result<usize> {
         let (mut notes, mut balances) = (Vec::new(), BTreeMap::new());
         for (members, name) in self.clusters.iter().zip(NAMES) {
@@ -526,8 +527,8 @@ impl Trial {
     }
 }
 
-/// Isolates a leader for a while. Only its own followers are certain to exchange packets with it, so the other firewall rules may drop
-/// none.
+/// Isolates a leader temporarily. Only the leader's own followers are certain to exchange packets with it, so the firewall rules for
+/// other members may drop no packets.
 async fn cut_leader_off(cuts: &[Cut]) -> Result<()> {
     let seen = cut_for(ONE_WAY_CUT, cuts, &[]).await?;
     ensure!(seen >= MEMBERS - 1, "only {seen} of these firewall rules dropped a packet: {cuts:?}");

@@ -1,5 +1,5 @@
-//! Runs many members as plain processes, each on its own IP address, controlled by JSON lines on standard input. Replaces a container
-//! runtime without the overhead of pods.
+//! Runs many members as plain processes, each on its own IP address, controlled by JSON lines on standard input. This takes the place
+//! of a container runtime and avoids the overhead of pods.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -21,7 +21,7 @@ use crate::kubernetes::api::{KubeApi, is_code};
 use crate::kubernetes::cluster::text;
 
 pub const NODE: &str = "hosted";
-/// The members' address range. It is local to the host pod's node, and the other nodes route it there.
+/// The members' address range. It is local to the node that runs the host pod, and the other nodes route the range to that node.
 pub const RANGE: &str = "10.99.0.0/16";
 const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 /// Interval for renewing the node's Lease. It is well below the time after which Kubernetes marks the node as not ready.

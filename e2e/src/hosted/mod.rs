@@ -1,8 +1,9 @@
 //! Scale test with many clusters under one operator. Measures the operator's memory, the time until all clusters are ready, and whether one
 //! cluster with hung members delays the others.
 //!
-//! A small machine cannot start three hundred pods, so the members run as plain processes in one pod ([`host`]), and this program acts as
-//! the kubelet of their node ([`kubelet`]). The operator cannot see the difference, so its measurements remain valid.
+//! A small machine cannot start three hundred pods, so the members run as plain processes in one pod ([`host`]), and this program acts
+//! as the kubelet of their node ([`kubelet`]). To the operator these members are indistinguishable from real pods, so the measurements
+//! of the operator remain valid.
 
 pub mod host;
 mod kubelet;

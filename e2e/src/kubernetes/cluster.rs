@@ -18,8 +18,8 @@ pub const POLL: Duration = Duration::from_millis(500);
 pub const WRITER: &str = "quorate-writer";
 /// The cluster under test.
 pub const NAME: &str = "orders";
-/// Pause of each of the four writer workers after a write. About 100 writes per second reveal any outage, and are few enough to verify
-/// after each scenario.
+/// The pause of each of the writer's four workers after a write. This gives about 100 writes per second, which is enough to reveal any
+/// outage and few enough to verify after each scenario.
 const WRITER_PAUSE_MS: u32 = 30;
 /// The writers' pause without `--all`. It is longer because members in a debug build need a whole CPU core for 100 writes per second.
 const SLOW_WRITER_PAUSE_MS: u32 = 200;
@@ -148,7 +148,7 @@ impl Cluster {
         .await
     }
 
-    /// Waits until a member leads in a later term.
+    /// Waits until a member is the leader of a term after `term`.
     pub async fn leader_after(&self, term: u64) -> Result<String> {
         poll::until("a leader in a later term", LIMIT, POLL, async || {
             let (name, now) = self.leader().await?;
@@ -189,7 +189,8 @@ impl Cluster {
         self.writer_pod(WRITER, "https://orders:2379", Some(&secret), &[&pause, "--seconds-max=14400"]).await
     }
 
-    /// Starts a writer pod that also contains etcdctl. Environment variables point both at the client certificate in `secret`.
+    /// Starts a writer pod that also contains etcdctl. Environment variables configure both the writer and etcdctl to use the client
+    /// certificate in `secret`.
     pub async fn writer_pod(&self, name: &str, endpoint: &str, secret: Option<&str>, more: &[&str]) -> Result<()> {
         let mut command = vec!["/quorate-e2e", "writer", "--dir=/data/acks", "--stop-file=/data/stop"];
         let endpoints = format!("--endpoints={endpoint}");
@@ -263,7 +264,8 @@ impl Cluster {
         self.exec(&["/quorate-e2e", "check", "--endpoints=https://orders:2379", "--dir=/data/acks"]).await.map(drop)
     }
 
-    /// The node names. The last is the node that no scenario disrupts: the control plane node, or else the last by name.
+    /// Returns the node names. The last entry is the node that no scenario disrupts: the control plane node if there is one, and
+    /// otherwise the node whose name sorts last.
     pub async fn nodes(&self) -> Result<Vec<String>> {
         let mut nodes = self.api.items("/api/v1/nodes").await?;
         let name = |node: &Value| node["metadata"]["name"].as_str().unwrap_or_default().to_owned();

@@ -54,8 +54,8 @@ pub struct OutageReport {
 /// Clusters up to this size tolerate no failure, so an edit that restarts a member implies downtime.
 const SIZE_WITHOUT_MARGIN: usize = 2;
 
-/// The kubelet reports a recovered pod as unready until its next probe. For this long, the member's own log takes precedence over such
-/// reports.
+/// After a pod recovers, the kubelet keeps reporting it as unready until the next probe. For this long after a recovery, the member's
+/// own log takes precedence over such reports.
 const PROBED_WITHIN_MS: i128 = 5_000;
 
 /// The known state of a member's pod.
@@ -65,7 +65,7 @@ struct PodHistory<'a> {
     newest: Option<&'a str>,
     /// Whether the member's log shows that its process has started.
     has_started: bool,
-    /// Since when the process has been following or leading. The kubelet notices this seconds later.
+    /// The time since which the process has been a follower or the leader. The kubelet detects this only seconds later.
     serves: Option<Timestamp>,
     down: Option<Down<'a>>,
 }
@@ -97,7 +97,7 @@ impl<'a> PodHistory<'a> {
         if !heard.is_ready {
             let was_ready = self.ready == Some(&heard.uid);
             self.ready = self.ready.filter(|uid| *uid != heard.uid);
-            // Ignore reports about a pod that has never been ready, which the kubelet can repeat at any time.
+            // Ignore unready reports for a pod that has never been ready, because the kubelet can repeat such reports at any time.
             let is_recent = |since: Timestamp| heard.at.duration_since(since).as_millis() < PROBED_WITHIN_MS;
             self.serves = self.serves.filter(|since| !was_ready || is_recent(*since));
             return None;
@@ -166,8 +166,8 @@ impl<'a> Pods<'a> {
     }
 }
 
-/// Checks every disruption of a running voter. No other voter may be down because of the operator, for whatever reason, and the remaining
-/// voters must have a ready quorum. Disruptions that a user requested (fencing, or stopping the whole cluster) are exempt.
+/// Checks every disruption of a running voter. No other voter may be down as a result of any operator action, and the remaining ready
+/// voters must form a quorum. Disruptions that a user requested (fencing, or stopping the whole cluster) are exempt.
 pub fn check(
     heard: &[PodReadinessReport],
     lines: &[MemberLogLine],
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn next_disruption_is_allowed_once_the_previous_member_is_ready() {
+    fn disrupting_another_member_is_allowed_once_the_previous_member_is_ready() {
         let two = [at("10", A, DisruptionKind::Evict), at("20", B, DisruptionKind::Evict)];
         let early = judge(&[], &two, &[]);
         assert_eq!((early.taken_down, faults(&early)), (2, (1, 1)), "{early:?}");
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn quorum_must_remain_regardless_of_why_other_voters_are_down() {
+    fn a_disruption_must_leave_a_quorum_regardless_of_why_other_voters_are_down() {
         let gone = [readiness("05", B, "b1", false)];
         let verdict = judge(&gone, &[at("10", A, DisruptionKind::Evict)], &[]);
         assert_eq!((verdict.taken_down, faults(&verdict)), (1, (0, 1)), "{verdict:?}");
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn disrupting_a_down_member_is_exempt_but_it_still_counts_as_down() {
+    fn disrupting_a_member_that_is_already_down_is_allowed_and_it_still_counts_as_down() {
         let gone = [readiness("05", B, "b1", false)];
         let verdict = judge(&gone, &[at("10", B, DisruptionKind::DeletePod), at("20", C, DisruptionKind::Evict)], &[]);
         assert_eq!((verdict.taken_down, verdict.others, faults(&verdict)), (1, 1, (1, 1)), "{verdict:?}");
@@ -327,13 +327,13 @@ mod tests {
         // Two voters tolerate no failure, so downtime is expected.
         assert_eq!(faults(&judge_by(&logs_with(out), &[], &two("16"), &[])), (0, 0));
         let four = out.replace("{2b, 3c}", "{2b, 3c, 4d}");
-        // The first member was disrupted as a voter and removed afterward, and the fourth never reports ready.
+        // The first member was disrupted while it was a voter and was removed afterward. The fourth member never reports ready.
         assert_eq!(faults(&judge_by(&logs_with(&four), &[], &two("10"), &[])), (0, 1));
         assert_eq!(faults(&judge(&[], &two("10"), &[])), (1, 1));
     }
 
     #[test]
-    fn requested_disruptions_are_exempt_but_count_as_outages() {
+    fn user_requested_disruptions_are_not_violations_but_count_as_outages() {
         let fence = |names: &str| edit("05", json!({"metadata": {"annotations": {ANNOTATION_FENCE: names}}}));
         let sleep = edit("15", json!({"spec": {"replicas": 0}}));
         let two = [at("10", A, DisruptionKind::Stop), at("20", B, DisruptionKind::Stop)];

@@ -1,5 +1,6 @@
-//! Checks that the status reports the problem whenever a client's writes fail for 15 s or a listed backup cannot be restored. This
-//! applies to every scenario. This module does no I/O: [`super::write_watch`] and the repository scenarios record the samples.
+//! Checks that the cluster's status reports a problem whenever a client's writes fail for 15 s or a listed backup cannot be restored.
+//! This check applies to every scenario. This module does no I/O: [`super::write_watch`] and the repository scenarios record the
+//! samples.
 
 use std::collections::BTreeMap;
 
@@ -22,13 +23,13 @@ pub struct WriteSample {
     pub has_operator: bool,
 }
 
-/// One attempt to restore what a status reports as restorable.
+/// One attempt to restore a backup or recovery window that a resource's status reports as restorable.
 #[derive(Debug, Clone)]
 pub struct RestoreSample {
     pub at_ms: u64,
     /// Identifies the resource and the backup or recovery window that it reports as restorable.
     pub claim: String,
-    /// How long the operator may take to notice a loss.
+    /// How long the operator may take to detect that the backup or recovery window is lost.
     pub limit_ms: u64,
     pub failure: Option<String>,
 }
@@ -53,7 +54,7 @@ fn unreported_outages(samples: &[WriteSample]) -> impl Iterator<Item = String> {
             is_green(a) && is_green(b) && a.acknowledged == b.acknowledged && b.at_ms - a.at_ms <= SAMPLE_GAP_MS
         });
         stalls.find_map(|stall| {
-            // A writer that has stopped makes no progress either, so the outage ends with its last failure.
+            // A writer that has stopped also makes no progress, so treat the outage as ending at the writer's last failed write.
             let last = stall.windows(2).rfind(|pair| pair[1].failed > pair[0].failed)?[1];
             let length_ms = last.at_ms - stall[0].at_ms;
             (length_ms >= WRITES_FAILING_MS).then(|| format!("all writes of {} failed for {length_ms} ms", last.writer))
@@ -119,7 +120,8 @@ mod tests {
 
     #[test]
     fn status_must_stop_listing_an_unrestorable_backup_in_time() {
-        // `.` is a restore that works, `x` one that fails, and a space a time when the backup is not reported.
+        // In the timeline, `.` is a successful restore, `x` is a failed restore, and a space is a time when the status does not list
+        // the backup.
         for (timeline, holds) in [("..xxxxx   ", true), ("..xxxxxx", false), ("xxxx.xxxx", true), ("xxx   xxx", true)] {
             let sample = |(second, mark): (u64, char)| RestoreSample {
                 at_ms: second * 1_000,

@@ -71,7 +71,7 @@ impl Follower {
         Ok(Follower { dir: dir.to_path_buf(), leaders, _discovery })
     }
 
-    /// Every line so far, as (`namespace/pod`, line).
+    /// Returns every log line collected so far, as (`namespace/pod`, line).
     pub fn lines(&self) -> Result<Vec<(String, String)>> {
         let mut lines = Vec::new();
         for entry in std::fs::read_dir(&self.dir)? {
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leader_that_stepped_down_is_not_expected_in_the_status() {
+    fn a_leader_that_stepped_down_is_not_required_to_appear_in_the_status() {
         let leaders = Leaders::default();
         let at: Timestamp = "2026-11-25T07:00:00Z".parse().unwrap();
         let note = |member: &str, event: &MemberEvent| take_note(&leaders, "n/orders".to_owned(), member, event, at);

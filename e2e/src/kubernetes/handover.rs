@@ -9,7 +9,8 @@ use super::timeline::{
     voters_at,
 };
 
-/// A disruption counts as following a handover if the member was leader within this many seconds before it.
+/// A disruption counts as preceded by a leadership handover if the member was the leader within this many seconds before the
+/// disruption.
 const RECENTLY_SECONDS: i64 = 120;
 
 /// A member that was leader shortly before it was disrupted, with the timing of its leadership transfer.
@@ -116,14 +117,16 @@ impl<'a> Leaderships<'a> {
         }
     }
 
-    /// The term of this member's last leadership, and when it ended, by stepping down or by another member's higher term.
+    /// Returns the last term in which this member was the leader, and when that leadership ended. It ends when the member steps down or
+    /// another member becomes the leader of a higher term.
     fn last_leadership(&self, member: &str) -> Option<(u64, Option<Timestamp>)> {
         let (_, term, _) = self.leaderships.iter().rev().find(|(who, ..)| *who == member)?;
         let outvoted = self.leaderships.iter().find(|(who, t, _)| *who != member && t > term).map(|(.., at)| *at);
         Some((*term, self.ended.get(member).copied().into_iter().chain(outvoted).min()))
     }
 
-    /// A fenced member may be stopped while it votes, but not while it leads.
+    /// Returns the rule that this disruption violates, if any. A fenced member may be stopped while it is a voter, but not while it is
+    /// the leader.
     fn violation(&self, disruption: &MemberDisruption, names: &Names<'_>, is_fenced: bool) -> Option<String> {
         let MemberDisruption { at, member, what } = disruption;
         let own: BTreeSet<&str> = names.ids(member);
@@ -134,7 +137,7 @@ impl<'a> Leaderships<'a> {
         {
             return Some(format!("{at}: {what:?} of {member} while it is a voter in the committed configuration"));
         }
-        // A sole voter cannot transfer leadership, so the edit implies downtime.
+        // A sole voter cannot transfer leadership, so an edit that restarts it necessarily causes downtime.
         if self.voters.is_some_and(|(_, voters)| voters.len() == 1 && votes(voters)) {
             return None;
         }
@@ -193,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn eviction_after_a_handover_is_valid_and_counted() {
+    fn an_eviction_after_a_leadership_handover_is_valid_and_counted() {
         let lines = logs(&[(A, START), (B, SECOND), (A, GIVEN), (B, TAKEN)]);
         let verdict = judge(&lines, at("10.0", A, DisruptionKind::Evict));
         assert!(verdict.violations.is_empty(), "{verdict:?}");
@@ -231,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fenced_voter_may_be_stopped_unless_it_leads() {
+    fn a_fenced_voter_may_be_stopped_unless_it_is_the_leader() {
         let fence = |names: Value| json!({"metadata": {"annotations": {ANNOTATION_FENCE: names}}});
         let edits = [edit("09.5", fence(json!("orders-bbbbb , orders-aaaaa"))), edit("11", fence(Value::Null))];
         let lines = logs(&[(A, START), (B, SECOND)]);
@@ -290,7 +293,7 @@ mod tests {
         assert_eq!(
             verdict(&[gone, audited("11.0", "patch", 201)], "12.0"),
             0,
-            "earlier leaderships belong to the previous cluster"
+            "earlier leader terms belong to the previous cluster"
         );
     }
 }

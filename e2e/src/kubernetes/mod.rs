@@ -1,7 +1,8 @@
-//! Tests the operator on a real Kubernetes: a table of scenarios under one continuous linearizable writer.
+//! Tests the operator on a real Kubernetes cluster. A table of scenarios runs while one client writes continuously with linearizable
+//! requests.
 //!
-//! The writer runs as a pod, so any KUBECONFIG works. The members' complete logs are saved. At the end they are compared with the API
-//! server's audit log, if it is available, to check that no leader was disrupted before it transferred leadership.
+//! The writer runs as a pod, so any KUBECONFIG works. The members' complete logs are saved. At the end, those logs are compared with
+//! the API server's audit log, if available, to check that no leader was disrupted before it transferred leadership.
 
 pub mod api;
 mod audit;
@@ -198,7 +199,8 @@ async fn suite(cluster: &Cluster, evidence: &Evidence, report: &mut ScenarioRepo
     failed.map_or(Ok(()), Err)
 }
 
-/// Runs a scenario. Afterwards the members must be healthy, no acknowledged write lost, and no outage unreported.
+/// Runs a scenario. Afterward, the members must be healthy, no acknowledged write may be lost, and every outage must have been reported
+/// in the status.
 async fn one(
     cluster: &Cluster,
     evidence: &Evidence,

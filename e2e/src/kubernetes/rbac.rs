@@ -12,7 +12,7 @@ pub type Right = (String, String, String);
 /// Permissions that the suite cannot exercise, each with the reason.
 pub const EXCUSED: [((&str, &str, &str), &str); 1] = [(
     ("discovery.k8s.io", "endpointslices/restricted", "create"),
-    "only OpenShift requires it, for an EndpointSlice that contains a pod address",
+    "required only on OpenShift, for an EndpointSlice that contains a pod address",
 )];
 
 /// The permissions that the given Roles and ClusterRoles grant.
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_expand_to_individual_permissions() {
+    fn rbac_rules_expand_to_individual_permissions() {
         let role = json!({"rules": [{"apiGroups": ["", "apps"], "resources": ["pods"], "verbs": ["get", "list"]}]});
         assert_eq!(granted(&[role]).len(), 4);
     }

@@ -114,8 +114,9 @@ fn term_of(status: &Value) -> u64 {
     status["leader"]["term"].as_u64().or(status["raft"]["term"].as_u64()).unwrap_or_default()
 }
 
-/// Detects a serving leader with a later term than the status shows. The lag counts from when it began serving or, if later, from when the
-/// status last showed it, because the status has no leader during a transfer.
+/// Detects a serving leader whose term is later than the term in the status. The lag is measured from when that leader began serving.
+/// If the status showed that leader more recently, it is measured from then instead, because the status has no leader during a
+/// transfer.
 fn leader(status: &Value, (newest, last_shown): (u64, Instant), leaders: &Leaders, cluster: &str) -> Untrue {
     let known = leaders.lock().expect("the lock is not poisoned").get(cluster).cloned();
     let Some(Leading { term, since, .. }) = known.filter(|known| known.still_leads) else { return Vec::new() };

@@ -62,11 +62,11 @@ pub enum DisruptionKind {
     Evict,
     /// The member's StatefulSet is scaled to zero.
     Stop,
-    /// The StatefulSet of a retiring member with required anti-affinity is scaled to zero. This may free its node while it is still a
-    /// voter.
+    /// The StatefulSet of a retiring member with required anti-affinity is scaled to zero to free its node. This may happen while the
+    /// member is still a voter.
     Vacate,
     DeleteRecord,
-    /// A membership removal, which is requested from the leader instead of the API server.
+    /// The member is removed from the Raft configuration. This request goes to the Raft leader, not to the API server.
     Remove,
 }
 
@@ -173,7 +173,8 @@ pub fn disruptions(requests: &[AuditedRequest]) -> Vec<MemberDisruption> {
         let record = if r.resource == "pods" { r.name.strip_suffix("-0")? } else { &r.name };
         Some(MemberDisruption { at: r.at, member: format!("{}/{record}", r.namespace), what })
     };
-    // A recovery stops all members on purpose, so the rules for voluntary disruptions do not apply to its cluster.
+    // A recovery deliberately stops all members, so the rules for voluntary disruptions do not apply to a cluster that is being
+    // recovered.
     let rebuilds = |r: &&AuditedRequest| {
         r.body["metadata"]["annotations"]["quorate.dev/identity"]
             .as_str()
@@ -382,7 +383,7 @@ mod tests {
 
     /// `kubectl scale` uses the scale subresource.
     #[test]
-    fn scaling_to_zero_through_the_subresource_stops_all_members() {
+    fn scaling_to_zero_through_the_scale_subresource_is_recorded_as_stopping_all_members() {
         let scaled = AuditedRequest { subresource: "scale".to_owned(), ..edit("05", json!({"spec": {"replicas": 0}})) };
         let asked = asked(&[scaled]);
         assert!(SpecHistory::at(&asked, "n/orders", "2026-11-25T07:00:06Z".parse().unwrap()).all_stop);

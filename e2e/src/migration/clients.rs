@@ -1,4 +1,4 @@
-//! Clients that must not notice a migration: a writer, and etcd's own client with a watch and a lock.
+//! Clients that a migration must not disturb: a writer, and etcd's own client with a watch and a lock.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use crate::poll;
 const WRITE_INTERVAL: Duration = Duration::from_millis(20);
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(10);
 
-/// Writes the numbers from 0 in order, and repeats each write until it is acknowledged.
+/// Writes consecutive numbers starting at 0, and retries each write until it is acknowledged.
 #[derive(Debug)]
 pub struct SequenceWriter {
     acknowledged: Arc<Mutex<Vec<Instant>>>,
@@ -22,7 +22,8 @@ pub struct SequenceWriter {
 }
 
 impl SequenceWriter {
-    /// `write` must succeed without a second effect if an earlier attempt took effect.
+    /// Starts the writer. `write` must be idempotent: if an earlier attempt took effect, a retry must succeed without taking effect
+    /// again.
     pub fn start<F>(write: impl Fn(usize) -> F + Send + 'static) -> SequenceWriter
     where
         F: Future<Output = Result<()>> + Send + 'static,
@@ -76,7 +77,7 @@ impl SequenceWriter {
     }
 }
 
-/// Checks that `found` has the numbers from 0 in order, each once, and at least `acknowledged` of them.
+/// Checks that `found` contains consecutive numbers starting at 0, without duplicates, and has at least `acknowledged` entries.
 pub fn ensure_sequence(what: &str, found: &[usize], acknowledged: usize) -> Result<()> {
     let wrong = found.iter().enumerate().find(|(at, number)| at != *number);
     ensure!(wrong.is_none(), "{what} has write number {wrong:?} (position, number) out of sequence");
@@ -84,7 +85,7 @@ pub fn ensure_sequence(what: &str, found: &[usize], acknowledged: usize) -> Resu
     Ok(())
 }
 
-/// The numbers of the lines that consist of `prefix` and a number.
+/// Parses each line that consists of `prefix` followed by a number, and returns those numbers.
 fn numbers<'a>(lines: impl Iterator<Item = &'a str>, prefix: &str) -> Vec<usize> {
     lines.filter_map(|line| line.strip_prefix(prefix)?.parse().ok()).collect()
 }

@@ -1,7 +1,7 @@
 //! Kills each process at several points of a migration, in both directions.
 //!
-//! While writes are paused, the test counts the chunks of data that `quoratectl` sends to Quorate. It kills the victim just before
-//! forwarding a chosen chunk, so that the request is in flight and takes effect after the kill.
+//! While writes are paused, the test counts the chunks of data that `quoratectl` sends to Quorate. The test kills the victim just
+//! before it forwards a chosen chunk, so that the request is in flight and takes effect after the kill.
 
 use anyhow::{Context, Result, ensure};
 use quorate_client::Client;
@@ -101,7 +101,8 @@ impl KillRun {
 
     async fn finish_move(&self, words: &[&str], earlier: &LoggedProcess) -> Result<()> {
         let mut again = self.rig.migrate(words)?;
-        // The killed command's guard process runs its recovery one more time, which can cancel this attempt. If so, retry.
+        // The guard process of the killed command runs its recovery once more, which can cancel this new attempt. If that happens,
+        // retry.
         if !again.wait().await?.success() {
             let context = || format!("after:\n{}\nand:\n{}", earlier.output(), again.output());
             self.rig.migrate(words)?.exits_with(0, "").await.with_context(context)?;
@@ -109,7 +110,7 @@ impl KillRun {
         self.clients.writer.makes_progress().await
     }
 
-    /// Kills `quoratectl migrate` from within the switch command that it runs, before the clients' address is switched.
+    /// Kills `quoratectl migrate` from within its `--switch-command`, before the clients are switched to the other cluster.
     async fn killed_during_switch(&self, words: &[&str]) -> Result<()> {
         let first = self.rig.quorate.dir().join(format!("first-switch-{}", words.len()));
         let switch =

@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-/// The proxy forwards the held data when this value is dropped.
+/// A handle to a delayed chunk of data. The proxy forwards the chunk when the handle is dropped.
 pub type HeldData = oneshot::Sender<()>;
 type Gate = Arc<Mutex<Option<mpsc::UnboundedSender<HeldData>>>>;
 

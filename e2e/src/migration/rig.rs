@@ -112,8 +112,8 @@ impl MigrationRig {
         self.spawn(command.args(words))
     }
 
-    /// Starts `quoratectl migrate`. Unless `words` overrides them, it passes flags that switch the proxy and set limits that a slow
-    /// machine can meet.
+    /// Starts `quoratectl migrate`. By default, passes flags that switch the proxy and that set time limits suitable for a slow
+    /// machine. `words` can override those flags.
     pub fn migrate(&self, words: &[&str]) -> Result<LoggedProcess> {
         let switch = self.switch_command();
         let defaults = [["--switch-command", switch.as_str()], ["--max-pause", "60s"], ["--drain-timeout", "0s"]];
@@ -165,7 +165,7 @@ impl LoggedProcess {
         Ok(kill_process(pid, signal)?)
     }
 
-    /// Kills the processes that this one has started.
+    /// Kills the child processes of the process that this value represents.
     pub fn kill_children(&self) -> Result<()> {
         for thread in std::fs::read_dir(format!("/proc/{}/task", self.child.id().context("the process has exited")?))? {
             let children = std::fs::read_to_string(thread?.path().join("children")).unwrap_or_default();

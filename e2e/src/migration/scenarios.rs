@@ -48,7 +48,7 @@ pub async fn refusals(args: &MigrationArgs) -> Result<String> {
     rig.migrate(&["sync"])?.exits_with(1, "key a is only in etcd").await?;
     ensure!(rig.etcdctl(quorate, "del own").await?.trim() == "1", "the target lost its key");
 
-    // The copy must not lower the target's revision.
+    // Copying etcd's data must not lower the revision of the target cluster.
     rig.migrate(&[])?.exits_with(1, "revision").await?;
     etcdctl_all(&rig, etcd, "", &["put b 1", "put c 1"]).await?;
     rig.migrate(&["--max-pause", "1us"])?.exits_with(1, "etcd serves as before").await?;
@@ -125,8 +125,8 @@ pub async fn following(args: &MigrationArgs) -> Result<String> {
     rig.quoratectl(&follow)?.prints("Diverged").await.map(|()| String::new())
 }
 
-/// A client that remains on etcd keeps its lock in Quorate and is reported. A direct write to an etcd that is being synchronized is
-/// also reported.
+/// A client that stays connected to etcd keeps its lock in Quorate, and the migration reports that client. A direct write to etcd while
+/// it is being synchronized from Quorate is also reported.
 pub async fn left_behind(args: &MigrationArgs) -> Result<String> {
     const TTL: Duration = Duration::from_secs(9);
     let rig = MigrationRig::start(args, 3, 1).await?;

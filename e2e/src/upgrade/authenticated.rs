@@ -88,8 +88,8 @@ impl<'a> AuthenticatedUpgrade<'a> {
         Ok(String::new())
     }
 
-    /// Checks that an auth token issued by the current build survives a rollback, and that a token of the previous release survives the
-    /// whole upgrade.
+    /// Checks that an auth token issued by the current build survives a rollback, and that a token issued by the previous release
+    /// survives the whole upgrade.
     pub async fn roll_back_and_upgrade(mut self) -> Result<String> {
         let token = self.login(NEW).await?;
         self.cluster.roll(&[NEW], self.old).await?;

@@ -33,7 +33,8 @@ pub async fn restore_on_0_1(args: &RollingArgs, source: &MixedCluster) -> Result
     Ok(format!("{} keys", restored.len()))
 }
 
-/// Backs up `source`, restores it with the cluster version held back, and checks that the previous release can still take over.
+/// Backs up `source`, restores the backup into a cluster whose cluster version is pinned to the previous release, and checks that the
+/// previous release can still run that cluster.
 pub async fn restore_under_hold(args: &RollingArgs, source: &MixedCluster, held: &Program) -> Result<String> {
     let (first, second) = (args.work.join("previous.db"), args.work.join("held.db"));
     let expected = contents::of_cluster(source).await?;
@@ -49,13 +50,13 @@ pub async fn restore_under_hold(args: &RollingArgs, source: &MixedCluster, held:
     let restored = contents::after_start_from(&args.previous, &second, args.work.join("restored")).await?;
     ensure!(
         restored == expected,
-        "the previous release restored different keys from a backup made at the held cluster version"
+        "the previous release restored different keys from a backup made at the pinned cluster version"
     );
     Ok(format!("{} keys", restored.len()))
 }
 
-/// Checks that a backup made at the current cluster version is rejected, because it may contain data that the previous version cannot
-/// represent.
+/// Checks that a backup made at the current cluster version is rejected by the previous release, and by the current build pinned to the
+/// previous cluster version. The backup may contain data that the previous version cannot represent.
 pub async fn refuse_new_backup(args: &RollingArgs, source: &MixedCluster, held: &Program) -> Result<String> {
     let file = args.work.join("current.db");
     source.backup(&args.programs, &["save"], &file).await?;
@@ -72,7 +73,8 @@ pub async fn refuse_new_backup(args: &RollingArgs, source: &MixedCluster, held: 
     Ok(String::new())
 }
 
-/// Replays every window of an archive that members of both releases served, and compares its end with the cluster.
+/// Replays every recovery window of an archive that was read from members of both releases, and compares the state at the end of each
+/// window with the cluster.
 pub async fn replay_archive(
     repository: &DirectoryRepository,
     archiver: RunningArchiver,
@@ -88,7 +90,7 @@ pub async fn replay_archive(
             repository.fetch(&[&format!("--to-revision={end}")]).await?;
         }
     }
-    // Leases may expire in the restored member before it is read.
+    // Ignore leased keys, because their leases may expire in the restored member before the test reads it.
     let without_leased =
         |lines: Vec<String>| Vec::from_iter(lines.into_iter().filter(|line| line.ends_with(" lease=0")));
     let stored = contents::all_keys(&cluster.connect(0).await?, revision).await?;

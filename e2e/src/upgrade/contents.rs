@@ -15,7 +15,8 @@ use super::users;
 const SCRATCH_SLOT: u16 = 3;
 
 pub async fn all_keys(channel: &Channel, revision: i64) -> Result<Vec<KeyValue>, tonic::Status> {
-    // A linearizable range would block on keys locked by in-doubt transactions. Catch up by reading another key, then read locally.
+    // A linearizable range read would block on keys locked by in-doubt transactions. Instead, make the member catch up with a
+    // linearizable read of another key, and then read its local state.
     let mut kv = KvClient::new(channel.clone());
     let one = pb::RangeRequest { key: "\0".into(), ..Default::default() };
     kv.range(one.clone()).await?;
@@ -40,7 +41,8 @@ pub async fn of_cluster(cluster: &MixedCluster) -> Result<Vec<String>> {
 /// Restores a backup into a running cluster with `quorate-backup restore`, and returns the contents.
 pub async fn after_restore(programs: &Path, file: &Path, dir: PathBuf) -> Result<Vec<String>> {
     let cluster = MixedCluster::launch(dir, SCRATCH_SLOT, &[&node(programs, &[])]).await?;
-    // Release 0.1 reports ready before it has a cluster version. It accepts a setting only once it has one.
+    // Release 0.1 reports ready before it has a cluster version. It accepts settings only once it has a cluster version, so write a
+    // setting to wait for that.
     cluster.configure("synchronous", "").await?;
     cluster.backup(programs, &["restore"], file).await?;
     list_and_end(cluster).await

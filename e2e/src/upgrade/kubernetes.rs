@@ -1,4 +1,5 @@
-//! Installs from release files, upgrades the previous chart and rolls it back, on a Kubernetes cluster without Quorate.
+//! Installs from release files, upgrades from the previous chart and rolls the upgrade back. Requires a Kubernetes cluster on which
+//! Quorate is not installed.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -149,8 +150,8 @@ impl InstallSuite {
             if !self.args.extended {
                 return Ok("with the mutating policy".into());
             }
-            // Kubernetes before 1.36 has only the validating policy. The chart of 0.3 creates the binding again, but Helm
-            // applies the CRDs first.
+            // Delete the mutating policy's binding to simulate Kubernetes before 1.36, which has only the validating policy. The chart
+            // of 0.3 recreates the binding, but only after Helm has applied the CRDs.
             self.kubectl(&["delete", "mutatingadmissionpolicybinding", POLICY]).await?;
         }
         let probe = ["annotate", "--dry-run=server", "crd/consistentclusters.quorate.dev", "quorate.dev/release-"];
@@ -215,7 +216,8 @@ impl InstallSuite {
         self.kubectl(&["delete", "--ignore-not-found", "-f", &self.args.install_yaml]).await.map(drop)
     }
 
-    /// Deletes the namespace too: garbage collection cannot finish once the owner's CRD is gone.
+    /// Deletes the cluster and its namespace. The namespace must be deleted too, because garbage collection cannot finish once the
+    /// owner's CRD is gone.
     async fn delete_cluster(&self) -> Result<()> {
         self.cluster.mine(&["delete", "qcc", NAME]).await?;
         self.kubectl(&["delete", "namespace", &self.cluster.args.namespace]).await.map(drop)
@@ -264,7 +266,7 @@ impl InstallSuite {
     }
 }
 
-/// The ConsistentCluster CRD in `dir` without `spec.maxClusterVersion`, so that it lacks a field of the current CRD.
+/// Returns the ConsistentCluster CRD in `dir` with `spec.maxClusterVersion` removed, so that it lacks a field of the current CRD.
 fn crd_without_hold(dir: &Path) -> Result<String> {
     let mut crd: Value = serde_yaml_ng::from_str(&read(&dir.join("quorate.dev_consistentclusters.yaml"))?)?;
     let fields = crd.pointer_mut("/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties");

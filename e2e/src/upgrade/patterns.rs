@@ -16,9 +16,9 @@ use tonic::{Code, Request, Response, Status};
 use super::users;
 use crate::transfers;
 
-/// Leases are left to expire, so that expiry is replicated between versions too.
+/// The lease TTL. Leases are not revoked but left to expire, so that the replication of expiry between releases is tested too.
 const LEASE_SECONDS: i64 = 15;
-/// A round is abandoned before its lease can expire.
+/// The time limit of one round of requests. It is shorter than the lease TTL, so a round is abandoned before its lease can expire.
 pub const ROUND_LIMIT: Duration = Duration::from_secs(12);
 
 pub fn put(key: &str, value: &str) -> pb::PutRequest {
@@ -48,7 +48,8 @@ pub fn is_transient(error: &anyhow::Error) -> bool {
     matches!(code, Some(Aborted | Cancelled | DeadlineExceeded | Internal | Unavailable | Unknown))
 }
 
-/// Writes through one member and observes the result through another. It stores `key` as both key and value.
+/// One round of requests that writes through one member and observes the result through another. The round stores `key` as both key and
+/// value.
 pub struct PatternRound {
     pub writer: Channel,
     pub reader: Channel,
@@ -83,7 +84,8 @@ impl PatternRound {
         Ok(LeaseClient::new(self.writer.clone()).lease_grant(grant).await?.into_inner().id)
     }
 
-    /// Commits a transaction under a lock, reads it with its session token, and repeats it after the unlock.
+    /// Commits a transaction under a lock, reads the result with the transaction's session token, and then checks that the same fence
+    /// is rejected after the unlock.
     pub async fn fenced_transaction(&self, participant: &str, lease: i64) -> Result<()> {
         let mut locks = LockClient::new(self.writer.clone());
         let lock = locks.lock(LockRequest { name: format!("lock/fenced/{}", self.key).into(), lease }).await?;
@@ -112,7 +114,7 @@ impl PatternRound {
         }
     }
 
-    /// Puts a key directly after an open-ended delete that covers it.
+    /// Puts a key directly after a delete with an open-ended range that covers that key.
     pub async fn replace_keys(&self) -> Result<()> {
         let delete = pb::DeleteRangeRequest { key: "~".into(), range_end: "\0".into(), ..Default::default() };
         let delete = pb::RequestOp { request: Some(pb::request_op::Request::RequestDeleteRange(delete)) };

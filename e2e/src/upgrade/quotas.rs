@@ -1,4 +1,5 @@
-//! Quotas need cluster version 0.4, because an earlier member would apply a write that the other members refuse.
+//! Checks that quotas require cluster version 0.4. A member of an earlier release would otherwise apply a write that the other members
+//! refuse.
 
 use anyhow::{Result, ensure};
 use quorate_proto::etcdserverpb::PutRequest;
@@ -25,7 +26,7 @@ async fn set_quota(cluster: &MixedCluster, at: usize) -> Result<Result<(), Statu
     Ok(QuotasClient::new(cluster.connect(at).await?).set(SetQuotaRequest { quota }).await.map(drop))
 }
 
-/// Waits until a put above the limit ends with the `expected` reason through each member.
+/// Waits until a put above the quota's limit fails with the `expected` reason on every member, or succeeds if `expected` is `None`.
 async fn expect_large_puts(cluster: &MixedCluster, key: &str, expected: Option<&str>) -> Result<()> {
     let (key, value) = (format!("{PREFIX}{key}").into(), vec![0; LIMIT_BYTES].into());
     let request = PutRequest { key, value, ..PutRequest::default() };
@@ -40,7 +41,7 @@ async fn expect_large_puts(cluster: &MixedCluster, key: &str, expected: Option<&
     Ok(())
 }
 
-/// The member `at` runs the current build, and another member runs an earlier release.
+/// Checks that setting a quota is refused while member `at` runs the current build and another member runs an earlier release.
 pub async fn expect_refused(cluster: &MixedCluster, at: usize) -> Result<String> {
     let result = eventually("the quota to be accepted or refused", async || {
         let result = set_quota(cluster, at).await?;
@@ -53,7 +54,7 @@ pub async fn expect_refused(cluster: &MixedCluster, at: usize) -> Result<String>
     Ok(String::new())
 }
 
-/// All members run the current build, and the cluster version has risen.
+/// Checks that a quota is enforced once all members run the current build and the cluster version has been raised.
 pub async fn expect_enforced(cluster: &MixedCluster) -> Result<String> {
     eventually("the quota to be set", async || Ok(set_quota(cluster, 0).await??)).await?;
     expect_large_puts(cluster, "after", Some("QUOTA_EXCEEDED")).await?;

@@ -59,7 +59,7 @@ impl DirectoryRepository {
         Ok(self.run(&["list"]).await?["windows"].as_array().cloned().unwrap_or_default())
     }
 
-    /// Waits until `revision` is archived, and returns its window.
+    /// Waits until `revision` is archived, and returns the recovery window that contains it.
     pub async fn wait_for_revision(&self, revision: i64) -> Result<Value> {
         eventually(&format!("revision {revision} to be archived"), async || {
             let found =
@@ -69,7 +69,8 @@ impl DirectoryRepository {
         .await
     }
 
-    /// Writes the state that `selector` chooses to a backup file. A replay of the log checks the recorded state hashes.
+    /// Writes the state that `selector` chooses to a backup file. If this replays the log, the replay verifies the recorded state
+    /// hashes.
     pub async fn fetch(&self, selector: &[&str]) -> Result<PathBuf> {
         let file = self.dir.with_extension("db");
         output(self.command(&["fetch"]).arg(&file).args(selector)).await?;
@@ -84,7 +85,7 @@ impl DirectoryRepository {
 }
 
 impl RunningArchiver {
-    /// Returns once the archiver has uploaded every acknowledged write.
+    /// Stops the archiver. Returns once it has uploaded every acknowledged write.
     pub async fn stop(mut self) -> Result<()> {
         let pid = self.child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
         kill_process(pid.context("the archiver has exited")?, Signal::TERM)?;

@@ -18,7 +18,7 @@ use crate::scenario::ScenarioReport;
 
 const ALL: [usize; 3] = [0, 1, 2];
 const AUDIT_INTERVAL: &str = "--audit-interval=200ms";
-/// Enables debug logging for the auditor, because it reports a member that it could not check only at that level.
+/// Enables debug logging for the auditor, because only at that level does the auditor report members that it could not check.
 const LOG_LEVEL: &str = "--log-level=info,quorate_node::auditor=debug,quorate_node::features::auditor=debug";
 
 #[derive(Args, Debug)]
@@ -141,7 +141,7 @@ impl RollingUpgrade {
         self.serve(&[at, 2], self.previous_version).await
     }
 
-    /// Forces a snapshot transfer, by keeping `follower` down until `leader` has discarded the log entries that it needs.
+    /// Forces a snapshot transfer by keeping `follower` down until `leader` has discarded the log entries that the follower needs.
     async fn snapshot(&mut self, leader: usize, follower: usize, program: Program) -> Result<String> {
         self.cluster.elect(leader).await?;
         self.cluster.members.list[follower].kill().await?;
@@ -241,7 +241,7 @@ pub(super) async fn audit(cluster: &MixedCluster, leader: usize) -> Result<()> {
     Ok(())
 }
 
-/// Checks a member's log. Unlike its counters, the log also covers the time before the member's last restart.
+/// Checks a member's log. Unlike the member's metrics, the log also covers the time before the member's last restart.
 fn check_log(member: &ChaosMember) -> Result<()> {
     let log = member.log_since(0);
     let failure = log.lines().find(|line| line.contains("found a violation") || line.contains("panicked"));

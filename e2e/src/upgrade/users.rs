@@ -17,7 +17,7 @@ fn password(user: &str) -> String {
 
 /// Adds a user and a role with the same name. The role may read and write the prefix `NAME/`.
 ///
-/// Creating a user without a password avoids the cost of bcrypt.
+/// Pass `has_password = false` to avoid the cost of bcrypt.
 pub async fn add(root: &Channel, name: &str, has_password: bool) -> Result<()> {
     let mut auth = AuthClient::new(root.clone());
     let password = if has_password { password(name) } else { String::new() };

@@ -24,7 +24,7 @@ const ACCOUNTS: usize = 10;
 
 #[derive(Default)]
 struct PatternProgress {
-    /// For each member, the start time of the last completed round that wrote through it.
+    /// For each member, the start time of the last completed round of requests that wrote through that member.
     began: [Option<Instant>; 3],
     acknowledged: Vec<String>,
     last_error: String,
@@ -104,7 +104,7 @@ impl UpgradeWorkload {
     }
 }
 
-/// Runs rounds that write through the member `at` and read through the next.
+/// Runs rounds of requests that write through the member `at` and read through the next member.
 async fn run_patterns(
     endpoints: Vec<String>,
     at: usize,

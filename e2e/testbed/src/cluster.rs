@@ -21,8 +21,8 @@ pub struct Testbed {
 }
 
 impl Testbed {
-    /// A member writes two log segments in full when it first starts. At the default size, those writes delay the flushes of
-    /// concurrent tests enough to cause leader changes.
+    /// A flag that makes log segments small. A member writes two log segments in full when it first starts. At the default size, those
+    /// writes delay the flushes of concurrent tests enough to cause leader changes.
     pub const SMALL_LOG: &str = "--log-segment-bytes=8388608";
 
     /// Starts a cluster with extra member flags and waits until it is ready.
@@ -115,8 +115,8 @@ impl TestbedMember {
         (head.split(' ').nth(1) == Some("200")).then(|| body.to_owned())
     }
 
-    /// Waits for the cluster version to be raised. If a member starts late, the cluster begins at version 0.1, and stays there if a
-    /// member is stopped too soon.
+    /// Waits for the cluster version to be raised. If a member starts late, the cluster begins at version 0.1. It would stay at that
+    /// version if the test stopped a member before the version was raised.
     fn wait_for_version(&self) {
         if !self.flags.iter().any(|flag| flag.starts_with("--max-cluster-version")) {
             let has_risen = |page: &String| {

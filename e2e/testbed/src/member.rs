@@ -109,7 +109,7 @@ impl TestbedMember {
         self.process()?.signal(signal).with_context(|| format!("cannot send {signal:?} to {}", self.name))
     }
 
-    /// Returns the exit status once, if the process has exited.
+    /// Returns the exit status if the process has exited. Each exit is reported only once.
     pub fn try_ended(&mut self) -> Result<Option<ExitStatus>> {
         let status = self.process.as_mut().map(OwnedProcess::try_wait).transpose()?.flatten();
         self.process.take_if(|_| status.is_some());

@@ -4,8 +4,8 @@ use std::net::TcpListener;
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
-/// The range of test ports. It lies below the ephemeral range, so that a port stays free while its server restarts, and below the range
-/// of local mode.
+/// The range of test ports. It lies below the ephemeral range, so that a port stays free while its server restarts. It also lies below
+/// the port range of the operator's local mode.
 const PORT_RANGE: Range<u16> = 10_000..20_000;
 const BLOCK_SIZE: u16 = 50;
 
@@ -32,7 +32,7 @@ impl MemberPorts {
 /// Allocates ports from blocks that it reserves, so that concurrent test programs never choose the same port.
 #[derive(Default)]
 struct PortAllocator {
-    /// A listener on the first port of a block reserves the block.
+    /// Listeners that reserve blocks of ports. Each is bound to the first port of its block.
     reservations: Vec<TcpListener>,
     unused: Range<u16>,
 }

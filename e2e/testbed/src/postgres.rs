@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::{free_port, wait_for};
 
-/// The user ID that PostgreSQL runs as when the tests run as root, which PostgreSQL refuses.
+/// The user ID that PostgreSQL runs as when the tests run as root, because PostgreSQL refuses to run as root.
 const UNPRIVILEGED_UID: u32 = 65534;
 
 static PROGRAMS: LazyLock<PathBuf> = LazyLock::new(|| {
@@ -84,7 +84,7 @@ impl Postgres {
 
     fn start(&mut self) {
         wait_for("PostgreSQL to start", || {
-            // Start the server again if it has exited, which happens while a killed backend still holds the shared memory.
+            // Start the server again if it has exited. It exits at startup while a killed backend still holds the shared memory.
             if self.server.as_mut().is_none_or(|server| server.try_wait().unwrap().is_some()) {
                 let mut command = self.command("postgres");
                 command.args(["-D", "data", "-k"]).arg(self.dir.path());
@@ -98,7 +98,7 @@ impl Postgres {
     pub fn crash(&mut self) {
         let backends = self.sql("SELECT pid FROM pg_stat_activity WHERE pid <> pg_backend_pid()");
         let mut server = self.server.take().unwrap();
-        // Stop the server first. It then cannot reap its children, so their process IDs cannot be reused.
+        // Suspend the server with SIGSTOP first. It then cannot reap its children, so their process IDs cannot be reused.
         kill_process(Pid::from_child(&server), Signal::STOP).unwrap();
         for pid in backends.lines() {
             let _ = kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), Signal::KILL);

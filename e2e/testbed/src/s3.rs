@@ -97,7 +97,8 @@ impl S3Server {
         self.request("PUT", &format!("minio/admin/v3/set-bucket-quota?bucket={BUCKET}"), &quota).expect("a quota");
     }
 
-    /// Variables with temporary credentials that allow everything but one action on the matching objects.
+    /// Returns environment variables with temporary credentials that allow everything except `action` on the objects that match
+    /// `objects`.
     pub fn env_denying(&self, action: &str, objects: &str) -> Vec<(&'static str, String)> {
         let rule = |effect, action, objects| {
             format!(r#"{{"Effect":"{effect}","Action":["{action}"],"Resource":["arn:aws:s3:::{objects}"]}}"#)
@@ -114,7 +115,7 @@ impl S3Server {
         ]
     }
 
-    /// Stops the process, so that connections are accepted and never answered.
+    /// Suspends the process, so that connections are accepted but never answered.
     pub fn freeze(&self) {
         kill_process(Pid::from_child(&self.child), Signal::STOP).expect("a signal");
     }
@@ -123,7 +124,7 @@ impl S3Server {
         kill_process(Pid::from_child(&self.child), Signal::CONT).expect("a signal");
     }
 
-    /// Sends a signed request and returns the body of the response, as an error unless the status is a success.
+    /// Sends a signed request and returns the response body: as `Ok` if the status indicates success, and as `Err` otherwise.
     pub fn request(&self, method: &str, path: &str, body: &str) -> Result<String, String> {
         let unsigned = "x-amz-content-sha256: UNSIGNED-PAYLOAD";
         self.signed("s3", path, &["--request", method, "--header", unsigned, "--data-raw", body])

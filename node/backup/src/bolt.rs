@@ -116,7 +116,7 @@ impl Database {
         }
     }
 
-    /// Spreads the children evenly, because bbolt requires at least two per branch page.
+    /// Plans the branch pages above `children`. The children are spread evenly, because bbolt requires at least two per branch page.
     fn plan_branches(&mut self, bucket: usize, children: std::ops::Range<usize>) {
         let page_count = children.len().div_ceil(CHILDREN_MAX);
         for page in 0..page_count {
@@ -247,7 +247,8 @@ fn head_page(number: u64, kind: u16) -> Bytes {
     out.freeze()
 }
 
-/// Returns meta page `number`, which also serves as its transaction ID. Readers use the page with the higher ID.
+/// Returns meta page `number`. The page number also serves as the page's transaction ID, and readers use the meta page with the higher
+/// ID.
 fn meta_page(number: u64, page_count: u64) -> Bytes {
     let mut out = BytesMut::with_capacity(PAGE_BYTES);
     put_header(&mut out, number, META, 0, 0);

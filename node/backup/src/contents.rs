@@ -16,7 +16,7 @@ pub struct Contents {
     pub revision: i64,
     pub registers: usize,
     pub key_hash: KeyHash,
-    /// Whether there is nothing to restore, not even a revision to continue from.
+    /// Whether the backup has nothing to restore: no data, and no revision for the restored cluster to continue from.
     pub is_empty: bool,
     pub origin: Option<BackupOrigin>,
     checksum: u64,

@@ -1,5 +1,5 @@
-//! A directory of backups that are named by time. Several clusters may write to the same directory, so each file's origin is checked
-//! before the file is restored or removed.
+//! A directory of backup files whose names contain a timestamp. Several clusters may write to the same directory, so each file's origin
+//! is checked before the file is restored or removed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,12 +20,12 @@ pub fn file_name(prefix: &str, now: OffsetDateTime) -> String {
     format!("{prefix}-{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z.db")
 }
 
-/// Whether [`reserve_next`] can have produced the name. Other files belong to the user.
+/// Whether `name` has the format that [`reserve_next`] generates. Files with other names belong to the user.
 fn is_generated(name: &str) -> bool {
     name.replace(|c: char| c.is_ascii_digit(), "0") == format!("{PREFIX}-00000000T000000Z.db")
 }
 
-/// The generated names, newest first.
+/// Returns the generated backup file names among `names`, newest first.
 fn newest_first(names: impl Iterator<Item = String>) -> Vec<String> {
     let mut names: Vec<_> = names.filter(|name| is_generated(name)).collect();
     names.sort_unstable_by(|a, b| b.cmp(a));
@@ -47,7 +47,7 @@ fn origin_of(path: &Path) -> Result<BackupOrigin> {
     }
 }
 
-/// Whether `newer` may continue the data of `older`, possibly across restores.
+/// Whether the backup `newer` may be a later state of the data in the backup `older`, even if the cluster was restored in between.
 fn may_descend(newer: &BackupOrigin, older: &BackupOrigin) -> bool {
     let is_restored = newer.incarnation > older.incarnation.max(1);
     let is_related = match older.dataset_id {
@@ -57,7 +57,7 @@ fn may_descend(newer: &BackupOrigin, older: &BackupOrigin) -> bool {
     is_related && (is_restored || newer.revision >= older.revision)
 }
 
-/// Whether `newer` is a later state of the same history as `older`.
+/// Whether both backups have the same cluster ID, incarnation and dataset ID, and `newer` is at the same or a later revision.
 fn supersedes(newer: &BackupOrigin, older: &BackupOrigin) -> bool {
     let history = |origin: &BackupOrigin| (origin.cluster_id, origin.incarnation, origin.dataset_id);
     history(newer) == history(older) && newer.revision >= older.revision
@@ -91,7 +91,8 @@ pub fn resolve(path: &Path) -> Result<PathBuf> {
     Ok(newest.clone())
 }
 
-/// Reserves a name for a new backup. If another save has taken the name of the current second, this waits for the next second.
+/// Reserves a file name for a new backup. If another backup has taken the name with the current timestamp, this waits for the next
+/// second.
 ///
 /// # Errors
 /// Fails if the directory is not writable.
@@ -123,20 +124,22 @@ pub fn remove_unfinished(directory: &Path, mut report: impl FnMut(String)) -> Re
     Ok(())
 }
 
-/// Removes all but the newest `keep` backups of the history that `saved` belongs to.
+/// Keeps the newest `keep` backups that have the same cluster ID, incarnation and dataset ID as `saved`, and removes the older ones.
 ///
 /// # Errors
-/// Fails if a backup of that history is dated after `saved`, or a file cannot be removed.
+/// Fails if a backup that `saved` supersedes has a later timestamp in its name than `saved`, or if a file cannot be removed.
 pub fn prune(directory: &Path, saved: &Path, keep: usize, mut report: impl FnMut(String)) -> Result<()> {
     let (mut newer, mut count) = (origin_of(saved)?, 1);
     if !newer.warnings.is_empty() {
-        report("nothing is removed, as this backup may be incomplete".to_owned());
+        report("no old backups are removed, because this backup may be incomplete".to_owned());
         return Ok(());
     }
     for path in list(directory)?.into_iter().filter(|path| path != saved) {
         let shown = path.display();
         let Some(origin) = origin_of(&path).ok().filter(|origin| supersedes(&newer, origin)) else {
-            report(format!("{shown}: kept, as it is not known to be an earlier backup of this cluster's history"));
+            report(format!(
+                "{shown}: kept, because it is not known to be an earlier backup of this cluster incarnation"
+            ));
             continue;
         };
         ensure!(
@@ -157,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_sort_by_time_and_other_files_are_ignored() {
+    fn backup_file_names_sort_by_time_and_other_files_are_ignored() {
         let noon = OffsetDateTime::from_unix_timestamp(1_766_577_600).unwrap();
         assert_eq!(file_name(PREFIX, noon), "quorate-20251224T120000Z.db");
         let names = ["quorate-20251223T120000Z.db", "quorate-old.db", "a.db", "quorate-20251224T120000Z.db"];

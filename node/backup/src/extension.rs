@@ -1,4 +1,4 @@
-//! The bucket `quorate`: the contents of a backup that etcd's format lacks. etcd ignores this bucket.
+//! The bbolt bucket `quorate`, which holds the backup data that etcd's format cannot represent. etcd ignores this bucket.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ const REGISTER: &[u8] = b"register/";
 const SETTING: &[u8] = b"setting/";
 const TRANSACTIONS: &[u8] = b"transactions";
 
-/// Where a backup was taken.
+/// Identifies the cluster and the state from which a backup was taken.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct BackupOrigin {
     #[prost(uint32, tag = "1")]
@@ -30,7 +30,7 @@ pub struct BackupOrigin {
     pub cluster_id: u64,
     #[prost(uint64, tag = "5")]
     pub incarnation: u64,
-    /// See [`quorate_state::Catalog::dataset_id`]. 0 if the cluster had none.
+    /// The cluster's dataset ID, or 0 if it had none. See [`quorate_state::Catalog::dataset_id`].
     #[prost(uint64, tag = "6")]
     pub dataset_id: u64,
     #[prost(int64, tag = "7")]

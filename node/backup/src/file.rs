@@ -1,4 +1,4 @@
-//! Reads a backup or a snapshot of etcd.
+//! Reads a Quorate backup or an etcd snapshot.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
@@ -48,7 +48,7 @@ pub struct SavedVersion {
     pub is_deletion: bool,
 }
 
-/// A backup, or a snapshot of etcd.
+/// An open Quorate backup or etcd snapshot.
 #[derive(Debug)]
 pub struct BackupFile {
     pages: Pages,
@@ -110,7 +110,7 @@ impl Living<'_> {
     /// Reads everything but the registers into memory.
     ///
     /// # Errors
-    /// The file is damaged or cannot be read.
+    /// Fails if the file is damaged or cannot be read.
     pub fn image(&self) -> Result<RestoreImage, BackupError> {
         Ok(RestoreImage {
             keys: self.keys().collect::<Result<_, _>>()?,
@@ -168,7 +168,7 @@ impl BackupFile {
         BackupFile::read(Box::new(file), bytes, skip_checksum)
     }
 
-    /// Describes this backup under `name`, with the time at which it was taken if the file records that.
+    /// Returns a label for this backup that contains `name` and, if the file records it, the time at which the backup was taken.
     pub fn label(&self, name: String) -> SourceLabel {
         SourceLabel { name, time_us: self.extension.origin.as_ref().map_or(0, |origin| origin.time_us) }
     }
@@ -179,9 +179,9 @@ impl BackupFile {
         skip_checksum: bool,
     ) -> Result<BackupFile, BackupError> {
         let pages = Pages::open(source, bytes, skip_checksum)?;
-        let keys = pages
-            .bucket(KEYS)?
-            .ok_or(BackupError::OtherFile("the database has no `key` bucket, so another program wrote it"))?;
+        let keys = pages.bucket(KEYS)?.ok_or(BackupError::OtherFile(
+            "the database has no `key` bucket, so it was not written by etcd or Quorate",
+        ))?;
         let (mut compact_revision, mut term) = (0, 0);
         for TreeEntry { key, value, .. } in pages.entries_of(META)? {
             match std::str::from_utf8(&key) {
@@ -201,7 +201,8 @@ impl BackupFile {
             leases.insert(lease.id, lease.ttl);
         }
         let (mut extension, mut omitted) = (BackupExtension::default(), Vec::new());
-        // Only etcd lists members. After etcd is restored from a Quorate backup, it keeps the `quorate` bucket but never updates it.
+        // Only etcd snapshots list members. Ignore the `quorate` bucket in such a file: an etcd cluster that was restored from a
+        // Quorate backup keeps that bucket but never updates it.
         if pages.entries_of("members")?.is_empty() {
             for TreeEntry { page, key, value, .. } in pages.entries_of(extension::BUCKET)? {
                 extension.read_entry(page, &key, value)?;
@@ -263,7 +264,7 @@ impl BackupFile {
     /// Finds the keys that exist at the latest revision. Reads the file once and keeps the keys, but not the values, in memory.
     ///
     /// # Errors
-    /// The file is damaged or cannot be read.
+    /// Fails if the file is damaged or cannot be read.
     pub fn living(&self) -> Result<Living<'_>, BackupError> {
         let (mut newest, mut version_count) = (HashMap::new(), 0);
         // An empty store is at revision 1.

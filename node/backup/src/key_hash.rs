@@ -1,4 +1,5 @@
-//! A hash of the current keys, which a restore preserves. The state hash is unsuitable because it includes older versions.
+//! A hash of the current keys. A restore does not change this hash. The state hash cannot serve this purpose, because it includes older
+//! key versions.
 
 use std::fmt;
 

@@ -10,7 +10,7 @@ use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use crate::bolt::{BRANCH, BUCKET_BYTES, ELEMENT_BYTES, IS_BUCKET, LEAF, MetaPage, PAGE_HEADER_BYTES};
 use crate::file::BackupError;
 
-/// A database's size is a multiple of this, so a remainder of 32 bytes indicates an appended checksum.
+/// The size of a database is a multiple of this value, so a remainder of 32 bytes indicates an appended checksum.
 const SECTOR_BYTES: u64 = 512;
 /// The accepted page sizes. bbolt uses the memory page size of the machine that wrote the file.
 const PAGE_BYTES: std::ops::RangeInclusive<u32> = 1024..=16 << 20;
@@ -126,8 +126,8 @@ fn root_of(page: u64, mut bucket: Bytes) -> Result<Root, BackupError> {
     Ok(if root == 0 { Root::Inline(bucket) } else { Root::Page(root) })
 }
 
-/// Returns the newer valid meta page. The second meta page is at an offset of one page, so if the first is damaged, every page size is
-/// tried.
+/// Returns the newer of the valid meta pages. The offset of the second meta page equals the page size, so if the first meta page is
+/// damaged, every possible page size is tried.
 fn read_meta(file: &dyn PageSource) -> Result<MetaPage, BackupError> {
     let at = |position: u64| {
         let mut page = [0; 256];

@@ -12,7 +12,8 @@ use crate::contents::Contents;
 use crate::file::BackupFile;
 use crate::records::Backup;
 
-/// A backup fails if it waits longer than this for the next chunk, so a partial file that is idle for longer has been abandoned.
+/// A backup fails if it waits longer than this for the next chunk. A partial file that has been idle for longer has therefore been
+/// abandoned.
 pub const PIECE_WITHIN: Duration = Duration::from_secs(60);
 /// The suffix of a backup file that is still being written.
 pub(crate) const UNFINISHED: &str = ".part";
@@ -60,7 +61,7 @@ pub fn publish(path: &Path, written: Result<Option<String>>) -> Result<Contents>
         let has_keys = |old: BackupFile| old.versions().next().is_some();
         ensure!(
             contents.revision > 1 || !BackupFile::open(path, true).is_ok_and(has_keys),
-            "the cluster has never held a key, and the existing file has some: check --endpoints, or choose another file"
+            "the cluster has never held a key, but the existing backup file has keys: check --endpoints, or choose another file"
         );
         fs::rename(&unfinished, path)?;
         let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));

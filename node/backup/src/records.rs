@@ -36,7 +36,7 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// Prepares a backup of `view`. The time is proportional to the number of retained versions.
+    /// Prepares a backup of `view`. This takes time proportional to the number of retained key versions.
     pub fn of(view: &View, extension: BackupExtension) -> Backup {
         let keys = Versions(view.versions());
         let leases = view.leases().iter().map(|(id, lease)| {
@@ -93,7 +93,8 @@ fn meta(view: &View) -> Few {
     let mut entries = vec![("consistent_index", view.applied_index().to_be_bytes().to_vec())];
     if compacted > 0 {
         let compacted = revision_key(compacted, 0, false).to_vec();
-        // A pending compaction is recorded only as scheduled, so that the reader finishes it.
+        // An unfinished compaction is recorded as scheduled but not as finished, so that the program that restores the file completes
+        // it.
         if !view.compaction_pending() {
             entries.push((COMPACTED, compacted.clone()));
         }
@@ -178,8 +179,8 @@ pub fn stored(version: &KeyValue) -> mvccpb::KeyValue {
     }
 }
 
-/// The integer fields of [`stored`], by field number. The writer encodes them without building that message, which would copy
-/// the key and the value.
+/// Returns the integer fields of the [`stored`] message with their protobuf field numbers. The writer encodes them directly, because
+/// building the message would copy the key and the value.
 fn integer_fields(version: &KeyValue) -> [(u32, i64); 4] {
     let mod_revision = if version.is_tombstone() { 0 } else { version.mod_revision() };
     [(2, version.create_revision()), (3, mod_revision), (4, version.version()), (6, version.lease())]
@@ -240,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_written_as_the_generated_encoder_writes_them() {
+    fn key_versions_are_encoded_exactly_as_by_the_generated_protobuf_encoder() {
         let (key, value) = (&b"key"[..], &[7_u8; 300][..]);
         let tombstone = KeyValueFields { key, mod_revision: 200, ..KeyValueFields::default() };
         let empty = KeyValueFields { create_revision: 2, version: 1, ..tombstone };

@@ -17,7 +17,7 @@ const REVISION: &[u8] = b"authRevision";
 
 type NamedEntries = (&'static str, Vec<(Vec<u8>, Bytes)>);
 
-/// The buckets and their entries, both in ascending order.
+/// Returns etcd's authentication buckets for `store`. The buckets and their entries are in ascending order.
 pub fn buckets(store: &AuthStore) -> [NamedEntries; 3] {
     let AuthImage { is_enabled, users, roles } = store.image();
     let header = [(ENABLED, vec![u8::from(is_enabled)]), (REVISION, store.revision().to_be_bytes().to_vec())];
@@ -52,7 +52,7 @@ pub fn read(pages: &Pages) -> Result<AuthImage, BackupError> {
     for TreeEntry { page, key, value, .. } in pages.entries_of(ROLES)? {
         let role =
             authpb::Role::decode(value).map_err(|_| BackupError::Damaged { page, what: "a role cannot be decoded" })?;
-        // etcd stores permissions of unknown types, and they grant nothing.
+        // etcd can store permissions of unknown types. They grant nothing, so they are skipped.
         image.roles.insert(key, role.key_permission.into_iter().filter_map(permission_from_wire).collect());
     }
     Ok(image)

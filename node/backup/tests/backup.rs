@@ -159,7 +159,7 @@ fn a_backup_of_a_newer_release_is_refused() {
 }
 
 #[test]
-fn many_long_names_of_users_and_registers_are_read_back() {
+fn a_backup_with_many_long_user_and_register_names_round_trips() {
     let mut machine = view_after(&[]).to_machine();
     let names = (0..2_000).map(|number| Bytes::from(format!("{number:0200}")));
     for user in names.clone() {

@@ -15,9 +15,9 @@ type History = (u64, u64, u64);
 const OWN: History = (1, 1, 7);
 const RESTORED: History = (2, 99, 7);
 const RECREATED: History = (1, 1, 8);
-/// The history of a cluster below version 0.2, which has no dataset ID.
+/// The backup origin of a cluster below version 0.2, which has no dataset ID.
 const UNIDENTIFIED: History = (1, 1, 0);
-/// The history of a file written by etcd or release 0.1, which record no origin.
+/// The placeholder origin for files written by etcd or by release 0.1, neither of which records an origin.
 const NO_ORIGIN: History = (0, 0, 0);
 
 fn backup((cluster_id, incarnation, dataset_id): History, revision: i64, warnings: &[&str]) -> Vec<u8> {
@@ -75,7 +75,7 @@ fn only_earlier_backups_of_the_same_history_are_counted_and_removed() {
 }
 
 #[test]
-fn an_unreadable_backup_is_kept_by_pruning_and_not_skipped_by_restore() {
+fn pruning_keeps_an_unreadable_backup_and_restore_does_not_skip_it() {
     let dir = daily(&[(OWN, 2), (OWN, 3), (OWN, 4)]);
     fs::write(path_of(&dir, 2), "damaged").unwrap();
     assert!(prune(&dir, 3, 2).unwrap()[0].contains(": kept"));
@@ -96,7 +96,7 @@ fn pruning_removes_nothing_after_an_incomplete_or_backdated_backup() {
 }
 
 #[test]
-fn files_that_the_user_named_are_neither_restored_nor_removed() {
+fn files_with_custom_names_are_neither_selected_for_restore_nor_pruned() {
     let dir = daily(&[(OWN, 2), (OWN, 3)]);
     let copies = [
         "quorate-2025-before-move.db",
@@ -163,7 +163,7 @@ fn only_abandoned_partial_backups_are_removed() {
 }
 
 #[tokio::test]
-async fn restore_and_retention_recognize_a_reserved_name() {
+async fn restore_recognizes_the_file_name_reserved_for_the_next_backup() {
     let dir = tempfile::tempdir().unwrap();
     let path = directory::reserve_next(dir.path()).await.unwrap();
     assert_eq!(path.parent(), Some(dir.path()));

@@ -90,8 +90,8 @@ pub fn reserve_space(data_dir: &Path) {
     }
 }
 
-/// Atomically and durably replaces a file. On a full volume it uses the reserved space, because peer identities and a
-/// halt must be recorded even then.
+/// Atomically and durably replaces a file. On a full volume it uses the reserved space, because peer identities and the reason for
+/// halting the member must be recorded even then.
 pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let written = write_at_once(path, bytes);
     let is_full = |error: &io::Error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
@@ -114,8 +114,8 @@ fn write_at_once(path: &Path, bytes: &[u8]) -> io::Result<()> {
     rename_durably(&temporary, path)
 }
 
-/// The text and its checksum as one line, so that a flipped bit cannot turn one digit into another unnoticed. Readers
-/// accept only this exact form.
+/// Formats the text and its checksum as one line, so that a flipped bit cannot change a digit undetected. Readers accept only this
+/// exact form.
 pub fn checked_line(text: &str) -> String {
     format!("{text} {:08x}\n", crc32c::crc32c(text.as_bytes()))
 }

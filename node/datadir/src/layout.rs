@@ -14,7 +14,7 @@ pub const HAS_REGISTERS: &str = "has-registers";
 /// A marker file that exists from a forced recovery until the first start without `--force-new-cluster`.
 pub const FORCED: &str = "forced";
 
-/// The files that belong to one incarnation. A recovery moves them aside.
+/// The files that belong to one incarnation of the cluster. A recovery moves them aside.
 pub(crate) const HISTORY_FILES: [&str; 8] =
     [LOG, CHECKPOINTS, PEERS, STARTS, HALTED, CLUSTER_VERSION, REGISTERS, HAS_REGISTERS];
 

@@ -1,4 +1,4 @@
-//! Describes what damage to a data directory has made unrecoverable, and decides whether a recovery may continue.
+//! Describes the data that was lost through damage to a data directory, and decides whether a recovery may continue.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -42,7 +42,7 @@ pub struct Loss {
     pub first_index: Index,
     /// The index of the last lost entry, or `None` if the damage makes it unknown.
     pub last_index: Option<Index>,
-    /// The keys and ranges that the readable lost entries write or delete. Non-ASCII bytes are escaped.
+    /// The keys and ranges that are written or deleted by those lost entries that are still readable. Non-ASCII bytes are escaped.
     pub keys: BTreeSet<String>,
     readable_entries: u64,
     places: String,

@@ -1,8 +1,8 @@
-//! The complete history of a data directory's starts.
+//! The complete record of the process starts on a data directory.
 //!
-//! The log records only the last [`LINEAGE_MAX`] starts. Before a start is evicted from the log, all of them are copied to this file,
-//! so that the member can still prove its identity to a peer that last saw it long ago. Each line has a generation, a nonce and a
-//! checksum.
+//! The log records only the last [`LINEAGE_MAX`] process starts. Before a start is evicted from the log, all recorded starts are copied
+//! to this file, so that the member can still prove its identity to a peer that last saw it long ago. Each line has a generation, a
+//! nonce and a checksum.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -13,14 +13,14 @@ use quorate_log::{Boot, LINEAGE_MAX, Lineage};
 use crate::durable_file::{checked_line, write_durably};
 use crate::layout;
 
-/// Returns the nonces of earlier starts by generation. Writes the file once in [`LINEAGE_MAX`] starts.
+/// Returns the nonces of earlier process starts, keyed by generation. Rewrites the file once every [`LINEAGE_MAX`] starts.
 pub fn load_and_extend(data_dir: &Path, lineage: &Lineage) -> io::Result<BTreeMap<u64, u64>> {
     let file = data_dir.join(layout::STARTS);
     let bytes = match std::fs::read(&file) {
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
         bytes => bytes?,
     };
-    // A damaged line is skipped. A missing start is harmless, but a wrong nonce would halt the member.
+    // Skip damaged lines. A missing record of a process start is harmless, but a wrong nonce would halt the member.
     let mut starts: BTreeMap<u64, u64> =
         String::from_utf8_lossy(&bytes).split_inclusive('\n').filter_map(parse).collect();
     let next_to_drop = lineage.boots().nth(LINEAGE_MAX - 1);
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn start_history_is_complete_and_skips_damaged_lines() {
+    fn the_start_history_lists_every_member_start_and_skips_damaged_lines() {
         let dir = tempfile::tempdir().unwrap();
         let mut lineage = Lineage::default();
         for generation in 1..=200 {

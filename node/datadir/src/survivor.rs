@@ -80,7 +80,7 @@ impl Survivor {
         let loss = findings.loss(meta.index + log.entries.len() as u64, loss);
         let salvaged = match (salvage(machine, &log), &loss) {
             (Err(SalvageError::Empty), Some(loss)) => {
-                bail!("{loss}, and nothing is left: use another member or a backup")
+                bail!("{loss}, and nothing is left to recover: use another member or a backup")
             }
             (salvaged, _) => salvaged?,
         };
@@ -138,7 +138,7 @@ impl Survivor {
             "member_id": format!("{:x}", self.owner.member_id),
             "name": name(&MemberId(self.owner.member_id)),
             "cluster_version": view.cluster_version().to_string(),
-            // Use the log's incarnation, because a restore in the log's tail may never have been committed.
+            // Use the log's incarnation, because a restore command near the end of the log may never have been committed.
             "incarnation": self.owner.incarnation,
             "last_term": last_term,
             "last_index": last_index,
@@ -168,8 +168,8 @@ fn registers(data_dir: &Path, owner: DirectoryOwner) -> Result<(BTreeMap<Bytes, 
     })
 }
 
-/// Salvages the log of this running member on top of the state it has applied. A concurrent append can make the read
-/// fail, but cannot make it wrong, because every batch has a checksum.
+/// Applies the rest of this running member's log to the state `applied`. A concurrent append can make the read fail, but cannot produce
+/// a wrong result, because every batch has a checksum.
 pub fn salvage_running(data_dir: &Path, applied: &View) -> Result<Salvaged> {
     let machine = applied.to_machine();
     let read = salvage_log(&mut RealDisk::read_only(&data_dir.join(LOG))?, position(&machine))?;

@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replacement_resumes_from_every_intermediate_state() {
+    fn replacing_the_data_directory_contents_resumes_from_every_intermediate_state() {
         let dir = tempfile::tempdir().unwrap();
         let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap_or_default();
         fill(dir.path(), &["log", "snap", "halted", "unrelated"], "old");
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_write_changes_nothing() {
+    fn a_failed_write_of_the_replacement_leaves_the_data_directory_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         fill(dir.path(), &["log"], "old");
         let failed = replace(dir.path(), |staging| {

@@ -7,8 +7,8 @@ use quorate_state::ClusterVersion;
 
 use crate::durable_file::{checked_line, write_durably};
 
-/// This file stores the last applied cluster version outside the log. The log also has it, but an older binary would reach that entry
-/// only after responding to peers, which would then rely on that member.
+/// The file that stores the last applied cluster version. The log also contains the version, but an older binary would reach that entry
+/// only after it had responded to peers, which would then rely on this member.
 const FILE: &str = super::layout::CLUSTER_VERSION;
 
 /// Stores the cluster version. It is durable when this function returns.

@@ -19,7 +19,8 @@ pub struct VotePromise {
 }
 
 impl VotePromise {
-    /// Durably records the current election timeout if it exceeds the stored timeout. Must be called before any message is sent.
+    /// Durably records the current election timeout if it exceeds the stored timeout. Must be called before the member sends any Raft
+    /// message.
     pub fn begin(file: PathBuf, own_us: u64) -> Result<VotePromise> {
         let kept_us = match std::fs::read(&file) {
             Ok(bytes) => parse(&bytes).with_context(|| {
@@ -70,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_longer_timeout_applies_across_restarts_until_it_is_lowered() {
+    fn a_longer_vote_refusal_period_persists_across_restarts_until_it_is_lowered() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("promise");
         assert_eq!(VotePromise::begin(file.clone(), 1_000).unwrap().refusal_us(), 1_000);
@@ -85,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn every_bit_flip_is_detected() {
+    fn every_bit_flip_in_the_vote_promise_file_is_detected() {
         let right = line(300_000);
         assert_eq!(parse(right.as_bytes()), Some(300_000));
         for bit in 0..right.len() * 8 {
@@ -96,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unparsable_file_fails_startup() {
+    fn an_unparsable_vote_promise_file_fails_startup() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("promise");
         std::fs::write(&file, "soon").unwrap();

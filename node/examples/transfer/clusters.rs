@@ -36,7 +36,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts the cluster at this position in `NAMES`.
+    /// Starts the cluster whose name is at index `at` in `NAMES`.
     pub fn start(node: &Path, dir: &Path, at: u16, first_port: u16) -> Result<Cluster> {
         let member = |number: u16| {
             let peer = first_port + PORTS_EACH * (MEMBERS * at + number);
@@ -70,7 +70,7 @@ impl Cluster {
         }
     }
 
-    /// Configures this cluster with the endpoints of all participants, as one setting each.
+    /// Configures this cluster with the endpoints of all transaction participants, using one cluster setting per participant.
     pub async fn introduce(&self, participants: &[(&str, String)]) -> Result<()> {
         let settings = participants.iter().map(|(name, urls)| (format!("participant/{name}"), urls.clone())).collect();
         let request = ConfigureRequest { settings };

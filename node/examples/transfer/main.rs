@@ -149,7 +149,7 @@ async fn run(args: &Args, dir: &std::path::Path) -> Result<(i64, i64)> {
     Ok((total, before))
 }
 
-/// Reads the total periodically. Returns only if it has changed.
+/// Reads the total balance periodically. Returns only if the total differs from `before`.
 async fn watch_total(bank: &Bank, before: i64, report_total: impl Fn(i64)) -> Result<i64> {
     loop {
         let total = bank.total().await?;

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::io;
 
-/// An open file of one [`Disk`]. Numbers are not reused while the disk is open.
+/// Identifies an open file of one [`Disk`]. IDs are not reused while the disk is open.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct FileId(pub u32);
 

@@ -33,7 +33,7 @@ fn remedy(error: &io::Error) -> &'static str {
     }
 }
 
-/// The member that owns a data directory. Recorded in every segment, batch and meta slot.
+/// The member that owns a data directory. This identity is recorded in every segment, batch and meta slot.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct DirectoryOwner {
     pub cluster_id: u64,

@@ -1,4 +1,4 @@
-//! Encoding of segments, batches, records and meta slots. `FORMAT.md` describes the layout.
+//! Encoding of log segments, batches, records and meta slots. `FORMAT.md` describes the layout.
 //!
 //! This module does no I/O. Decoders validate all input; `recover` decides whether invalid data is a torn write or corruption.
 
@@ -33,7 +33,7 @@ pub(crate) const KIND_APPEND: u8 = 2;
 const KIND_TRUNCATE: u8 = 3;
 const KIND_MARK: u8 = 4;
 
-/// Little-endian fields written in order into a fixed block whose last four bytes are a CRC.
+/// Writes little-endian fields in order into a fixed-size block whose last four bytes are a CRC.
 struct FieldWriter<'a> {
     bytes: &'a mut [u8],
     at: usize,
@@ -307,7 +307,7 @@ pub fn batch_len_bytes(body_bytes: usize) -> usize {
     (HEADER_BYTES + body_bytes).next_multiple_of(BLOCK_BYTES)
 }
 
-/// A decoded record. Unlike `Record`, it also stores whether a snapshot mark kept the entries after it.
+/// A decoded log record. Unlike `Record`, it also stores whether the entries after a snapshot mark were kept.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StoredRecord {
     HardState(HardState),

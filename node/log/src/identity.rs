@@ -1,10 +1,10 @@
-//! The history of process starts on a data directory, which distinguishes the directory from a copy of it.
+//! The history of process starts on a data directory. It distinguishes the original directory from a copy.
 //!
 //! Each start increments the generation and draws a nonce, and the directory records its earlier starts. Peers compare these
 //! histories; the log only stores them.
 
-/// Number of earlier starts that a directory records. A copy cannot be detected once it has been started more often than this
-/// since peers last saw the original.
+/// The number of earlier process starts that a directory records. A copy of the directory cannot be detected if it has been started
+/// more than this many times since peers last saw the original.
 pub const LINEAGE_MAX: usize = 64;
 
 /// Identifies one process start on a data directory.
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_lineage_evicts_the_oldest_start() {
+    fn a_full_start_history_evicts_its_oldest_member_start() {
         let many = (1..=100).fold(Lineage::default(), |before, generation| before.after(boot(generation, 1)));
         assert_eq!(many.boots().count(), LINEAGE_MAX);
         assert_eq!(many.boots().next(), Some(boot(100, 1)));

@@ -32,8 +32,8 @@ pub const META_NAME: &str = "meta";
 /// Files with this suffix are incomplete and are removed when the log is opened.
 pub(crate) const UNFINISHED_SUFFIX: &str = ".new";
 pub(crate) const SPARE_NAME: &str = "spare.new";
-/// The name of a zero-filled segment that is reserved for a full volume. It lets the log store votes, truncations, snapshot marks and
-/// entries from the leader while client writes are rejected.
+/// The name of a zero-filled segment file that is kept for use when the volume is full. It lets the log store votes, truncations,
+/// snapshot marks and entries from the leader while client writes are rejected.
 pub(crate) const RESERVE_NAME: &str = "reserve";
 /// Default segment length. Preallocating a segment with zeros halves the flush latency.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
@@ -54,7 +54,7 @@ pub(crate) fn segment_id_of(name: &str) -> Option<u64> {
     (digits.len() == 16).then(|| u64::from_str_radix(digits, 16).ok())?
 }
 
-/// The segment size and the nonce of this process run.
+/// Options for opening a log: the segment size, and the nonce of this process start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
     /// The length of a segment. A batch that exceeds it is written to a dedicated, larger segment.
@@ -120,10 +120,10 @@ pub struct Log<D> {
     terms: TermIndex,
     segments: Segments,
     tail: Tail,
-    /// The segment may contain a partial write up to this offset, left by a batch that ran out of space.
+    /// The end offset of any partial write that was left in the segment by a batch that ran out of space.
     remains_end: u64,
     spare: Option<Spare>,
-    /// The number of background work calls to skip before retrying to preallocate the next segment.
+    /// The number of background work calls to skip before preallocation of the next segment is retried.
     spare_pause: u32,
     has_reserve: bool,
     removals: VecDeque<u64>,
@@ -149,7 +149,7 @@ impl<D: Disk> Log<D> {
     /// Creates a log that starts at `bootstrap`.
     ///
     /// # Errors
-    /// Returns `Exists` if the directory already has a log. Files from an incomplete creation hold no acknowledged write and are
+    /// Returns `Exists` if the directory already has a log. Files left by an interrupted `create` hold no acknowledged write and are
     /// removed.
     ///
     /// # Durability
@@ -283,9 +283,9 @@ impl<D: Disk> Log<D> {
         result
     }
 
-    /// Reconciles the log with the checkpoint loaded at startup. A checkpoint that conflicts with the log or lies beyond its end
-    /// is appended as a snapshot mark. This happens after a crash between installing a checkpoint and writing its mark. Updates
-    /// `recovered` to the state from which the Raft core must restart. `WriteSeq` still starts at 1.
+    /// Reconciles the log with the checkpoint loaded at startup. If the checkpoint conflicts with the log or lies beyond its end, a
+    /// snapshot mark for the checkpoint is appended. This happens after a crash between installing a checkpoint and writing its mark.
+    /// Updates `recovered` to the state from which the Raft core must restart. `WriteSeq` still starts at 1.
     ///
     /// # Errors
     /// Returns `CheckpointBehind` if the log has dropped entries that the checkpoint does not contain.
@@ -390,8 +390,8 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Overwrites allocated bytes. On a copy-on-write file system this needs free space, so if the volume is full, the preallocated
-    /// spare segment and the reserve file are removed to free some.
+    /// Overwrites bytes that are already allocated. On a copy-on-write file system this needs free space, so if the volume is full, the
+    /// preallocated spare segment and the reserve file are removed to free space.
     fn write_inside(&mut self, file: FileId, offset_bytes: u64, bytes: &[u8]) -> io::Result<()> {
         loop {
             match self.disk.write_at(file, offset_bytes, bytes) {
@@ -465,8 +465,9 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Records in the meta file that the last batch is durable, so that recovery treats damage to it as corruption instead of
-    /// discarding it as a torn write. Call this when the log is idle. It costs up to two flushes, and none if already recorded.
+    /// Records in the meta file that the last batch is durable, so that recovery treats damage to that batch as corruption instead of
+    /// discarding the batch as a torn write. Call this when the log is idle. It costs up to two flushes, or none if the batch is
+    /// already recorded.
     pub fn seal_tail(&mut self) -> Result<(), LogError> {
         if self.stopped {
             return Err(LogError::Stopped);

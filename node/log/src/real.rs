@@ -51,7 +51,8 @@ impl RealDisk {
         })
     }
 
-    /// Opens a second handle in a process that already holds the lock. The scrubber uses it to read finished segments.
+    /// Opens a second handle to the directory in a process that already holds its lock. The scrubber uses this handle to read finished
+    /// segments.
     pub fn beside(dir: &Path) -> io::Result<RealDisk> {
         let dir_handle = File::open(dir)?;
         Ok(RealDisk {
@@ -172,7 +173,7 @@ impl Disk for RealDisk {
         }
         let handle = self.file(file)?;
         fdatasync(handle)?;
-        // Only Linux evicts the cached pages. That suffices, because other systems run only the tools, not members.
+        // Cached pages are evicted only on Linux. That is sufficient, because other systems run only the tools, not members.
         #[cfg(target_os = "linux")]
         rustix::fs::fadvise(handle, 0, None, rustix::fs::Advice::DontNeed)?;
         Ok(())

@@ -25,7 +25,7 @@ pub(crate) struct Found {
     /// The most recently written meta slot.
     pub(crate) meta: MetaSlot,
     pub(crate) meta_file: FileId,
-    /// The index of the meta slot to write next, which is the unreadable slot or else the older slot.
+    /// The index of the meta slot to write next: the unreadable slot if there is one, and otherwise the older slot.
     pub(crate) meta_slot: usize,
     pub(crate) next_generation: u64,
     /// Whether a usable reserve file exists.
@@ -145,8 +145,8 @@ pub(crate) fn check_meta(meta: &Meta, expected: Option<&DirectoryOwner>) -> Resu
     Ok((at, newest))
 }
 
-/// Returns the consecutive segment IDs that end with the newest. Removals are not flushed, so obsolete segments may reappear
-/// after a power loss. A missing segment that is still needed is detected at the end of the replay.
+/// Returns the consecutive segment IDs that end with the newest segment's ID. Segment removals are not flushed, so obsolete segments
+/// may reappear after a power loss. A missing segment that is still needed is detected at the end of the replay.
 pub(crate) fn live_segments(names: &[String]) -> Result<Vec<u64>, LogError> {
     let mut ids: Vec<u64> = names.iter().filter_map(|name| segment_id_of(name)).collect();
     ids.sort_unstable();
@@ -157,7 +157,7 @@ pub(crate) fn live_segments(names: &[String]) -> Result<Vec<u64>, LogError> {
     Ok(ids.split_off(first))
 }
 
-/// Returns whether a usable reserve exists. Removes a reserve whose length differs from the configured segment length.
+/// Returns whether a usable reserve file exists. Removes the reserve file if its length differs from the configured segment length.
 fn keep_reserve<D: Disk>(disk: &mut D, options: &Options, names: &[String]) -> Result<bool, LogError> {
     if !names.iter().any(|name| name == RESERVE_NAME) {
         return Ok(false);
@@ -182,7 +182,7 @@ fn remove_leftovers<D: Disk>(disk: &mut D, names: &[String], live: &[u64]) -> Re
     Ok(())
 }
 
-/// The state of reading one segment.
+/// The progress of replaying one segment.
 struct Walk {
     name: String,
     bytes: Vec<u8>,

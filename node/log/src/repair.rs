@@ -1,4 +1,5 @@
-//! Rebuilds corrupt batches exactly, from their readable parts, neighboring batch headers and entries from other members.
+//! Rebuilds corrupt batches byte for byte, using their readable parts, the headers of neighboring batches, and entries from other
+//! members.
 //!
 //! A rebuilt batch is accepted only if it matches the checksum in its own header or in the next batch's chain field. Otherwise
 //! the log stays corrupt and cannot be opened. Repair therefore never invents a vote, mark or truncation and does not affect
@@ -23,11 +24,11 @@ use crate::segment::{SegmentStart, fill_unnamed, replace_log};
 pub const ASIDE_SUFFIX: &str = ".damaged";
 /// Maximum number of candidate reconstructions that are tried for one batch body.
 const TRIES_MAX: u32 = 20_000;
-/// Maximum number of records other than appends that are inferred for one batch.
+/// Maximum number of lost votes, truncations and snapshot marks that the repair infers for one batch.
 const INFERRED_MAX: u32 = 2;
-/// A candidate counts as one extra try against `TRIES_MAX` for each multiple of this length.
+/// A candidate reconstruction counts as one extra try against `TRIES_MAX` for each multiple of this many bytes in its length.
 const COST_BYTES: usize = 64 << 10;
-/// The maximum number of terms to search when rebuilding a lost vote record that later votes have superseded.
+/// The maximum number of terms to try when rebuilding a lost vote record that has been superseded by later votes.
 const TERMS_MAX: u64 = 64;
 
 /// An inclusive range of entries that must be fetched from another member.
@@ -60,7 +61,7 @@ pub enum RepairStatus {
 #[derive(Debug)]
 pub struct Repair {
     options: Options,
-    /// Candidate snapshot marks from the caller: the initial configuration and the checkpoints.
+    /// Candidates for lost snapshot marks. The caller derives them from the initial configuration and the checkpoints.
     hints: Vec<SnapshotMeta>,
     offered: BTreeMap<Index, Vec<Entry>>,
     rebuilt: Vec<(String, Vec<u8>)>,
@@ -93,7 +94,8 @@ impl Repair {
         self.identity
     }
 
-    /// Adds entries from another member as candidates. They are used only if they match this log's checksums.
+    /// Adds entries from another member as candidate replacements for damaged entries. They are used only if they match this log's
+    /// checksums.
     pub fn offer(&mut self, entries: Vec<Entry>) {
         for entry in entries {
             let known = self.offered.entry(entry.index).or_default();
@@ -391,8 +393,8 @@ struct Rewrite {
 }
 
 impl Rewrite {
-    /// Writes the new segment. The old segments stay in effect until it is renamed into place. After a crash before they are all
-    /// removed, the repair runs again.
+    /// Writes the new segment. The old segments stay in effect until the new segment is renamed into place. If the process crashes
+    /// before all old segments are removed, the repair runs again.
     fn write<D: Disk>(self, disk: &mut D, options: &Options) -> Result<(), LogError> {
         for name in &self.damaged {
             let bytes = read_whole(disk, name)?;
@@ -442,7 +444,7 @@ struct End {
     held: BatchEntries,
 }
 
-/// Information from the next segment about the end of the current one.
+/// What the start of the next segment indicates about the end of the current segment.
 enum After {
     Says {
         first_seq: u64,
@@ -462,7 +464,8 @@ impl After {
     }
 }
 
-/// Decodes or reconstructs the segment header. A reconstruction must match the header's own CRC or the first batch.
+/// Decodes or reconstructs the segment header. A reconstructed header must match either its own stored CRC or the CRC of the segment's
+/// first batch.
 fn find_header(bytes: &[u8], id: u64, known: &KnownLog<'_>, before: Option<&End>) -> Option<SegmentHeader> {
     let block = bytes.get(..BLOCK_BYTES)?;
     let ours = |header: &SegmentHeader| header.identity == known.identity && header.segment_id == id;
@@ -696,7 +699,8 @@ fn whole_batch(
     records.ok().map(|records| (header, crc, records))
 }
 
-/// A backtracking search for the body that matches the checksums. It keeps readable records and tries candidates for the rest.
+/// A backtracking search for a batch body that matches the stored checksums. It keeps the readable records and tries candidates for the
+/// damaged records.
 struct BodySearch<'a> {
     found: Bytes,
     lost: &'a Lost,
@@ -719,7 +723,7 @@ struct BodyDraft {
     held: BatchEntries,
     state: RecordedState,
     term: Term,
-    /// Number of inferred records other than appends.
+    /// The number of votes, truncations and snapshot marks that have been inferred for this body.
     inferred: u32,
 }
 
@@ -928,7 +932,7 @@ impl BodySearch<'_> {
         })
     }
 
-    /// Tries inferred truncation, vote and mark records.
+    /// Tries to fill the damaged position with an inferred truncation, vote or snapshot mark record.
     fn with_what_is_known(&mut self, draft: &BodyDraft) -> bool {
         let mut draft = draft.clone();
         draft.inferred += 1;
@@ -958,8 +962,8 @@ impl BodySearch<'_> {
     }
 }
 
-/// Returns the candidate terms and votes for a lost record. Apart from the previous state, candidates are tried only if both meta slots
-/// are readable and at least as recent as the batch, so that the rebuilt record cannot determine the current vote.
+/// Returns the candidate terms and votes for a lost vote record. Candidates other than the previous term and vote are tried only if
+/// both meta slots are readable and at least as recent as the batch, so that the rebuilt record cannot determine the current vote.
 fn hards(known: &KnownLog<'_>, seq: u64, (term_min, term_max): (Term, Term)) -> Vec<HardState> {
     let mut hards: Vec<HardState> = known.state.hard.into_iter().collect();
     if !known.has_both_slots || known.newest.durable_seq < seq {

@@ -42,7 +42,7 @@ struct ScrubPosition {
     chain: u32,
     offset_bytes: u64,
     len_bytes: u64,
-    /// A batch whose body is being read: its header and CRC, bytes read so far and their CRC.
+    /// The batch whose body is being read: its header, the header's CRC, the number of body bytes read so far, and their CRC.
     body: Option<(BatchHeader, u32, u64, u32)>,
 }
 

@@ -15,7 +15,7 @@ use crate::log::{META_NAME, Options, RESERVE_NAME, SPARE_NAME, Spare, Tail, UNFI
 
 const META_NEW_NAME: &str = "meta.new";
 
-/// The position at which a new segment continues the chain of batches.
+/// The position in the sequence of batches at which a new segment starts.
 #[derive(Debug)]
 pub(crate) struct SegmentStart {
     pub(crate) segment_id: u64,
@@ -139,8 +139,8 @@ pub(crate) fn replace_log<D: Disk>(
     disk.sync_dir().map_err(failed("flushing the directory after creating", &name))
 }
 
-/// Returns a flushed file that starts with `front` and still has a temporary name. A full volume may be reported only by the
-/// flush; the file is then removed and the reserve is used instead.
+/// Returns a flushed file that starts with `front` and still has a temporary name. A full volume may go unreported until the flush. In
+/// that case the file is removed and the reserve file is used instead.
 fn begin_file<D: Disk>(
     disk: &mut D,
     options: &Options,
@@ -195,7 +195,8 @@ fn take_file<D: Disk>(
     match disk.create(&name, len_bytes) {
         Ok(file) => Ok((file, name)),
         Err(source) if is_shortage(&source) => {
-            // Free the name for a retry. If the removal fails, the next creation reports an error.
+            // Remove the file so that a retry can reuse its name. If the removal fails, the next attempt to create the file reports an
+            // error.
             let _ = disk.remove(&name);
             let reserve = take_reserve(disk, options, len_bytes, has_reserve)?;
             reserve.ok_or(LogError::NoSpace { file: name, wanted_bytes: len_bytes, source })

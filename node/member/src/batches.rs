@@ -1,12 +1,12 @@
 //! Decides when queued writes are proposed or forwarded: immediately, or together with writes that are about to arrive.
 //!
 //! A batch costs one flush, one message per peer and one round of responses, whatever its size. Clients usually send their next write
-//! soon after a response, so waiting for most of those writes saves many batches. Their number is estimated from the recent peak of
-//! outstanding writes, called the *concurrency*.
+//! soon after a response, so waiting for most of those writes greatly reduces the number of batches. The number of writes to expect is
+//! estimated from the recent peak of outstanding writes, which is called the *concurrency*.
 //!
-//! Below [`CONCURRENCY_MIN`], writes are never delayed. That covers a single client, two clients that respond to each other through a
-//! watch, and a lock that passes from one holder to the next. If a wait times out, the estimate drops to the number of outstanding
-//! writes.
+//! Writes are never delayed while the concurrency is below [`CONCURRENCY_MIN`]. That covers a single client, two clients that respond
+//! to each other through a watch, and a lock that passes from one holder to the next. If the wait for more writes times out, the
+//! estimate drops to the number of outstanding writes.
 
 use quorate_raft::types::Time;
 
@@ -20,7 +20,7 @@ const DECAY_US: f64 = 100_000.0;
 /// The limits on the size and delay of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BatchLimits {
-    /// A batch of this size is always complete. 1 disables waiting.
+    /// A batch with this many requests is sent without further waiting. A value of 1 disables waiting.
     pub requests_max: usize,
     /// The maximum delay, measured from the previous batch.
     pub delay_max_us: u64,
@@ -70,7 +70,7 @@ impl Batches {
         Batches { limits, concurrency: 0.0, decayed_at: Time(0), last: Time(0), sizes: BatchSizes::default() }
     }
 
-    /// Records a new write. `outstanding` includes it.
+    /// Records a new write. `outstanding` is the number of outstanding writes, including the new write.
     pub(crate) fn add(&mut self, now: Time, outstanding: usize) {
         let kept = 1.0 - (now.since(self.decayed_at) as f64 / DECAY_US).min(1.0);
         self.concurrency = (self.concurrency * kept).max(outstanding as f64);
@@ -103,7 +103,7 @@ impl Batches {
         (lacking > 1 && now < due).then_some((lacking, due))
     }
 
-    /// Records that a batch is sent. `outstanding` includes its writes.
+    /// Records that a batch is sent. `outstanding` is the number of outstanding writes, including those in the batch.
     pub(crate) fn send(&mut self, now: Time, waiting: usize, outstanding: usize) {
         if !self.is_complete(waiting) {
             // The expected writes did not arrive, so lower the concurrency estimate.
@@ -127,7 +127,7 @@ mod tests {
     struct Clients {
         batches: Batches,
         now: u64,
-        /// The number of arriving writes and of responses at each time.
+        /// The number of writes that arrive at each point in time. `answers` holds the number of responses in the same way.
         arrivals: BTreeMap<u64, usize>,
         answers: BTreeMap<u64, usize>,
         waiting: Vec<u64>,
@@ -212,7 +212,7 @@ mod tests {
 
     /// Each client sees the other's write through a watch, and writes while the other still has a write in flight.
     #[test]
-    fn two_alternating_clients_never_wait() {
+    fn writes_of_two_alternating_clients_never_wait_for_a_batch() {
         let mut clients = Clients::new();
         clients.send(0, 1);
         let mut turn = 0;
@@ -232,7 +232,7 @@ mod tests {
 
     /// Fifty clients request a lock at once. After that, each holder releases it and the next one writes.
     #[test]
-    fn lock_handoffs_stop_waiting_soon_after_a_burst() {
+    fn lock_handoffs_stop_waiting_for_a_batch_soon_after_a_burst_of_writes() {
         let mut clients = Clients::new();
         clients.send(0, 50);
         clients.run(1_020_000, &mut |_, _| {});

@@ -78,7 +78,7 @@ fn unescaped((at, text): (usize, &str)) -> Result<Vec<u8>, usize> {
     }
 }
 
-/// Requires `given` to be the current incarnation.
+/// Fails unless `given` is the cluster's current incarnation.
 fn check_incarnation(given: u64, own: u64) -> Result<(), CarriedError> {
     match given.cmp(&own) {
         std::cmp::Ordering::Less => Err(CarriedError::BeforeRestore { given, own }),
@@ -87,8 +87,8 @@ fn check_incarnation(given: u64, own: u64) -> Result<(), CarriedError> {
     }
 }
 
-/// The latest state that a client has seen, as a log index in a cluster's history. The token is valid on every member and for any
-/// client.
+/// The latest state that a client has seen, identified by a cluster ID, an incarnation and a log index. The token is valid on every
+/// member and for any client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SessionToken {
     pub cluster_id: u64,
@@ -126,13 +126,14 @@ pub enum SeenState {
 }
 
 impl SessionToken {
-    /// Like [`SessionToken::index_in`], but also accepts the tokens of clusters with which this cluster shares its data.
+    /// Like [`SessionToken::index_in`], but also accepts tokens from the other cluster of a primary and replica pair.
     ///
     /// # Errors
     /// Fails if the token is from an unrelated cluster or from another incarnation.
     pub fn seen_in(&self, cluster_id: u64, incarnation: u64, state: &Overview) -> Result<SeenState, CarriedError> {
         let site = state.catalog().site();
-        // A cluster that is not the primary rejects the linearizable read, which redirects the client to the primary.
+        // A cluster that is not the primary accepts tokens from any cluster. It then rejects the resulting linearizable read, and that
+        // error redirects the client to the primary.
         let is_related = self.cluster_id == site.peer_cluster_id || !site.is_primary();
         if self.cluster_id == cluster_id || !is_related {
             return self.index_in(cluster_id, incarnation).map(SeenState::Own);
@@ -144,7 +145,8 @@ impl SessionToken {
         Ok(if is_reached { SeenState::Own(state.applied_index()) } else { SeenState::Unknown })
     }
 
-    /// Returns the token for the response to a request that carried `sent`. The token never moves backward, even on a lagging member.
+    /// Returns the session token for the response to a request that carried the token `sent`. The result is never older than `sent`,
+    /// even on a lagging member.
     #[must_use]
     pub fn at_least(self, sent: SessionToken) -> SessionToken {
         let is_ahead = (sent.incarnation, sent.index) > (self.incarnation, self.index);

@@ -1,8 +1,9 @@
 //! Raises the cluster version to the highest version that all members support.
 //!
-//! Each member announces its version when it connects. The announcement is valid only while that connection is open, so a member that
-//! restarts with an older build is detected. The leader proposes the lowest version once it knows the versions of all members,
-//! including members that have not joined yet. [`quorate_state::ClusterVersion`] describes what the version gates.
+//! Each member announces the highest version that it supports when it connects. The announcement is valid only while that connection is
+//! open, so a member that restarts with an older build is detected. The leader proposes the lowest announced version once it knows the
+//! versions of all members, including members that have not joined yet. [`quorate_state::ClusterVersion`] describes which features
+//! depend on the version.
 //!
 //! A new cluster does not wait for an initial member that has never started: see [`PeerVersions::for_new_cluster`].
 
@@ -54,7 +55,8 @@ impl PeerVersions {
         others.chain([Some(ClusterVersion::SUPPORTED)]).min().flatten()
     }
 
-    /// The first version of a cluster, chosen by the connected members. `None` if they are not a majority of the voters.
+    /// Returns the initial version of a new cluster, based on the versions of the connected members. Returns `None` if they are not a
+    /// majority of the voters.
     ///
     /// An absent member may run any release or be configured with a lower version, so it is assumed to support only the first release.
     pub fn for_new_cluster(&self, own: MemberId, config: &Membership) -> Option<ClusterVersion> {
@@ -66,7 +68,7 @@ impl PeerVersions {
 }
 
 impl Member {
-    /// Whether this member leads a cluster that has no version yet. Clients wait for the first version.
+    /// Whether this member leads a cluster that has no cluster version yet. Clients wait until the initial version is set.
     pub fn needs_first_version(&self) -> bool {
         self.overview.cluster_version() < FIRST_RELEASE && self.is_serving_leader()
     }
@@ -98,7 +100,7 @@ mod tests {
     const ALL: [MemberId; 3] = [MemberId(1), MemberId(2), MemberId(3)];
 
     #[test]
-    fn one_older_or_unknown_member_limits_the_version() {
+    fn one_member_with_an_older_or_unknown_release_limits_the_cluster_version() {
         let mut versions = PeerVersions::default();
         assert_eq!(versions.lowest(OWN, [&OWN]), Some(ClusterVersion::SUPPORTED));
         versions.connected(MemberId(2), ClusterVersion::new(9, 0));
@@ -110,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_cluster_counts_absent_members_as_the_first_release() {
+    fn a_new_cluster_assumes_that_absent_members_run_the_oldest_release() {
         let members = ALL.map(|id| (id, Default::default())).into();
         let config = Membership { voters: ALL.into(), members, ..Membership::default() };
         let mut versions = PeerVersions::default();
@@ -121,9 +123,9 @@ mod tests {
         assert_eq!(versions.for_new_cluster(OWN, &config), Some(ClusterVersion::SUPPORTED));
     }
 
-    /// An abandoned connection attempt can be accepted after the one that replaced it.
+    /// An abandoned connection attempt can be accepted later than the connection that replaced it.
     #[test]
-    fn closing_one_connection_keeps_the_version_of_another() {
+    fn closing_one_connection_to_a_peer_keeps_the_version_reported_on_its_other_connection() {
         for ends_first in [0, 1] {
             let mut versions = PeerVersions::default();
             let both = [ClusterVersion::SUPPORTED, OLD].map(|version| versions.connected(MemberId(2), version));

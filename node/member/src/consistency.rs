@@ -66,8 +66,8 @@ impl ReadLevel {
     pub const LINEARIZABLE: ReadLevel = ReadLevel::Latest(ReadMode::Index);
 
     /// # Errors
-    /// Fails on a cluster that is not the primary if this level refers to acknowledged writes, because only the primary knows those
-    /// writes.
+    /// Fails if this level guarantees freshness and the cluster is not the primary, because only the primary knows which writes have
+    /// been acknowledged.
     pub fn check_role(self, site: &ClusterSite) -> Result<(), ReplicaRefusal> {
         match self {
             ReadLevel::Latest(_) | ReadLevel::Within { .. } => site.require_primary(),
@@ -102,13 +102,14 @@ impl RequestedConsistency {
         self.is_serializable || self.consistency.is_some()
     }
 
-    /// As in etcd, a learner serves only reads that accept its local state.
+    /// Whether a learner may serve this read. As in etcd, a learner serves only reads that can be answered from its local state.
     pub fn allows_learner(&self, level: ReadLevel) -> bool {
         self.is_serializable || !matches!(level, ReadLevel::Latest(_))
     }
 
-    /// Determines the level of the read. A read that specifies no level is linearizable under all settings, because the lock recipes of
-    /// etcd's clients make such reads, and on a lagging member two clients could both conclude that they hold the lock.
+    /// Determines the consistency level of the read. A read that specifies no level is linearizable under all settings. The lock
+    /// recipes of etcd's clients rely on such reads: with stale reads from a lagging member, two clients could both conclude that they
+    /// hold the lock.
     pub fn level(&self, defaults: ReadDefaults) -> ReadLevel {
         let unsaid = if self.is_serializable { defaults.serializable } else { Consistency::Linearizable };
         let latest = ReadLevel::Latest(ReadMode::Index);
@@ -131,7 +132,7 @@ mod tests {
     const LATEST: ReadLevel = ReadLevel::Latest(ReadMode::Index);
 
     #[test]
-    fn a_weak_default_level_applies_only_to_serializable_reads() {
+    fn a_weak_default_consistency_level_applies_only_to_serializable_reads() {
         let defaults = ReadDefaults { serializable: Consistency::Eventual, follower_reads: true };
         let of = |wish: RequestedConsistency| wish.level(defaults);
         assert_eq!(of(RequestedConsistency::default()), LATEST);

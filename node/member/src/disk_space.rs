@@ -77,7 +77,7 @@ impl Default for OwnSpace {
 pub struct GrowthLimits {
     /// Whether this member is the leader and too many members' disks are nearly full.
     pub is_disk_short: bool,
-    /// Whether this member rejects writes that add data, based on its own information.
+    /// Whether this member's local information indicates that writes that add data must be rejected.
     pub is_full: bool,
     /// Whether the leader has reported that it rejects writes that add data.
     pub is_leader_full: bool,
@@ -94,7 +94,7 @@ pub(crate) struct Space {
     pub(crate) quota: StorageQuota,
     /// Whether this member was full at the last check.
     was_full: bool,
-    /// Whether this leader last reported that it refuses writes that add data.
+    /// Whether this member's last report as the leader said that it rejects writes that add data.
     has_reported_full: bool,
     limits: GrowthLimits,
     pub(crate) report_due: Time,
@@ -140,7 +140,7 @@ impl Member {
         fits
     }
 
-    /// Charges a new leader's quota with the unapplied entries in its log, whichever leader appended them.
+    /// Charges all unapplied log entries to the quota when this member becomes the leader, regardless of which leader appended them.
     pub(crate) fn inherit_growth(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         let node = self.node();
         let unapplied = (self.overview.applied_index() + 1..).map_while(|index| node.entry_at(index));
@@ -176,7 +176,7 @@ impl Member {
         self.update_limits(out);
     }
 
-    /// Reports immediately if this member has become full or has space again.
+    /// Sends a space report immediately if this member has become full or is no longer full.
     pub(crate) fn note_fullness(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         self.space.quota.see(self.overview.applied_index(), self.overview.size_bytes());
         let is_full = self.space.is_full();
@@ -191,7 +191,7 @@ impl Member {
         self.space.report_due = now.after(DISK_SPACE_REPORT_EVERY_US);
         let (own, is_low) = (self.node().id(), self.space.is_low());
         self.space.low.note(now, own, is_low);
-        // This member's own state is tracked by `quota`. This call only expires the reports of other members.
+        // Whether this member itself is full is tracked by `quota`. This call only expires the reports of other members.
         self.space.full.note(now, own, false);
         self.space.quota.see(self.overview.applied_index(), self.overview.size_bytes());
         self.update_limits(out);
@@ -208,8 +208,8 @@ impl Member {
         }
     }
 
-    /// Low disk space blocks writes that add data if it affects the leader or too many voters. A full quota on any member blocks them
-    /// too, because that member's state would otherwise grow without bound.
+    /// Updates the limits on writes that add data. Low disk space blocks such writes if it affects the leader or too many voters. An
+    /// exhausted quota on any member blocks them too, because that member's state would otherwise grow without bound.
     fn update_limits(&mut self, out: &mut Vec<MemberEffect>) {
         let (own, is_leader) = (self.node().id(), self.node().is_leader());
         let is_disk_short = is_leader && self.space.low.must_refuse_growth(own, &self.config);

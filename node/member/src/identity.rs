@@ -1,7 +1,8 @@
 //! Detects stale and duplicated data directories.
 //!
-//! Each start of a data directory increments its generation and draws a nonce, and the directory remembers its earlier starts.
-//! Peers durably record the newest start that they know of before they accept messages, and they share these records.
+//! Each process start on a data directory increments the directory's generation and draws a nonce, and the directory records its
+//! earlier starts. Before peers accept messages from a member, they durably record its newest known start. Peers share these records
+//! with each other.
 //!
 //! A generation below the recorded generation indicates an old copy of the directory. A different nonce at the recorded generation
 //! indicates a second copy, or a member that lost its disk and restarted under its old ID. Such a member must not vote, because it may
@@ -24,13 +25,14 @@ pub enum IdentityError {
     Duplicate { generation: u64 },
 }
 
-/// Whether `seen` is older than every start in a lineage that has reached its maximum length. The member must then look up that start
-/// in its own longer history.
+/// Whether the lineage `before` has reached its maximum length and the process start `seen` is older than every start in it. The member
+/// must then find `seen` in its complete record of starts.
 pub fn is_beyond_lineage(seen: Boot, before: &Lineage) -> bool {
     before.boots().nth(LINEAGE_MAX - 1).is_some_and(|oldest| seen.generation < oldest.generation)
 }
 
-/// Checks a member's current start (`claimed`) and its earlier starts (`before`) against the newest start on record (`seen`).
+/// Checks a member's current process start (`claimed`) and its earlier starts (`before`) against the newest start that its peers have
+/// recorded (`seen`).
 ///
 /// # Errors
 /// Fails if the directory is a copy. A copy is not detected if it was made after `seen`, or if `before` lacks that generation.
@@ -71,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_accepted_if_a_start_record_is_missing() {
+    fn a_member_is_accepted_if_its_start_history_lacks_an_entry() {
         assert_eq!(check_identity(None, boot(9, 1), &Lineage::default()), Ok(()));
         let with_a_gap = Lineage::of([boot(2, 20), boot(1, 10)]);
         assert_eq!(check_identity(Some(boot(3, 30)), boot(5, 50), &with_a_gap), Ok(()), "the slot of 3 was damaged");

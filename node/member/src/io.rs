@@ -29,8 +29,8 @@ use crate::replication::{ReplicationDemand, ReplicationReport};
 pub enum MemberInput {
     Tick,
 
-    // A write from one of this member's clients. Client tokens are below [`crate::OWN_TOKENS`], increase, and are not reused after a
-    // restart.
+    // A write from one of this member's clients. Client request tokens are below [`crate::OWN_TOKENS`], always increase, and are not
+    // reused after a restart.
     /// `payload` is the command as encoded by [`crate::encode_proposal`].
     Write {
         token: Token,
@@ -57,8 +57,9 @@ pub enum MemberInput {
         demand: Arc<ReplicationDemand>,
         within_us: u64,
     },
-    /// Waits up to `within_us` for a pending write to be executed or discarded. This input precedes the write `kept`, whose command
-    /// contains `token`. If that write fails, `token` gets no separate response.
+    /// Waits up to `within_us` for a pending write to be executed or discarded. `kept` is the token of the write request that logs the
+    /// pending write; its command contains `token`. This input must be passed before that request. If that request fails, `token` gets
+    /// no separate response.
     AwaitDecision {
         token: Token,
         kept: Token,
@@ -86,7 +87,7 @@ pub enum MemberInput {
     Dropped {
         to: MemberId,
     },
-    /// The versions of the members that are connected.
+    /// The versions that the connected members have announced.
     Versions(PeerVersions),
 
     // A notification from this member's log thread that writes are durable.
@@ -119,8 +120,8 @@ pub enum MemberInput {
     /// The measured disk space, memory or quota has changed.
     Space(OwnSpace),
 
-    /// Starts a graceful shutdown, which transfers leadership and then disconnects clients. A second `Stop` ends the
-    /// member immediately.
+    /// Starts a graceful shutdown, which transfers leadership and then disconnects clients. A second `Stop` stops the member
+    /// immediately.
     Stop,
     /// The last client's connection is closed.
     ClientsGone,
@@ -167,8 +168,8 @@ pub enum MemberEffect {
     Transferred {
         token: Token,
     },
-    /// The result of [`MemberInput::AwaitReplicas`]. `None` means that the entry is committed, but no leader reported
-    /// its replicas in time.
+    /// The result of [`MemberInput::AwaitReplicas`]. `None` means that the entry is committed, but no leader reported in time which
+    /// replicas have it.
     Replicated {
         token: Token,
         report: Option<ReplicationReport>,
@@ -216,8 +217,8 @@ pub enum PeerMessage {
         number: u64,
         answer: ChangeAnswer,
     },
-    /// Asks the leader to report when this entry meets its replication requirement, or after `within_us`. The request is repeated until
-    /// it is answered.
+    /// Asks the leader to send a replication report as soon as this entry meets its replication requirement, or after `within_us` at
+    /// the latest. The request is repeated until it is answered.
     ReplicasAsked {
         number: u64,
         index: Index,

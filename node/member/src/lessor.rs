@@ -18,9 +18,9 @@
 //!   previous term's duration, and then whenever the current term has grown by a quarter. Most of each term therefore counts,
 //!   however short the terms are, and a single failover of a stable cluster writes nothing.
 //!
-//! Once a remainder may be in the log, a renewal is acknowledged only after the log has cleared it ([`Renewal::command`]).
-//! Otherwise the next leader could expire a lease that was renewed. The commands are numbered, so they can reach the log in any
-//! order ([`quorate_state::LeaseRemainders`]).
+//! Once a lease's remaining time may be in the log, a renewal is acknowledged only after another log entry has cleared that time
+//! ([`Renewal::command`]). Otherwise the next leader could expire a lease that was renewed. The commands are numbered, so they can
+//! reach the log in any order ([`quorate_state::LeaseRemainders`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +32,7 @@ use quorate_state::{
 const SECOND_US: u64 = 1_000_000;
 /// The maximum time by which the lease clock advances between two calls of [`Lessor::advance_clock`].
 const STEP_US_MAX: u64 = SECOND_US;
-/// An expiry that has not taken effect after this time is assumed lost and is issued again.
+/// An expiry command that has not taken effect after this time is assumed to be lost and is issued again.
 const LOST_AFTER_US: u64 = 10 * SECOND_US;
 /// If a lease's TTL is below this many seconds, its remaining time is logged only after a leader change, because clients often renew
 /// such leases late.
@@ -45,14 +45,15 @@ const CHECK_INTERVAL_US: (u64, u64) = (20_000, 500_000);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Countdown {
     lease: Lease,
-    /// The expiry time. Like `note_us`, it is measured on the lessor's clock.
+    /// The lease's expiry time. Like `note_us`, it is measured on the lessor's clock.
     ends_us: u64,
     is_expiring: bool,
     /// Whether the lease was granted in an earlier term and has not been renewed in the current term.
     is_carried_over: bool,
     /// When the remaining time is next written to the log.
     note_us: u64,
-    /// The number of the last command that recorded the remaining time. That command is in the log or may still be appended.
+    /// The sequence number of the last command that logged this lease's remaining time. That command is in the log or may still be
+    /// appended.
     noted: Option<u64>,
 }
 
@@ -106,7 +107,7 @@ impl Lessor {
         if term < self.term {
             return false;
         }
-        // `rest` sets `self.term` in advance, so on the first call of a term the two terms can be equal.
+        // [`Lessor::rest`] may already have set `self.term`, so `term` can equal `self.term` even on the first call of a term.
         if term > self.term || self.applied == 0 {
             let previous_term_us = self.followed.map_or(0, |(_, since)| now.since(since));
             *self =
@@ -130,8 +131,8 @@ impl Lessor {
         true
     }
 
-    /// Whether [`Lessor::advance_clock`] has been called in this term. The leases in the first state of a term count as inherited from the
-    /// previous leader.
+    /// Whether [`Lessor::advance_clock`] has been called in this term. Leases that exist at the first call of a term count as inherited
+    /// from the previous leader.
     pub fn has_started(&self, term: Term) -> bool {
         self.term == term && self.applied > 0
     }
@@ -149,8 +150,8 @@ impl Lessor {
         }
     }
 
-    /// Drops the countdowns because this member is not the leader of `term`, unless they belong to a later term. [`Lessor::advance_clock`] then
-    /// rejects callers that still act for an ended term.
+    /// Drops the lease countdowns because this member is not the leader of `term`. Countdowns that belong to a later term are kept.
+    /// Afterward, [`Lessor::advance_clock`] rejects calls for a term that has ended.
     pub fn rest(&mut self, term: Term) {
         if self.term <= term && (!self.leases.is_empty() || self.applied > 0) {
             *self = Lessor { term: self.term + 1, followed: self.followed, ..Lessor::default() };
@@ -227,7 +228,7 @@ impl Lessor {
             let is_meant =
                 |countdown: &&mut Countdown| countdown.lease.granted_at == renewed.granted_at && !countdown.is_expiring;
             let Some(countdown) = self.countdowns.get_mut(&renewed.id).filter(is_meant) else { return false };
-            // A remaining time that was logged after this command still has to be cleared.
+            // If a later command logged the remaining time again, that time still has to be cleared.
             countdown.noted = countdown.noted.filter(|noted| !is_of_term || *noted > command.number);
             true
         })
@@ -240,7 +241,7 @@ impl Lessor {
         Some(LeaseTime { remaining: i64::try_from(left).unwrap_or(i64::MAX), granted: countdown.lease.ttl })
     }
 
-    /// Returns up to `most` commands that expire overdue leases, oldest first. They are valid only in this term.
+    /// Returns up to `most` commands that expire overdue leases, oldest first. The commands are valid only in the current term.
     pub fn expire(&mut self, most: usize) -> Vec<Command> {
         let mut commands = Vec::new();
         while commands.len() < most
@@ -258,7 +259,8 @@ impl Lessor {
         commands
     }
 
-    /// Returns a command that logs the remaining time of the leases that are due for it. Leases that do not fit wait for the next call.
+    /// Returns a command that logs the remaining time of each lease whose logging deadline has passed. Leases that do not fit in the
+    /// command wait for the next call.
     pub fn note(&mut self) -> Option<Command> {
         if self.version < Feature::LeaseRemainders.since() {
             return None;

@@ -61,9 +61,9 @@
 //! - `changes` handles membership changes and leadership transfers, and `stopping` handles graceful shutdown.
 //! - [`check_identity`] and `sealed` detect members that run on a copied or older data directory.
 //!
-//! New leader-only logic belongs in this crate too. Check [`Member::is_serving_leader`], take the time as an argument,
-//! propose with [`Request::OwnCommand`], which is valid only in its term, and add a [`PeerMessage`] for any request to
-//! the leader.
+//! New leader-only logic belongs in this crate too. Such logic should check [`Member::is_serving_leader`], take the time as an
+//! argument, and propose commands with [`Request::OwnCommand`], which is valid only in its term. Add a [`PeerMessage`] for any request
+//! to the leader.
 
 mod batches;
 mod carried;

@@ -27,8 +27,8 @@ pub struct MemberSettings {
     pub incarnation: u64,
     /// The minimum election timeout.
     pub election_us: u64,
-    /// The first token for the member's own requests. It must be at least [`OWN_TOKENS`], and far from the tokens used before a
-    /// restart, whose entries may still be applied.
+    /// The first token for the member's own requests. It must be at least [`OWN_TOKENS`]. It must also be far from the tokens used
+    /// before a restart, because entries with those tokens may still be applied.
     pub first_token: u64,
     pub timeouts: RequestTimeouts,
     pub batches: BatchLimits,
@@ -74,7 +74,7 @@ impl RequestTimeouts {
     }
 }
 
-/// When the driver should next wake up for client requests. Waking earlier would cost CPU time without advancing them.
+/// When the driver should next wake up for client requests. Waking earlier would use CPU time without serving the requests any sooner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WakeCondition {
     /// Wake once this many writes have arrived.
@@ -97,7 +97,7 @@ pub struct Member {
     pub(crate) settings: MemberSettings,
     /// The newest applied state that the driver has reported.
     pub(crate) overview: Arc<Overview>,
-    /// The state, which is read only to get the length of a value that a put leaves unchanged.
+    /// A reader of the state machine. Its only use is to get the length of a value that a put leaves unchanged.
     pub(crate) state: StateReader,
     /// The newest configuration in the log.
     pub(crate) config: Arc<Membership>,
@@ -117,7 +117,7 @@ pub struct Member {
     pub(crate) watching: Watching,
     /// The leader that asked for this member's applied index, and the index up to which it wants reports.
     pub(crate) applied_asked: Option<(MemberId, Index)>,
-    /// The last term in which this member became a ready leader.
+    /// The last term in which this member became the leader and was ready to serve requests.
     serving: Option<Term>,
     pub(crate) serving_since: Time,
     tokens: u64,
@@ -126,7 +126,10 @@ pub struct Member {
 
 impl Member {
     pub fn new(node: Node, state: StateReader, settings: MemberSettings) -> Member {
-        assert!(settings.first_token >= OWN_TOKENS, "a member's own tokens never meet those of its clients");
+        assert!(
+            settings.first_token >= OWN_TOKENS,
+            "a member's internal tokens must not overlap the tokens of client requests"
+        );
         let status = node.status();
         Member {
             config: status.newest_config.config,
@@ -212,9 +215,9 @@ impl Member {
         others.into_iter().flatten().fold(due, Time::min)
     }
 
-    /// Returns when the driver must next pass client requests to the member. Writes can stay queued until their batch is full, and
-    /// reads while a read index request is outstanding. The response to that request triggers the next request, so pass queued reads
-    /// before the response.
+    /// Returns when the driver must next pass client requests to the member. Writes can stay queued until their batch is full. Reads
+    /// can stay queued while a read index request is outstanding. The response to that request triggers the next one, so the driver
+    /// must pass queued reads before it passes the response.
     pub fn wake_condition(&self, now: Time) -> WakeCondition {
         let (writes, due) = self.batches.lacks(now, self.queue.len()).map_or((1, None), |(n, due)| (n, Some(due)));
         WakeCondition { writes, reads: !self.node.is_confirming_reads(), due }
@@ -390,8 +393,8 @@ impl Member {
     }
 }
 
-/// How much log a leader keeps for a lagging member. A large state takes so long to load that a restarted member would otherwise
-/// always need a snapshot. A small state is cheap to send.
+/// Returns how many bytes of log a leader keeps for a lagging member. The limit grows with the state: a large state takes so long to
+/// load that a restarted member would otherwise always need a snapshot, whereas a snapshot of a small state is cheap to send.
 fn retained_log_bytes(state_bytes: u64) -> usize {
     const SMALL_STATE_BYTES: u64 = 256 << 20;
     usize::try_from(state_bytes.saturating_sub(SMALL_STATE_BYTES) / 8).unwrap_or(usize::MAX)

@@ -9,8 +9,8 @@ const SECOND_US: u64 = 1_000_000;
 
 /// The lag thresholds that raise alerts, by severity.
 pub const LAG_LIMITS_US: [(&str, u64); 2] = [("warning", 5 * SECOND_US), ("critical", 60 * SECOND_US)];
-/// The maximum number of samples of the leader's last log index. Above this limit, the sample whose neighbors are closest relative to
-/// its age is dropped. Every lag is then accurate to a few percent, however long it is.
+/// The maximum number of samples of the leader's last log index. Above this limit, one sample is dropped: the one for which the time
+/// between its two neighbors is smallest relative to its age. Every measured lag is then accurate to a few percent, however long it is.
 const INSTANTS_MAX: usize = 512;
 /// The minimum time between samples.
 const APART_US: u64 = 100_000;
@@ -28,7 +28,7 @@ pub struct ReplicaLag {
 #[derive(Debug, Default)]
 pub struct ReplicaLags {
     term: Term,
-    /// Samples of the last log index and when it was first seen, both ascending.
+    /// Samples of the leader's last log index, each with the time at which that index was first seen, in ascending order.
     ends: VecDeque<(Index, Time)>,
     /// The lag of each peer. Empty unless this member is the leader.
     replicas: BTreeMap<MemberId, ReplicaLag>,
@@ -81,14 +81,14 @@ impl ReplicaLags {
 const STORM_ELECTIONS: usize = 5;
 const STORM_US: u64 = 60 * SECOND_US;
 
-/// Counts new terms, including those without a winner.
+/// Counts elections by counting new terms, including terms in which no leader was elected.
 #[derive(Debug, Default)]
 pub struct Elections {
     term: Option<Term>,
     count: u64,
     /// The number of election storms. A storm that continues is counted repeatedly.
     storm_count: u64,
-    /// The elections of the last minute that are not part of a counted storm.
+    /// The times of the last minute's elections, excluding those already counted as part of an election storm.
     lately: VecDeque<Time>,
 }
 

@@ -1,8 +1,8 @@
-//! Converts one request from the follower process, which copies a source cluster's log, into the commands that the replica cluster
-//! proposes.
+//! Converts one request from the follower process into the commands that the replica cluster proposes. The follower process copies a
+//! source cluster's log to the replica cluster.
 //!
-//! Each command specifies the source position that it follows. If a command is lost or reordered, the commands after it have no effect,
-//! and the follower resumes from the replica's position.
+//! Each command specifies the position in the source's log after which it applies. If a command is lost or reordered, the commands
+//! after it have no effect, and the follower process resumes from the replica's position.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use quorate_state::replica::{
 
 use crate::proposal::decode_proposal;
 
-/// The commands for the changes in one request, and the report that follows them.
+/// The commands for the changes in one request from the follower process, and the status report that is proposed after them.
 #[derive(Clone, Debug)]
 pub struct PushPlan {
     commands: Vec<ReplicaCommand>,
@@ -28,7 +28,10 @@ impl PushPlan {
     }
 
     fn start(&self) -> Result<(SourceIdentity, SourcePosition), String> {
-        self.report.source.zip(self.report.position).ok_or_else(|| "source or after is missing: set both".to_owned())
+        self.report
+            .source
+            .zip(self.report.position)
+            .ok_or_else(|| "`source` or `after` is missing from the request: set both".to_owned())
     }
 
     /// Adds entries of the source's log, given as positions and payloads, and skips the entries up to index `applied`. `checks` is
@@ -68,7 +71,7 @@ impl PushPlan {
     }
 
     /// Adds a change from an etcd source. All changes of one request share `nonce`, so that they are never applied as a continuation of
-    /// another follower's changes.
+    /// the changes from another follower process.
     ///
     /// # Errors
     /// Fails if the report has no source or position.

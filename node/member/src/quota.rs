@@ -1,4 +1,4 @@
-//! Enforces the quota before a command gets an index.
+//! Enforces the storage quota before a command is appended to the log.
 //!
 //! The leader admits a command only if it fits together with the current state and all admitted commands that are not applied yet. The
 //! quota is therefore never exceeded, regardless of concurrency or of unfinished compactions. This holds on every member, because
@@ -14,7 +14,7 @@ use quorate_raft::types::{Index, Token};
 #[derive(Debug)]
 pub struct StorageQuota {
     limit: u64,
-    /// The size of the state at the last index seen.
+    /// The size of the state at the most recently observed applied index.
     size: u64,
     taken: BTreeMap<Token, u64>,
     /// The bytes that committed but unapplied commands will add, ordered by index. This includes the entries that a new leader found in
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn proposals_count_until_they_are_applied() {
+    fn proposals_count_toward_the_quota_until_they_are_applied() {
         let mut quota = StorageQuota::new(100);
         quota.see(1, 50);
         assert!(quota.take(Token(1), 30));
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn inherited_entries_count_until_applied_or_the_leader_steps_down() {
+    fn inherited_entries_count_toward_the_quota_until_applied_or_the_leader_steps_down() {
         let mut quota = StorageQuota::new(100);
         quota.see(1, 50);
         assert!(quota.take(Token(1), 5));
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn an_oversized_state_is_detected_without_a_proposal() {
+    fn a_store_above_the_quota_is_detected_without_a_proposal() {
         let mut quota = StorageQuota::new(100);
         quota.see(1, 100);
         assert!(!quota.is_exceeded());

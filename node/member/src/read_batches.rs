@@ -1,14 +1,14 @@
 //! Collects concurrent linearizable reads, so that they share one read index request.
 //!
-//! Without batching, a busy member starts the next heartbeat round as soon as the last one ends, and each round confirms only the few
-//! reads that arrived during it. Sharing is safe because the request is made after all reads of its batch have arrived. The size of a
-//! batch follows the same rule as for writes, so a single client never waits.
+//! Without batching, a busy member starts the next heartbeat round as soon as the previous round ends, and each round confirms only the
+//! few reads that arrived in the meantime. Sharing a read index request is safe because it is sent after all reads of its batch have
+//! arrived. Read batches are sized by the same rule as write batches, so a single client never waits.
 
 use quorate_raft::types::Time;
 
 use crate::batches::{BatchLimits, Batches};
 
-/// A read index costs no flush, so reads wait less than writes.
+/// The maximum delay of a read batch. It is shorter than for writes, because a read index request needs no flush.
 const DELAY_MAX_US: u64 = 2_000;
 
 /// The callers whose reads wait for their batch to fill.
@@ -46,7 +46,7 @@ impl<Caller> ReadBatches<Caller> {
         self.in_flight -= size;
     }
 
-    /// The number of further reads that complete the batch, and the time at which it is due without them.
+    /// Returns how many more reads would complete the batch, and the time at which the batch is due even if they do not arrive.
     pub fn wake_condition(&self, now: Time) -> (usize, Option<Time>) {
         let size = self.waiting.len();
         match self.batches.lacks(now, size) {
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_reads_wait_for_most_of_the_others() {
+    fn a_read_batch_waits_until_most_concurrent_readers_have_joined() {
         let mut reads = after_burst(BatchLimits::default());
         for caller in 0..13 {
             reads.add(Time(100), caller);
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_read_after_a_burst_waits_and_its_delay_is_bounded() {
+    fn only_the_first_read_after_a_burst_waits_for_a_batch_and_its_delay_is_bounded() {
         let (mut reads, due) = (after_burst(BatchLimits::default()), Time(DELAY_MAX_US));
         reads.add(Time(100), 1);
         assert_eq!(reads.take_due(Time(DELAY_MAX_US - 1)), None);

@@ -33,7 +33,7 @@ struct Confirmed {
 }
 
 impl Member {
-    /// Returns an empty collector for the reads that the driver passes to this member as one.
+    /// Returns an empty collector of read batches. The driver passes each batch to this member as a single read.
     pub fn read_batches<Caller>(&self) -> ReadBatches<Caller> {
         ReadBatches::new(self.settings.batches)
     }

@@ -1,5 +1,5 @@
-//! Tracks each request until it ends. The crate documentation explains why a write is never executed twice, and never
-//! reported as not executed if it was.
+//! Tracks each request until it ends. The crate documentation explains why a write is never executed twice, and why an executed write
+//! is never reported as not executed.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -18,7 +18,7 @@ use crate::proposal::encode_proposal;
 /// carries the whole payload.
 const RETRY_US: (u64, u64) = (20_000, 320_000);
 
-/// How long a read waits for an entry that its client has seen on another member.
+/// How long a read waits for this member to apply an entry that the client has already seen on another member.
 const ENTRY_WITHIN_US: u64 = 5_000_000;
 
 /// An open request.
@@ -97,7 +97,7 @@ impl WriteState {
         }
     }
 
-    /// Whether the write's outcome is still unknown and will be determined by a later entry, a snapshot or a refusal.
+    /// Whether the write's outcome is still unknown. A later log entry, a snapshot or a rejection by the leader will resolve it.
     fn is_open(self) -> bool {
         matches!(self, WriteState::Forwarded { .. } | WriteState::InDoubt { .. })
     }
@@ -326,7 +326,7 @@ impl Member {
         for token in queue {
             let payload = match self.requests.get(&token) {
                 Some(Request::Write(write)) => write.payload.clone(),
-                // The forwarding member can resolve the outcome only if the write is appended in the term that it specified.
+                // The forwarding member can determine the outcome only if the write is appended in the term named in its request.
                 Some(Request::ForwardedWrite { term: meant, .. }) if *meant != term => {
                     self.refuse_forward(token, ForwardRefusal::NotLeading, out);
                     continue;
@@ -446,7 +446,7 @@ impl Member {
             Some(Request::Write(_)) => self.on_write_outcome(now, token, outcome, out),
             Some(Request::ForwardedWrite { .. }) => match outcome {
                 RequestOutcome::Refused(refusal) => self.refuse_forward(token, ForwardRefusal::of(&refusal), out),
-                // The forwarding member learns the outcome itself, by applying the write or an entry of a later term.
+                // The forwarding member learns the outcome itself, when it applies either the write or an entry of a later term.
                 _ => drop(self.requests.remove(&token)),
             },
             Some(Request::Read { .. }) => self.on_read_outcome(now, token, outcome, out),
@@ -547,14 +547,15 @@ impl Member {
 
     // Resolution of writes whose outcome is unknown.
 
-    /// Called when an entry of `term` is applied, so every earlier entry that will ever commit has been applied. Writes
-    /// from earlier terms that are still open were not executed, and are sent again.
+    /// Called when an entry of `term` is applied. At that point, every entry of an earlier term that will ever commit has been applied.
+    /// Writes from earlier terms that are still open were therefore not executed, and are sent again.
     pub(crate) fn settle_in_doubt(&mut self, now: Time, term: Term) {
         let settled = self.writes_that(|state| state.is_open() && state.sent_in().is_some_and(|sent| sent < term));
         self.send_again(now, &settled);
     }
 
-    /// A snapshot may contain the writes that were sent in or before its last term, so their outcome is unknown.
+    /// Fails the open writes that were sent in or before the last term of an installed snapshot. The snapshot may contain them, so
+    /// their outcome is unknown.
     pub(crate) fn close_by_snapshot(&mut self, out: &mut Vec<MemberEffect>) {
         let last_term = self.overview.applied_term();
         let closed = self.writes_that(|state| state.sent_in().is_some_and(|sent| sent <= last_term));

@@ -1,8 +1,8 @@
 //! Recovers the most complete state from one member's checkpoint and log when its peers are lost.
 //!
-//! A member does not know how much of its log was committed, or how pending writes were decided. Any of these writes may have been
-//! acknowledged, so all are applied. The result can include writes whose clients saw an error. The exception is a decision to commit a
-//! transaction across clusters: see [`unconfirmed_decisions`].
+//! A member does not know how much of its log was committed, or whether its pending writes were executed or discarded. Any of these
+//! writes may have been acknowledged, so all are applied. The result can include writes whose clients saw an error. Decisions to commit
+//! a cross-cluster transaction are an exception: see [`unconfirmed_decisions`].
 
 use bytes::Bytes;
 use quorate_raft::types::{Entry, Index, LogPosition, Payload, Recovered, Term};
@@ -19,8 +19,8 @@ pub struct Salvaged {
     pub last_index: Index,
     /// How many undecided pending writes were executed.
     pub pending_writes: usize,
-    /// How many of the executed pending writes failed. Such a write may have succeeded in the lost cluster, if an earlier write was
-    /// rolled back there.
+    /// The number of pending writes that failed when they were executed during the salvage. Such a write may have succeeded in the
+    /// original cluster, if that cluster rolled back an earlier write.
     pub failed_writes: usize,
 }
 
@@ -43,7 +43,7 @@ pub fn position(machine: &Machine) -> LogPosition {
     LogPosition { term: machine.overview().applied_term(), index: machine.applied_index() }
 }
 
-/// Applies the rest of `log`, and then every pending write, to a state that the same member had applied.
+/// Applies the rest of `log` to `machine`, and then executes every pending write. `machine` and `log` must come from the same member.
 ///
 /// # Errors
 /// See [`SalvageError`].

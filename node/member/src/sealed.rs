@@ -1,5 +1,5 @@
-//! Distributes the leader's sealed indexes (how much of the committed log each member has stored), so that the other members can detect
-//! a shortened log after the leader has failed.
+//! Sends the leader's sealed indexes to the other members, so that they can detect a member that has lost log entries even after the
+//! leader has failed. A sealed index states how much of the committed log a member has stored.
 
 use quorate_raft::types::{Index, MemberId, Time};
 use quorate_state::ClusterVersion;
@@ -12,7 +12,7 @@ const INTERVAL_US: u64 = 25_000;
 /// An unchanged report is repeated after this time, for members that missed it or have restarted.
 const REPEAT_US: u64 = 1_000_000;
 
-/// The last report that this member sent.
+/// The last report of sealed indexes that this member sent.
 #[derive(Debug, Default)]
 pub(crate) struct SealedReport {
     indexes: Vec<(MemberId, Index)>,

@@ -40,14 +40,14 @@ impl Member {
         self.step_core(now, core::Input::Transfer { token, to }, out);
     }
 
-    /// Asks clients to disconnect. Requests are still served until they have, because a client would not retry a write that a stopping
-    /// member rejected.
+    /// Asks clients to disconnect. Requests are served until the clients have disconnected, because a client would not retry a write
+    /// that a stopping member rejected.
     pub(crate) fn disconnect_clients(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         self.stopping.due = Some(now.after(DRAIN_US));
         out.push(MemberEffect::DisconnectClients);
     }
 
-    /// Returns when the stopping member exits, which is as soon as no caller is waiting.
+    /// Returns the time at which the stopping member exits. It exits as soon as no caller is waiting for a response.
     pub(crate) fn end_due(&self) -> Option<Time> {
         let is_waited_for = self.requests.values().any(Request::has_caller) || !self.asking.is_empty();
         let is_done = self.stopping.is_draining() && !is_waited_for;

@@ -56,7 +56,7 @@ pub struct AbortCause {
     /// The name of the SQL statement that failed.
     pub statement: String,
     pub sqlstate: String,
-    /// The key that was locked, failed its compare, or called the statement.
+    /// The key that was locked, that failed its comparison, or whose operation invoked the SQL statement.
     pub key: Bytes,
 }
 

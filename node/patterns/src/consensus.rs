@@ -45,11 +45,13 @@ pub enum AcceptorAnswer {
     Decided(bool),
 }
 
-/// Starts a takeover and returns a ballot that this cluster has never used. Returns `None` if the transaction is not a prepared
-/// three-phase transaction of this history, or if the rounds are exhausted.
+/// Starts a takeover from the coordinator and returns a ballot that this cluster has never used. Returns `None` unless this cluster
+/// prepared the transaction with three-phase commit under its current ID and incarnation. Also returns `None` if the ballot rounds are
+/// exhausted.
 pub fn take_over<T: ParticipantTables>(tables: &mut T, message: Addressed) -> Option<Ballot> {
     let known = tables.participation(message.id).filter(|known| known.state == ParticipantState::Prepared)?;
-    // After a restore, the next ballot may already have been used for another value in the history that the restore discarded.
+    // After a restore, the next ballot is unsafe: this cluster may already have used it for another value in log entries that the
+    // restore discarded.
     let acceptor = known.acceptor.as_ref().filter(|_| known.history == message.own)?;
     let ballot = Ballot { round: acceptor.promised.round.checked_add(1)?, proposer: message.own.cluster };
     let acceptor = Acceptor { promised: ballot, ..acceptor.clone() };
@@ -108,7 +110,7 @@ fn answer<T: ParticipantTables>(
     match known.state {
         ParticipantState::Committed => Ok(AcceptorAnswer::Decided(true)),
         ParticipantState::Aborted | ParticipantState::Active => Ok(AcceptorAnswer::Decided(false)),
-        // After a restore, promises made in the earlier history may have been lost.
+        // A restore may have lost the Paxos promises that this cluster made before it was restored.
         ParticipantState::Prepared if known.history != message.to || message.to != message.own => {
             Err(unresolvable(message, known.history))
         }
@@ -137,7 +139,7 @@ pub struct Takeover {
     is_outbid: bool,
 }
 
-/// The proposer's next action. Requests list the positions of the participants that have not responded.
+/// The proposer's next action. A variant that sends requests lists the positions of the participants that have not responded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TakeoverMove {
     AskForPromises(Vec<usize>),

@@ -1,7 +1,7 @@
 //! The transaction coordinator: its replicated record, and the logic that chooses its next action.
 //!
-//! The record is the transaction's only durable state. The leader also tracks responses in an [`Attempt`], which may be lost at
-//! any time, and calls [`next`] after every change to the record, response or timeout.
+//! The coordinator's record is the transaction's only durable state. The leader also tracks responses in an [`Attempt`], which may be
+//! lost at any time. It calls [`next`] after every record change, every response and every timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -89,7 +89,7 @@ pub struct Enlisted {
     pub operations: Bytes,
     /// The results of the participant's reads, recorded once all participants have voted yes.
     pub results: Bytes,
-    /// The participant's own revision of the commit, or 0 until it is known.
+    /// The revision at which the participant committed in its own cluster, or 0 until it is known.
     pub revision: i64,
     /// Whether an administrator has declared the participant destroyed, so that the coordinator no longer waits for it.
     pub is_abandoned: bool,
@@ -109,13 +109,13 @@ pub struct TransactionRecord {
     /// The client's idempotency key, which makes retries safe.
     pub client_id: Option<u128>,
     pub participants: Vec<Enlisted>,
-    /// The message that explains an abort or an imposed decision.
+    /// The message that explains an abort, or a decision that was imposed outside the commit protocol.
     pub why: String,
     /// The cause of an abort. It is not stored below cluster version 0.4, or in backups.
     pub cause: Option<Box<AbortCause>>,
 }
 
-/// A state transition of the record. It takes effect only if the record is in a state that allows it.
+/// A state transition of a transaction record. It takes effect only if the record's current state allows it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum CoordinatorStep {
     /// Starts the voting phase.
@@ -132,7 +132,7 @@ pub enum CoordinatorStep {
     Finish { revisions: Vec<i64> },
     /// Aborts the transaction. Valid only while votes are being collected.
     Abort { why: AbortReason },
-    /// Records a decision that the protocol can no longer reach. See [`crate::resolution`].
+    /// Records a decision for a transaction that the commit protocol can no longer decide. See [`crate::resolution`].
     Impose { commits: bool, why: String },
     /// Stops waiting for the named participants to apply the decision.
     Abandon { names: Vec<String> },
@@ -155,7 +155,7 @@ impl TransactionRecord {
     }
 
     /// # Errors
-    /// If the step is not valid in the current state, returns that state and changes nothing.
+    /// Applies a state transition. If it is not valid in the current state, returns that state as the error and changes nothing.
     pub fn take(&mut self, step: CoordinatorStep) -> Result<(), TransactionState> {
         use TransactionState::{
             Aborted, Aborting, Committed, Committing, Initiated, PreCommitted, PreCommitting, Prepared, Preparing,
@@ -187,7 +187,7 @@ impl TransactionRecord {
             CoordinatorStep::Learn { commits: true } => self.state = PreCommitted,
             CoordinatorStep::Learn { commits: false } => self.abort(AbortReason::new(
                 AbortKind::Unavailable,
-                "the participants have aborted it without the coordinator",
+                "the participants aborted the transaction without the coordinator",
             )),
             CoordinatorStep::Commit => self.state = Committing,
             CoordinatorStep::Finish { revisions } => {
@@ -271,7 +271,7 @@ impl Attempt {
     }
 }
 
-/// The leader's next actions: a step to propose, and the requests that still need a response.
+/// The leader's next actions for a transaction: a state transition to propose, and the requests that still need a response.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct NextMoves {
     pub step: Option<CoordinatorStep>,
@@ -330,7 +330,7 @@ fn count_votes(record: &TransactionRecord, attempt: &Attempt, is_late: bool) -> 
     NextMoves { step: None, questions: due.into_iter().map(|at| (at, Question::Prepare)).collect() }
 }
 
-/// Selects which of the participants that have not voted to prepare now. Deferred participants come last, one at a time and in ID
+/// Selects the participants to prepare now from those that have not voted. Deferred participants come last, one at a time and in ID
 /// order. All coordinators use the same order, so no deadlock can span two deferred participants.
 fn due_to_vote(record: &TransactionRecord, attempt: &Attempt, silent: Vec<usize>) -> Vec<usize> {
     let (deferred, mut due): (Vec<_>, Vec<_>) = silent.into_iter().partition(|at| attempt.deferred.contains(at));
@@ -373,9 +373,9 @@ pub enum Fate {
     Unknowable,
 }
 
-/// Determines the outcome from a linearizable read of the record. A missing record means abort (presumed abort), because a record is
-/// kept until every participant has acknowledged the decision. `newest` is the highest transaction number that this cluster can have
-/// issued. A higher number comes from an earlier cluster with the same identity, whose records are lost.
+/// Determines a transaction's outcome from a linearizable read of its record. A missing record means abort (presumed abort), because a
+/// record is kept until every participant has acknowledged the decision. `newest` is the highest transaction number that this cluster
+/// can have issued. A higher number comes from an earlier cluster with the same identity, whose records are lost.
 pub fn fate_of(
     id: TransactionId,
     own: ClusterHistory,
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn no_step_reverses_a_decision() {
+    fn no_coordinator_step_reverses_a_commit_or_abort_decision() {
         let steps = [
             CoordinatorStep::Prepare,
             CoordinatorStep::Decide { results: vec![Bytes::new(); 2] },

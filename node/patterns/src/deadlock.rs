@@ -5,7 +5,7 @@
 //! older transaction, but it *wounds* (aborts) a younger transaction instead of waiting for it. Source: Rosenkrantz, Stearns, Lewis,
 //! "System level concurrency control for distributed database systems".
 //!
-//! A victim can be aborted only before it is decided. A decided transaction finishes and releases its locks anyway.
+//! A deadlock victim can be aborted only before its outcome is decided. A decided transaction finishes and releases its locks anyway.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,8 +13,8 @@ use crate::abort::{AbortKind, AbortReason};
 use crate::coordinator::CoordinatorStep;
 use crate::id::TransactionId;
 
-/// Orders transactions, oldest first. It compares clocks of different clusters, but skew only affects which transaction is
-/// aborted.
+/// Orders transactions by age, oldest first. The order compares timestamps from different clusters, but clock skew affects only which
+/// transaction is aborted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct TransactionAge {
     pub began_ms: u64,
@@ -33,7 +33,7 @@ pub struct Victim {
 }
 
 impl Victim {
-    /// The step that aborts the victim in its coordinator's log.
+    /// Returns the state transition that the victim's coordinator must log to abort it.
     pub fn abort_step(&self) -> CoordinatorStep {
         CoordinatorStep::Abort { why: AbortReason::new(AbortKind::Conflict, &self.why) }
     }

@@ -32,7 +32,7 @@ pub fn after_asking(prepared: &Participation, fate: Option<Fate>, now_ms: u64) -
     }
 }
 
-/// The cluster to which a participant name resolves, determined by querying all of its members.
+/// The cluster that a participant name resolves to. It is determined by querying all members of that cluster.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct NamedCluster {
     /// The cluster that currently responds under this name, or `None` if no member responded.
@@ -60,8 +60,8 @@ fn whereabouts(cluster: u64, own: ClusterHistory, named: &[NamedCluster]) -> Acc
     if named.iter().any(may_be_it) { AcceptorReachability::Silent } else { AcceptorReachability::Unknown }
 }
 
-/// The number of acceptors that can never vote again. A restored acceptor has lost its Paxos promises and accepts nothing for its
-/// earlier history. An unreachable acceptor is not counted, because it may have decided during a partition.
+/// Returns the number of acceptors that can never vote again. A restored acceptor has lost its Paxos promises and accepts nothing for
+/// transactions from before its restore. An unreachable acceptor is not counted, because it may have decided during a partition.
 fn count_lost(acceptors: &[ClusterHistory], own: ClusterHistory, named: &[NamedCluster]) -> usize {
     let given_up = || named.iter().filter(|one| one.is_given_up && one.now.is_none());
     // Each destroyed cluster of unknown identity may have been an acceptor.
@@ -120,8 +120,8 @@ pub struct ManualDecision {
     pub coordinator_is_gone: bool,
 }
 
-/// Checks a manual decision about a transaction that `own` has prepared, if the coordinator does not know the outcome or is declared
-/// gone.
+/// Checks a manual decision about a transaction that the cluster `own` has prepared. Used when the coordinator does not know the
+/// outcome or has been declared destroyed.
 ///
 /// # Errors
 /// Fails if a reachable cluster knows the outcome or can still decide it.
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn only_three_phase_participants_take_over_and_only_after_a_timeout() {
+    fn participants_take_over_from_the_coordinator_only_in_three_phase_commit_after_a_timeout() {
         let (two, three) = (prepared(None), prepared(Some(Acceptor::default())));
         for fate in [None, Some(Fate::Undecided), Some(Fate::Unknowable)] {
             assert_eq!(after_asking(&two, fate, u64::MAX), DoubtMove::Wait);

@@ -1,7 +1,7 @@
 //! Drives one open transaction to completion on the coordinating cluster's leader.
 //!
-//! [`next`] determines which requests the record needs. This module adds timing: requests in flight, retries, lock waits and the
-//! voting deadline. None of it is durable; a new leader starts again from the record.
+//! [`next`] determines which requests the transaction record needs. This module adds timing: requests in flight, retries, lock waits
+//! and the voting deadline. This timing state is not durable; a new leader starts again from the record.
 
 use std::collections::BTreeMap;
 
@@ -50,9 +50,9 @@ pub struct DueQuestion {
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct DriveMoves {
-    /// Requests to send, whether or not the step is applied.
+    /// The requests to send, whether or not the state transition in `step` is applied.
     pub asks: Vec<DueQuestion>,
-    /// A step to propose. The record shows whether it was applied.
+    /// A state transition to propose. The transaction record later shows whether it was applied.
     pub step: Option<CoordinatorStep>,
     /// The latest time at which to call [`Drive::poll_actions`] again.
     pub wake_ms: u64,
@@ -77,7 +77,7 @@ pub struct Drive {
 }
 
 impl Drive {
-    /// Starts driving a record as the leader of `term`.
+    /// Starts driving a transaction to completion as the leader of `term`.
     pub fn new(id: TransactionId, record: &TransactionRecord, term: u64, now_ms: u64) -> Drive {
         let is_from_start = record.term == term && record.state == TransactionState::Initiated;
         Drive {
@@ -151,7 +151,8 @@ impl Drive {
         None
     }
 
-    /// Resets all retry backoff after a message from another cluster, which suggests that failed links work again.
+    /// Resets the backoff of all retries. Called after a message from another cluster, which suggests that failed connections work
+    /// again.
     pub fn reset_backoff(&mut self) {
         for asked in self.asked.values_mut().filter(|asked| asked.failures > 0) {
             (asked.failures, asked.again_ms) = (0, 0);
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_participant_can_defer_once_and_is_asked_again_after_the_other_votes() {
+    fn a_participant_can_defer_its_vote_once_and_is_asked_again_after_the_others_have_voted() {
         let (mut drive, mut waits) = started();
         let preparing = record(TransactionState::Preparing);
         assert!(drive.poll_actions(&preparing, 1_000).asks.iter().all(|ask| ask.may_defer));

@@ -1,10 +1,10 @@
-//! Identifiers of cluster histories and transactions. They stay unique across restores.
+//! Identifiers of cluster incarnations and of transactions. They stay unique across restores.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// Identifies one history of a cluster by its ID and incarnation. A restore or recovery raises the incarnation, because the cluster may
-/// have lost its votes.
+/// Identifies one incarnation of a cluster by the cluster ID and the incarnation number. A restore or recovery raises the incarnation,
+/// because the cluster may have lost its transaction votes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct ClusterHistory {
     pub cluster: u64,

@@ -10,13 +10,14 @@ use crate::consensus::Acceptor;
 use crate::deadlock::TransactionAge;
 use crate::id::{ClusterHistory, TransactionId};
 
-/// Maximum number of finished transactions stored per coordinator. For older transactions, only the highest evicted number is kept.
+/// Maximum number of tombstones of finished transactions that are stored per coordinator. For evicted tombstones, only the highest
+/// transaction number is kept.
 pub const TOMBSTONES_MAX: u64 = 512;
 
 /// Maximum number of transactions that wait for locks. Transactions above the limit are rejected.
 pub const WAITING_MAX: usize = 256;
 
-/// A participant's state. A transaction without a record is also `ACTIVE`.
+/// A participant's state in one transaction. A transaction without a record also counts as `ACTIVE`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[repr(u8)]
 pub enum ParticipantState {
@@ -43,7 +44,7 @@ impl ParticipantState {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Participation {
     pub state: ParticipantState,
-    /// The cluster history (ID and incarnation) in which this participant voted.
+    /// The cluster ID and incarnation under which this participant voted.
     pub history: ClusterHistory,
     /// The transaction's start time, by the coordinator's clock.
     pub began_ms: u64,
@@ -84,12 +85,12 @@ pub trait ParticipantTables: LockTables {
     fn set_lock(&mut self, key: &[u8], holder: Option<TransactionId>);
 }
 
-/// Identifies the transaction that a coordinator's message is about and the cluster history that it is addressed to.
+/// Identifies the transaction that a coordinator's message is about, and the cluster incarnation to which the message is addressed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Addressed {
     pub id: TransactionId,
     pub to: ClusterHistory,
-    /// This cluster's current history.
+    /// This cluster's ID and current incarnation.
     pub own: ClusterHistory,
 }
 
@@ -104,14 +105,15 @@ impl Addressed {
 pub enum NoVote {
     #[error("Cannot acquire lock for key: {}: transaction {} comes first", String::from_utf8_lossy(.key), .holder.id)]
     Locked { key: Bytes, holder: TransactionAge },
-    /// The participant has not voted yet. A retry gets the lock once the earlier transactions have released it.
+    /// The participant has not voted yet. A retry gets the lock once the transactions ahead of this one have released it.
     #[error("Cannot acquire lock for key: {}: transaction {} comes first", String::from_utf8_lossy(.key), .holder.id)]
     Waiting { key: Bytes, holder: TransactionAge },
     #[error("this cluster has history {own}, not {to}: it was restored or recovered after the first request")]
     OtherHistory { to: ClusterHistory, own: ClusterHistory },
     #[error("this cluster has already ended the transaction")]
     Ended,
-    /// The caller's check failed, for example because of a failed compare, a leased key or a size limit.
+    /// The caller's `check` function rejected the operations, for example because of a failed comparison, a key with a lease, or a size
+    /// limit.
     #[error("{0}")]
     Refused(AbortReason),
 }
@@ -142,7 +144,7 @@ pub enum Unresolvable {
     Contradiction { id: TransactionId, state: Option<ParticipantState> },
 }
 
-/// Builds the error for a transaction that this cluster took part in before it was restored or recovered.
+/// Builds the error for a transaction in which this cluster participated before the cluster was restored or recovered.
 pub(crate) fn unresolvable(message: Addressed, to: ClusterHistory) -> Unresolvable {
     Unresolvable::OtherHistory { id: message.id, to, own: message.own }
 }
@@ -277,8 +279,7 @@ pub fn commit<T: ParticipantTables>(
 ) -> Result<i64, Unresolvable> {
     let Addressed { id, to, .. } = message;
     let known = tables.participation(id);
-    // A restored cluster can act on a vote from before the restore only if the backup contained the prepared operations or their
-    // commit.
+    // A restored cluster can honor a vote from before the restore only if the backup contained the prepared operations or their commit.
     let has_share = known.as_ref().is_some_and(|known| {
         matches!(known.state, ParticipantState::Prepared | ParticipantState::Committed) && known.history == to
     });

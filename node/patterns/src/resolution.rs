@@ -27,7 +27,7 @@ pub enum ShareStatus {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct TransactionEvidence {
     pub history: ClusterHistory,
-    /// The histories that this cluster was restored from.
+    /// The IDs and incarnations of the clusters that this cluster was restored from.
     pub predecessors: Vec<ClusterHistory>,
     /// The recorded decision, where true means commit. A missing record is not reported as a presumed abort.
     pub decision: Option<bool>,
@@ -62,7 +62,7 @@ pub enum ResolutionRefused {
     )]
     CommitsByItself,
     #[error(
-        "is {0}: all have voted to commit it, and it will finish automatically; if a participant was destroyed, name it in `gone`"
+        "is {0}: all participants voted to commit, and it will finish automatically; if a participant was destroyed, name it in `gone`"
     )]
     InProgress(&'static str),
     #[error("cannot be committed: participant {0:?} never prepared it: give decision ABORT")]
@@ -90,7 +90,7 @@ pub fn fate_with_evidence(id: TransactionId, answer: Option<Fate>, evidence: &[T
     }
 }
 
-/// The step that completes a restored record whose decision another cluster has recorded.
+/// Returns the state transition that completes a restored transaction record with a decision that another cluster has recorded.
 pub fn adopt(commits: bool) -> CoordinatorStep {
     CoordinatorStep::Impose { commits, why: "the outcome was learned from a participant".to_owned() }
 }
@@ -121,7 +121,8 @@ impl ParticipantCase<'_> {
         let commits = match (self.fate, request.commits) {
             (Fate::Commit, _) => return request.agree_with(true),
             (Fate::Abort, _) => return request.agree_with(false),
-            // Three-phase commit stays undecided if a majority of the participants is gone.
+            // A three-phase transaction stays undecided if a majority of its participants has been destroyed, so use the
+            // administrator's decision.
             (Fate::Undecided, Some(commits)) if self.prepared.acceptor.is_some() => commits,
             (Fate::Undecided, _) => return Err(ResolutionRefused::Undecided),
             (Fate::Unknowable, commits) => commits.ok_or(ResolutionRefused::DecisionRequired)?,
@@ -133,7 +134,8 @@ impl ParticipantCase<'_> {
         Ok(commits)
     }
 
-    /// Returns the clusters that were restored under a new ID. Each replaces its predecessor, as if it had kept the ID.
+    /// Returns the clusters that were restored under a new cluster ID. Each is treated as the cluster that it was restored from, as if
+    /// it had kept the old ID.
     fn successors(&self) -> impl Iterator<Item = NamedCluster> {
         let acceptors = self.prepared.acceptor.iter().flat_map(|acceptor| &acceptor.acceptors);
         acceptors.chain([&self.id.coordinator]).filter_map(|old| {
@@ -144,7 +146,8 @@ impl ParticipantCase<'_> {
     }
 }
 
-/// Checks a manual decision against the value accepted with the highest ballot, which a majority that is now lost may have chosen.
+/// Checks a manual decision against the value that was accepted with the highest ballot. That value may have been chosen by a majority
+/// of participants, some of which are now lost.
 fn check_accepted<'a>(
     evidence: impl IntoIterator<Item = &'a TransactionEvidence>,
     commits: bool,
@@ -157,7 +160,7 @@ fn check_accepted<'a>(
     }
 }
 
-/// A coordinator's record, and what its participants report.
+/// A coordinator's transaction record, together with the participants' reports about that transaction.
 #[derive(Debug)]
 pub struct CoordinatorCase<'a> {
     pub id: TransactionId,
@@ -168,13 +171,14 @@ pub struct CoordinatorCase<'a> {
 }
 
 impl CoordinatorCase<'_> {
-    /// Whether [`CoordinatorCase::resolve`] uses the participants' reports. A plain abort must not wait for slow participants.
+    /// Whether [`CoordinatorCase::resolve`] needs the participants' reports for this request. An ordinary abort must not wait for slow
+    /// participants.
     pub fn needs_evidence(&self, request: &ResolutionRequest) -> bool {
         self.id.coordinator != self.own || !request.gone.is_empty() || self.awaits_acceptors()
     }
 
-    /// Returns whether the transaction commits, and the steps to propose. The caller stops if the record shows a different decision
-    /// after a step.
+    /// Returns whether the transaction commits, and the state transitions to propose. The caller stops if the record shows a different
+    /// decision after a transition.
     ///
     /// # Errors
     /// Fails if the request could contradict another cluster's decision.

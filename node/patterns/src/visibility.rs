@@ -1,8 +1,9 @@
 //! Decides whether a read may ignore a prepared write and return the earlier values.
 //!
-//! A transaction takes effect in all clusters when its coordinator has counted the votes and checked its fence, which is before any
-//! cluster applies the commit. A read may therefore ignore a prepared write only if the transaction had not taken effect when the read
-//! took its view, or if it aborts. Only a report that was requested after the view was taken can prove that.
+//! A transaction takes effect in all clusters when its coordinator has counted the votes and checked the transaction's fence. This
+//! happens before any cluster applies the commit. A read may therefore ignore a prepared write only if the transaction aborts, or had
+//! not taken effect when the read obtained its view of the state. Only a report that was requested after the read obtained its view can
+//! prove that.
 
 use crate::coordinator::Fate;
 use crate::id::ClusterHistory;
@@ -21,14 +22,14 @@ pub enum WriterStatus {
     Unknown,
     /// The read may ignore the write.
     Uncommitted,
-    /// The transaction is decided. The decision must be applied before the read, even if it is an abort, because a coordinator also
-    /// reports an abort for a committed transaction whose record it has deleted.
+    /// The transaction is decided, and the decision must be applied before the read. This is true even for an abort, because a
+    /// coordinator also reports an abort for a committed transaction whose record it has deleted.
     Decided {
         commits: bool,
     },
 }
 
-/// What one read has learned about one prepared transaction since it took its view.
+/// What one read has learned about one prepared transaction since the read obtained its view of the state.
 #[derive(Clone, Debug)]
 pub struct WriterInquiry {
     is_three_phase: bool,
@@ -39,7 +40,7 @@ pub struct WriterInquiry {
 }
 
 impl WriterInquiry {
-    /// Starts an inquiry about a prepared transaction. `incarnation` is the incarnation of the read's view.
+    /// Starts an inquiry about a prepared transaction. `incarnation` is the cluster's incarnation in the state that the read uses.
     pub fn new(prepared: &Participation, incarnation: u64) -> WriterInquiry {
         let acceptors = prepared.acceptor.iter().flat_map(|acceptor| &acceptor.acceptors);
         WriterInquiry {
@@ -70,7 +71,7 @@ impl WriterInquiry {
             // With three-phase commit, the coordinator also reports "undecided" after the votes were counted, so this proves nothing.
             WriterReport::Coordinator(Fate::Undecided) if self.is_three_phase => WriterStatus::Unknown,
             WriterReport::Coordinator(Fate::Undecided) => WriterStatus::Uncommitted,
-            // The coordinator has lost its record, but this cluster can still take over.
+            // The coordinator has lost its record, but this cluster can still take over and decide the transaction.
             WriterReport::Coordinator(Fate::Unknowable) if self.is_three_phase && !self.is_restored => {
                 WriterStatus::Unknown
             }
@@ -85,7 +86,8 @@ impl WriterInquiry {
     /// acceptor has accepted a commit yet: the fence may have been checked already, and the next holder of the lock must see the write.
     /// A transaction that has all its votes finishes without any further vote, so waiting for it cannot deadlock.
     fn record_acceptor(&mut self, evidence: &TransactionEvidence) -> WriterStatus {
-        // Ignore a restored participant, which reports a different history, because it may have lost its vote.
+        // Ignore a restored participant, because it may have lost its vote. Such a participant reports a different cluster ID or
+        // incarnation.
         if !self.unconfirmed.contains(&evidence.history) {
             return WriterStatus::Unknown;
         }
@@ -131,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn an_undecided_coordinator_unblocks_a_read_only_if_the_participants_cannot_decide() {
+    fn an_undecided_coordinator_lets_a_read_proceed_only_if_participants_cannot_decide_alone() {
         use WriterStatus::{Decided, Uncommitted, Unknown};
         for (acceptors, incarnation, undecided, unknowable) in
             [(0, 1, Uncommitted, Uncommitted), (3, 1, Unknown, Unknown), (3, 2, Unknown, Uncommitted)]

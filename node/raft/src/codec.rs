@@ -14,11 +14,11 @@ use crate::wire::Msg;
 
 /// Largest command in one entry, in bytes. Well above etcd's default request limit of 1.5 MiB.
 pub const ENTRY_DATA_BYTES_MAX: usize = 16 << 20;
-/// The maximum number of entries in one append. The sender's byte budget keeps it below this limit.
+/// The maximum number of entries in one append message. The sender's size limit keeps the actual number below this value.
 pub const APPEND_ENTRIES_MAX: usize = 65_536;
 /// The maximum number of voters and learners in one configuration.
 pub const CONFIG_MEMBERS_MAX: usize = 128;
-/// The maximum number of removed IDs in a configuration, which allows one replacement a day for a century.
+/// The maximum number of removed member IDs in a configuration. This allows one member replacement a day for a century.
 pub const CONFIG_REMOVED_MAX: usize = 40_000;
 /// Longest member name, in bytes (a DNS name has at most 253).
 pub const MEMBER_NAME_BYTES_MAX: usize = 256;

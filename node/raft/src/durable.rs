@@ -1,4 +1,4 @@
-//! Tracks which writes have completed, and how far that makes the log durable.
+//! Tracks which log writes have completed, and the index up to which the log is therefore durable.
 //!
 //! Writes complete in the order of their sequence numbers. Completions refer to those numbers and not to log indexes, so a write from
 //! before a truncation never marks the replacement entries as durable.
@@ -23,7 +23,7 @@ pub(crate) struct Durable {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Pending {
     seq: WriteSeq,
-    /// The log is durable up to this index when the write completes.
+    /// The index up to which the log is durable once this write completes.
     last: Index,
     bytes: usize,
 }
@@ -78,7 +78,7 @@ impl Durable {
         self.next()
     }
 
-    /// Limits the log index that any write issued so far can make durable to at most `to`.
+    /// Ensures that no write issued so far marks the log as durable beyond index `to`.
     fn cap(&mut self, to: Index) {
         self.index = self.index.min(to);
         for pending in &mut self.pending {
@@ -107,7 +107,8 @@ impl Durable {
         true
     }
 
-    /// For exhaustive search: renumbers writes from the last durable one, and returns the amount subtracted.
+    /// For exhaustive search: renumbers the writes relative to the last durable write, and returns the amount that was subtracted from
+    /// their sequence numbers.
     pub(crate) fn rebase(&mut self) -> u64 {
         let base = self.written.0;
         self.issued.0 -= base;
@@ -142,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_from_before_a_truncation_does_not_make_later_entries_durable() {
+    fn a_log_write_issued_before_a_truncation_does_not_make_later_entries_durable() {
         let mut durable = Durable::recovered(3);
         let old = durable.append(6, 30);
         durable.truncate(4);

@@ -23,7 +23,7 @@ pub fn begin(out: &mut BytesMut) -> usize {
     start
 }
 
-/// Writes the header of the frame that began at `start` and ends where `out` ends.
+/// Writes the header of the frame that starts at offset `start` and extends to the end of `out`.
 ///
 /// # Panics
 /// Panics if the body is 4 GiB or larger. The senders' size limits are far below that.

@@ -53,7 +53,7 @@ pub enum Input {
         token: Token,
         mode: ReadMode,
     },
-    /// A membership change. If `expect` is given, it must be the committed configuration. etcd's API gives none.
+    /// A membership change. If `expect` is given, it must match the committed configuration. Requests through etcd's API never set it.
     Change {
         token: Token,
         expect: Option<ConfigId>,
@@ -76,7 +76,7 @@ pub enum Input {
     PeerGone {
         peer: MemberId,
     },
-    /// The caller dropped an append, because the peer's queue was full or there was no connection.
+    /// The caller dropped an append message, because the peer's send queue was full or there was no connection.
     Dropped {
         to: MemberId,
     },
@@ -175,7 +175,7 @@ pub enum Refusal {
     Transferring {
         to: MemberId,
     },
-    /// Compare-and-set failed; `current` is the committed configuration.
+    /// The expected configuration of a membership change did not match. `current` is the committed configuration.
     ConfigMismatch {
         expected: ConfigId,
         current: ConfigId,
@@ -222,7 +222,8 @@ pub enum RequestOutcome {
     Committed { term: Term, index: Index },
     /// Leadership moved to the target.
     Transferred,
-    /// The leadership transfer did not finish within the election timeout. The proposals that were held during it have been released.
+    /// The leadership transfer did not finish within the election timeout. The proposals that were queued during the transfer have been
+    /// released.
     TransferAborted,
     /// The request did not and will not take effect.
     Refused(Refusal),

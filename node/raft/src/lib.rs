@@ -13,8 +13,8 @@
 //! entry is *committed* once the leader knows that it is durable on a majority of the voters. Every later leader then
 //! has it, and the state machine applies it.
 //!
-//! A member also stores its current term and its vote in that term ([`types::HardState`]). Votes and acknowledgements
-//! are sent only after they are durable, so each such message names the write that it waits for.
+//! A member also stores its current term and its vote in that term ([`types::HardState`]). Votes and acknowledgements are sent only
+//! after they are durable, so each such message specifies the log write that must complete first.
 //!
 //! # Elections
 //!
@@ -29,9 +29,9 @@
 //!    applied, the leader is *ready*: it knows every entry that was committed before its term. Until then it accepts
 //!    writes, delays reads and refuses membership changes.
 //!
-//! A leader steps down if it has not heard from a majority for the maximum election timeout. In a leadership transfer
-//! ([`io::Input::Transfer`]) it holds new writes, waits until the target has its whole log, and tells the target to
-//! start an election.
+//! A leader steps down if it has not heard from a majority for the maximum election timeout. During a leadership transfer
+//! ([`io::Input::Transfer`]), the leader queues new writes, waits until the target has the whole log, and then asks the target to start
+//! an election.
 //!
 //! # Writes
 //!
@@ -75,9 +75,9 @@
 //!
 //! # Snapshots
 //!
-//! The core discards entries that a checkpoint of the state machine covers, except for a tail that it keeps for slow
-//! followers. A member that needs older entries receives a snapshot ([`io::Effect::SendSnapshot`]), of which the core
-//! knows only the position and configuration ([`types::SnapshotMeta`]).
+//! The core discards entries that a checkpoint of the state machine covers, except for the most recent ones, which it keeps for slow
+//! followers. A member that needs older entries receives a snapshot ([`io::Effect::SendSnapshot`]). The core knows only the snapshot's
+//! position and configuration ([`types::SnapshotMeta`]).
 //!
 //! # Further reading
 //!

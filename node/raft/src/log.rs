@@ -75,8 +75,8 @@ impl Log {
         self.term_at(position.index) == Some(position.term)
     }
 
-    /// The last position whose index and term are both at most those of `other`. A log that contains `other` can match
-    /// this log no further than that. `None` if the position is compacted.
+    /// Returns the last position whose index and term are both at most those of `other`. A log that contains `other` cannot match this
+    /// log beyond that position. Returns `None` if the position is compacted.
     pub(crate) fn find_conflict(&self, other: LogPosition) -> Option<LogPosition> {
         let index = other.index.min(self.last_index());
         let not_above = self.entries.partition_point(|entry| entry.term <= other.term) as u64;
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn compaction_and_truncation_update_the_size() {
+    fn compaction_and_truncation_update_the_log_size_in_bytes() {
         let mut log = log(LogPosition::ZERO, &[1, 1, 2, 3]);
         log.cut_to(2);
         log.truncate_to(3);

@@ -1,7 +1,7 @@
 //! The history of configurations, and the effect of each change on a configuration.
 //!
-//! A configuration is active as soon as it is appended, and the history lets a truncation roll it back. [`crate::node`]
-//! decides whether a change can be made now.
+//! A configuration is active as soon as it is appended. The history allows it to be rolled back if its entry is truncated.
+//! [`crate::node`] decides whether a change can be made now.
 //!
 //! Source: Ongaro, thesis §4.1 to §4.3.
 
@@ -122,7 +122,7 @@ pub fn changed(config: &Membership, change: &Change) -> Result<Membership, Refus
     Ok(next)
 }
 
-/// The configuration that follows a joint one. Voters that were only in the old half are removed.
+/// Returns the configuration that follows a joint configuration. Voters that were only in the old voter set are removed.
 pub(crate) fn left_joint(config: &Membership) -> Membership {
     let mut next = config.clone();
     next.voters_outgoing.clear();
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn each_change_affects_only_its_member() {
+    fn each_membership_change_affects_only_the_member_that_it_names() {
         let start = config(&[1, 2, 3], &[4], &[9]);
         let info = MemberInfo { name: "m5".into(), ..MemberInfo::default() };
         let added = changed(&start, &Change::AddLearner { id: MemberId(5), info: info.clone() }).unwrap();
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_swap_keeps_the_old_voter_until_the_joint_configuration_ends() {
+    fn a_voter_swap_keeps_the_old_voter_until_the_joint_configuration_ends() {
         let start = config(&[1, 2, 3], &[4], &[]);
         let joint = changed(&start, &Change::Swap { new: MemberId(4), old: MemberId(3), lag_max: 0 }).unwrap();
         assert_eq!((&joint.voters, &joint.voters_outgoing), (&ids(&[1, 2, 4]), &ids(&[1, 2, 3])));
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_changes_are_refused_with_their_reason() {
+    fn invalid_membership_changes_are_refused_with_a_reason() {
         let start = config(&[1, 2], &[4], &[9]);
         let add = |id| Change::AddLearner { id: MemberId(id), info: MemberInfo::default() };
         for (change, refusal) in [
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_above_the_encoding_limit_is_refused() {
+    fn a_member_name_longer_than_the_encoding_limit_is_refused() {
         let info = MemberInfo { name: "n".repeat(257), ..MemberInfo::default() };
         let change = Change::UpdateInfo { id: MemberId(1), info };
         assert_eq!(changed(&config(&[1], &[], &[]), &change), Err(Refusal::TooLarge { bytes: 257, limit_bytes: 256 }));

@@ -36,8 +36,8 @@ pub(crate) struct Progress {
     received: Index,
     /// The earliest time at which the leader may send the next empty append to check for lost messages.
     pub(crate) loss_check_due: Time,
-    /// A heartbeat round, and the peer's durable index when that round was sent. A response that reports a shorter log shows that the
-    /// peer lost data.
+    /// A heartbeat round, and the peer's durable index when that round was sent. If the response to the round reports a shorter log,
+    /// the peer has lost data.
     held: Option<(u64, Index)>,
     /// The peer acknowledged this index and later reported a shorter log. Its responses are ignored for the rest of the
     /// term.
@@ -51,7 +51,7 @@ pub(crate) struct Progress {
     pub(crate) last_ack: Option<Time>,
     /// The highest commit index that was sent to the peer.
     pub(crate) commit_sent: Index,
-    /// The number of snapshots sent since the peer last made progress, and the index that it had reached.
+    /// The number of snapshots sent since the peer last made progress. `furthest` is the index that the peer had reached at that point.
     snapshots_without_progress: u32,
     furthest: Index,
     /// The earliest time of the next snapshot.
@@ -60,8 +60,8 @@ pub(crate) struct Progress {
     delivered: (Index, Index),
 }
 
-/// The delay between snapshots doubles with each snapshot that brings no progress, up to `1 << 6` heartbeats. A peer that is out of
-/// space needs minutes to recover, and rereading the snapshot would slow the leader's disk.
+/// The delay between snapshots doubles with each snapshot that brings no progress, up to `1 << 6` heartbeat intervals. A peer that is
+/// out of space needs minutes to recover, and rereading the snapshot would slow the leader's disk.
 const SNAPSHOT_DOUBLINGS_MAX: u32 = 6;
 
 impl Progress {
@@ -125,8 +125,8 @@ impl Progress {
         }
     }
 
-    /// Records the `received` index of a heartbeat response, and returns whether to send a loss check because entries
-    /// in flight have made no progress. The next check is then not due before `later`.
+    /// Records the `received` index of a heartbeat response. Returns true if the entries in flight have made no progress, so that an
+    /// empty append must be sent to check for lost messages. The next such check is then not due before `later`.
     pub(crate) fn is_loss_check_due(&mut self, received: Index, now: Time, later: Time) -> bool {
         let has_moved = received != std::mem::replace(&mut self.received, received);
         let is_behind = received + 1 < self.next;
@@ -196,8 +196,8 @@ impl Progress {
         }
     }
 
-    /// Whether a rejection of the append after `prev` is current. A rejection at or below `matched` is ignored; if the peer has really
-    /// lost those entries, its next heartbeat response shows that.
+    /// Whether the peer's rejection of the append that follows `prev` is still relevant. A rejection at or below `matched` is ignored;
+    /// if the peer has really lost those entries, its next heartbeat response shows that.
     pub(crate) fn is_rejected_by(&self, prev: Index) -> bool {
         let is_under_way = match self.state {
             // The empty append that checks for lost messages has `prev + 1 == next`.
@@ -208,8 +208,8 @@ impl Progress {
         is_under_way && prev > self.matched
     }
 
-    /// Restarts probing at `next`. Earlier entries were received and stay in the window until they are durable.
-    /// Otherwise a peer with a hung disk would get another window of entries after every lost message.
+    /// Restarts probing at `next`. Earlier entries were received and stay in the flow control window until they are durable. Otherwise
+    /// a peer with a hung disk would get another full window of entries after every lost message.
     pub(crate) fn probe(&mut self, next: Index) {
         self.state = ReplicationState::Probe { under_way: None };
         self.next = next;
@@ -236,9 +236,11 @@ impl Progress {
         self.delivered = (index, last_index);
     }
 
-    /// The index after which the leader keeps its entries for this peer, given the base and the size of its log.
+    /// Returns the index after which the leader keeps entries for this peer. `base` is the last compacted index of the leader's log,
+    /// and `log_bytes` is the size of that log.
     ///
-    /// Except during a transfer, entries are kept only if the state is large, so that a snapshot would cost more than they do.
+    /// Except during a snapshot transfer, entries are kept only if the state is so large that sending a snapshot would cost more than
+    /// keeping them.
     pub(crate) fn retained_after(&self, base: Index, log_bytes: usize, settings: &Settings) -> Option<Index> {
         if log_bytes > settings.hold_bytes_max {
             return None;
@@ -249,7 +251,7 @@ impl Progress {
         let (snapshot_index, backlog_end) = self.delivered;
         let has_backlog = settings.retain_bytes_max > 0 && self.matched < backlog_end;
         let reached = self.matched.max(snapshot_index);
-        // A peer that has not responded in this term, such as a crashed leader, probably needs the entries from about `next`.
+        // A peer that has not responded in this term, such as a crashed former leader, probably needs the entries starting near `next`.
         let reached = if reached == 0 && self.next > base { base } else { reached };
         (reached >= base && (has_backlog || log_bytes <= settings.retain_bytes_max)).then_some(reached)
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::types::{MemberId, Membership};
 
-/// The number of votes that `count` voters need.
+/// Returns the number of votes that form a majority of `count` voters.
 pub fn majority(count: usize) -> usize {
     count / 2 + 1
 }
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn reached_matches_the_reference_implementation_for_up_to_five_voters_per_set() {
+    fn the_quorum_index_matches_the_reference_implementation_for_up_to_five_voters_per_set() {
         for (incoming, outgoing) in halves() {
             let config = config(&incoming, &outgoing);
             let ids: Vec<MemberId> = incoming.union(&outgoing).copied().collect();

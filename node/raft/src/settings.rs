@@ -32,17 +32,18 @@ const PPM: u32 = 1_000_000;
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Settings {
     pub id: MemberId,
-    /// The range from which each election timeout is drawn. Elsewhere, "the election timeout" or "ET" is its minimum.
+    /// The range from which each election timeout is drawn. Elsewhere in this crate, "the election timeout" or "ET" means the minimum
+    /// of this range.
     pub election_us: (u64, u64),
-    /// How long this member refuses votes after it starts, because a restart forgets the last leader contact. This is
-    /// the larger of the previous and the current election timeout.
+    /// How long this member refuses votes after it starts. The refusal is needed because the time of the last leader contact is lost in
+    /// a restart. The value is the larger of the previous and the current election timeout.
     pub start_refusal_us: u64,
     pub heartbeat_us: u64,
     /// The caller reports a flush that takes longer than this as `Input::DiskStalled`.
     pub stall_us: u64,
     /// The maximum size of an append. A single entry may exceed it.
     pub max_append_bytes: usize,
-    /// The flow control window: entries that were sent to one peer and are not durable there yet.
+    /// The flow control window: the maximum size of the entries that were sent to one peer and are not durable there yet.
     pub inflight_bytes_max: usize,
     /// Proposals are refused if the leader's uncommitted entries would exceed this.
     pub uncommitted_bytes_max: usize,
@@ -50,17 +51,18 @@ pub struct Settings {
     pub unapplied_bytes_max: usize,
     /// The maximum size of a command.
     pub entry_bytes_max: usize,
-    /// The maximum size of the proposals that are held during a leadership transfer.
+    /// The maximum total size of the proposals that are queued during a leadership transfer.
     pub held_bytes_max: usize,
     /// The maximum number of reads that wait for a read index.
     pub reads_waiting_max: usize,
-    /// The log keeps this many checkpointed entries, up to `keep_bytes`, so that a slow follower needs no snapshot.
+    /// The log keeps this many entries that a checkpoint already covers, up to a size of `keep_bytes`, so that a slow follower needs no
+    /// snapshot.
     pub keep_entries: u64,
     pub keep_bytes: usize,
     /// While a snapshot is being sent, the log also keeps the entries after it, up to this size.
     pub hold_bytes_max: usize,
-    /// While the log is at most this large, a leader keeps the entries that a lagging peer needs. The value follows the size of the
-    /// state: see [`crate::Node::set_retain_bytes_max`].
+    /// While the log is at most this large, a leader keeps the entries that a lagging peer needs. The value is adjusted to the size of
+    /// the state: see [`crate::Node::set_retain_bytes_max`].
     pub retain_bytes_max: usize,
     /// The log is compacted in steps of about this size, because freeing gigabytes at once would delay heartbeats.
     pub cut_bytes_max: usize,
@@ -108,7 +110,7 @@ impl Settings {
         }
         if self.heartbeat_us == 0 || min < self.heartbeat_us.saturating_mul(3) {
             return Err(format!(
-                "election timeout of {min} us is below 3 heartbeats of {} us; raise it or lower the heartbeat",
+                "election timeout of {min} us is below 3 heartbeats of {} us; raise the timeout or lower the heartbeat",
                 self.heartbeat_us
             ));
         }
@@ -140,13 +142,13 @@ impl Settings {
         Ok(())
     }
 
-    /// Whether a broken connection ends this voter's refusal to vote. If so, a read lease cannot rely on this voter.
+    /// Whether this voter stops refusing votes when its connection to the leader breaks. If so, a read lease cannot rely on this voter.
     pub(crate) fn honours_hints(&self) -> bool {
         self.hint_on_disconnect && self.leases.is_none()
     }
 
-    /// The maximum size of replicated entries that wait for this member's disk. It equals the flow control windows of two successive
-    /// leaders. Further entries are dropped, so a hung disk costs a bounded amount of memory.
+    /// The maximum size of replicated entries that wait for this member's disk. It equals two flow control windows, one for each of two
+    /// successive leaders. Further entries are dropped, so a hung disk costs a bounded amount of memory.
     pub fn unflushed_bytes_max(&self) -> usize {
         2 * (self.inflight_bytes_max + self.max_append_bytes)
     }
@@ -164,8 +166,8 @@ impl Settings {
         self.election_us.1
     }
 
-    /// How long a follower keeps a read that has no read index yet. The timeout only bounds memory use. It is as long as a client's
-    /// request timeout, because a follower's round trip may exceed any number of election timeouts.
+    /// How long a follower keeps a read that has no read index yet. The only purpose of this timeout is to bound memory use. It is as
+    /// long as a client's request timeout, because a follower's round trip may exceed any number of election timeouts.
     pub(crate) fn read_timeout_us(&self) -> u64 {
         5_000_000 + self.election_us.1
     }

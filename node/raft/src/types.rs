@@ -99,7 +99,7 @@ impl Entry {
         LogPosition { term: self.term, index: self.index }
     }
 
-    /// The size that the entry counts against size limits: its payload plus a fixed overhead.
+    /// Returns the number of bytes that the entry counts toward size limits: its payload plus a fixed overhead.
     pub fn size_bytes(&self) -> usize {
         match &self.payload {
             Payload::Noop => ENTRY_OVERHEAD_BYTES,
@@ -205,7 +205,7 @@ pub enum Record {
     HardState(HardState),
     /// Contiguous entries that follow the log's last entry.
     Append(Vec<Entry>),
-    /// Drops every entry with an index above this one.
+    /// Drops every entry whose index is above the given index.
     TruncateTo(Index),
     /// A checkpoint covers this position, so entries up to it can be dropped. If the log does not contain the position,
     /// all entries are dropped and the log continues after the mark.

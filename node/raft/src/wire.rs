@@ -33,8 +33,8 @@ pub enum Msg {
         term: Term,
         granted: bool,
     },
-    /// `prev` is the position before `entries`. `commit` is the leader's commit index, which the receiver caps at the
-    /// last index that this append matches.
+    /// `prev` is the log position that precedes `entries`. `commit` is the leader's commit index. The receiver caps it at the index of
+    /// the last entry in this message, or at `prev` if there are no entries.
     Append {
         term: Term,
         prev: LogPosition,
@@ -78,7 +78,7 @@ pub enum Msg {
         term: Term,
         commit: Index,
     },
-    /// Tells the target of a leadership transfer to start an election immediately.
+    /// Asks the target of a leadership transfer to start an election immediately.
     TimeoutNow {
         term: Term,
     },

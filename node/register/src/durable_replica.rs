@@ -1,4 +1,4 @@
-//! A replica together with its file. Replies are returned only after the state that they report is durable.
+//! A register replica together with its file. Replies are returned only after the state that they report is durable.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use quorate_log::Disk;
 use crate::file::{RegisterError, RegisterFile, RegisterOwner};
 use crate::replica::{Asked, Replica, Reply};
 
-/// The file is rewritten once it exceeds twice the size of the live data by this much.
+/// The file is rewritten once its size exceeds twice the size of the live data plus this many bytes.
 const REWRITE_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Debug)]
@@ -22,7 +22,8 @@ pub struct DurableReplica<D: Disk> {
 }
 
 impl<D: Disk> DurableReplica<D> {
-    /// Loads the member's epoch and registers. `is_new` means that the member cannot have acknowledged anything yet.
+    /// Loads the member's epoch and registers. `is_new` means that the member is new and therefore cannot have acknowledged any request
+    /// yet.
     ///
     /// # Errors
     /// Returns a [`RegisterError`], after which the member must not serve registers, because it may have lost acknowledged state.

@@ -11,7 +11,7 @@ use quorate_raft::wire::CONFIG_MEMBERS_MAX;
 use crate::codec::{CodecError, get_bytes, get_u8, get_u64, put_bytes};
 use crate::quorum::{FIXED_MAX, FixedQuorum, PREFIX_BYTES_MAX};
 
-/// A placement of the registers on members. Members compare epochs only by number.
+/// A register epoch, which specifies the members that store the registers. Members compare epochs only by number.
 ///
 /// The default value, number 0, precedes the first epoch and has no members.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -24,21 +24,22 @@ pub struct Epoch {
     pub new: BTreeSet<MemberId>,
     /// Quorum sizes that an administrator configured for key prefixes.
     pub fixed: Vec<FixedQuorum>,
-    /// Whether clients are refused, because the cluster is being demoted or is no longer the primary. Backups and handovers continue.
-    /// Members below cluster version 0.4 cannot decode a closed epoch.
+    /// Whether client calls are refused because the cluster is being demoted or is no longer the primary. Backups and register
+    /// handovers continue. Members below cluster version 0.4 cannot decode a closed epoch.
     pub is_closed: bool,
 }
 
-/// This bit of the encoded number of fixed quorums marks a closed epoch.
+/// The bit that marks a closed epoch. It is stored in the byte that holds the number of fixed quorums.
 const CLOSED: u8 = 0x80;
 
 impl Epoch {
-    /// Whether a handover is in progress. Operations then need a majority of both `old` and `new`.
+    /// Whether the registers are being handed over to new members. Operations then need a majority of both `old` and `new`.
     pub fn is_moving(&self) -> bool {
         self.old != self.new
     }
 
-    /// Returns the fixed quorums that were configured for a different member count. Majorities apply instead of them.
+    /// Returns the fixed quorums that were configured for a different number of members than this epoch has. Majority quorums are used
+    /// instead.
     pub fn idle_quorums(&self) -> impl Iterator<Item = &FixedQuorum> {
         self.fixed.iter().filter(|quorum| usize::from(quorum.members) != self.new.len())
     }
@@ -64,7 +65,7 @@ impl Epoch {
         Epoch { number: 0, old: self.new.clone(), ..self.clone() }
     }
 
-    /// Whether the registers survive if only the members in `left` remain. Both sets are checked, because `new` becomes
+    /// Whether the registers survive if only the members in `left` remain. Both `old` and `new` are checked, because `new` becomes
     /// `old` in the next epoch, which may begin at any moment.
     pub fn outlives(&self, left: &BTreeSet<MemberId>) -> bool {
         let survives = |members: &BTreeSet<MemberId>| members.intersection(left).count() >= blocking(members.len());
@@ -163,7 +164,7 @@ mod tests {
         let third = second.following(&ids(&[1, 4]), &[]).expect("a voter was removed");
         assert_eq!((&third.old, &third.new), (&ids(&[1, 2, 3]), &ids(&[1, 4])));
         assert_eq!(second.arrived().old, ids(&[1, 2, 4]));
-        // Four members joined a cluster of three and are removed again just as the handover to them completes.
+        // Four members have joined a cluster of three. They are removed again just as the register handover to them completes.
         let grown = Epoch { number: 8, new: ids(&[1, 2, 3, 4, 5, 6, 7]), ..first.clone() };
         assert!(!grown.outlives(&ids(&[1, 2, 3, 8])) && grown.outlives(&ids(&[1, 2, 3, 4])));
         assert!(second.outlives(&ids(&[1, 2, 4])) && !second.outlives(&ids(&[1, 4])) && none.outlives(&ids(&[])));

@@ -1,4 +1,4 @@
-//! A replica's file: an append-only sequence of records in checksummed batches.
+//! The file of a register replica: an append-only sequence of records in checksummed batches.
 //!
 //! ```text
 //! header, 64 bytes       magic, format, salt, cluster, member, checksum
@@ -28,7 +28,7 @@ const HEAD_BYTES: usize = 64;
 const HEAD_CRC_AT: usize = HEAD_BYTES - 4;
 const BATCH_HEAD_BYTES: usize = 16;
 const ALIGN_BYTES: u64 = 8;
-/// When the file is rewritten, a batch ends with the record that reaches this size.
+/// The target size of a batch when the file is rewritten. A batch ends with the first record that brings it to this size.
 const BATCH_BYTES: usize = 1 << 20;
 /// Upper bound on the batch size that is accepted when reading. Real batches are much smaller.
 const BATCH_BYTES_MAX: usize = 64 << 20;
@@ -232,8 +232,8 @@ impl<D: Disk> RegisterFile<D> {
         Ok(self.disk.free_bytes()? >= FREE_BYTES_MIN)
     }
 
-    /// Appends a batch, which is durable after [`RegisterFile::flush`]. The caller must flush before the next append:
-    /// otherwise a crash could keep the second batch and tear the first, which would look like corruption.
+    /// Appends a batch, which is durable after [`RegisterFile::flush`]. The caller must flush before the next append. Otherwise a crash
+    /// could keep the second batch and tear the first, which would be mistaken for corruption.
     pub(crate) fn append(&mut self, records: &[RegisterRecord]) -> Result<(), RegisterError> {
         let bytes = batch(records.iter().cloned(), self.salt, self.end);
         let end = self.end + bytes.len() as u64;

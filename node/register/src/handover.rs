@@ -8,7 +8,8 @@ use quorate_raft::types::MemberId;
 
 use crate::operation::{Done, Task};
 
-/// Schedules the tasks of one handover, all in the same epoch. If a task fails, the handover must start over.
+/// Schedules the tasks that copy the registers to the new members. All tasks run in the same epoch. If a task fails, the handover must
+/// start over.
 #[derive(Clone, Debug)]
 pub struct Handover {
     /// The key after which the listing continues, or `None` once all keys are listed.

@@ -20,10 +20,10 @@
 //!
 //! # Epochs
 //!
-//! An [`Epoch`] is a committed Raft log entry that lists the members that stored the registers so far (`old`) and those
-//! that should store them (`new`). Its number is the entry's index. Each entry names its predecessor and is ignored if
-//! another epoch was committed in between, so epochs form a single sequence. Only epoch changes need a leader. Without
-//! one, calls continue in the latest known epoch.
+//! An [`Epoch`] is a committed Raft log entry that lists the members that stored the registers so far (`old`) and those that should
+//! store them (`new`). Its number is the entry's index. Each entry names its predecessor and is ignored if another epoch was committed
+//! in between, so epochs form a single sequence. Only epoch changes need a leader. Without a leader, calls continue in the latest known
+//! epoch.
 //!
 //! ```text
 //!  old = new = {1 2 3}  ──  voters change  ──►  old {1 2 3}, new {1 2 4}  ──  the handover has completed  ──►  old = new = {1 2 4}
@@ -63,8 +63,8 @@
 //! If a majority of `old` is permanently lost, an administrator declares the loss, and the handover waits only for the surviving
 //! members. It needs *all* of them, because an acknowledged write may remain on only one survivor.
 //!
-//! A member in `old` that is no longer a voter must keep running until the handover ends. [`Epoch::outlives`] checks
-//! whether a membership change leaves enough such members.
+//! A member in `old` that is no longer a voter must keep running until the handover ends. [`Epoch::outlives`] checks whether enough
+//! members that store the registers remain after a membership change.
 //!
 //! # Quorums
 //!

@@ -1,4 +1,5 @@
-//! The coordinator's state machine for one call. Any member can coordinate, and no other member depends on this state.
+//! The coordinator's state machine for one register call or handover task. Any member can coordinate, and no other member depends on
+//! this state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +25,7 @@ pub enum Task {
         key: Bytes,
         value: Bytes,
     },
-    /// Lists the keys greater than `after` that the old members store.
+    /// Lists the register keys that the old members store, starting after the key `after`.
     Survey {
         after: Bytes,
         /// Old members that were declared lost and need not reply.
@@ -68,7 +69,7 @@ pub enum Unreached {
         "write quorum not reached: {0}; whether it is written is unknown: it may take effect at any later time, even after a read has missed it"
     )]
     Unknown(Count),
-    /// The epoch changed during a handover, which must start over.
+    /// The epoch changed while the registers were being handed over, so the handover must start over.
     #[error("the registers have advanced to epoch {0}")]
     Moved(u64),
 }
@@ -134,9 +135,9 @@ pub struct Operation {
     ends_at: Time,
 }
 
-/// Returns the members that a handover task reads from and how many must reply: enough to intersect every majority of
-/// an earlier epoch. If too many are lost for that, all survivors must reply, because an acknowledged write may remain
-/// on only one.
+/// Returns the members that a handover task reads from, and how many of them must reply. That number is large enough to intersect every
+/// majority of an earlier epoch. If too many members are lost to reach it, all survivors must reply, because an acknowledged write may
+/// remain on only one of them.
 fn holders(epoch: &Epoch, task: &Task) -> (BTreeSet<MemberId>, usize) {
     let (Task::Survey { lost, .. } | Task::Carry { lost, .. }) = task else { return (BTreeSet::new(), 0) };
     // If all old members are lost, read from the new members, which may already have some registers.
@@ -279,7 +280,7 @@ impl Operation {
         }
     }
 
-    /// Switches to a later epoch and discards the replies from the earlier one. A write keeps its tag; otherwise it
+    /// Switches to a later epoch and discards the replies from the earlier epoch. A write keeps its tag, because with a new tag it
     /// could take effect twice.
     fn enter(&mut self, epoch: Arc<Epoch>) {
         self.has_moved |= matches!(self.task, Task::Survey { .. } | Task::Carry { .. });
@@ -344,7 +345,8 @@ impl Operation {
         })
     }
 
-    /// Merges the pages up to the lowest last key among the incomplete listings, so that no key is skipped.
+    /// Merges the members' pages of keys. The result ends at the lowest last key of any member that has more keys to list, so that no
+    /// key is skipped.
     fn surveyed(&self) -> Done {
         let ends = self.pages.values().filter(|(_, is_last)| !is_last).filter_map(|(keys, _)| keys.last());
         let next = ends.min().cloned();

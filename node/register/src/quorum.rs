@@ -1,13 +1,12 @@
 //! Quorum sizes that an administrator configures for the registers under a prefix.
 //!
-//! The default is a majority, and a fixed quorum can only be larger. With less than a majority, a partitioned member
-//! that was replaced could keep serving alone, and one membership change could replace every member that stores a
-//! register.
+//! The default quorum is a majority, and a fixed quorum can only be larger. With less than a majority, a member that was replaced
+//! during a partition could keep serving alone, and one membership change could replace every member that stores a register.
 
 use bytes::Bytes;
 use quorate_raft::quorum::majority;
 
-/// Maximum number of prefixes with fixed quorums. It is small because every request between members carries them all.
+/// Maximum number of prefixes with fixed quorums. It is small because every request between members carries all fixed quorums.
 pub const FIXED_MAX: usize = 16;
 pub const PREFIX_BYTES_MAX: usize = 128;
 const NAMES: [&str; 3] = ["N", "W", "R"];
@@ -59,7 +58,8 @@ impl FixedQuorum {
     }
 }
 
-/// Checks that `write` and `read` are valid quorum sizes for `n` members. Each is paired with its column for error messages.
+/// Checks that `write` and `read` are valid quorum sizes for `n` members. Each size is paired with its column in the input text, for
+/// error messages.
 fn check(n: u8, write: (u8, usize), read: (u8, usize)) -> Result<(), String> {
     let (w, r) = (write.0, read.0);
     let (lower, higher) = if w <= r { (write, read) } else { (read, write) };
@@ -115,13 +115,14 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_matching_prefix_applies_only_if_the_member_count_matches() {
+    fn the_quorum_of_the_longest_matching_prefix_applies_only_if_its_n_equals_the_member_count() {
         let quorum = |prefix: &str, text: &str| FixedQuorum::parse(prefix, text).expect("valid");
         let fixed = [quorum("a/", "N=3 W=3 R=2"), quorum("a/b/", "N=3 W=2 R=3")];
         assert_eq!(quorums_of(&fixed, b"a/x", 3), (3, 2));
         assert_eq!(quorums_of(&fixed, b"a/b/x", 3), (2, 3));
         assert_eq!(quorums_of(&fixed, b"b", 3), (2, 2));
-        // With an extra voter during a repair, majorities apply, so that the fixed quorum cannot block the repair.
+        // While a member replacement adds an extra voter, majority quorums apply, so that the fixed quorum cannot block the
+        // replacement.
         assert_eq!(quorums_of(&fixed, b"a/x", 4), (3, 3));
     }
 }

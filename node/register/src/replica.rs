@@ -12,9 +12,9 @@ use crate::epoch::Epoch;
 /// Estimated bytes per register in addition to its key and value.
 const OVERHEAD_BYTES: u64 = 160;
 
-/// Orders the values of one register. The zero tag precedes every write.
+/// A version tag that orders the values of one register. The zero tag precedes every write.
 ///
-/// Tags do not use clocks. A writer picks a counter above the highest that it found, and a random nonce breaks ties
+/// Tags do not use clocks. A writer picks a counter above the highest counter that it found on a quorum, and a random nonce breaks ties
 /// between concurrent writers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Tag {
@@ -123,7 +123,8 @@ pub struct Replica {
 }
 
 impl Stamped {
-    /// Whether replacing this value with `value` needs no additional space. Always false for a register that was never written.
+    /// Whether the register's current value can be replaced with `value` without using additional space. Always false for a register
+    /// that was never written.
     pub fn has_capacity_for(&self, value: &[u8]) -> bool {
         self.tag != Tag::default() && value.len() <= self.value.len()
     }
@@ -283,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_replica_rejects_growth_but_accepts_smaller_values() {
+    fn a_full_replica_rejects_writes_that_add_data_but_accepts_smaller_values() {
         let mut replica = Replica::default();
         let quota_bytes = register_bytes(b"k", b"1234");
         assert_eq!(take(&mut replica, &asked(1, store("k", 1, "1234")), quota_bytes).0, Reply::Done);

@@ -82,7 +82,7 @@ const CONNECTION_BYTES: usize = 40 << 10;
 /// The keepalive interval. The watchers of a client that disappears remain for at most this interval plus the keepalive timeout.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(60);
 
-/// The longest time for which a member that cannot serve delays client connections.
+/// The maximum time for which a starting member delays client connections while it cannot serve them.
 const OPENS_WITHIN: Duration = Duration::from_secs(3);
 const OPEN_POLL: Duration = Duration::from_millis(20);
 
@@ -115,7 +115,8 @@ pub struct Options {
     /// The limit on learners added through the etcd API. It does not apply to the operator.
     pub learners_max: usize,
     pub authenticator: Arc<Authenticator>,
-    /// Whether the operator appears to have started this member: it runs in a pod, and awaits activation or has URLs to join.
+    /// Whether the operator appears to have started this member. That is assumed if the member runs in a pod and has
+    /// `--await-activation` or `--join-urls`.
     pub has_operator: bool,
     pub(crate) request_logs: RequestLogs,
 }
@@ -148,7 +149,8 @@ pub struct Services {
     pub load: Arc<LoadService>,
 }
 
-/// The services, acting for one caller. Each RPC gets its own copy, so its streams and tasks keep the caller. Cheap to clone.
+/// A handle to the services that acts on behalf of one caller. Each RPC gets its own copy, so its streams and tasks retain the caller's
+/// identity. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Api(Arc<Inner>, Caller, Option<Arc<OpenRecord>>);
 
@@ -314,7 +316,7 @@ fn is_learner(status: &NodeStatus) -> bool {
     status.raft.committed_config.config.learners.contains(&status.raft.id)
 }
 
-/// Serves until a listener fails, or until the last client has left a stopping member.
+/// Serves until a listener fails, or until the member is stopping and the last client has disconnected.
 pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tls, listeners: Listeners) -> Result<()> {
     let shared = handle.shared.clone();
     let connections = listeners.connections;

@@ -28,7 +28,7 @@ pub(super) fn add_to(routes: Routes, api: &Api) -> Routes {
     Routes::from(router)
 }
 
-/// The admin service can be described, but is not listed, as the client port lacks it.
+/// Reflection can describe the admin service but does not list it, because the client port does not serve it.
 fn services(api: &Api) -> Routes {
     let builder = || {
         let files = [quorate_proto::DESCRIPTORS, v1::FILE_DESCRIPTOR_SET, v1alpha::FILE_DESCRIPTOR_SET];

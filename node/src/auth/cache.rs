@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn using_a_token_extends_its_expiry_only_if_it_is_renewable() {
+    fn using_a_token_extends_its_expiry_only_if_the_token_is_renewable() {
         for (renewal_ms, expected) in [(100, [true, true, false, false]), (0, [true, false, false, false])] {
             let cache = TokenCache::new(renewal_ms);
             assert_eq!([99, 198, 298, 299].map(|now_ms| accepts(&cache, b"t", 100, now_ms)), expected);

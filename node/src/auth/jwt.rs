@@ -97,7 +97,7 @@ impl JwtKeys {
 
 fn private_key(path: &Path, algorithm: Algorithm) -> Result<EncodingKey> {
     let bytes = std::fs::read(path)?;
-    ensure!(!bytes.trim_ascii().is_empty(), "the file is empty: write the key into it");
+    ensure!(!bytes.trim_ascii().is_empty(), "the key file is empty: write the key to it");
     let key = match algorithm.family() {
         // Use the file unchanged, including whitespace, as etcd does, so that external issuers have the same secret.
         AlgorithmFamily::Hmac => return Ok(EncodingKey::from_secret(&bytes)?),
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn jwt_numbers_may_have_fractions_and_nbf_has_no_leeway() {
+    fn jwt_numeric_claims_may_be_fractional_and_nbf_has_no_leeway() {
         let keys = load(Algorithm::HS256, Some("secret"), None).unwrap();
         let claims = serde_json::json!({"username": "a", "revision": 7.0, "exp": 200.5, "nbf": 100.25});
         let token = jsonwebtoken::encode(&keys.header, &claims, keys.private.as_ref().unwrap()).unwrap();

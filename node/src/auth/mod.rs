@@ -63,7 +63,8 @@ impl fmt::Debug for Authenticator {
 }
 
 impl Authenticator {
-    /// Invalid flags do not fail this call, because a member of release 0.1 started with them. See [`Authenticator::check_flags`].
+    /// Creates the authenticator. Invalid flags do not cause an error here, because release 0.1 accepted them. See
+    /// [`Authenticator::check_flags`].
     pub(crate) fn open(args: &AuthArgs) -> Result<Authenticator> {
         match args.settings().map_err(anyhow::Error::msg).and_then(|settings| Authenticator::new(&settings)) {
             Ok(authenticator) => Ok(authenticator),
@@ -97,12 +98,12 @@ impl Authenticator {
         })
     }
 
-    /// Call at startup, after [`Authenticator::scan_log`]. Invalid flags stop a member that has users, so that a rolling update
-    /// does not spread them.
+    /// Fails if the authentication flags are invalid and the member has users, so that a rolling update does not spread invalid flags
+    /// to all members. Call this at startup, after [`Authenticator::scan_log`].
     pub(crate) fn check_flags(&self, store: &AuthStore) -> Result<()> {
         let Some(error) = &self.flag_error else { return Ok(()) };
         ensure!(!store.is_in_use() && self.last_logged_users.load(Ordering::Relaxed) == 0, "{error}");
-        tracing::warn!("this member refuses logins and changes of users until its flags are corrected: {error}");
+        tracing::warn!("this member refuses logins and user changes until its flags are corrected: {error}");
         Ok(())
     }
 
@@ -112,8 +113,8 @@ impl Authenticator {
         })
     }
 
-    /// Finds changes of users in the log at startup. The entries after the checkpoint are not applied again until the member has a
-    /// leader.
+    /// Scans the log for changes to users at startup. This is necessary because the entries after the checkpoint are not applied again
+    /// until the member has a leader.
     pub(crate) fn scan_log(&self, entries: &[Entry], checkpoint: Index) {
         for entry in entries.iter().filter(|entry| entry.index > checkpoint) {
             let Payload::Data(data) = &entry.payload else { continue };
@@ -152,7 +153,8 @@ impl Authenticator {
         }
     }
 
-    /// Checks the signature and the expiry. Whether the user still has that password is checked with each permission.
+    /// Checks the token's signature and expiry. Each permission check later verifies that the user's password has not changed since the
+    /// token was issued.
     pub(crate) fn verify(&self, token: &[u8], overview: &Overview, now_ms: u64) -> Result<Caller, TokenRefusal> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(TokenRefusal::Invalid);

@@ -24,7 +24,8 @@ const THREADS_MAX: usize = 4;
 const NICENESS: i32 = 10;
 /// bcrypt ignores all bytes of a password beyond this length.
 const PASSWORD_BYTES_MAX: usize = 72;
-/// A check at this bcrypt cost takes about a second. A login with a costlier imported hash would block the pool.
+/// The highest bcrypt cost accepted for an imported hash, unless `--bcrypt-cost` is higher. A check at this cost takes about a second,
+/// and a higher cost would let one login block the thread pool.
 const IMPORTED_COST_MAX: u32 = 14;
 const REMEMBERED_MAX: usize = 4_096;
 /// The pause that limits the rate of logins with a cached password. They skip bcrypt, but each still costs the service threads a
@@ -66,7 +67,7 @@ impl PasswordPool {
         Ok(pool)
     }
 
-    /// Queues `work` behind the other logins that presented `name`.
+    /// Queues `work` behind the other logins for the user name `name`.
     pub(crate) async fn run_login<T: Send + 'static>(
         &self,
         name: &str,
@@ -130,7 +131,7 @@ impl PasswordChecker {
     fn serve(mut self, queue: &Mutex<PasswordQueue<PasswordJob>>, woken: &Mutex<Receiver<()>>) {
         // On Linux this affects only the calling thread.
         if let Err(error) = rustix::process::nice(NICENESS) {
-            tracing::warn!("password checks run at normal priority: {error}");
+            tracing::warn!("cannot lower the priority of password checks: {error}");
         }
         loop {
             let Ok(()) = woken.lock().unwrap_or_else(PoisonError::into_inner).recv() else { return };

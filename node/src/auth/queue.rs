@@ -1,6 +1,6 @@
 //! The order in which password jobs run.
 //!
-//! A failed login costs a whole bcrypt run, and clients with revoked credentials keep retrying. Logins are therefore scheduled
+//! A failed login costs a full bcrypt computation, and clients with revoked credentials keep retrying. Logins are therefore scheduled
 //! round-robin by user name, and hashing new passwords has priority, so that such clients delay neither other users nor a credential
 //! rotation.
 
@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 /// Once this many logins are waiting, only users with few queued logins may add more, up to twice this total.
 pub(super) const QUEUE_MAX: usize = 1_024;
 const SHORT_LANE: usize = 16;
-/// The time slice of one user name. It is a time instead of a job count, because a cached password or an abandoned login costs much
-/// less than a failed login.
+/// The time slice for one user name. Slices are measured in time instead of jobs, because a login with a cached password or an
+/// abandoned login costs much less than a failed login.
 const TURN: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn logins_under_many_names_are_bounded_and_do_not_block_new_passwords() {
+    fn logins_under_many_user_names_are_bounded_and_do_not_block_hashing_new_passwords() {
         let mut queue = PasswordQueue::default();
         let accepted = (0..3 * QUEUE_MAX as u64).filter(|name| queue.push(JobLane::Login(*name), "login")).count();
         assert_eq!(accepted, 2 * QUEUE_MAX);

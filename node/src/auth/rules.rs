@@ -32,7 +32,8 @@ const RULES: &[(&str, AccessRule, &[&str])] = &[
     // Any caller may repeat a decision that is already applied.
     ("quorate.v1.Participant", InHandler, &["Decide"]),
     ("quorate.v1.Restore", Root, &["Stage", "WriteRegister", "BumpRevision"]),
-    // The handler checks `Install`, because a successful restore invalidates the credentials with which the call is retried.
+    // `Install` is authorized in the handler, because a successful restore invalidates the credentials that a retry of the call would
+    // present.
     ("quorate.v1.Restore", InHandler, &["Install"]),
     ("quorate.v1.Archive", Root, &["Snapshot", "ReadLog", "ReadRegisters"]),
     ("quorate.v1.Replica", Root, &["Status", "Follow", "Seed", "Apply", "Demote", "Promote", "Decline", "Resume"]),
@@ -66,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_rpc_has_exactly_one_rule() {
+    fn every_rpc_has_exactly_one_authorization_rule() {
         for service in DescriptorPool::decode(quorate_proto::DESCRIPTORS).unwrap().services() {
             for method in service.methods() {
                 assert_eq!(rules_of(service.full_name(), method.name()).count(), 1, "{}", method.full_name());

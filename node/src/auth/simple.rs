@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_issuing_process_accepts_a_token_with_an_unpublished_key() {
+    fn a_token_signed_with_an_unpublished_key_is_accepted_only_by_the_issuing_process() {
         let (overview, claims) =
             (Machine::new().overview(), TokenClaims { user: "root".into(), revision: 1, expires_ms: 9 });
         let [issuer, other] = [(); 2].map(|()| SimpleSigner::generate().unwrap());

@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rotation_settings_have_the_meaning_and_defaults_of_etcd() {
+    fn log_rotation_settings_have_the_same_meaning_and_defaults_as_in_etcd() {
         let default = r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;
         assert_eq!(rotation(default), rotation("{}"));
         let age_max = Some(Duration::from_secs(3 * DAY_SECONDS));

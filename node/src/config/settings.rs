@@ -21,8 +21,8 @@ pub(crate) const REFUSED: &str = "refused";
 /// `register-quorum/PREFIX`: the read and write quorum sizes for the registers under a prefix. The default is a majority.
 pub(crate) const REGISTER_QUORUM: &str = "register-quorum/";
 
-/// `registers-lost/ID`, with a hexadecimal member ID: declares that member and its disk permanently lost, so that a
-/// register handover does not wait for it.
+/// `registers-lost/ID`, with a hexadecimal member ID: declares that the member and its disk are permanently lost, so that copying the
+/// registers to a new set of members does not wait for it.
 pub(crate) const REGISTERS_LOST: &str = "registers-lost/";
 
 /// A setting, or a family of settings if the name ends with `/`.
@@ -85,7 +85,8 @@ fn check_participant_secret(name: &str, value: &str) -> Result<(), String> {
     }
 }
 
-/// Rejects a secret that another participant already uses, because a secret identifies its cluster. `set` has the current secrets.
+/// Rejects a secret that another participant already uses, because a secret identifies the participant's cluster. `set` contains the
+/// current secrets.
 pub(crate) fn check_distinct_secrets<'a>(
     set: impl Iterator<Item = (&'a str, &'a str)>,
     changes: &'a HashMap<String, String>,
@@ -116,7 +117,7 @@ fn check_transactions(_: &str, value: &str) -> Result<(), String> {
     if ["", REFUSED].contains(&value) {
         Ok(())
     } else {
-        Err("use refused, or an empty value to accept transactions again".to_owned())
+        Err("use `refused`, or an empty value to accept transactions again".to_owned())
     }
 }
 
@@ -210,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fixed_quorums_over_the_limit_are_rejected() {
+    fn a_change_that_exceeds_the_limit_on_fixed_register_quorums_is_rejected() {
         let set: Vec<String> = (0..FIXED_MAX).map(|number| format!("register-quorum/{number}/")).collect();
         let check = |changes: &[(&str, &str)]| {
             let changes = changes.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();

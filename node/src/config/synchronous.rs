@@ -16,8 +16,8 @@ pub(crate) const ON_UNAVAILABLE: &str = "on-unavailable";
 pub(crate) const OVERRIDES: &str = "replication-overrides";
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
-/// The range of valid timeouts. No disk responds faster than the minimum, and more than the maximum would keep pending writes in memory
-/// for too long.
+/// The range of valid timeouts. No disk responds faster than the minimum. A timeout above the maximum would keep pending writes in
+/// memory for too long.
 const TIMEOUTS: (Duration, Duration) = (Duration::from_millis(1), Duration::from_secs(600));
 
 /// What happens to a write whose replication policy is not met before the timeout.
@@ -144,13 +144,15 @@ impl OwnTerms {
             .then(|| "quorate-on-timeout: report is weaker than the cluster's rollback".to_owned())
     }
 
-    /// Shortens the timeout to 90% of the client's, so that the client still learns which replicas lack its write and
-    /// whether it was rolled back. `etcdctl` waits five seconds by default, the same as the default setting.
+    /// Limits the replication timeout to 90% of the client's own timeout, so that the client still learns which replicas lack its write
+    /// and whether it was rolled back. Otherwise `etcdctl` would time out first, because its default of five seconds equals the default
+    /// of the setting.
     fn answered_within(&self, set: Duration) -> Duration {
         self.client_waits.map_or(set, |client_timeout| set.min(client_timeout * 9 / 10)).max(TIMEOUTS.0)
     }
 
-    /// Returns an override that would have no effect under this policy. It is rejected, because the client relies on it.
+    /// Returns a request option that would have no effect under this replication policy, if there is one. Such an option is rejected,
+    /// because the client relies on it.
     fn refusal(&self, demand: &ReplicationDemand) -> Option<MeaninglessTerm> {
         if demand.policy == ReplicationPolicy::Majority && self.on_timeout == Some(UnmetPolicy::Rollback) {
             return Some(MeaninglessTerm::Rollback);
@@ -200,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn request_options_override_the_settings() {
+    fn replication_options_of_a_request_override_the_cluster_settings() {
         assert_eq!(WriteTerms::of(&catalog(&[]), OwnTerms::default()), Ok(None));
         let set =
             catalog(&[(POLICY, "all"), (ON_TIMEOUT, "rollback"), (TIMEOUT, "nonsense"), (ON_UNAVAILABLE, "degrade")]);

@@ -32,7 +32,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// One member's request and response in an audit round.
 pub(crate) type RoundAnswer = (MemberId, AuditQuestion, AuditAnswer);
 
-/// Returns the violations in what members read after `mark` was acknowledged.
+/// Checks the members' reads that followed the acknowledgement of the probe write `mark`, and returns the consistency violations.
 pub(crate) fn judge(mark: AuditMark, readings: &[RoundAnswer]) -> Vec<AuditViolation> {
     let mut violations = Vec::new();
     let mut by_hash = BTreeMap::<u64, Vec<MemberId>>::new();
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn hash_mismatch_names_the_minority_or_both_on_a_tie() {
+    fn a_hash_mismatch_names_the_minority_or_all_members_on_a_tie() {
         let of = |hashes: &[u64]| {
             let readings: Vec<_> = (1..).zip(hashes).map(|(id, hash)| seen(id, Some(MARK), Some(*hash))).collect();
             kinds(&readings).into_iter().map(|(_, text)| text).collect::<Vec<_>>()

@@ -1,9 +1,8 @@
 //! Background compaction: applies the `--auto-compaction-*` flags, and drives every compaction to completion.
 //!
-//! The leader does both through the log, so all members discard the same history. The state machine discards a bounded
-//! number of changes per entry ([`quorate_state::machine::COMPACTION_STEP`]), so the leader repeats the last compaction
-//! command until nothing is left, pausing while clients write. Repeating it has no other effect, and every release
-//! supports it.
+//! The leader performs both tasks through the log, so all members discard the same history. The state machine discards a bounded number
+//! of changes per entry ([`quorate_state::machine::COMPACTION_STEP`]), so the leader repeats the last compaction command until nothing
+//! is left, and pauses while clients write. Repeating the command has no other effect, and every release supports it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -31,7 +30,7 @@ const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const SAMPLE_INTERVAL_MAX: Duration = Duration::from_secs(360);
 const REVISION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Chooses the revision to compact to. Every member runs it, so that a new leader already has the samples.
+/// Chooses the revision to compact to. It runs on every member, so that a new leader already has the revision samples.
 #[derive(Debug)]
 struct Compactor {
     retention: Retention,

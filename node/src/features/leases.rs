@@ -1,7 +1,8 @@
 //! Lease renewals and expiry. Any member accepts a request and forwards it to the leader.
 //!
-//! The leader holds the countdowns ([`quorate_member::Lessor`]) and proposes expiries through the log. It responds only after a
-//! majority has confirmed its leadership since the request arrived. Any later leader therefore starts its countdowns after the request.
+//! The leader holds the expiry timers ([`quorate_member::Lessor`]) and proposes expiries through the log. It responds to a request only
+//! after a majority has confirmed its leadership since the request arrived. Any later leader therefore starts its timers after the
+//! request was made.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -93,7 +94,8 @@ impl LeaseManager {
                     Some((_, term)) => self.lock().follow(term, since),
                     None => {}
                 }
-                // A follower never leads in its current term, so this cannot discard the countdowns of a term that has just begun.
+                // A member that is a follower in its current term never becomes the leader in that term, so this cannot discard the
+                // lease timers of a leadership that has just begun.
                 let status = self.handle.status();
                 if status.raft.role == RoleName::Follower {
                     self.lock().rest(status.raft.term);

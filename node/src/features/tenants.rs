@@ -53,7 +53,7 @@ impl Tenants {
         locked(&self.meter)
     }
 
-    /// Returns `None` for a caller that is exempt from shares.
+    /// Returns the caller's resource account, or `None` if the caller is exempt from per-user shares.
     pub fn account(&self, state: &Overview, caller: &Caller) -> Option<UserAccount> {
         let tenant = state.tenant(caller).filter(|tenant| !tenant.is_root)?;
         let mut accounts = locked(&self.accounts);

@@ -1,8 +1,8 @@
 //! The watch hub, which dispatches each batch of events to the matching watchers, in revision order.
 //!
-//! The apply thread never waits for a watcher. Batches arrive on a lossy channel, and a slow watcher is reduced to a
-//! cursor instead of a growing queue. No events are lost: a watcher that falls behind reads them from the store's
-//! history until it catches up.
+//! The apply thread never waits for a watcher. Batches arrive on a lossy channel, and for a slow watcher the hub keeps only its next
+//! revision instead of a growing queue. No events are lost: a watcher that falls behind reads them from the store's history until it
+//! catches up.
 //!
 //! This module must not depend on gRPC. The Watch service in `api` builds the responses.
 
@@ -168,8 +168,8 @@ impl WatchState {
         self.is_subscribed
     }
 
-    /// If a new copy of the source has replaced a replica's history, continues at `revision`, which may be lower than before. The
-    /// watchers are moved to a compacted revision, so that their clients list the keys again.
+    /// Handles a replica cluster whose data was replaced by a new copy of its source. The hub continues at `revision`, which may be
+    /// lower than before. The watchers are moved to a compacted revision, so that their clients list the keys again.
     fn follow_history(&mut self, replaced_histories: u64, revision: i64) {
         if replaced_histories <= self.replaced_histories {
             return;
@@ -276,8 +276,8 @@ impl Hub {
                     Err(RecvError::Closed) => return,
                 },
                 _ = check_interval.tick() => {
-                    // The batches up to `seen` have had a whole interval to arrive, so any that are still missing will
-                    // never come.
+                    // The batches up to `seen` have had a whole check interval to arrive, so any that are still missing will never
+                    // arrive.
                     let overview = self.handle.overview();
                     self.act(|state| {
                         state.follow_history(overview.catalog().site().replaced_histories, overview.revision());
@@ -464,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_gap_sends_affected_watchers_to_history() {
+    fn a_revision_gap_makes_affected_watchers_catch_up_from_history() {
         let (mut state, sink) = (WatchState::new(5), Arc::new(Sink::default()));
         begin(&mut state, &KeyRange::all(), 0, &sink);
         begin(&mut state, &KeyRange::all(), 9, &sink);
@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn the_queue_is_limited_by_the_size_of_its_values() {
+    fn the_watch_queue_is_limited_by_the_size_of_its_values() {
         let (mut state, sink, range) = (WatchState::new(1), Arc::new(Sink::default()), KeyRange::all());
         begin(&mut state, &range, 0, &sink);
         for revision in 2..=20 {
@@ -519,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn filtered_events_and_ended_watchers_produce_nothing() {
+    fn filtered_events_and_cancelled_watchers_produce_no_responses() {
         let (mut state, sink, range) = (WatchState::new(1), Arc::new(Sink::default()), KeyRange::one("a"));
         let filters = Filters { no_puts: true, no_deletes: false };
         let deletes = state.begin(range.clone(), filters, 0, sink.clone(), 1);

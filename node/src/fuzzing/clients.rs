@@ -63,8 +63,8 @@ pub fn json_gateway_seeds() -> Vec<Vec<u8>> {
     seeds.map(|(path, body)| [&[route(path)], body.as_bytes()].concat()).into()
 }
 
-/// Fuzzes the rewriter with the HTTP/2 frames that follow the preface. The output must not depend on fragmentation, other input must be
-/// unchanged, and a second pass must change nothing.
+/// Fuzzes the `:authority` rewriter with the HTTP/2 frames that follow the preface. The output must not depend on how the input is
+/// fragmented, input that needs no rewriting must be unchanged, and a second pass must change nothing.
 pub fn hpack_rewriter(data: &[u8]) {
     let input = [PREFACE, data].concat();
     let (output, is_rewritten) = rewrite(&input, usize::MAX);

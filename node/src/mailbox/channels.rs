@@ -33,14 +33,14 @@ pub enum DriverInput {
     Activate {
         sender: oneshot::Sender<Result<(), CallError>>,
     },
-    /// Fetches the entries of a range that are in memory here, for a member that lost them from its disk.
+    /// Fetches the log entries in a range that this member has in memory, for another member that lost them from its disk.
     Entries {
         range: MissingEntries,
         sender: oneshot::Sender<Vec<Entry>>,
     },
 
-    /// Messages that arrived together from a peer, in order. Dropping the permit after handling them frees the connection's buffer
-    /// quota.
+    /// Messages that arrived together from a peer, in order. The permit is dropped after they are handled, which frees the connection's
+    /// buffer quota.
     Peer {
         from: MemberId,
         inputs: Vec<PeerInput>,
@@ -94,7 +94,7 @@ pub(crate) enum InputUrgency {
     AtOnce,
     /// The input consists only of this many writes. They may wait for their batch to fill.
     Writes(usize),
-    /// A read, which may wait for the ReadIndex request in flight.
+    /// A read, which may wait until the ReadIndex request that is in flight has completed.
     Read,
 }
 

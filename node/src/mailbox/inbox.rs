@@ -138,7 +138,7 @@ impl Drop for Inputs {
         let mut queues = self.0.lock();
         let left = std::mem::replace(&mut *queues, Queues { is_over: true, ..Queues::default() });
         drop(queues);
-        // Drop the inputs outside the lock, because that wakes their senders, which may send again.
+        // Drop the inputs outside the lock, because dropping them wakes their senders, which may send again.
         drop(left);
     }
 }
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_wake_the_driver_when_they_complete_a_batch_or_use_the_lease() {
+    fn reads_wake_the_driver_when_they_complete_a_batch_or_use_the_leader_lease() {
         for (modes, expected) in
             [(&[ReadMode::Index; 2][..], false), (&[ReadMode::Index; 3][..], true), (&[ReadMode::Lease][..], true)]
         {
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn the_driver_wakes_only_when_its_condition_is_met() {
+    fn the_driver_wakes_only_when_its_wake_condition_is_met() {
         let (inbox, inputs) = channel();
         let satisfies = |condition| inputs.0.lock().satisfies(condition);
         let full_batch = WakeCondition { writes: 3, reads: false, due: None };

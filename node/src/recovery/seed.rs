@@ -40,7 +40,7 @@ pub(crate) struct SeedState {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SeedOptions {
-    /// The cluster version of the restored state, unless the source requires a higher version.
+    /// The cluster version of the restored state. If the restored data requires a higher version, that version is used instead.
     pub version_max: ClusterVersion,
     /// Whether the new cluster may write to the transaction participants of its source.
     pub confirms_participants: bool,
@@ -55,8 +55,8 @@ impl SeedState {
         let resolved = directory::resolve(path)?;
         let file = BackupFile::open(&resolved, false)?;
         let living = file.living()?;
-        // A cluster that is used only for locks can have no keys, but its revisions must still continue. Accept such a backup
-        // only if its file was named explicitly.
+        // A cluster that is used only for locks may have no keys, but its revision numbers must still continue after a restore. Accept
+        // such a backup only if its file was named explicitly.
         let has_history = living.revision() > 1 && !path.is_dir();
         ensure!(
             has_history || !living.is_empty() || !file.auth().is_empty(),
@@ -135,13 +135,15 @@ impl SeedState {
     }
 }
 
-/// The lowest cluster version that can hold the source. A snapshot of etcd has no origin, but it can have users.
+/// Returns the lowest cluster version that supports everything in the backup. An etcd snapshot has no Quorate origin metadata, but it
+/// can have users.
 fn required_version(extension: &BackupExtension) -> Result<ClusterVersion> {
     let (major, minor) = extension.origin.as_ref().map_or((0, 0), |origin| (origin.major, origin.minor));
     Ok(ClusterVersion::new(major.try_into()?, minor.try_into()?).max(Feature::Authentication.since()))
 }
 
-/// Writes the registers. Their tag counters start at the incarnation, which is higher than every counter of the old history.
+/// Writes the registers. Their tag counters start at the incarnation number, which is higher than every counter from before the
+/// restore.
 fn write_registers(dir: &Path, owner: RegisterOwner, registers: BTreeMap<Bytes, Bytes>, counter: u64) -> Result<()> {
     let mut durable_replica = DurableReplica::open(RealDisk::open_dir(&dir.join(REGISTERS))?, owner, u64::MAX, true)?;
     let (epoch, tag) = (Arc::new(Epoch::default()), Tag { counter, nonce: 0 });

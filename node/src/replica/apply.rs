@@ -68,12 +68,12 @@ pub(crate) struct Applier {
     /// The changes since the last checkpoint.
     changes: Vec<KeyValue>,
     applied_bytes: u64,
-    /// No checkpoint is due while `applied_bytes` is below this, which grows with the state.
+    /// No checkpoint is due while `applied_bytes` is below this threshold. The threshold grows with the size of the state.
     applied_bytes_min: u64,
     is_checkpointing: bool,
     /// The throttle of the latest checkpoint.
     pace: CheckpointPace,
-    /// Idleness alone triggered the latest checkpoint.
+    /// Whether the latest checkpoint was triggered only because the member was idle.
     is_idle_checkpoint: bool,
     /// A compaction has completed since the last checkpoint.
     has_compacted: bool,
@@ -159,7 +159,7 @@ impl Applier {
         }
     }
 
-    /// Processes the queued inputs up to the next snapshot, with a single acquisition of the state.
+    /// Processes the queued inputs up to the next snapshot, and locks the state only once for all of them.
     fn take_turn(&mut self, state: &mut StateWriter, coming: &mut Peekable<impl Iterator<Item = ApplyInput>>) {
         let (mut turn, mut pending_replies) = (state.turn(), PendingReplies::default());
         let compaction = |machine: &Machine| (machine.compaction_pending(), machine.compact_revision());
@@ -184,7 +184,7 @@ impl Applier {
             ApplyInput::Entries(entries) => self.apply_batch(entries, turn, pending_replies),
             ApplyInput::ReadAt { index, sender } => self.reads.push(ReadAt { index, sender }),
             ApplyInput::CheckpointDone => self.is_checkpointing = false,
-            ApplyInput::Install(_) => unreachable!("a turn ends before a snapshot"),
+            ApplyInput::Install(_) => unreachable!("a batch of inputs ends before a snapshot install"),
         }
     }
 
@@ -377,22 +377,24 @@ impl Applier {
         bytes.max(self.applied_bytes_min)
     }
 
-    /// Divides the disk between the running checkpoint and the writes, of which `turn_bytes` were just applied.
+    /// Shares disk bandwidth between the running checkpoint and client writes. `turn_bytes` is the size of the entries that were just
+    /// applied.
     fn balance_checkpoint(&self, state: &StateWriter, turn_bytes: u64) {
         let (backlog, state_bytes) = (self.applied_bytes, state.reader().overview().size_bytes());
         if checkpoint_policy::may_share_disk(backlog, state_bytes, self.shared.memory.bounds().checkpoint_bytes()) {
             self.pace.share_disk();
         } else if let Some(delay) = checkpoint_policy::write_delay(backlog, state_bytes, turn_bytes)
-            // A pause on a follower would not slow the writers.
+            // Only the leader pauses, because a pause on a follower would not slow down the clients.
             && self.shared.status.load().raft.role == RoleName::Leader
         {
             std::thread::sleep(delay);
         }
     }
 
-    /// Starts a checkpoint after enough entries or bytes, which keeps the log in memory and the replay at startup within about twice
-    /// that amount. Checkpoints are incremental, so frequent small checkpoints cost no more in total. The byte threshold is lower after
-    /// a compaction, to release the compacted data, and when idle, to release the entries of a burst.
+    /// Starts a checkpoint once the entries applied since the last checkpoint reach a count or byte threshold. This keeps the in-memory
+    /// log and the replay at startup within about twice the threshold. Checkpoints are incremental, so frequent small checkpoints cost
+    /// no more in total. The byte threshold is lower after a compaction, to release the compacted data, and when the member is idle, to
+    /// release the entries of a burst.
     fn maybe_checkpoint(&mut self, state: &StateWriter, is_idle: bool) {
         let overview = state.reader().overview();
         let index = overview.applied_index();

@@ -1,4 +1,4 @@
-//! How checkpoints adapt to a large state, whose full checkpoint takes minutes. Pure.
+//! Pure functions that adapt checkpointing to a large state, for which a full checkpoint takes minutes.
 //!
 //! The *backlog* is the size of the entries that were applied since the last checkpoint began. They stay in memory until the next
 //! checkpoint is durable.
@@ -7,14 +7,14 @@ use std::time::Duration;
 
 /// Up to this size, only the configured thresholds decide when a checkpoint is due.
 const SMALL_STATE_BYTES: u64 = 1 << 30;
-/// The backlog never slows writes below this size.
+/// Writes are never throttled while the checkpoint backlog is below this size.
 const TOLERATED_BACKLOG_BYTES: u64 = 256 << 20;
 /// The rate to which a leader limits writes while its backlog is too large: 64 MB/s.
 const THROTTLED_BYTES_PER_US: u64 = 64;
 const DELAY_MAX: Duration = Duration::from_millis(250);
 
-/// The smallest backlog that is worth a checkpoint. A chain has at most 64 runs, so with a fixed threshold the cost of rewriting it
-/// would grow with the square of the state.
+/// Returns the smallest backlog that justifies a checkpoint. A checkpoint chain has at most 64 files, after which it is rewritten in
+/// full, so with a fixed threshold the rewrite cost would grow with the square of the state size.
 pub(super) fn backlog_bytes_min(state_bytes: u64) -> u64 {
     state_bytes.saturating_sub(SMALL_STATE_BYTES) / 64
 }
@@ -40,7 +40,7 @@ mod tests {
     const GIB: u64 = 1 << 30;
 
     #[test]
-    fn a_large_state_is_rewritten_only_after_a_proportional_amount_of_writes() {
+    fn a_large_state_is_rewritten_in_full_only_after_a_proportional_amount_of_writes() {
         assert_eq!(backlog_bytes_min(GIB), 0);
         let runs = quorate_datadir::checkpoints::RUNS_MAX as u64;
         for state_bytes in [2 * GIB, 12 * GIB, 200 * GIB] {

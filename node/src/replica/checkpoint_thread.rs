@@ -9,8 +9,8 @@ use crate::mailbox::channels::{ApplyInput, DriverInput};
 use crate::mailbox::inbox::Inbox;
 use crate::replica::shared::Shared;
 
-/// Writes checkpoints in the background. Each waits until the local log is durable up to its index: a leader can commit entries
-/// before its own flush, and a checkpoint must not be ahead of the log.
+/// Writes checkpoints in the background. Each checkpoint waits until the local log is durable up to the checkpoint's index, because a
+/// leader can commit entries before its own flush, and a checkpoint must not be ahead of the log.
 pub(crate) fn run(
     snapshots: &Snapshots,
     inputs: &Receiver<Checkpoint>,

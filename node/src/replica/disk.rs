@@ -55,7 +55,7 @@ impl DiskHealth {
     pub(crate) fn refuse_growth(&self, refused: bool) {
         self.is_growth_refused.store(refused, Ordering::Relaxed);
     }
-    /// Damaged segments that are not repaired. They remain until the next start repairs them or they are removed.
+    /// The number of damaged log segments that are not repaired. They remain until the next start repairs them or they are removed.
     pub fn rot_open(&self) -> u64 {
         self.damaged_segments.load(Ordering::Relaxed).saturating_sub(self.repaired_segments.load(Ordering::Relaxed))
     }

@@ -10,7 +10,8 @@ use crate::system::clock;
 /// How long the latest violation is reported in the status.
 const REPORTED_FOR_US: u64 = 600_000_000;
 
-/// Number of probe writes whose state hash is kept. A few suffice, because reads follow their probe immediately.
+/// The number of probe writes whose state hash is kept. A few are enough, because the auditor reads each hash immediately after its
+/// probe write.
 const HASHES_KEPT: usize = 8;
 
 /// A consistency violation that an audit can detect.
@@ -103,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_newest_hashes_are_kept() {
+    fn only_the_newest_state_hashes_are_kept() {
         let findings = AuditFindings::default();
         (1..=20).for_each(|index| findings.note_hash(index, index * 10));
         assert_eq!((findings.hash_at(20), findings.hash_at(1)), (Some(200), None));

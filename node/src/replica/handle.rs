@@ -40,7 +40,8 @@ pub const EVENT_BATCHES_BUFFERED: usize = 4096;
 const DRIVER_LATE: Duration = Duration::from_secs(1);
 
 pub(crate) const INITIALIZATION_POLL: Duration = Duration::from_millis(20);
-/// The bounds of the probe interval of a ready member, which is otherwise the election timeout.
+/// The lower and upper bounds for the interval between readiness probes of a ready member. Within these bounds, the interval equals the
+/// election timeout.
 const PROBE_EVERY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
 
 fn micros(time: Duration) -> u64 {
@@ -193,8 +194,8 @@ impl Handle {
         Token(self.shared.numbers.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Reports the replicas of the applied entry at `index`, once they meet the demand or the time is up. Returns
-    /// `None` if no leader reported them in time.
+    /// Waits until the applied entry at `index` meets the replication demand or the time limit expires, and reports which replicas have
+    /// it. Returns `None` if no leader responded in time.
     pub async fn replicas(
         &self,
         index: Index,
@@ -210,7 +211,7 @@ impl Handle {
             demand: Arc::new(demand),
             within_us: micros(within),
         })?;
-        // The driver responds shortly after `within` at the latest.
+        // The driver responds no later than shortly after `within`.
         self.answer_within(within + self.request_timeout(), receiver).await
     }
 
@@ -278,8 +279,8 @@ impl Handle {
         self.shared.election_timeout.clamp(shortest, longest)
     }
 
-    /// This member's state, including everything that was committed two probe intervals ago. A member that has just
-    /// started or was paused does a linearizable read first, so that it does not act on stale settings.
+    /// Returns this member's state, which includes at least everything that was committed more than two probe intervals ago. A member
+    /// that has just started or was paused does a linearizable read first, so that it does not act on stale settings.
     pub async fn current_overview(&self) -> Result<Arc<Overview>, CallError> {
         let at_us = self.shared.current_at_us.load(Ordering::Acquire);
         if at_us == 0 || clock::now().0 > at_us + 2 * micros(self.probe_every()) {

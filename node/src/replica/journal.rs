@@ -1,7 +1,8 @@
 //! Records when recent entries were applied and which state they produced, for the log archive.
 //!
-//! Marks are always recorded, so an archiver that returns late still learns when each write happened. Entries are kept
-//! only while an archiver is active: under load, the Raft log is truncated faster than an archiver can change members.
+//! Log marks, which hold an index's time and state hash, are always recorded, so that an archiver that reconnects late still learns
+//! when each write happened. The entries themselves are kept only while an archiver is active. They are needed because, under load, the
+//! Raft log is truncated faster than an archiver can switch to another member.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -57,7 +58,8 @@ impl ApplyJournal {
         (self.retain_until_us, self.bytes_max) = (now.0 + RETAIN_US, bytes_max);
     }
 
-    /// Called before `entries` are applied to the state at `applied`, which was still current at `complete_us`.
+    /// Called before `entries` are applied. `applied` is the current applied index, and `complete_us` is the last time at which that
+    /// state was known to be current.
     pub(super) fn begin(&mut self, now: Time, applied: Index, complete_us: u64, entries: &[Entry]) {
         if let Some(last) = self.marks.back_mut().filter(|last| last.index == applied) {
             last.complete_us = complete_us;
@@ -113,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_retained_on_request_within_size_and_time_limits() {
+    fn the_journal_retains_entries_on_request_within_size_and_time_limits() {
         let mut journal = ApplyJournal::default();
         apply(&mut journal, 1, 1);
         assert_eq!(journal.entries(1, 9), []);

@@ -43,7 +43,7 @@ impl LeaderWatch {
         self.0.borrow().grace_left(grace) == Some(Duration::ZERO)
     }
 
-    /// Returns once this member has had no leader for `grace` without interruption.
+    /// Returns once this member has continuously had no leader for the duration `grace`.
     pub(crate) async fn lost_for(&self, grace: Duration) {
         let mut changes = self.subscribe();
         loop {

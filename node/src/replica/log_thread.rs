@@ -84,7 +84,7 @@ impl<D: Disk> LogThread<'_, D> {
                 return Ok(());
             }
             inbox.post(MemberInput::Written { upto });
-            // Do this after the acknowledgement, so that it can delay only the next batch.
+            // Do this work after acknowledging the batch, so that it can delay only the next batch.
             let _busy = self.began.begin();
             self.log.prepare_next_segment()?;
             if clock::now().since(self.measured) >= MEASURE_EVERY_US {

@@ -30,8 +30,8 @@ const SCRUB_BYTES_PER_SECOND: u64 = 8 << 20;
 /// How often the scrub checks whether the process is exiting.
 const SCRUB_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Damage that neither a restart nor another member can repair. It is reported, so that the operator can replace the
-/// member without waiting for a timeout.
+/// Marks damage that neither a restart nor another member can repair. It is reported, so that the operator can replace the member
+/// without waiting for a timeout.
 #[derive(Debug, thiserror::Error)]
 #[error("data that this member needs is permanently lost")]
 pub(crate) struct PermanentLoss;
@@ -98,7 +98,8 @@ fn hello(identity: DirectoryOwner, token_hash: u64) -> Hello {
     }
 }
 
-/// Fetches the range from every member. Their entries can differ, and the log's checksums decide.
+/// Fetches the range from every member. Members can have different entries at an index, so the local log's checksums determine which
+/// entries are accepted.
 async fn ask(urls: &[String], peer_tls: &ListenerGroup, hello: &Hello, range: MissingEntries) -> Vec<Entry> {
     let mut entries = Vec::new();
     for url in urls {
@@ -116,8 +117,8 @@ fn log_repairs(rewritten: &[RepairNote]) {
     }
 }
 
-/// Rereads the finished segments once per `interval`, and repairs corruption while the entries are still in some
-/// member's memory.
+/// Rereads the finished log segments once per `interval`. It repairs corruption if some member still has the affected entries in
+/// memory.
 pub(crate) struct Scrubber {
     pub dir: PathBuf,
     pub interval: Duration,
@@ -211,7 +212,7 @@ impl Scrubber {
                 }
             }
         }
-        bail!("no member still has the entries: replace this member under a new id before it restarts");
+        bail!("no member still has the damaged entries: replace this member under a new id before it restarts");
     }
 
     fn urls(&self) -> Vec<String> {

@@ -27,7 +27,7 @@ use crate::transport::Traffic;
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub identity: Identity,
-    /// The file that records that clients may be served.
+    /// The marker file which records that this member is activated and may serve clients.
     pub activated: PathBuf,
     /// Reads the newest state.
     pub state: StateReader,
@@ -67,7 +67,7 @@ pub(crate) struct Shared {
     pub journal: SharedJournal,
 }
 
-/// Counts a waiting read until it is dropped.
+/// Counts one waiting read for as long as this value exists.
 pub(super) struct Reading<'a>(&'a AtomicUsize);
 
 impl Drop for Reading<'_> {

@@ -7,7 +7,8 @@ use quorate_state::request::provenance::{self, ChangeAuthor, TimeMark};
 
 /// The number of write batches whose time is kept exactly.
 const RECENT_MAX: usize = 1 << 16;
-/// The number of earlier seconds for which the last batch is kept. This is 18 hours of continuous writes.
+/// For writes older than the recent batches, only the last batch of each second is kept, for up to this many seconds. This covers 18
+/// hours of continuous writes.
 const OLDER_MAX: usize = 1 << 16;
 const AUTHOR_RUNS_MAX: usize = 1 << 15;
 const SECOND_US: u64 = 1_000_000;
@@ -128,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn revisions_that_a_snapshot_skipped_have_no_author() {
+    fn revisions_skipped_by_a_snapshot_have_no_recorded_user() {
         let mut timeline = RevisionTimeline::default();
         let author = ChangeAuthor { cause: ChangeCause::Request, user: "alice".into() };
         [2, 3, 9].into_iter().for_each(|revision| timeline.record_author(revision, &author));

@@ -119,7 +119,7 @@ async fn repair_damage(
     engine: Option<&SnapshotMeta>,
     found: LogError,
 ) -> Result<OpenedDirectory> {
-    // Candidate snapshot marks for the repair: the checkpoint's position and the initial configuration.
+    // Possible snapshot positions that the repair can try: the checkpoint's position and the initial configuration.
     let mut hints: Vec<SnapshotMeta> = engine.into_iter().cloned().collect();
     if let Ok((_, _, config)) = initial_identity(args) {
         let config_at = ConfigId { incarnation: FIRST_INCARNATION, term: 0, index: 0 };
@@ -141,8 +141,8 @@ async fn repair_damage(
     Ok(opened(log, recovered, Membership::default()))
 }
 
-/// Opens the log, first bootstrapping or joining a cluster if there is none. If the cluster knows that this member has run
-/// before, it cannot join, and the reason is published on `lost`.
+/// Opens the log. If there is no log, it first bootstraps or joins a cluster. If the cluster knows that this member has run before, the
+/// member cannot join, and the reason is published on `lost`.
 pub(crate) async fn open(
     args: &Args,
     peer_tls: &ListenerGroup,
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn all_initial_members_compute_the_same_cluster() {
+    fn all_initial_members_derive_the_same_cluster_id_and_membership() {
         let (a, cluster, config) = initial_identity(&args("a", "http://h:1")).expect("valid flags");
         let (b, same, equal) = initial_identity(&args("b", "http://h:2")).expect("valid flags");
         assert_eq!((cluster, &config), (same, &equal));
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bootstrap_errors_name_the_wrong_flag() {
+    async fn bootstrap_errors_name_the_flag_that_is_invalid() {
         let unknown = format!("{:#}", initial_identity(&args("d", "http://h:1")).expect_err("invalid"));
         assert!(unknown.contains("no member named \"d\""), "{unknown}");
         let dir = tempfile::tempdir().expect("a directory");
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_cluster_token_is_a_wildcard() {
+    fn the_default_cluster_token_matches_any_token() {
         let mut args = args("a", "http://h:1");
         assert_eq!(token_hash(&args), transport::NO_TOKEN);
         args.initial_cluster_token = "orders".to_owned();

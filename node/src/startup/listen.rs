@@ -105,7 +105,7 @@ enum RefusedUrl {
 }
 
 impl RefusedUrl {
-    /// How long after startup this error is retried.
+    /// The period after startup during which a bind that fails with this error is retried.
     fn passes_within(&self) -> Duration {
         match self {
             RefusedUrl::NoName(_) => NAME_COMES_WITHIN,

@@ -63,8 +63,8 @@ use crate::{api, random, transport};
 const LAST_ANSWERS: Duration = Duration::from_millis(50);
 /// A shutdown that takes longer than an election timeout plus this is considered hung.
 const STOPS_WITHIN: Duration = Duration::from_secs(2);
-/// The default size limit of the log tail in memory. If `--snapshot-catchup-entries` is raised, the Raft core's larger limit applies
-/// instead.
+/// The default size limit of the in-memory log tail. If `--snapshot-catchup-entries` is raised above its default, the Raft core's
+/// larger limit applies instead.
 const CATCHUP_BYTES_DEFAULT: usize = 32 << 20;
 
 pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_runtime: Runtime) -> Result<()> {
@@ -200,7 +200,8 @@ fn adopt(
     unreadable: &[Unreadable],
 ) -> Result<SnapshotMeta> {
     let mark = opened.recovered.snapshot.clone();
-    // The log was truncated for a checkpoint that may be intact but is unreadable right now, so no data is known to be lost.
+    // The log was truncated up to a checkpoint that is currently unreadable. That checkpoint may be intact, so no data is known to be
+    // lost.
     let hidden = unreadable.iter().find(|run| run.may_pass);
     if let Some(Unreadable { path, error, .. }) = hidden
         && engine.map_or(0, |meta| meta.index) < mark.index
@@ -282,8 +283,8 @@ impl Origin<'_> {
         MemberId(self.opened.identity.member_id)
     }
 
-    /// Builds the Raft core. It refuses to vote for as long as a leader may still rely on the vote refusal that an earlier run of this
-    /// member guaranteed.
+    /// Builds the Raft core. After a restart, the core refuses to vote until any leader lease that an earlier run of this member
+    /// supported has expired.
     fn node(&self, memory: &Memory) -> Result<Node> {
         let args = self.args;
         let promise = VotePromise::begin(args.data_dir.join("promise"), args.election_timeout * 1_000)?;

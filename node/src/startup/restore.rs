@@ -58,8 +58,8 @@ fn restore_from(args: &Args, source: &Path) -> Result<()> {
     );
     let options = SeedOptions { version_max: args.version_max(), confirms_participants: args.confirm_participants };
     let state = SeedState::read(source, DataLoss::from_flag(args.accept_data_loss), options)?;
-    // Use a random cluster ID. With an ID derived from the flags, a member with a leftover flag and a replaced disk would supersede the
-    // live cluster.
+    // Use a random cluster ID. If the ID were derived from the flags, a member with a leftover `--restore-from` flag and a replaced
+    // disk would create a newer incarnation that supersedes the live cluster.
     install(args, state, crate::random()?.max(1), id)
 }
 
@@ -84,7 +84,7 @@ pub(super) async fn force_new_cluster(args: &Args, peer_tls: &ListenerGroup) -> 
     let survivor = block_in_place(|| Survivor::read_with(&args.data_dir, loss)).context("--force-new-cluster")?;
     refuse_live_quorum(args, peer_tls, &survivor).await?;
     let (cluster_id, id) = (survivor.owner.cluster_id, MemberId(survivor.owner.member_id));
-    // If the member's address has changed, this directory may be a copy from a member that is still running.
+    // If the member's address has changed, this directory may have been copied from a member that is still running.
     let old_urls = survivor.config.members.get(&id).map_or(&[][..], |info| &info.client_urls);
     let has_moved = !old_urls.is_empty() && !old_urls.iter().any(|url| args.advertise_client_urls.contains(url));
     let confirms_participants = args.confirm_participants || !has_moved;

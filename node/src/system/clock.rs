@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_field_of_a_time_has_a_fixed_width() {
+    fn every_field_of_a_formatted_time_has_a_fixed_width() {
         let time = SystemTime::UNIX_EPOCH + Duration::from_micros(1_709_251_145_000_420);
         assert_eq!(utc_text(time), "2024-02-29T23:59:05.000420Z");
     }

@@ -14,7 +14,7 @@ pub struct Durations(Histogram);
 
 impl Default for Durations {
     fn default() -> Durations {
-        // The name is not exported: one histogram can appear under several names.
+        // This name is a placeholder and is not exported, because one histogram can be exported under several names.
         let options = HistogramOpts::new("seconds", "Latency.").buckets(BUCKETS.to_vec());
         Durations(Histogram::with_opts(options).expect("the bounds increase"))
     }

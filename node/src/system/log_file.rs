@@ -42,7 +42,7 @@ impl LogFile {
     }
 
     fn rotate(&mut self, rotation: LogRotation) -> io::Result<()> {
-        // An unused name, even if the clock has not advanced since the last rotation.
+        // Choose a file name that is unused even if the clock has not advanced since the last rotation.
         let (names, mut time) = (RotatedNames::of(&self.path), SystemTime::now());
         while ["", COMPRESSED_SUFFIX].iter().any(|suffix| names.path(&stamp(time), suffix).exists()) {
             time += Duration::from_millis(1);
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_moved_file_is_reopened() {
+    fn a_log_file_is_reopened_after_it_is_moved() {
         let dir = tempfile::tempdir().unwrap();
         let (path, moved) = (dir.path().join("member.log"), dir.path().join("member.log.1"));
         let mut file = LogFile::open(&path, None).unwrap();

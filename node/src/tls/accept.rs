@@ -31,8 +31,8 @@ const TRICKLE_PAUSE: Duration = Duration::from_millis(10);
 /// The number of bytes needed to distinguish TLS from other protocols.
 const DETECTION_BYTES: usize = 3;
 
-/// Matches a TLS handshake record with version 3.x. No HTTP request starts like this. Neither does a peer connection,
-/// which starts with the length of a hello frame, below 64 KiB.
+/// Whether the bytes start a TLS handshake record with version 3.x. No HTTP request starts this way. Neither does a plain peer
+/// connection, which starts with the length of a hello frame, and that length is below 64 KiB.
 fn is_tls(first: [u8; DETECTION_BYTES]) -> bool {
     first[0] == 0x16 && first[1] == 0x03 && (1..=4).contains(&first[2])
 }
@@ -138,8 +138,8 @@ async fn is_probe(stream: &TcpStream) -> bool {
     true
 }
 
-/// Holds back new connections until the member is ready to serve. Plain HTTP/1 passes at once, so that health probes
-/// are answered.
+/// Delays new connections until the member is ready to serve. Plain HTTP/1 connections are not delayed, so that health probes are
+/// answered.
 #[derive(Clone, Debug)]
 pub(crate) struct AcceptGate(watch::Receiver<bool>);
 
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn over_the_connection_limit_only_probes_are_served() {
+    async fn only_health_probes_are_served_above_the_connection_limit() {
         use futures::StreamExt;
         use tokio::io::AsyncReadExt;
         let socket = TcpListener::bind("127.0.0.1:0").await.expect("a port");

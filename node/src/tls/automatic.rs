@@ -36,7 +36,7 @@ pub(super) fn provide(dir: &Path, prefix: &'static str, urls: &[&String], years:
     (request.not_before, request.not_after) = (now - Duration::HOUR, now + Duration::days(365) * years);
     request.distinguished_name.push(rcgen::DnType::CommonName, "quorate");
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    // A crash must not leave the old certificate beside the new key.
+    // Empty the certificate file first, so that a crash cannot leave the old certificate with the new key.
     write_durably(&paths.cert, b"")?;
     write_durably(&paths.key, key.serialize_pem().as_bytes())?;
     write_durably(&paths.cert, request.self_signed(&key)?.pem().as_bytes())?;
@@ -53,7 +53,7 @@ fn check(path: &Path, hosts: &BTreeSet<String>) -> Result<()> {
     Ok(())
 }
 
-/// Accepts the certificate of any peer that holds its key.
+/// Accepts any peer certificate, provided that the peer proves possession of its private key.
 #[derive(Debug)]
 pub(super) struct UnverifiedPeers(pub WebPkiSupportedAlgorithms);
 

@@ -76,7 +76,7 @@ pub(super) struct Loaded {
     /// Identifies callers by their certificates. Present if there are trusted CAs.
     pub callers: Option<Arc<Callers>>,
     pub facts: Facts,
-    /// Hexadecimal SHA-256 of the leaf certificate, and of all trusted CAs.
+    /// The hexadecimal SHA-256 fingerprints of the leaf certificate and, in the next field, of the trusted CAs.
     pub leaf_sha256: String,
     pub trust_sha256: String,
 }

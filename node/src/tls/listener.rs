@@ -38,8 +38,8 @@ impl Listener {
             Listener::Unix(listener) => {
                 let (stream, _) = listener.accept().await?;
                 let client = stream.peer_cred()?;
-                // The layers above only read, peek, write and shut down, which are the same system calls for every stream socket. One
-                // type for both kinds avoids compiling the TLS and HTTP layers twice.
+                // Wrap the Unix socket as a `TcpStream`. The layers above only read, peek, write and shut down, which are the same
+                // system calls for every stream socket. Using one type avoids compiling the TLS and HTTP layers twice.
                 let stream = TcpStream::from_std(OwnedFd::from(stream.into_std()?).into())?;
                 Ok((stream, ClientAddress::Unix { uid: client.uid(), pid: client.pid().unwrap_or_default() }))
             }

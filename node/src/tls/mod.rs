@@ -486,7 +486,7 @@ impl Tls {
                 tls.groups().into_iter().for_each(|listener_group| listener_group.reload_if_changed())
             });
             if reloading.await.is_err() {
-                tracing::error!("reloading certificates panicked; keeping the certificates in use");
+                tracing::error!("reloading certificates panicked; the previous certificates stay in use");
             }
         }
     }

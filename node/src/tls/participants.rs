@@ -36,7 +36,8 @@ pub(crate) enum CallRights {
     All,
     /// Like `All`, with the common name of a verified certificate.
     Named(Bytes),
-    /// A member of another cluster, with its participant name. The rights end when the participant is removed.
+    /// A member of another cluster, with that cluster's participant name. Its rights end when the participant is removed from the
+    /// settings.
     Participant(Weak<str>),
 }
 

@@ -1,7 +1,7 @@
 //! Certificate revocation lists.
 //!
-//! A list is configuration, like the file of trusted CAs, so its signature and expiry are not checked: an outdated list must not make
-//! revoked certificates valid again, or lock out all other clients.
+//! A revocation list is trusted configuration, like the file of trusted CAs, so its signature and expiry are not checked. An expired
+//! list must neither make revoked certificates valid again nor lock out all other clients.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -78,7 +78,7 @@ fn parse(content: &[u8]) -> Result<BTreeSet<CertificateId>> {
     Ok(revoked)
 }
 
-/// Checks the certificates of one connection against a list, again after each change of the list.
+/// Checks the certificates of one connection against a revocation list, and checks them again whenever the list changes.
 #[derive(Debug)]
 pub(super) struct RevocationCheck {
     list: Arc<RevocationList>,

@@ -49,7 +49,7 @@ pub enum Wrong {
     Unreadable(String),
     #[error("the certificate is for {found:?}, not for {wanted}")]
     Role { found: Vec<String>, wanted: String },
-    #[error("the certificate names no role: it needs the URI {wanted}")]
+    #[error("the certificate has no role: it must contain the URI {wanted}")]
     NoRole { wanted: String },
     #[error("the common name {found:?} of the certificate is not among those allowed")]
     CommonName { found: String },
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_role_grants_access_only_to_its_own_port() {
+    fn a_certificate_role_grants_access_only_to_the_port_for_that_role() {
         let client = facts(&["quorate://u1/client"], "");
         assert_eq!(rule(Role::Client, Some("u1"), &[]).check(&client), Ok(()));
         for role in [Role::Peer, Role::Admin] {
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_without_a_role_are_checked_against_the_flags() {
+    fn certificates_without_a_role_are_checked_against_the_allowed_name_flags() {
         let plain = facts(&[], "db-1");
         assert_eq!(rule(Role::Peer, None, &[]).check(&plain), Ok(()));
         assert!(matches!(rule(Role::Peer, Some("u1"), &[]).check(&plain), Err(Wrong::NoRole { .. })));

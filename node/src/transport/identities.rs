@@ -4,8 +4,8 @@
 //! directories, both processes must halt permanently, because it is unknown which directory has the member's votes and
 //! acknowledgements.
 //!
-//! A member passes its record to each peer that connects to it. A new member therefore knows about earlier starts before it
-//! answers its first heartbeat, and so before it can be promoted.
+//! A member sends its record to each peer that connects to it. A new member therefore knows the other members' earlier process starts
+//! before it answers its first heartbeat, and so before it can be promoted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -26,7 +26,7 @@ use super::Hello;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Refused {
     pub why: String,
-    /// The peer must halt, instead of continuing with other members.
+    /// Whether the refused peer must halt, instead of continuing to run with the other members.
     pub halts: bool,
 }
 
@@ -63,10 +63,10 @@ struct PeersSeen {
     boots: BTreeMap<MemberId, Boot>,
     /// Members with two data directories.
     halted: BTreeSet<MemberId>,
-    /// The lineage that each member presented with its entry in `boots`.
+    /// The list of earlier process starts that each member presented together with its entry in `boots`.
     lineages: BTreeMap<MemberId, Arc<Lineage>>,
-    /// Process starts that peers reported, and that the member's next hello must account for. They do not replace the member's entry in
-    /// `boots`, because the reporting peer may have admitted a copy of its data directory.
+    /// Process starts of a member that other peers have reported. The member's next hello must be consistent with them. They do not
+    /// replace the member's entry in `boots`, because the reporting peer may have admitted a copy of the member's data directory.
     reported: BTreeSet<(MemberId, Boot)>,
 }
 
@@ -136,14 +136,14 @@ impl Identities {
         seen.halted.contains(&member) || seen.starts_of(member).any(|boot| boot.generation > generation)
     }
 
-    /// Returns the recorded process start of this peer, if the start history in its hello is too short to include it and the peer
-    /// supports being asked about it.
+    /// Returns this peer's recorded process start if it must be verified with an extra request. That is the case if the list of earlier
+    /// starts in the hello is too short to include it, and the peer supports the request.
     pub(crate) fn start_to_verify(&self, hello: &Hello) -> Option<Boot> {
         let known = self.seen.load().boots.get(&hello.member).copied();
         known.filter(|known| hello.version >= ClusterVersion::V0_4 && is_beyond_lineage(*known, &hello.before))
     }
 
-    /// Checks a peer's start and records it durably. May block on the disk.
+    /// Checks the process start in a peer's hello and records it durably. May block on the disk.
     pub(crate) fn admit(&self, hello: &Hello) -> Result<(), Refused> {
         let _noting = self.noting.lock().unwrap_or_else(PoisonError::into_inner);
         let seen = self.seen.load_full();
@@ -153,7 +153,7 @@ impl Identities {
             return Err(Refused { why: IdentityError::Duplicate { generation }.to_string(), halts: true });
         }
         if let Some(Boot { generation, .. }) = self.start_to_verify(hello) {
-            return Err(format!("its start at generation {generation} has not been verified yet").into());
+            return Err(format!("the peer's process start at generation {generation} has not been verified yet").into());
         }
         let mut next = PeersSeen::clone(&seen);
         let checked =
@@ -166,7 +166,7 @@ impl Identities {
                 }
                 Err(duplicate @ IdentityError::Duplicate { .. }) => {
                     next.halted.insert(member);
-                    // Stop accepting messages from both directories before the write has finished.
+                    // Stop accepting messages from both copies of the data directory immediately, without waiting for the disk write.
                     self.seen.store(Arc::new(next.clone()));
                     Err(Refused { why: duplicate.to_string(), halts: true })
                 }
@@ -193,7 +193,8 @@ impl Identities {
         self.replace(seen, next)
     }
 
-    /// The caller holds `noting`. If the write fails, `seen` stays in effect, so that the next attempt writes again.
+    /// Writes `next` to disk and makes it the current record. The caller must hold `noting`. If the write fails, `seen` stays in
+    /// effect, so that the next attempt writes again.
     fn replace(&self, seen: Arc<PeersSeen>, next: PeersSeen) -> Result<(), String> {
         let is_stored = next.boots == seen.boots && next.halted == seen.halted;
         if !is_stored && let Err(error) = durable_file::write_durably(&self.file, print(&next).as_bytes()) {
@@ -245,7 +246,7 @@ fn parse(text: &str) -> Result<PeersSeen> {
             Some("halted") => {
                 seen.halted.insert(id);
             }
-            Some(word) => anyhow::bail!("{word:?} at the end of a line"),
+            Some(word) => anyhow::bail!("unexpected {word:?} at the end of a line"),
         }
     }
     Ok(seen)
@@ -292,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hung_write_does_not_block_messages_from_other_members() {
+    fn a_hung_write_of_the_identity_file_does_not_block_messages_from_other_members() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("peers");
         let identities = Arc::new(Identities::open(file.clone()).expect("nothing there yet"));
@@ -324,7 +325,7 @@ mod tests {
         let open = |name: &str| Identities::open(dir.path().join(name)).unwrap();
         open("informed").merge(&report(3, 51)).unwrap();
         assert!(!open("informed").admit(&hello(2, 60)).unwrap_err().halts);
-        // The copy connects before the report arrives.
+        // A process with a copied data directory connects before a peer reports the original's process start.
         let late = open("late");
         late.admit(&hello(2, 60)).unwrap();
         late.merge(&report(3, 51)).unwrap();
@@ -348,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn both_data_directories_of_a_duplicated_member_are_halted_permanently() {
+    fn a_member_running_from_two_copies_of_its_data_directory_is_halted_permanently_on_both() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("peers");
         let first = Identities::open(file.clone()).expect("nothing there yet");

@@ -85,8 +85,8 @@ pub(crate) async fn addresses(url: &str) -> Result<Vec<SocketAddr>> {
     Ok(found.collect())
 }
 
-/// Tries each address of a URL. A DNS name for all members also resolves to this member, which may accept the connection without
-/// responding yet. That must not prevent trying the other addresses.
+/// Tries each address of a URL. A DNS name that covers all members also resolves to this member, which may accept the connection but
+/// not respond yet. That must not prevent the other addresses from being tried.
 async fn connect_any(
     url: &str,
     addresses: Vec<SocketAddr>,
@@ -271,7 +271,8 @@ async fn carry(
                     next = if out.len() < WRITE_BYTES { queued.try_recv().ok() } else { None };
                 }
                 let written = write_all(&mut writer, &out).await;
-                // This must follow the write, because the driver writes to the stream itself while nothing is queued.
+                // Decrement the counter only after the write, because the driver writes directly to the stream whenever the counter is
+                // zero.
                 line.queued_bytes.fetch_sub(bytes, Ordering::Release);
                 if let Err(error) = written {
                     return error.into();
@@ -306,7 +307,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     #[tokio::test]
-    async fn an_unresponsive_address_does_not_block_the_next() {
+    async fn an_unresponsive_peer_address_does_not_block_the_next_address() {
         let silent = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let other = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let addresses = [&silent, &other].map(|l| l.local_addr().expect("bound")).to_vec();

@@ -25,7 +25,7 @@ use crate::tls::{Stream, is_silence};
 /// The time for a caller to send its hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// A connection is not read further while this much of its input waits for the driver.
+/// The member stops reading from a connection while this many KiB of its input are waiting for the driver.
 const WAITING_KIB_MAX: u32 = 64 << 10;
 /// The time limit for responding to a membership request.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -70,7 +70,7 @@ async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>) 
     let Frame::Hello(mut hello) = first else { bail!("the first frame is not a hello") };
     let is_link = matches!(hello.purpose, ConnectionPurpose::Control | ConnectionPurpose::Bulk);
     if let Some(recorded) = local.identities.start_to_verify(&hello).filter(|_| is_link) {
-        // The reported start replaces the oldest start in the list, so that the recent starts are still checked.
+        // The process start that the caller reports replaces the oldest start in its list, so that the recent starts are still checked.
         let reported = ask_for_start(&mut stream, recorded).await?;
         hello.before = Lineage::of(hello.before.boots().take(LINEAGE_MAX - 1).chain([reported]));
     }
@@ -150,8 +150,8 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
         return Err(format!("cluster {:x} is not {:x}", hello.cluster_id, own.cluster_id).into());
     }
     if hello.incarnation < own.incarnation {
-        // Halt the member. Otherwise members of the old incarnation that return together could elect a leader and continue the
-        // abandoned history.
+        // Halt the connecting member. Otherwise, if several members from before the restore returned together, they could elect a
+        // leader and continue the abandoned log.
         let why = format!(
             "the cluster was recovered without this member (incarnation {} replaced {}): add it again with an empty data directory",
             own.incarnation, hello.incarnation
@@ -166,7 +166,8 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
         return Ok(());
     }
     if hello.member == own.member {
-        let why = format!("member id {} is this member's own: two processes run with the same identity", hello.member);
+        let why =
+            format!("the peer uses this member's own id {}: two processes run with the same identity", hello.member);
         // This member may have dialed itself through another member's outdated address.
         let halts = hello.boot_nonce != own.boot_nonce;
         if halts {
@@ -186,7 +187,9 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
 async fn members(stream: &mut Stream, local: &Local) -> Result<()> {
     let (sender, view) = oneshot::channel();
     local.inbox.send(DriverInput::Read { level: ReadLevel::Latest(ReadMode::Index), sender })?;
-    tokio::time::timeout(MEMBERS_TIMEOUT, view).await.context("no leader confirms the configuration")???;
+    tokio::time::timeout(MEMBERS_TIMEOUT, view)
+        .await
+        .context("no leader confirmed the cluster configuration in time")???;
     let (at, config) = local.members.lock().unwrap_or_else(PoisonError::into_inner).clone();
     let (cluster_id, incarnation) = (local.hello.cluster_id, local.hello.incarnation);
     let started = local.identities.started();

@@ -67,8 +67,8 @@ const QUEUED_BYTES_MAX: usize = 64 << 20;
 const DIRECT_BYTES_MAX: usize = 16 << 10;
 /// Forwarded client writes are queued in batches of about this size.
 const PORTION_BYTES: usize = 1 << 20;
-/// Connections to a member that is in no configuration stay open this long after the last message, so that it can learn of its
-/// removal.
+/// Connections to a member that is no longer in any configuration stay open for this long after the last message, so that the member
+/// can learn of its removal.
 const REMOVED_PEER_KEPT_US: u64 = 60_000_000;
 
 /// The state that all peer connections share.
@@ -116,7 +116,7 @@ impl Queued {
     fn size_bytes(&self) -> usize {
         match self {
             Queued::Frame(frame) => frame.size_bytes(),
-            // An empty remainder still needs a flush, during which the driver must not write.
+            // Count an empty remainder as one byte, because it still needs a flush, during which the driver must not write.
             Queued::Rest(rest) => rest.len().max(1),
         }
     }
@@ -249,7 +249,8 @@ impl Peers {
         }
     }
 
-    /// Sends the queued messages in as few writes as possible. Returns the inputs that report dropped messages to the member.
+    /// Sends the queued messages in as few writes as possible. Returns the inputs that notify the local `Member` of any dropped
+    /// messages.
     pub(crate) fn flush(&mut self) -> Vec<MemberInput> {
         let mut unsent = Vec::new();
         for (to, peer) in &mut self.peers {
@@ -342,7 +343,7 @@ impl Peer {
     }
 }
 
-/// The refusal of a write that did not leave this process. It is in no log, so it can be sent to another leader.
+/// Builds the refusal for a forwarded write that never left this process. The write is in no log, so it can be sent to another leader.
 fn refused(leader: MemberId, forward: &Frame) -> Option<MemberInput> {
     let Frame::Peer(PeerMessage::Forward { number, term, .. }) = forward else { return None };
     let refusal = ForwardRefusal::NotLeading;
@@ -462,7 +463,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_forwarded_writes_are_sent_when_the_queue_overflows() {
+    async fn the_earliest_forwarded_writes_are_still_sent_when_the_queue_overflows() {
         let member = small_member(20);
         let (local, mut connection_events) = beside_slow_peer(&member, ConnectionPurpose::Bulk).await;
         let mut peers = Peers::new(local, tokio::runtime::Handle::current());

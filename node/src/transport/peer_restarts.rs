@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_restart_notifies_only_that_members_dialers_once() {
+    fn a_peer_restart_notifies_only_the_dialers_of_that_peer_and_only_once() {
         let (one, two) = (MemberId(1), MemberId(2));
         let peer_restarts = PeerRestarts::default();
         let mut restarts = peer_restarts.of(one);
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lagging_subscriber_is_woken_once() {
+    fn a_subscriber_that_falls_behind_the_restart_notifications_is_woken_once() {
         let peer_restarts = PeerRestarts::default();
         let mut restarts = peer_restarts.of(MemberId(1));
         (0..=WAITING_MAX as u64).for_each(|nonce| peer_restarts.note(MemberId(2), nonce));

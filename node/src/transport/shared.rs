@@ -25,7 +25,7 @@ impl SharedSocket {
     /// Writes without waiting. Returns the number of bytes that the stream accepted, and whether it has sent all of `bytes`. If not,
     /// the task must write the remainder and flush, which also reports a broken connection.
     ///
-    /// The task must not be writing, because this call can replace its waker.
+    /// The connection's task must not be writing at the same time, because this call can replace the task's waker.
     pub(super) fn write_now(&self, bytes: &[u8]) -> (usize, bool) {
         let Ok(mut stream) = self.0.try_lock() else { return (0, false) };
         let mut context = Context::from_waker(Waker::noop());

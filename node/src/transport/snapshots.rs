@@ -31,7 +31,7 @@ use crate::system::memory;
 
 /// A transfer fails after this long without progress.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// How often the receiver shows the sender that it is still loading the snapshot.
+/// How often the receiver notifies the sender that it is still loading the snapshot.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// After this many consecutive connections without progress, the failure is reported to the Raft core.
 const STALLED_ATTEMPTS_MAX: u32 = 3;
@@ -234,7 +234,7 @@ pub(super) async fn receive(
             let what = format!("the snapshot from member {from} ({})", error.root_cause());
             inbox.post(DriverInput::TooOld { why: why_undecodable(&what) });
         } else if error.is::<NoMemoryToLoad>() {
-            let why = format!("{error}: start this member again, and it will load only the snapshot; nothing is lost");
+            let why = format!("{error}: restart this member so that it loads only the snapshot; no data is lost");
             inbox.post(DriverInput::TooOld { why });
         }
     })?;
@@ -253,8 +253,8 @@ async fn load(incoming: IncomingSnapshot) -> Result<Staged> {
     loaded.await.context("the thread that loads the snapshot failed")?
 }
 
-/// Runs `work`, which may take longer than the sender's timeout. Meanwhile it keeps requesting the chunk after the last one, which
-/// a sender of any release answers with another end marker. `work` completes even if the connection breaks.
+/// Runs `work`, which may take longer than the sender's timeout. To keep the connection alive, it repeatedly requests the chunk after
+/// the final chunk, which a sender of any release answers with another end marker. `work` completes even if the connection breaks.
 async fn keeping_alive<T>(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     chunks: u64,
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_sender_keeps_waiting_while_the_receiver_loads() {
+    async fn the_sender_keeps_waiting_while_the_receiver_loads_the_snapshot() {
         let from = small_member(2);
         let (chain, chunks) = (from.snapshots.newest().expect("a checkpoint"), from.chunks().len() as u64);
         let (mut near, mut far) = duplex(1 << 20);

@@ -63,7 +63,7 @@ impl PeerTraffic {
     pub(super) fn note_sent(&self, msg: &Msg) {
         if let Msg::Heartbeat { term, round, .. } = *msg {
             let mut awaited = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
-            // Time one heartbeat at a time, although more may be sent before its reply.
+            // Measure the round trip of only one heartbeat at a time, although more heartbeats may be sent before its reply arrives.
             if awaited.is_none_or(|before| before.term != term) {
                 *awaited = Some(AwaitedHeartbeat { term, round, sent: clock::now() });
             }
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_reply_to_the_timed_heartbeat_is_measured() {
+    fn round_trip_time_is_measured_only_from_the_reply_to_the_sampled_heartbeat() {
         let traffic = PeerTraffic::default();
         let sent = |term, round| traffic.note_sent(&Msg::Heartbeat { term, commit: 0, round });
         let answered = |term, round| {

@@ -3,8 +3,8 @@
 //! A view shares its data with the state machine, which must then copy whatever it modifies. Views are therefore created only on
 //! demand. While no view exists, entries modify the state machine in place, which is much cheaper.
 //!
-//! The writer applies entries in batches, called turns. A reader that arrives during a turn waits for at most one fast entry; the
-//! writer then finishes the turn on a clone.
+//! The writer applies entries in batches, called turns. A reader that arrives during a turn waits for at most one quickly applied
+//! entry. The writer then releases the lock and finishes the turn on a clone of the state.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};

@@ -144,7 +144,8 @@ impl<S: Store> Machine<S> {
         self.state.whole_hash()
     }
 
-    /// The hash of the part of the state that replicas copy, in O(1). A replica has the hash that its source had at the same position.
+    /// Returns the hash of the part of the state that replica clusters copy, in O(1). At the same log position, a replica has the same
+    /// hash as its source.
     pub fn data_hash(&self) -> u64 {
         self.state.data_hash()
     }

@@ -61,11 +61,11 @@ pub enum RestoreError {
     Chunk { sequence: u32, found: ChunkDamage },
     #[error("the run ends after {chunks} chunks, without its last one (fetch the rest)")]
     Truncated { chunks: u32 },
-    #[error("the snapshot's records cannot be read (its writer and this program differ)")]
+    #[error("the snapshot's records cannot be read (their format is incompatible with this program)")]
     Record(#[from] DecodeError),
     #[error("the snapshot's records are not in order of key and revision")]
     Order,
-    #[error("a run does not follow the one before it")]
+    #[error("a snapshot run does not continue the one before it")]
     Chain,
     #[error("a key belongs to lease {id:x}, which is not in the snapshot")]
     Lease { id: i64 },
@@ -144,7 +144,7 @@ pub fn other_format(bytes: &[u8]) -> Option<u8> {
 /// Verifies a chunk's length and checksum, but not its position in the run.
 ///
 /// # Errors
-/// The chunk is corrupt.
+/// Fails if the chunk is corrupt.
 pub fn check(chunk: &[u8]) -> Result<ChunkHeader, ChunkDamage> {
     let head = ChunkHeader::parse(chunk)?;
     if chunk.len() != head.chunk_bytes() {
@@ -537,7 +537,7 @@ pub struct DecodedChunk {
 /// the chunk number for error messages.
 ///
 /// # Errors
-/// The chunk is corrupt.
+/// Fails if the chunk is corrupt.
 pub fn decode(chunk: &[u8], at: u32) -> Result<DecodedChunk, RestoreError> {
     let head = check(chunk).map_err(|found| RestoreError::Chunk { sequence: at, found })?;
     let input = &mut &chunk[CHUNK_HEADER_BYTES..];
@@ -577,7 +577,7 @@ impl DecodedChunk {
     }
 
     /// Replaces each version that `view` also holds with a reference to the copy in `view`, so that a member can load a snapshot
-    /// without holding its unchanged keys twice.
+    /// without keeping two copies of its unchanged keys in memory.
     pub fn share_with(&mut self, view: &View) {
         for version in &mut self.versions {
             if let Some(held) = view.state().store.at(version.key(), version.mod_revision())

@@ -175,7 +175,7 @@ async fn keys_can_be_read_and_written() {
 }
 
 #[tokio::test]
-async fn errors_have_etcds_codes_and_messages() {
+async fn errors_have_the_same_codes_and_messages_as_in_etcd() {
     let member = Member::ready();
     let channel = member.channel().await;
     let mut kv = KvClient::new(channel.clone());
@@ -203,7 +203,7 @@ async fn errors_have_etcds_codes_and_messages() {
     let mut auth = AuthClient::new(channel.clone());
     let (code, text) = refused(auth.auth_enable(pb::AuthEnableRequest {}).await);
     assert_eq!((code, text.as_str()), (Code::FailedPrecondition, "etcdserver: root user does not exist"));
-    // The Go client continues without a token only after exactly this error.
+    // etcd's Go client continues without an authentication token only if it receives exactly this error.
     let login = pb::AuthenticateRequest { name: "root".into(), password: "x".into() };
     let text = "etcdserver: authentication is not enabled".to_owned();
     assert_eq!(refused(auth.authenticate(login).await), (Code::FailedPrecondition, text));
@@ -382,7 +382,7 @@ async fn a_slow_watcher_loses_no_events() {
     let member = Member::ready();
     let channel = member.channel().await;
     let mut kv = KvClient::new(channel);
-    // Use a separate connection, because flow control windows are per connection.
+    // Use a separate connection, because HTTP/2 flow control windows are per connection.
     let mut watching = Watching::open(member.channel().await).await;
     watching.create(watch("k", "l", 0)).await;
     let value = "x".repeat(20_000);
@@ -481,7 +481,7 @@ async fn a_member_reports_its_status() {
 async fn adding_a_learner_is_idempotent_and_checks_the_expected_configuration() {
     let member = Member::ready();
     let mut operator = member.admin().await;
-    // Wait until the member has published its name. It does so through a membership change, which blocks other changes.
+    // Wait until the member has published its name. Publishing the name is a membership change, which blocks other membership changes.
     let status = until("the member has published its name", || async {
         let status = member.cluster.members[0].status().await?;
         status.members.iter().all(|m| !m.client_urls.is_empty()).then_some(status)

@@ -1,4 +1,4 @@
-//! The auditor inside a cluster of real processes.
+//! Tests the consistency auditor in a cluster of real processes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ fn checks(cluster: &Cluster) -> u64 {
     sum
 }
 
-/// Returns the violation in a member's status, if that member's metrics also count one of this `kind`.
+/// Returns the violation that a member's status reports, provided that the member's metrics also count a violation of this `kind`.
 async fn violation(cluster: &Cluster, kind: &str) -> Option<String> {
     for member in cluster.members.iter().filter(|member| !member.refuses_clients()) {
         let reported = member.status().await.map(|status| status.consistency_violation).unwrap_or_default();
@@ -48,7 +48,7 @@ async fn assert_all_well(cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn leader_crashes_cause_no_false_violations() {
+async fn the_auditor_reports_no_false_violations_when_leaders_crash() {
     let mut cluster = Cluster::start(3, &FLAGS);
     for round in 0..4 {
         let leader = cluster.leader().await;
@@ -91,7 +91,8 @@ fn restored(whole: &Path, changes: &[PathBuf]) -> RestoredMachine {
     restorer.finish().expect("a whole state")
 }
 
-/// Rewrites a checkpoint without the writes since its full state, keeping its index and valid checksums.
+/// Rewrites a checkpoint so that it lacks the writes made after its full state. The checkpoint keeps its log index, and its checksums
+/// remain valid.
 fn forget_writes(checkpoints: &Path) {
     let runs = runs(checkpoints);
     let (whole, changes) = runs.split_first().expect("a checkpoint");
@@ -141,7 +142,7 @@ async fn assert_quarantined_until_removed(cluster: &Cluster, odd: usize, id: u64
         .await;
     assert_eq!(corrupt_alarm(diverged, "GET", 0).await["alarms"][0]["memberID"], id.to_string());
 
-    // The auditor raises the alarm again after it is disarmed, which ends a watch that began in the meantime.
+    // After the alarm is disarmed, the auditor raises it again. That ends any watch that began in the meantime, so retry.
     let mut watch = until("a watch begins", || async {
         corrupt_alarm(diverged, "DEACTIVATE", id).await;
         JsonSocket::watch(diverged).await
@@ -165,7 +166,7 @@ async fn assert_quarantined_until_removed(cluster: &Cluster, odd: usize, id: u64
         .await;
 }
 
-/// A mutant member serves reads before it has applied the writes that the client has already seen.
+/// A member with an injected bug serves reads before it has applied the writes that the client has already seen.
 #[tokio::test]
 #[ignore = "needs a member with a bug; `cargo xtask mutants token-not-awaited` builds one and runs this test"]
 async fn a_member_that_gives_stale_answers_is_named() {

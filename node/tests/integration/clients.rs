@@ -37,7 +37,7 @@ async fn voters(port: u16) -> Option<Vec<String>> {
 }
 
 #[tokio::test]
-async fn a_cluster_starts_with_etcd_flags_and_a_member_joins_with_etcdctl_variables() {
+async fn a_cluster_starts_with_etcd_flags_and_a_member_joins_with_the_variables_etcdctl_prints() {
     let dir = tempfile::tempdir().expect("a directory");
     let url = |port: u16| format!("http://127.0.0.1:{port}");
     let ports: Vec<(u16, u16)> = (0..4).map(|_| (free_port(), free_port())).collect();
@@ -77,7 +77,7 @@ async fn a_cluster_starts_with_etcd_flags_and_a_member_joins_with_etcdctl_variab
         .await;
     }
 
-    // Send the request of `etcdctl member add m3 --peer-urls=…`, and build the variables that it prints.
+    // Send the same request as `etcdctl member add m3 --peer-urls=…`, and build the environment variables that etcdctl would print.
     let request = pb::MemberAddRequest { peer_ur_ls: vec![url(ports[3].1)], is_learner: false };
     let added = until("the member is added", || async {
         ClusterClient::new(channel(ports[0].0)).member_add(request.clone()).await.ok()
@@ -231,7 +231,7 @@ async fn compressed_requests_get_compressed_responses() {
         );
         assert_eq!(found.into_inner().kvs[0].value, value);
     }
-    // Most libraries advertise compression. Responses are compressed only if the request is.
+    // Most client libraries advertise compression. A response is compressed only if its request was compressed.
     let mut kv = KvClient::new(channel(port)).accept_compressed(CompressionEncoding::Gzip);
     let found = kv.range(pb::RangeRequest { key: "k".into(), ..Default::default() }).await.expect("reads");
     assert!(found.metadata().get("grpc-encoding").is_none());
@@ -400,7 +400,7 @@ async fn the_json_gateway_serves_calls_and_watches() {
     assert!(lines.any(|line| line.contains(r#""value":"bmV3""#)));
 }
 
-/// When Bitnami's image restarts a member that has data, it waits for this log line.
+/// When Bitnami's etcd image restarts a member that has data, its startup script waits for this log line.
 #[tokio::test]
 async fn peer_connections_are_logged_with_etcds_message() {
     let cluster = Cluster::start(3, &[]);

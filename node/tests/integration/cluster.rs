@@ -174,7 +174,7 @@ async fn a_member_that_lost_its_disk_cannot_rejoin_under_its_old_id() {
 }
 
 #[tokio::test]
-async fn a_seed_member_serves_clients_only_after_permanent_activation() {
+async fn a_seed_member_serves_clients_only_after_activation_and_activation_persists() {
     let mut cluster = Cluster::start(1, &["--await-activation"]);
     let cluster_id = until("it leads", || async {
         cluster.members[0].status().await.filter(|s| s.own_term_applied).map(|s| s.cluster_id)
@@ -237,7 +237,7 @@ async fn a_learner_serves_local_requests() {
 }
 
 #[tokio::test]
-async fn a_member_can_join_while_another_is_down_and_later_replaced() {
+async fn a_member_can_join_while_another_is_down_and_the_down_member_can_then_be_replaced() {
     let mut cluster = Cluster::start(3, &["--snapshot-count", "20", "--snapshot-catchup-entries", "5"]);
     for n in 0..100 {
         cluster.members[0].put_surely(&format!("k{n}"), "v").await;
@@ -271,7 +271,7 @@ async fn a_member_can_join_while_another_is_down_and_later_replaced() {
 }
 
 #[tokio::test]
-async fn a_resumed_member_serves_no_stale_read() {
+async fn a_member_that_resumes_after_a_pause_serves_no_stale_read() {
     let cluster = Cluster::start(3, &[]);
     cluster.members[0].put_surely("k", "0").await;
     for round in 1..=3 {
@@ -280,7 +280,7 @@ async fn a_resumed_member_serves_no_stale_read() {
         cluster.members[paused].freeze();
         let value = round.to_string();
         cluster.members[awake].put_surely("k", &value).await;
-        // The request waits in the paused member's socket and is the first thing that it reads.
+        // The request waits in the paused member's socket, so it is the first thing that the member reads when it resumes.
         let (read, ()) = tokio::join!(cluster.members[paused].get("k"), async {
             tokio::time::sleep(Duration::from_millis(50)).await;
             cluster.members[paused].resume();

@@ -97,7 +97,7 @@ async fn a_duplicated_data_directory_halts_both_the_copy_and_the_original() {
     cluster.members[2].kill();
     let (original, copy) = (cluster.data_dir(2), cluster.data_dir(2).with_extension("copy"));
     copy_dir(&original, &copy);
-    // Each directory is started once, so both have the same generation but different nonces.
+    // After the copy is made, the member starts once from each data directory, so both have the same generation but different nonces.
     cluster.run(2, "new");
     cluster.await_count(2, 1).await;
     cluster.members[2].kill();
@@ -105,7 +105,7 @@ async fn a_duplicated_data_directory_halts_both_the_copy_and_the_original() {
     std::fs::rename(&copy, &original).expect("renamable");
     cluster.run(2, "new");
     until("the second one is told", || async { cluster.log(2).contains("has halted permanently").then_some(()) }).await;
-    // The halt is permanent for both directories.
+    // The member stays halted after a restart from either of the two data directories.
     cluster.members[2].kill();
     cluster.run(2, "new");
     until("it is told again", || async {
@@ -129,7 +129,7 @@ async fn start_unobserved(data_dir: &Path, nonces: std::ops::Range<u64>) {
 }
 
 #[tokio::test]
-async fn unobserved_starts_do_not_confuse_the_detection_of_copied_directories() {
+async fn restarts_that_no_peer_observed_do_not_affect_the_detection_of_copied_data_directories() {
     let mut cluster = Cluster::start(3, &[&format!("--log-segment-bytes={SEGMENT_BYTES}")]);
     cluster.members[0].put_surely("k", "v").await;
     cluster.await_count(2, 1).await;
@@ -153,7 +153,7 @@ async fn lost_log_entries_are_detected_even_after_the_leader_has_failed() {
     let leader = cluster.leader().await;
     let (reverted, witness) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.members[reverted].put_surely("k", "v").await;
-    // The copy is taken during the current run of the member, so its generation does not reveal that it is outdated.
+    // The copy is taken while the member is running, so it has the current generation, which does not reveal that the copy is outdated.
     let (original, copy) = (cluster.data_dir(reverted), cluster.data_dir(reverted).with_extension("copy"));
     cluster.members[reverted].signal(Signal::STOP).expect("the member runs");
     copy_dir(&original, &copy);

@@ -43,7 +43,7 @@ async fn grant(member: &Member, ttl: i64) -> i64 {
     until("a lease is granted", granted).await
 }
 
-/// Returns the revision and the client's new session token.
+/// Puts a key, and returns the revision and the client's new session token.
 async fn put(member: &Member, pair: (&str, &str), headers: &[(&'static str, &str)]) -> Result<(i64, String), Status> {
     let request =
         pb::PutRequest { key: pair.0.to_owned().into(), value: pair.1.to_owned().into(), ..Default::default() };
@@ -72,15 +72,15 @@ async fn try_lock(member: &Member, name: &str, lease: i64) -> Result<String, Sta
 }
 
 #[tokio::test]
-async fn a_holder_paused_past_its_lease_cannot_write() {
+async fn a_lock_holder_paused_beyond_its_lease_ttl_cannot_write() {
     let cluster = Cluster::start(3, &[]);
     cluster.leader().await;
     let members = &cluster.members;
     let round = |number: usize| async move {
         let (name, key) = (format!("lock/{number}"), format!("stock/{number}"));
         let [first, second, third] = [0, 1, 2].map(|at| &members[(number + at) % 3]);
-        // The lease is never renewed, which simulates a holder that is paused from its first write until another client has the
-        // lock. On a busy machine the lease can expire before that write, which then has no effect.
+        // The lease is never renewed. This simulates a lock holder that is paused from its first write until another client has the
+        // lock. On a busy machine the lease can expire before that write; the write then has no effect and is retried.
         let fence = until("the first holder writes", || async {
             let fence = try_lock(first, &name, grant(first, 1).await).await.ok()?;
             let written = put(first, (&key, "first"), &[(FENCE, &fence)]).await;
@@ -112,7 +112,7 @@ async fn a_holder_paused_past_its_lease_cannot_write() {
 #[tokio::test]
 async fn a_repeated_request_is_executed_once_across_killed_leaders_and_restarts() {
     const ROUNDS: usize = 8;
-    // Checkpoint often, so that snapshots and restarts must carry the sessions.
+    // Checkpoint often, so that client sessions must survive snapshots and restarts.
     let mut cluster = Cluster::start(3, &["--snapshot-count", "10"]);
     let session = grant(&cluster.members[0], 3_600).await;
     let mut revisions = Vec::new();
@@ -231,7 +231,7 @@ async fn a_partitioned_member_serves_only_the_reads_that_their_consistency_level
 
 /// The default level applies only to `serializable` reads. Other reads, which locks rely on, still need the leader.
 #[tokio::test]
-async fn the_default_level_applies_only_to_serializable_reads() {
+async fn the_default_consistency_level_applies_only_to_serializable_reads() {
     let cluster = Cluster::start(3, &[]);
     let leader = cluster.leader().await;
     let alone = &cluster.members[(leader + 1) % 3];

@@ -17,15 +17,17 @@ const FENCE: &str = "quorate-fence";
 const REQUEST_ID: &str = "quorate-request-id";
 const ACK: &str = "quorate-ack";
 const SESSION: &str = "quorate-session";
-/// Two guarantees that are not requested by a header: the cluster's synchronous policy, and the locks of a prepared transaction.
+/// Names for two guarantees that are not requested by a header: the cluster's synchronous replication policy, and the key locks of a
+/// prepared transaction.
 const POLICY: &str = "policy";
 const LOCKS: &str = "locks";
 const ALL: &[&str] = &[FENCE, REQUEST_ID, ACK, SESSION, POLICY, LOCKS];
 
 const EXECUTE: &str = "quorate.v1.Transactions/Execute";
 
-/// Each gRPC method, its gateway path, and the guarantees that it supports. Any other header is rejected with an error that names it. A
-/// method without `POLICY` needs only a majority, and a method without `LOCKS` does not write the key that it names.
+/// Each gRPC method, its gateway path, and the guarantees that it supports. A header for any other guarantee is rejected with an error
+/// that names the header. A method without `POLICY` needs only a majority, and a method without `LOCKS` does not write the key in its
+/// request.
 const PATHS: &[(&str, &str, &[&str])] = &[
     ("etcdserverpb.KV/Put", "v3/kv/put", ALL),
     ("etcdserverpb.KV/DeleteRange", "v3/kv/deleterange", ALL),
@@ -95,7 +97,7 @@ impl DegradedCluster {
         id
     }
 
-    /// Prepares a write for an unreachable coordinator. Returns the request that commits it.
+    /// Prepares a transactional write whose coordinator is unreachable. Returns the request that commits the write.
     async fn prepare(&self, key: &str) -> Value {
         let (id, own) = (format!("1.1.{}", unique()), self.ok("quorate.v1.Participant/Identify", json!({})).await);
         let vote = self.ok("quorate.v1.Participant/Prepare", json!({"id": id, "to": own, "share": share(key)})).await;
@@ -103,7 +105,7 @@ impl DegradedCluster {
         json!({"id": id, "to": own, "commit": true})
     }
 
-    /// A valid request for `method`, about a new key that has the value `old0`.
+    /// Builds a valid request for `method`. The request refers to a new key that has the value `old0`.
     async fn cell<'a>(&'a self, method: &str, route: &'a str) -> GuaranteeCell<'a> {
         let (key, lease) = (new_key(), self.lease().await);
         let written = self.ok("v3/kv/put", json!({"key": key, "value": "old0"})).await;
@@ -251,7 +253,7 @@ async fn every_write_path_honors_or_rejects_each_guarantee() {
 }
 
 #[tokio::test]
-async fn a_prepared_write_of_unknown_outcome_blocks_all_but_stale_reads() {
+async fn a_prepared_write_with_an_unknown_outcome_blocks_all_reads_except_stale_reads() {
     let (cluster, key) = (DegradedCluster::start().await, new_key());
     let written = cluster.call("v3/kv/put", &json!({"key": key, "value": "old0"}), &[]).await.done();
     let commit = cluster.prepare(&key).await;

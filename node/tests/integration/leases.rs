@@ -86,8 +86,8 @@ async fn list(member: &Member) -> Option<usize> {
 #[tokio::test]
 async fn leases_expire_but_never_early_while_leaders_are_killed() {
     const KILLS: usize = 4;
-    /// The maximum number of leader kills. A kill is repeated if this machine was too slow to renew the leases in time, because it then
-    /// proves nothing.
+    /// The maximum number of times that the leader is killed. An attempt is repeated if this machine was too slow to renew the leases
+    /// in time, because such an attempt proves nothing.
     const KILLS_MAX: usize = 12;
     const TTL: Duration = Duration::from_secs(15);
     let leases = test_size(100, 1_000);
@@ -269,7 +269,7 @@ async fn a_retried_lock_call_keeps_its_place_in_the_queue() {
 
     members[first].resume();
     members[first].put_surely("awake", "v").await;
-    // Wait long enough for the abandoned call to remove the key, which it must not do.
+    // Wait long enough that the abandoned call would have removed the lock key by now. It must not remove the key.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let keys: Vec<_> = in_line(&members[leader], 2).await.into_iter().map(|kv| kv.key).collect();
     assert_eq!(keys, ["l/2", "l/3"], "the lock is taken from its holder");
@@ -305,7 +305,7 @@ async fn a_retried_lock_call_keeps_its_place_in_the_queue() {
 }
 
 #[tokio::test]
-async fn candidates_are_elected_in_order_and_observed() {
+async fn candidates_are_elected_in_order_and_observers_see_each_leader() {
     let cluster = Cluster::start(3, &[]);
     cluster.leader().await;
     let members = &cluster.members;

@@ -23,7 +23,7 @@ async fn a_blocked_audit_log_drops_data_records_but_keeps_administrative_records
         let name = format!("quorate_request_log_dropped_total{{queue=\"{queue}\"}} ");
         page.lines().find_map(|line| line.strip_prefix(&name)).unwrap().parse().unwrap()
     };
-    // Long keys make large records, which fill the queue with few requests. The pipe has no reader yet.
+    // Long keys make large log records, so a few requests fill the log queue. The pipe has no reader yet.
     let delete = pb::DeleteRangeRequest { key: "k".repeat(1_000).into(), ..Default::default() };
     let operation = pb::RequestOp { request: Some(pb::request_op::Request::RequestDeleteRange(delete)) };
     let txn =

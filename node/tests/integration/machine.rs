@@ -55,7 +55,7 @@ async fn a_member_serves_and_stops_even_if_its_log_output_is_broken() {
 
 /// Log rotation tools may send signals that the member does not use.
 #[tokio::test]
-async fn unused_signals_do_not_stop_a_member() {
+async fn signals_that_the_member_does_not_use_do_not_stop_it() {
     let mut cluster = Cluster::start(1, &[]);
     cluster.members[0].put_surely("k", "before").await;
     for signal in [Signal::USR1, Signal::USR2] {

@@ -1,4 +1,4 @@
-//! Clusters with separate CAs can run transactions with each other but get no other access.
+//! Clusters with separate CAs can run transactions with each other, but have no other access to each other.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -105,7 +105,7 @@ fn write_leaves(files: &TempDir, name: &str, by: &CaIssuer) {
     }
 }
 
-/// Configures the clusters with each other's participant settings.
+/// Returns the cluster settings that make these clusters each other's transaction participants.
 fn known(tls_clusters: &[&TlsCluster]) -> HashMap<String, String> {
     let of = |tls_cluster: &&TlsCluster| {
         let (name, pem) = (tls_cluster.name, tls_cluster.test_ca.pem());
@@ -156,7 +156,7 @@ async fn members_of_another_cluster_may_only_take_part_in_transactions() {
     let listed = TransactionsClient::new(channel.clone()).list(pb::ListTransactionsRequest::default()).await;
     assert_eq!(code(listed.map(drop)), Code::PermissionDenied);
 
-    // Only a certificate from b's own CA grants the rights of a client of b.
+    // Only a certificate from cluster b's own CA grants client access to b.
     let both = issue(&a.test_ca, &["a-1/peer", "b-1/client"], VALID);
     let written = KvClient::new(b.channel(&both).await.expect("a member of a")).put(etcd::PutRequest::default()).await;
     assert_eq!(code(written.map(drop)), Code::PermissionDenied);

@@ -28,7 +28,7 @@ fn channel(member: &Member) -> Channel {
     Endpoint::from_shared(format!("http://{}", member.client_address())).unwrap().connect_lazy()
 }
 
-/// Returns the session token.
+/// Puts a key with these headers, and returns the session token.
 async fn put_with(member: &Member, key: &str, headers: &[(&'static str, &str)]) -> Result<String, Status> {
     let mut request = Request::new(pb::PutRequest { key: key.to_owned().into(), ..Default::default() });
     for (name, value) in headers {
@@ -72,7 +72,7 @@ impl OldHistory {
         OldHistory { keys: all_keys(member).await, token: token.unwrap(), fence }
     }
 
-    /// Returns the new incarnation.
+    /// Asserts that the member serves the restored data, and returns the cluster's new incarnation.
     async fn assert_restored(&self, member: &Member) -> u64 {
         assert_eq!(all_keys(member).await, self.keys);
         assert_eq!(register(member).await, "kept");
@@ -188,7 +188,7 @@ async fn recovery_from_a_restarted_survivor_keeps_all_data_and_refuses_old_membe
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_recovered_cluster_can_grow_and_ignores_a_leftover_force_flag() {
+async fn a_recovered_cluster_can_grow_and_ignores_a_leftover_force_new_cluster_flag() {
     let mut cluster = Cluster::start(1, &[SMALL, "--snapshot-count=2"]);
     let old = OldHistory::write(&cluster.members[0]).await;
     let new = cluster.add();
@@ -282,7 +282,7 @@ async fn an_invalid_restore_source_never_starts_an_empty_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backups_of_an_empty_replacement_do_not_prune_the_lost_clusters_backups() {
+async fn backups_of_an_empty_replacement_cluster_do_not_prune_the_original_clusters_backups() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_str().unwrap();
     let mut cluster = Cluster::start(1, &[SMALL]);

@@ -126,7 +126,7 @@ async fn call(client: &mut RegisterClient<Channel>, key: &str, value: Option<&st
 }
 
 #[tokio::test]
-async fn registers_need_no_leader_and_survive_members_that_are_killed() {
+async fn registers_work_without_a_leader_and_survive_member_crashes() {
     let mut cluster = Cluster::start(3, &[]);
     epoch(&cluster, &[0, 1, 2], |_| true).await;
     write(&cluster.members[0], "first", "before").await.expect("written");

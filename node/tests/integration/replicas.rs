@@ -1,5 +1,5 @@
-//! Tests the Replica service on real members, as clients and followers use it. The tests of `quoratectl replica` cover whole
-//! switchovers.
+//! Tests the Replica service on real members, as clients and follower processes use it. The tests of `quoratectl replica` cover
+//! complete switchovers.
 
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
@@ -36,7 +36,7 @@ fn assert_refused<T>(result: Result<T, Status>, code: Code, reason: &str) {
     assert_eq!((error.code(), given), (code, Some(reason)), "{error:?}");
 }
 
-/// A request that was prepared while the cluster had never changed its role.
+/// Builds a demotion request for a cluster that has never changed its role.
 fn demotion(successor: u64, leave_registers: bool) -> pb::ReplicaDemoteRequest {
     let successor = Some(Successor::ReplicaId(successor));
     pb::ReplicaDemoteRequest { successor, leave_registers, primary_since: Some(0) }
@@ -59,7 +59,7 @@ async fn copy(from: &Member, to: &Member, discard_revision: Option<i64>) {
     service(to).seed(pb::ReplicaSeedRequest { number: 1, install: true, ..part }).await.unwrap();
 }
 
-/// Pushes the rest of the source's log. Each request is sent twice, to simulate two followers.
+/// Pushes the rest of the source cluster's log to the replica cluster. Each request is sent twice, to simulate two follower processes.
 async fn push(from: &Member, to: &Member) {
     let pb::ReplicaStatus { source, position: mut after, .. } = status(to).await;
     let mark = after.map(|after| pb::LogMark { index: after.index, term: after.term, ..Default::default() });
@@ -113,7 +113,8 @@ async fn clients_continue_or_get_a_specific_error_at_each_step_of_a_switchover()
     lock(7).await.unwrap();
     old.put("key", "1").await.unwrap();
 
-    // Installing a copy with a lower revision cancels the watchers of the discarded history, and later watchers miss no events.
+    // Installing a copy of the source with a lower revision cancels the existing watchers, because their revisions are discarded.
+    // Watchers that start later miss no events.
     for _ in 0..9 {
         new.put_surely("key", "discarded").await;
     }
@@ -153,7 +154,7 @@ async fn clients_continue_or_get_a_specific_error_at_each_step_of_a_switchover()
 }
 
 #[tokio::test]
-async fn a_cancelled_demotion_reopens_the_registers_and_its_duplicate_is_refused() {
+async fn cancelling_a_demotion_reopens_the_registers_and_a_late_duplicate_demotion_is_refused() {
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];
     until("a register is written", || async { write_register(member).await.ok() }).await;

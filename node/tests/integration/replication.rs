@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
 use quorate_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest};
 use tonic::{Code, Request, Response, Status};
 
-/// The environment variable for how often a leader is killed between the two log entries of a write, and its default.
+/// The environment variable that sets how many times a leader is killed between the two log entries of a write, and its default value.
 const KILLS: (&str, usize) = ("TEST_KILLS", 4);
 
 fn asking<T>(message: T, headers: &[(&'static str, &str)]) -> Request<T> {
@@ -81,7 +81,7 @@ async fn a_write_reports_acknowledging_and_missing_replicas() {
         assert_eq!((refused.code(), refused.message()), (Code::Aborted, &why[..]));
         assert_eq!(cluster.members[at].get("dropped").await.expect("reads"), None, "it never was");
     }
-    // Without a timeout header, the response arrives before the client's deadline.
+    // If the request has no timeout header, the response must still arrive before the client's deadline.
     let message = PutRequest { key: "a".into(), ..PutRequest::default() };
     let mut with_deadline = asking(message, &[("quorate-ack", "ALL")]);
     with_deadline.set_timeout(Duration::from_secs(2));
@@ -156,10 +156,10 @@ async fn shows(member: &Member, key: &str) -> bool {
     member.kv().range(range).await.is_ok_and(|found| found.into_inner().count > 0)
 }
 
-/// The leader is killed while a write waits for a frozen member. The next leader executes or drops the write. The response, the
+/// The leader is killed while a write waits for a paused member. The next leader executes or discards the write. The response, the
 /// concurrent reads and the final state must agree.
 #[tokio::test]
-async fn a_leader_crash_during_a_rollback_policy_write_never_leaves_it_half_applied() {
+async fn a_write_with_the_rollback_policy_is_never_half_applied_after_a_leader_crash() {
     let kills = std::env::var(KILLS.0).ok().and_then(|kills| kills.parse().ok()).unwrap_or(KILLS.1);
     let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader().await;
@@ -239,7 +239,7 @@ async fn a_member_that_was_frozen_uses_the_current_settings() {
         leader.kv().txn(TxnRequest { success: operations, ..TxnRequest::default() }).await.expect("it is written");
     }
     configure(leader, &[("synchronous", "ALL"), ("synchronous-timeout", "60s")]).await;
-    // A member treats its settings as current for two seconds.
+    // A member treats its copy of the cluster settings as current for two seconds, so wait that long.
     tokio::time::sleep(Duration::from_secs(2)).await;
     follower.resume();
     let put = put(follower, "b", &[]).await.expect("all are there");

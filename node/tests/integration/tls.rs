@@ -371,7 +371,8 @@ async fn leaf_and_ca_rotation_causes_no_failed_requests() {
     for at in 0..3 {
         reported.push(cluster.await_ready(at, Some(&old_ca), &admin).await.tls);
     }
-    // Waits until `is_new` holds for every listener of every member, compared with its previous status.
+    // Waits until `is_new` holds for every listener of every member. It compares each listener's current TLS status with the previous
+    // status.
     async fn await_reload(
         cluster: &Cluster,
         ca: &str,
@@ -464,7 +465,7 @@ async fn enabling_and_disabling_tls_member_by_member_causes_no_failed_requests()
 }
 
 #[tokio::test]
-async fn a_revoked_certificate_is_refused_and_loses_its_open_connections() {
+async fn a_revoked_certificate_is_refused_and_its_open_connections_are_closed() {
     let test_ca = CaIssuer::new("ca");
     let (ca, mut cluster) = (test_ca.pem(), Cluster::new(2, &test_ca));
     let [good, early, late, admin] = ["client", "client", "client", "admin"].map(|role| test_ca.issue(role, VALID));

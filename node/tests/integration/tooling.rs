@@ -62,7 +62,7 @@ async fn self_signed_certificates_connect_members_and_survive_a_restart() {
 }
 
 #[tokio::test]
-async fn automatic_tls_never_replaces_requested_verification() {
+async fn auto_tls_never_disables_certificate_verification_that_a_flag_requests() {
     for flag in
         ["--peer-client-cert-auth", "--peer-trusted-ca-file=ca.pem", "--peer-cert-allowed-cn=m", "--tls-cluster=c"]
     {

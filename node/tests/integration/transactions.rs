@@ -289,7 +289,7 @@ async fn a_bad_request_is_refused_with_the_reason_and_locks_nothing() {
 
 /// The test acts as the other cluster, and reports that the coordinator or the participant was restored.
 #[tokio::test]
-async fn after_a_restore_only_a_safe_manual_decision_is_accepted() {
+async fn after_a_restore_an_in_doubt_transaction_accepts_only_a_safe_manual_decision() {
     let clusters = [Cluster::start(1, &[])];
     introduce(&clusters, &["a"], "http").await;
     let member = &clusters[0].members[0];
@@ -311,7 +311,7 @@ async fn after_a_restore_only_a_safe_manual_decision_is_accepted() {
     assert!(refused.message().contains("apply missing writes manually"), "{refused:?}");
     is_untouched(member, &["x"]).await;
 
-    // Prepare a transaction whose coordinator has since been restored into another history.
+    // Prepare a transaction whose coordinator has since been restored and has a new incarnation.
     assert!(participant.prepare(prepare(id(restored), own)).await.expect("it answers").into_inner().yes);
     let resolve =
         |decision: Decision| pb::ResolveRequest { id: id(restored), decision: decision.into(), ..Default::default() };
@@ -366,7 +366,7 @@ async fn watched(member: &Member, id: &str) -> Vec<Transaction> {
 }
 
 #[tokio::test]
-async fn a_watch_reports_every_state_until_the_transaction_ends() {
+async fn a_transaction_watch_reports_every_state_until_the_transaction_ends() {
     const WINDOW_BYTES: u32 = 4_096;
     let clusters = [Cluster::start(1, &[])];
     introduce(&clusters, &["a"], "http").await;
@@ -397,7 +397,7 @@ async fn a_watch_reports_every_state_until_the_transaction_ends() {
         let (mut client, shares) = (client.clone(), vec![share("a", vec![], vec![get("x")])]);
         async move { client.execute(pb::ExecuteRequest { shares, ..Default::default() }).await }
     });
-    // Unlimited concurrency would make most calls fail on a busy machine, before they cause any event.
+    // Limit the concurrency. Otherwise most calls would fail on a busy machine before they cause any event.
     futures::stream::iter(many).buffer_unordered(64).count().await;
     let ended = loop {
         match tokio::time::timeout(Duration::from_secs(60), all.message()).await.expect("the watcher fell behind") {
@@ -484,7 +484,7 @@ async fn listed(cluster: &Cluster) -> Option<pb::ListTransactionsResponse> {
     None
 }
 
-/// The in-doubt transactions of a cluster that other clusters coordinate.
+/// Returns the transactions that are in doubt in this cluster and are coordinated by other clusters.
 async fn prepared_for_others(cluster: &Cluster) -> Vec<pb::InDoubt> {
     let Some(listed) = listed(cluster).await else { return Vec::new() };
     let own: BTreeSet<String> = listed.coordinated.into_iter().map(|one| one.id).collect();
@@ -518,8 +518,9 @@ async fn is_locked(member: &Member, key: &str) -> bool {
     }
 }
 
-/// Pauses a whole cluster while the other cluster has prepared one of its transactions, and checks that the transaction's keys stay
-/// locked and other keys stay writable. A decision made just before the pause may still arrive, in which case the function retries.
+/// Pauses the whole cluster `still` while `other` has prepared a transaction that `still` coordinates. Checks that the transaction's
+/// keys stay locked and other keys stay writable. A decision made just before the pause may still arrive, in which case the function
+/// retries.
 async fn pause_cluster(still: &Cluster, other: &Cluster, written: &AtomicU64) {
     until("a participant waits for a coordinator that stands still", || async {
         still.members.iter().for_each(|member| member.freeze());
@@ -590,8 +591,8 @@ async fn the_total_balance_is_preserved_while_leaders_are_killed_and_clusters_ar
     assert!(!reported.aborted.iter().any(|mark| done[0].contains_key(mark)), "what was told as aborted is not there");
 }
 
-/// Each round starts six transactions at once, and each needs a key in both clusters. Sometimes a younger transaction locks the key
-/// first in one cluster while it waits for an older transaction in the other, which is a deadlock.
+/// Each round starts six transactions at once, and each needs a key in both clusters. Sometimes a younger transaction holds the key in
+/// one cluster while an older transaction holds it in the other, which is a deadlock.
 #[tokio::test]
 async fn deadlocked_transactions_all_finish() {
     const ROUNDS: usize = 5;
@@ -674,7 +675,8 @@ async fn clusters_reach_each_other_over_tls() {
 async fn three_phase_participants_finish_without_the_coordinator() {
     let names = ["a", "b", "c", "coordinator"];
     let mut clusters: Vec<Cluster> = names.iter().map(|_| Cluster::start(1, &[])).collect();
-    // Only the coordinator knows all clusters. The participants vote no, because they could not take over.
+    // Only the coordinator is configured with all clusters. The participants vote no, because they could not reach each other to take
+    // over from the coordinator.
     introduce(&clusters[3..], &names[3..], "http").await;
     let url = |at: usize| format!("http://{}", clusters[at].members[0].client_address());
     let settings: std::collections::HashMap<_, _> =

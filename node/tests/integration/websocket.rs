@@ -162,7 +162,7 @@ async fn only_origins_listed_in_cors_may_call_the_gateway() {
 }
 
 #[tokio::test]
-async fn a_token_is_accepted_in_each_of_etcds_forms() {
+async fn a_token_is_accepted_in_every_form_that_etcd_accepts() {
     let cluster = ready(&["--bcrypt-cost=4", "--cors=*", "--log-level=info,tungstenite=trace"]).await;
     let member = &cluster.members[0];
     let call = async |route, headers: &[(&str, &str)], request: &str| {

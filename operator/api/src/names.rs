@@ -1,7 +1,7 @@
-//! Names, labels and annotations of the objects that the operator owns, and the token that prevents members of different clusters from
-//! connecting.
+//! Names, labels and annotations of the objects that the operator owns, and the cluster token, which prevents members of different
+//! clusters from connecting to each other.
 //!
-//! Names only have to be unique and readable. Destructive calls identify objects by UID, and members by ID.
+//! Object names only have to be unique and readable, because destructive calls identify objects by UID and members by ID.
 
 /// On every owned object: the UID of the ConsistentCluster that first created the cluster. Adoption keeps it.
 pub const LABEL_CLUSTER_UID: &str = "quorate.dev/cluster-uid";
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn names_not_generated_for_the_cluster_are_not_member_names() {
+    fn a_name_that_was_not_generated_for_the_cluster_is_not_recognized_as_a_member_name() {
         for name in ["orders", "orders-", "orders-abcde", "orders-b7xk", "orders-b7xk22", "order-b7xk2", "x"] {
             assert!(!is_member_of("orders", name), "{name}");
         }

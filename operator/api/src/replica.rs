@@ -1,4 +1,4 @@
-//! `spec.replica` and `status.replica`: a cluster that follows a source, and the exchange of roles with that source.
+//! `spec.replica` and `status.replica`, which describe a cluster that replicates a source, and switchovers between the two.
 
 use kube_derive::KubeSchema;
 use schemars::JsonSchema;

@@ -1,7 +1,7 @@
 //! One-time requests, which `kubectl quorate` writes as annotations of the ConsistentCluster.
 //!
-//! Each request names a specific pod, member ID or term, so it has no effect once it is fulfilled and needs no cleanup. Only a request
-//! to fence a member lasts until it is removed.
+//! Each request names a specific pod, member ID or term, so it has no effect once it is fulfilled and needs no cleanup. The exception
+//! is a request to fence a member, which stays in effect until it is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_round_trip_through_annotations() {
+    fn user_requests_round_trip_through_annotations() {
         let asked = Requests {
             transfer: Some(Transfer { to: "b".into(), term: 7 }),
             fenced: ["c".to_owned(), "d".to_owned()].into(),
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_requests_are_listed_and_have_no_effect() {
+    fn invalid_request_annotations_are_reported_and_have_no_effect() {
         let asked = of(&[
             (ANNOTATION_TRANSFER, "b"),
             (ANNOTATION_RESTART, "b, c@u-2 ,"),

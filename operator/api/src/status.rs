@@ -1,5 +1,5 @@
-//! `ConsistentCluster.status`, which reports what the operator observed. The whole status is derived from one observation, and member
-//! data is joined by member ID.
+//! `ConsistentCluster.status`, which reports what the operator observed. The whole status is derived from one observation of the
+//! cluster, and data about a member from different sources is matched by member ID.
 //!
 //! 64-bit IDs are strings, because JSON readers lose digits of such large numbers. Times are in RFC 3339 format.
 
@@ -319,7 +319,8 @@ fn steady(status: &ConsistentClusterStatus) -> ConsistentClusterStatus {
     }
     if let Some(replica) = &mut status.replica {
         (replica.revision, replica.source_revision, replica.complete_time) = (None, None, None);
-        // Write a growing lag every ten seconds, because users rely on it to decide on a failover.
+        // Round the lag to ten seconds, so that a growing lag causes a status write every ten seconds. Users rely on the lag to decide
+        // on a failover.
         replica.lag_seconds = replica.lag_seconds.map(|seconds| seconds / 10);
     }
     for step in &mut status.plan {

@@ -1,4 +1,5 @@
-//! `spec.transactions`: the clusters with which this one runs transactions. Members apply changes without a restart.
+//! `spec.transactions`: the other clusters with which this cluster runs transactions. Members apply changes to this field without a
+//! restart.
 
 use kube_derive::KubeSchema;
 use schemars::JsonSchema;

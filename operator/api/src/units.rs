@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_and_durations_are_parsed_or_rejected() {
+    fn valid_sizes_and_durations_are_parsed_and_invalid_ones_are_rejected() {
         assert_eq!(size_bytes("20Gi"), Some(20 << 30));
         assert_eq!(size_bytes("1500M"), Some(1_500_000_000));
         assert_eq!(size_bytes("7"), Some(7));

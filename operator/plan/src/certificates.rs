@@ -1,4 +1,5 @@
-//! Decides when the operator issues, renews and rotates certificates. Works with times and digests, never with keys.
+//! Decides when the operator issues, renews and rotates certificates. This module uses only validity periods and certificate digests,
+//! never private keys.
 //!
 //! A CA is rotated in three phases, so that every certificate in use is always trusted: add the new CA to the trust bundle, reissue the
 //! certificates with it, and remove the old CA. A phase ends when every running member reports that it has loaded the change and the grace
@@ -23,12 +24,13 @@ impl CertificateInfo {
     }
 
     /// Whether the certificate is due for renewal. A certificate cannot outlive its issuer, so it is not renewed if it already expires
-    /// with its issuer.
+    /// at the same time as its issuer.
     pub fn needs_renewal(&self, issuer: &CertificateInfo, now: i64) -> bool {
         self.is_due(now) && self.not_after < issuer.not_after
     }
 
-    /// Whether only a tenth of the lifetime is left, which means that the renewal at two thirds did not happen.
+    /// Whether only a tenth of the lifetime is left. Renewal is due after two thirds of the lifetime, so this means that renewal has
+    /// failed.
     pub fn is_overdue(&self, now: i64) -> bool {
         now.saturating_sub(self.not_before) >= (self.not_after - self.not_before) / 10 * 9
     }
@@ -66,7 +68,8 @@ pub struct IssuedCertificate {
     pub trust_sha256: String,
 }
 
-/// The digests that a member reports for its listeners with operator-issued certificates.
+/// The digests of the certificates and trust bundles that a member has loaded. Only listeners with operator-issued certificates are
+/// included.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InUse {
     pub leaf_sha256s: BTreeSet<String>,
@@ -80,7 +83,8 @@ pub struct CertificateInventory {
     pub held: BTreeMap<CertificateHolder, IssuedCertificate>,
     /// The certificates that each running member uses, or `None` if it did not report them.
     pub running: BTreeMap<String, Option<InUse>>,
-    /// The digests of the bundles with which other clusters verify this one. Compared with `ClusterCas::trust_sha256`.
+    /// The digests of the CA bundles with which other clusters verify this cluster's members. They are compared with
+    /// `ClusterCas::trust_sha256`.
     pub trusted_elsewhere: BTreeSet<String>,
 }
 
@@ -101,7 +105,7 @@ pub enum CertificateChange {
 }
 
 impl CertificateChange {
-    /// The affected holder, or `None` for a change to the CA.
+    /// Returns the certificate holder that the change affects, or `None` for a change to the CA.
     pub fn holder(&self) -> Option<&CertificateHolder> {
         match self {
             CertificateChange::Issue(holder) | CertificateChange::Trust(holder) => Some(holder),
@@ -112,7 +116,7 @@ impl CertificateChange {
         }
     }
 
-    /// Whether this is a phase of CA rotation, which must wait for all holders.
+    /// Whether this change is a phase of a CA rotation. Each phase must wait until all certificate holders have the previous change.
     pub fn is_phase(&self) -> bool {
         matches!(self, CertificateChange::TrustNext | CertificateChange::IssueByNext | CertificateChange::DropPrevious)
     }
@@ -151,11 +155,12 @@ fn due(
     }
 }
 
-/// How long a rotation waits for other clusters, which may be paused or broken. After that, transactions with them stall until they receive
-/// the new CA.
+/// How long a CA rotation waits for other clusters to trust the new CA. They may be paused or broken. After this time the rotation
+/// continues, and transactions with those clusters stall until they receive the new CA.
 const ELSEWHERE_SECONDS_MAX: i64 = 3_600;
 
-/// Decides whether CA rotation can advance. Called once all Secrets are up to date, so it depends on what members have loaded.
+/// Decides whether a CA rotation can advance to its next phase. It is called once all Secrets are up to date, so the result depends on
+/// which certificates the members have loaded.
 fn next_phase(
     inventory: &CertificateInventory,
     cas: &ClusterCas,
@@ -186,7 +191,7 @@ fn next_phase(
         let is_over = issuer.not_after <= now;
         return ((all && is_time) || is_over).then_some(CertificateChange::IssueByNext);
     }
-    // The request names the old CA, so it stops matching after the rotation and the user does not have to remove it.
+    // The rotation request names the old CA, so it stops matching after the rotation and the user does not have to remove it.
     let is_asked = rotate == Some(issuer.sha256.as_str());
     (is_asked || issuer.is_due(now)).then_some(CertificateChange::TrustNext)
 }

@@ -1,7 +1,7 @@
 //! Decides what the operator does next. From an observation, an intent and the time, it returns at most one step and a report.
 //!
-//! The crate has no I/O, clock or randomness, so the same planner drives Kubernetes, local mode and the test model. A shell observes,
-//! calls [`plan`], executes the step, and observes again.
+//! The crate has no I/O, clock or randomness, so the same planner drives Kubernetes, local mode and the test model. The caller observes
+//! the cluster, calls [`plan`], executes the step, and observes again.
 //!
 //! ```text
 //! Intent::of(&cluster) ─┐
@@ -27,17 +27,17 @@
 //!
 //! # Inputs
 //!
-//! An [`Observation`] holds the members' records, pods and volumes, and a fresh [`MemberReport`] from each member that answered. Only
-//! members know who leads, votes and is caught up, so only their reports authorize a step on which a quorum depends. If anything could
-//! not be read, it is listed in `unread`, and no step is taken.
+//! An [`Observation`] holds the member records (StatefulSets), pods and volumes, and a fresh [`MemberReport`] from each member that
+//! answered. Only members know which of them leads, votes and is caught up, so only their reports authorize a step on which a quorum
+//! depends. If anything could not be read, it is listed in `unread`, and no step is taken.
 //!
 //! An [`Intent`] is the validated spec with its defaults. An invalid spec is rejected as a whole and changes nothing.
 //!
 //! # Decisions
 //!
-//! `planner` runs *concerns* in order of precedence: shared objects, bootstrap, removal, growth, rollout and so on. The first concern
-//! that returns a [`Step`] or a reason to wait decides. The planner keeps no state between calls, so after a crash it continues from
-//! whatever the last step changed.
+//! `planner` runs rule sets, called *concerns*, in order of precedence: shared objects, bootstrap, removal, growth, rollout and so on.
+//! The first concern that returns a [`Step`] or a reason to wait decides. The planner keeps no state between calls, so after a crash it
+//! continues from whatever the last step changed.
 //!
 //! ```text
 //! Act(step)      execute this step, then observe again

@@ -18,14 +18,15 @@ use crate::model::observation::{ClusterAccess, Observation, OtherCluster};
 /// The prefixes of the participants' settings. See docs/reference/settings.md.
 pub(crate) const PARTICIPANT: &str = "participant/";
 pub(crate) const PARTICIPANT_TLS: &str = "participant-tls/";
-/// A restore into a new cluster moves each participant's setting to this prefix. Setting the participant again confirms it.
+/// A restore into a new cluster renames each participant's setting to use this prefix. Writing the participant's original setting again
+/// confirms the participant.
 pub(crate) const UNCONFIRMED: &str = "unconfirmed-participant/";
 const CLIENT_PORT: u16 = 2379;
 /// The maximum number of participants in the status.
 const FOUND_MAX: usize = 2 * PARTICIPANTS_MAX;
 
 impl OtherCluster {
-    /// Reads the transaction settings of another cluster, even if the rest of its spec is invalid.
+    /// Reads `spec.transactions` of another cluster, even if the rest of its spec is invalid.
     pub fn of(cluster: &ConsistentCluster, access: Option<ClusterAccess>) -> OtherCluster {
         let identity = ClusterIdentity::of(cluster);
         OtherCluster {
@@ -39,7 +40,8 @@ impl OtherCluster {
 }
 
 impl ClusterAccess {
-    /// `cas` are the operator's CAs for this cluster. Returns None while they are needed but not loaded.
+    /// Builds the connection details of a cluster. `cas` holds the operator's CAs for the cluster. Returns `None` if the CAs are needed
+    /// but not loaded yet.
     pub fn of(cluster: &ValidatedCluster, cas: Option<String>) -> Option<ClusterAccess> {
         let modes = TlsModes { client: cluster.tls.client.mode, peer: cluster.tls.peer.mode };
         let sources = [&cluster.tls.client.source, &cluster.tls.peer.source];
@@ -63,7 +65,7 @@ pub struct FoundParticipant {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Standing {
     Ready(ParticipantSettings),
-    /// The operator has not reconciled the participant since it started, so the existing settings are kept.
+    /// The operator has not reconciled the participant since the operator started, so the existing settings are kept.
     NotSeenYet,
     /// The participant is not usable. The message includes the remedy.
     Lacks(ConditionReason, String),
@@ -107,7 +109,7 @@ pub(crate) fn participants(cluster: &ValidatedCluster, observed: &Observation) -
         .iter()
         .map(|(name, settings)| FoundParticipant { name: name.clone(), standing: Standing::Ready(settings.clone()) });
     let mut all: Vec<_> = found.chain(external).collect();
-    // Clusters that are admitted by namespace come last, so that they cannot displace explicitly named participants.
+    // Clusters that are admitted through `allowedNamespaces` come last, so that they cannot displace explicitly named participants.
     let is_let_in = |one: &FoundParticipant| {
         let named = intent.clusters.iter().any(|key| key.seen_from(&own.namespace) == one.name);
         !named && !intent.external.contains_key(&one.name)
@@ -209,8 +211,8 @@ pub(crate) fn participant_of(setting: &str) -> Option<&str> {
     [PARTICIPANT, PARTICIPANT_TLS].iter().find_map(|prefix| setting.strip_prefix(prefix))
 }
 
-/// Whether the operator manages the participants' settings. It does not change manual settings of a cluster without
-/// `spec.transactions`. It recognizes its own settings by the entry that lists the cluster's leader Service.
+/// Whether the operator manages the participant settings. If the cluster has no `spec.transactions`, manually created settings are left
+/// unchanged. The operator recognizes settings that it wrote by the entry that lists the cluster's own leader Service.
 pub(crate) fn are_kept(cluster: &ValidatedCluster, applied: &BTreeMap<String, String>) -> bool {
     let own = key_of(&cluster.identity);
     let service = format!("{}.{}.svc", names::leader_service(&own.name), own.namespace);
@@ -269,12 +271,12 @@ pub(crate) fn participant_hashes(settings: &BTreeMap<String, String>) -> Vec<Str
     with_prefix(settings, PARTICIPANT).map(|(name, urls)| participant_hash(name, urls)).collect()
 }
 
-/// A participant that came with restored data, and to which the cluster does not write yet.
+/// A transaction participant whose settings came with restored data. The cluster does not write to it until it is confirmed.
 pub(crate) struct UnconfirmedParticipant<'a> {
     pub name: &'a str,
     pub urls: &'a str,
     /// Whether the cluster used this participant, with the same URLs, until the operator rebuilt the cluster. This is never true of
-    /// participants that a copy inherited from its source, even if the copy is rebuilt later.
+    /// participants that a cluster inherited from another cluster's backup, even if the cluster is rebuilt later.
     pub was_in_use: bool,
 }
 

@@ -1,4 +1,4 @@
-//! The context that all concerns share during one planning pass.
+//! The context that all planner rules share during one planning pass.
 
 use std::cmp::Reverse;
 
@@ -32,7 +32,7 @@ pub(crate) struct Pass<'a> {
     pub template_hash: String,
     /// The voter that is being replaced and is not yet marked for removal.
     pub replaced: Option<Replaced<'a>>,
-    /// Reasons to wait that do not block the concerns that run later.
+    /// Reasons to wait that do not block the planner rules that run later.
     pub aside: Vec<Waiting>,
     pub report: Report,
 }
@@ -73,12 +73,12 @@ impl<'a> Pass<'a> {
                 || observed.volumes.iter().any(|v| v.record == name)
                 || observed.reports.iter().any(|w| w.members.iter().any(|m| m.name == name))
         };
-        // Vary the seed by incarnation, because retained volumes of earlier incarnations still use their names.
+        // Vary the random seed by incarnation, because retained volumes of earlier incarnations still use the old member names.
         let seed = self.seed.wrapping_add(self.cluster.identity.incarnation).wrapping_sub(names::FIRST_INCARNATION);
         (0..)
             .map(|attempt| names::member(&self.cluster.identity.name, seed, index, attempt))
             .find(|name| !taken(name))
-            .expect("a cluster cannot use up eleven million names")
+            .expect("a cluster never exhausts the eleven million possible member names")
     }
 
     /// Why the step failed when it was last tried, if that was recently.
@@ -87,7 +87,7 @@ impl<'a> Pass<'a> {
         failed.find(|tried| tried.step.without_versions() == step.without_versions()).map(|tried| tried.why.as_str())
     }
 
-    /// Whether the step failed recently and is waiting for a retry. If so, its error is reported and later concerns proceed.
+    /// Whether the step failed recently and is waiting for a retry. If so, its error is reported and later planner rules proceed.
     pub fn is_put_off(&mut self, step: &Step) -> bool {
         let Some(why) = self.recent_failure(step).filter(|_| step.may_be_put_off()) else { return false };
         let waiting = Waiting::StepRefused { step: step.name(), why: why.to_owned() };
@@ -118,7 +118,7 @@ impl<'a> Pass<'a> {
     }
 }
 
-#[allow(clippy::unnecessary_wraps, reason = "every concern returns an Option, and this function builds one")]
+#[allow(clippy::unnecessary_wraps, reason = "callers return an Option, so this helper returns one too")]
 pub(crate) fn act(step: impl Into<Step>) -> Next {
     Some(Decision::act(step))
 }
@@ -129,8 +129,8 @@ impl Pass<'_> {
     }
 }
 
-/// Chooses the next leader among the caught-up voters that will remain. Prefers the current template, then an older pod, then the
-/// longest log.
+/// Chooses the next leader among the caught-up voters that will remain. It prefers a voter that runs the current pod template, then a
+/// voter whose pod did not just start, then the voter with the longest log.
 pub(crate) fn successor(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<MemberId> {
     let staying = |r: &&MemberRecord| {
         let able = r.member_id.is_some_and(|id| id != leader.id() && leader.is_caught_up(id));

@@ -23,7 +23,7 @@ pub fn record(tls_modes: TlsModes) -> MemberRecord {
     }
 }
 
-/// A record whose pod runs this image.
+/// Returns a member record whose pod runs this image.
 pub fn running(image: &str) -> MemberRecord {
     let tls_modes = TlsModes { client: TlsMode::Required, peer: TlsMode::Required };
     let pod = Pod {

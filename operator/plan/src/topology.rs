@@ -37,7 +37,7 @@ pub fn majority_domain<'a>(places: &[VoterPlace<'a>]) -> Option<(&'a str, usize)
     majorities(places).max_by_key(|(_, count)| *count)
 }
 
-/// The domains whose loss breaks the quorum. An even number of voters can have two.
+/// Returns the failure domains whose loss breaks the quorum. With an even number of voters, there can be two such domains.
 fn majorities<'a>(places: &[VoterPlace<'a>]) -> impl Iterator<Item = (&'a str, usize)> {
     let domains: BTreeSet<&str> = places.iter().filter_map(|p| p.domain).collect();
     let counted = domains.into_iter().map(|domain| (domain, within(places, domain)));
@@ -48,7 +48,8 @@ fn within(places: &[VoterPlace<'_>], domain: &str) -> usize {
     places.iter().filter(|p| p.domain == Some(domain)).count()
 }
 
-/// Returns the domain that would gain a majority through a replacement. A domain whose number of voters does not grow is ignored.
+/// Returns the failure domain that would gain a majority of the voters through a member replacement. A domain whose number of voters
+/// does not grow is ignored.
 pub fn builds_majority<'a>(before: &[VoterPlace<'a>], after: &[VoterPlace<'a>]) -> Option<(&'a str, usize)> {
     // With one or two voters, the loss of any domain breaks the quorum.
     if after.len() <= 2 {
@@ -71,7 +72,7 @@ mod tests {
 
     /// Checks every placement of up to five voters in three zones against the loss of each zone.
     #[test]
-    fn survival_prediction_matches_simulated_loss_of_each_domain() {
+    fn predicted_quorum_survival_matches_the_simulated_loss_of_each_failure_domain() {
         const ZONES: [&str; 3] = ["a", "b", "c"];
         let mut seen = [0, 0];
         for voters in 1..=5u32 {
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn replacement_that_moves_the_majority_to_another_domain_is_detected() {
+    fn a_replacement_that_moves_the_voter_majority_to_another_failure_domain_is_detected() {
         let at = |domain| VoterPlace { domain: Some(domain), is_caught_up: true };
         for worse in ["a", "z"] {
             let before = [at("m"), at("m"), at("n"), at(worse)];
@@ -111,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn survival_is_unknown_if_domains_are_unknown() {
+    fn quorum_survival_is_unknown_if_the_failure_domains_are_unknown() {
         let at = |domain| VoterPlace { domain, is_caught_up: true };
         assert_eq!(survives(&[at(None), at(None), at(None)]), None);
         assert_eq!(survives(&[at(Some("a")), at(Some("b")), at(None)]), None);

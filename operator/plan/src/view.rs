@@ -1,4 +1,4 @@
-//! Derives facts from an observation: the leader, the caught-up members, and the state of each record.
+//! Derives facts from an observation: the leader, the caught-up members, and the state of each member record (StatefulSet).
 //!
 //! Disruptions are authorized only by the leader's progress table and fresh reports, never by pod readiness. A member whose state is
 //! unknown does not count.
@@ -11,12 +11,13 @@ use crate::model::member::{
 use crate::model::member_report::{ConfigMember, MemberProgress, MemberReport, Role};
 use crate::model::observation::Observation;
 
-/// Maximum age of a report on which a step may be based. This allows for two missed confirmations of a leader with WAN timing.
+/// Maximum age of a member report on which a step may be based. With WAN timing, this allows a leader to miss two confirmations of its
+/// leadership.
 pub const EVIDENCE_AGE_MS_MAX: u64 = 3_000;
 /// A leader that no majority has confirmed for longer than this may have been replaced.
 pub const CONFIRMED_AGE_MS_MAX: u64 = 2_000;
 /// The largest lag, in entries, at which a member counts as caught up and a learner is promoted. A follower under full load has a few
-/// hundred entries in flight, and a thousand more are sent in well under a second.
+/// hundred entries in flight, and sending a thousand entries takes well under a second.
 pub const LAG_ENTRIES_MAX: u64 = 1_000;
 
 /// A pod that is still terminating this long after its grace period is stuck on an unresponsive node.
@@ -25,7 +26,7 @@ const HANGS_AFTER_MS: u64 = 60_000;
 /// The container waiting reasons that occur during a normal start.
 const STARTING: [&str; 2] = ["ContainerCreating", "PodInitializing"];
 
-/// An observation with its records indexed and its leader identified.
+/// An observation with its member records indexed by name and its leader identified.
 #[derive(Debug)]
 pub struct ClusterView<'a> {
     pub observed: &'a Observation,
@@ -58,7 +59,7 @@ impl<'a> ClusterView<'a> {
         ClusterView { observed, records, leader }
     }
 
-    /// The report from the record's current pod, if it is fresh.
+    /// Returns the report from the member's current pod, if that report is recent enough.
     pub fn report(&self, record: &MemberRecord) -> Option<&'a MemberReport> {
         let pod = record.pod.as_ref()?;
         let fresh =
@@ -66,7 +67,7 @@ impl<'a> ClusterView<'a> {
         self.observed.reports.iter().find(fresh)
     }
 
-    /// The volume that carries this record's UID.
+    /// Returns the volume that is annotated with the UID of this member record (StatefulSet).
     pub fn volume(&self, record: &MemberRecord) -> Option<&'a Volume> {
         self.observed.volumes.iter().find(|v| v.record == record.name && v.record_uid == record.uid)
     }
@@ -82,9 +83,10 @@ impl<'a> ClusterView<'a> {
         }
     }
 
-    /// The report with the newest committed configuration: the leader's, or without a leader the highest one.
+    /// Returns the report with the newest committed configuration. That is the leader's report, if there is a leader.
     pub fn configuration(&self) -> Option<&'a MemberReport> {
-        // A member that restarts without a quorum reports the configuration of its last checkpoint, which may predate its peers.
+        // A member that restarts without a quorum reports the configuration of its last checkpoint, which may be from before its peers
+        // joined.
         let joined = || self.records.values().filter(|r| r.start.is_some() && r.retirement.is_none());
         let is_current = |w: &&MemberReport| joined().all(|r| w.members.iter().any(|m| m.name == r.name));
         let with_config =
@@ -272,7 +274,8 @@ pub fn quorum(voters: usize) -> usize {
 
 /// The `minAvailable` for this many voters: all but one, and at least a quorum.
 ///
-/// The budget uses an absolute number, because `maxUnavailable: 1` allows further evictions while the number of pods changes.
+/// The disruption budget uses an absolute `minAvailable`, because `maxUnavailable: 1` allows further evictions while the number of pods
+/// changes.
 pub fn budget_floor(voters: usize) -> u32 {
     let floor = quorum(voters).max(voters.saturating_sub(1));
     u32::try_from(floor).expect("a configuration has fewer than 2^32 voters")

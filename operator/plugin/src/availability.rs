@@ -111,7 +111,8 @@ impl Fleet {
         chances
     }
 
-    /// The probability that `holds` is false. It is summed directly, because subtracting from 1 would lose precision.
+    /// Returns the probability that the predicate `holds` is false. It is summed directly, because subtracting from 1 would lose
+    /// precision.
     fn lacks(&self, holds: impl Fn(UpCount) -> bool) -> f64 {
         self.chances().into_iter().filter(|(up, _)| !holds(*up)).map(|(_, chance)| chance).sum()
     }
@@ -223,7 +224,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn probabilities_match_exhaustive_enumeration(
+        fn availability_probabilities_match_exhaustive_enumeration(
             domains in proptest::collection::vec(1_usize..4, 1..4),
             node in 0.01..0.9999,
             domain in 0.01..1.0,
@@ -277,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_keep_their_significant_digits() {
+    fn formatted_numbers_keep_their_significant_digits() {
         assert_eq!([1e-3, 2.998e-6, 0.5].map(percent), ["99.90 %", "99.99970 %", "50.0 %"]);
         assert_eq!([1e-3, 2.998e-6, 1e-8, 1e-12].map(minutes), ["526", "1.6", "0.0053", "less than 0.0001"]);
     }

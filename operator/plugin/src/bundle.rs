@@ -267,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn managed_fields_are_omitted() {
+    fn the_support_bundle_omits_managed_fields() {
         let mut value = serde_json::json!([{"metadata": {"name": "a", "managedFields": [1]}, "spec": {}}]);
         strip(&mut value);
         assert_eq!(value, serde_json::json!([{"metadata": {"name": "a"}, "spec": {}}]));

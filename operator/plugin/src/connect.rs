@@ -106,7 +106,9 @@ pub fn explain(error: &kube::Error, what: &str) -> anyhow::Error {
             anyhow::anyhow!("cannot {what}: the API server does not accept these credentials; log in again")
         }
         kube::Error::Api(status) => anyhow::anyhow!("cannot {what}: {} ({})", status.message, status.code),
-        other => anyhow::anyhow!("cannot {what}: {}. Is the API server of this context up?", causes(other)),
+        other => {
+            anyhow::anyhow!("cannot {what}: {}. Check that the API server of this context is running", causes(other))
+        }
     }
 }
 

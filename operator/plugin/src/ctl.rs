@@ -60,7 +60,7 @@ async fn run_through(
     }
     let pods: Api<Pod> = Api::namespaced(connection.client.clone(), &connection.namespace);
     let (scheme, failed) = (if port.uses_tls { "https" } else { "http" }, ForwardFailure::default());
-    // The named cluster overrides ETCDCTL_ENDPOINTS.
+    // The cluster that is named on the command line overrides ETCDCTL_ENDPOINTS.
     target.endpoints.clear();
     for member in &members {
         let local = forward(pods.clone(), names::pod(member), port.number, failed.clone()).await?;

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn member_without_a_pod_shows_the_warning_of_its_statefulset() {
+    fn a_member_without_a_pod_shows_the_warning_event_of_its_statefulset() {
         let (early, late) = ("2026-01-02T03:04:05Z", "2026-01-02T03:05:05Z");
         let warnings = [
             warning("StatefulSet", "orders-b7xk2", "FailedCreate", late),

@@ -21,7 +21,7 @@ use crate::forward::{ForwardFailure, forward};
 use crate::logs::chosen;
 use crate::port::MemberPort;
 
-/// Keys of the Secret, each with the environment variable that passes its file to etcdctl.
+/// The data keys of the certificate Secret, each with the environment variable that passes the corresponding file to etcdctl.
 const FILES: [(&str, &str); 3] =
     [("ca.crt", "ETCDCTL_CACERT"), ("tls.crt", "ETCDCTL_CERT"), ("tls.key", "ETCDCTL_KEY")];
 

@@ -155,7 +155,7 @@ impl LogReader {
         while wanted.follow && !self.sender.is_closed() && self.is_there().await {
             tokio::time::sleep(REOPEN_AFTER).await;
             let params = match last {
-                // Go back one second, because the API rounds this time to whole seconds.
+                // Request the log from one second earlier, because the API rounds this time to whole seconds.
                 Some(last) => LogParams {
                     since_time: Some(last - Duration::from_secs(1)),
                     since_seconds: None,
@@ -177,7 +177,7 @@ impl LogReader {
         self.sets.get_opt(&self.member).await.map_or(true, |set| set.is_some())
     }
 
-    /// Reads one stream to its end, skipping lines up to the timestamp `last` and advancing it.
+    /// Reads one log stream to its end. Lines up to the timestamp `last` are skipped, and `last` is advanced as lines are read.
     async fn some(&self, stream: impl AsyncBufRead, last: &mut Option<Timestamp>) {
         let known = *last;
         let mut lines = pin!(stream.lines());

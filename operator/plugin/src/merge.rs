@@ -20,7 +20,8 @@ pub fn line(member: usize, raw: &str) -> LogLine {
     }
 }
 
-/// Sorts by time; lines of one member keep their order, and a line without a time has that of the line before it.
+/// Sorts the lines by time. Lines of one member keep their order, and a line without a timestamp gets the timestamp of the preceding
+/// line.
 pub fn merged(mut lines: Vec<LogLine>) -> Vec<LogLine> {
     let mut last: Vec<Option<Timestamp>> = Vec::new();
     for line in &mut lines {
@@ -45,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_merged_by_timestamp() {
+    fn member_log_lines_are_merged_by_timestamp() {
         let lines = vec![
             line(0, "2026-01-02T03:04:05.100Z first"),
             line(0, "2026-01-02T03:04:05.300Z third"),
@@ -56,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_or_decreasing_timestamps_keep_a_members_order() {
+    fn log_lines_of_one_member_keep_their_order_despite_missing_or_decreasing_timestamps() {
         let lines = vec![
             line(0, "2026-01-02T03:04:05Z panicked at"),
             line(0, "   somewhere"),

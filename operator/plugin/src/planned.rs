@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_listed_per_leaf_field() {
+    fn spec_changes_are_listed_per_leaf_field() {
         let old = json!({"replicas": 3, "storage": {"size": "1Gi"}, "image": "a"});
         let new = json!({"replicas": 5, "storage": {"size": "1Gi", "storageClassName": "fast"}, "image": "a"});
         assert_eq!(changes(&old, &new), ["spec.replicas: 3 -> 5", "spec.storage.storageClassName: (absent) -> fast"]);

@@ -45,7 +45,7 @@ impl MemberPort {
         }
     }
 
-    /// The entries of the Secret whose certificate this port accepts.
+    /// Returns the data of the Secret that holds a client certificate for this port.
     pub async fn certificate(&self, connection: &Connection) -> Result<BTreeMap<String, ByteString>> {
         let name = &self.secret;
         let api: Api<Secret> = Api::namespaced(connection.client.clone(), &connection.namespace);

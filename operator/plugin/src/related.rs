@@ -19,8 +19,8 @@ use crate::screen::ago;
 /// Maximum number of users that the summary names, and of unready users that it explains.
 const USERS_SHOWN_MAX: usize = 5;
 
-/// The backups, users and recoveries that refer to a cluster. A kind that cannot be listed has an error message, so that it is not
-/// shown as absent.
+/// The backups, users and recoveries that refer to a cluster. If a resource kind cannot be listed, an error message is stored, so that
+/// the kind is not shown as empty.
 #[derive(Deserialize, Debug, Clone, Default)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct RelatedResources {
@@ -42,7 +42,7 @@ where
     Ok(listed.map_err(|error| explain(&error, &format!("list {}", K::plural(&()))))?.items)
 }
 
-/// The listed objects that belong to the cluster. A failure is stored in `error`.
+/// Returns the listed objects that belong to the cluster. If listing failed, the message is stored in `error`.
 fn select<K>(listed: Result<Vec<K>>, error: &mut Option<String>, belongs: impl Fn(&K) -> bool) -> Vec<K> {
     let all = listed.inspect_err(|failure| *error = Some(failure.to_string())).unwrap_or_default();
     all.into_iter().filter(belongs).collect()
@@ -104,7 +104,8 @@ impl RelatedResources {
         lines
     }
 
-    /// A summary, and the users that are not ready. A cluster without users and without authentication has no lines.
+    /// Returns a summary line for the users, and lines that explain the users that are not ready. Returns no lines for a cluster
+    /// without users and without authentication.
     pub(crate) fn user_lines(&self, has_authentication: bool, colors: Colors) -> Vec<String> {
         if let Some(unknown) = unknown(self.users_error.as_deref(), colors) {
             return vec![unknown];
@@ -151,7 +152,7 @@ fn age_ms(time: &str, now_ms: i64) -> Option<i64> {
 
 fn schedule_lines(schedule: &ConsistentScheduledBackup, now_ms: i64, colors: Colors) -> Vec<String> {
     let status = schedule.status.clone().unwrap_or_default();
-    // The conditions stay True if the operator stops, so the age is checked here.
+    // Check the backup's age here, because the conditions stay True if the operator stops.
     let is_overdue = status.overdue_time.as_ref().and_then(|time| age_ms(time, now_ms)).is_some_and(|age| age > 0);
     let verified = match status.last_verified_backup.as_ref().and_then(|backup| age_ms(&backup.time, now_ms)) {
         Some(age) if is_overdue => colors.tone(Tone::Bad, &format!("overdue, last verified {} ago", ago(age.max(0)))),

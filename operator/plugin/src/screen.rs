@@ -20,7 +20,7 @@ const STALE_MS: i64 = 75_000;
 /// The width of the left column.
 const LABEL: usize = 10;
 const UNKNOWN: &str = "-";
-/// How many unresponsive members are explained.
+/// The maximum number of unresponsive members for which a reason is shown.
 const EXPLAINED_MAX: usize = 3;
 /// The quota usage, in percent, that is shown as a warning.
 const NEARLY_FULL: u64 = 90;
@@ -109,7 +109,7 @@ fn line(out: &mut String, label: &str, text: &str) {
     let _ = writeln!(out, "{label:<LABEL$} {text}");
 }
 
-/// The recoveries, backups and users. Only the first line of each has a label.
+/// Returns the status lines for recoveries, backups and users. Only the first line of each group has a label.
 fn related_lines(status: &ConsistentClusterStatus, related: &RelatedResources, now_ms: i64, colors: Colors) -> String {
     let mut out = String::new();
     for (label, lines) in [
@@ -162,7 +162,7 @@ fn reason_to_doubt(status: &ConsistentClusterStatus, details: &DetailsByMember, 
     (age_ms > STALE_MS).then(|| format!("this status is {} old", ago(age_ms)))
 }
 
-/// The alert in the first line, after the cluster's name. None while clients are unaffected.
+/// Returns the alert that follows the cluster's name in the first line, or `None` while clients are unaffected.
 fn alert(status: &ConsistentClusterStatus, is_outdated: bool) -> Option<&str> {
     if is_outdated {
         return Some("the status is out of date");
@@ -189,7 +189,7 @@ fn state(status: &ConsistentClusterStatus, colors: Colors) -> String {
         (ConditionStatus::False, _, _) => labelled(Tone::Bad, "Not serving", message(available)),
         (_, Some(refusal), _) => labelled(Tone::Bad, "Not writable", &refusal.message),
         (ConditionStatus::Unknown, _, _) => labelled(Tone::Bad, "Unknown", message(available)),
-        // Skip ReconcileFailed here, because a failed step is shown on the blocker line.
+        // Skip ReconcileFailed here, because a failed step is already shown on the line that says what blocks the operator.
         (_, _, Some(degraded)) if degraded.reason != "ReconcileFailed" => {
             format!("{}, and serving: {}", colors.tone(Tone::Warning, "Degraded"), degraded.message)
         }
@@ -299,7 +299,7 @@ fn tls(status: &ConsistentClusterStatus, colors: Colors) -> Option<String> {
     Some(format!("{}: {}", colors.tone(tone, &condition.reason), condition.message))
 }
 
-/// The usage of the fullest member and of the fullest disk.
+/// Formats the quota usage of the fullest member and the free space on the fullest disk.
 fn space(details: &DetailsByMember, colors: Colors) -> Option<String> {
     let figures = || details.values().map(|detail| detail.figures);
     let used = figures().filter_map(|f: Figures| Some((f.state?, f.quota.filter(|quota| *quota > 0)?)));
@@ -430,7 +430,7 @@ fn explained(member: &str, detail: &MemberDetails, now_ms: i64) -> String {
     format!("{member} {what}{ended}; look at: {kubectl_command}{warning}")
 }
 
-/// Aligns the rows in columns. After the first `always` columns, a column is omitted if all its values are unknown.
+/// Aligns the rows in columns. The first `always` columns are always shown. Any later column is omitted if all its values are unknown.
 pub(crate) fn table<const N: usize>(head: &[&str; N], rows: &[[String; N]], always: usize) -> String {
     let width = |column: usize| {
         let cells = rows.iter().map(|row| row[column].chars().count());

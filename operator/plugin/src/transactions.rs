@@ -93,7 +93,7 @@ async fn coordinator(connection: &Connection, id: &str, cluster: Option<&str>) -
     let clusters = connection.list().await?;
     coordinator_among(&clusters, id).with_context(|| {
         format!(
-            "no ConsistentCluster in namespace {} coordinates {id:?}; name a cluster that knows it with --cluster",
+            "no ConsistentCluster in namespace {} coordinates {id:?}; use --cluster to name a cluster that participates in it",
             connection.namespace
         )
     })
@@ -124,7 +124,8 @@ async fn resolve(
     Ok(print(&shown(&ended))?)
 }
 
-/// Describes what a resolve request would do. The coordinator can also be a prepared participant.
+/// Describes what a request to resolve a transaction would do. The coordinating cluster can also be a participant that has prepared the
+/// transaction.
 fn intended(
     cluster: &ConsistentCluster,
     id: &str,
@@ -140,7 +141,9 @@ fn intended(
         );
     }
     let Some(one) = in_doubt else {
-        return format!("{name} does not coordinate {id}, and would resolve it only if it is an in-doubt participant");
+        return format!(
+            "{name} does not coordinate {id}, and would resolve it only if the transaction is in doubt there"
+        );
     };
     let (age, keys) = (age(one.age_ms), keys(&one.keys));
     match word {

@@ -1,6 +1,7 @@
 //! Converts mutating commands into request annotations, and determines when a request is complete. No I/O.
 //!
-//! Requests that the operator could never execute are rejected immediately, with the reason. The planner decides all others.
+//! Requests that the operator could never execute are rejected immediately, with the reason. The planner decides whether and when to
+//! execute all other requests.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
@@ -129,7 +130,8 @@ pub fn request(seen: ClusterObjects<'_>, ask: &UserRequest) -> Result<Annotation
     Ok(AnnotationRequest { requests, goal })
 }
 
-/// Drops obsolete requests, so that the next write cleans them up. Fences remain until they are explicitly removed.
+/// Drops obsolete requests, so that the next write removes their annotations. Requests to fence a member remain until they are
+/// explicitly removed.
 fn still_open(mut requests: Requests, seen: ClusterObjects<'_>, status: &ConsistentClusterStatus) -> Requests {
     requests.restarts.retain(|member, uid| seen.pod_uid(member) == Some(uid));
     requests.replaced.retain(|_, id| status.members.iter().any(|m| m.id.as_ref() == Some(id)));
@@ -254,7 +256,7 @@ pub fn progress(seen: ClusterObjects<'_>, goal: &Goal) -> RequestProgress {
             RequestProgress::Done(format!("{member} is ready"))
         }
         Goal::Stopped { member } if seen.is_gone(member) => {
-            RequestProgress::Missed(format!("{member} was removed from the cluster meanwhile"))
+            RequestProgress::Missed(format!("{member} was removed from the cluster in the meantime"))
         }
         Goal::Runs { member } if seen.is_gone(member) => {
             RequestProgress::Done(format!("the fence is removed; {member} is no longer a member"))

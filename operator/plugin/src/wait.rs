@@ -1,4 +1,4 @@
-//! Writes a request and waits for it to complete.
+//! Writes a user's request to the cluster's annotations and waits for the operator to complete it.
 
 use std::time::{Duration, Instant};
 

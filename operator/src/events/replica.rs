@@ -1,4 +1,4 @@
-//! The Events of role changes, and of a replica that begins or ceases to follow its source.
+//! The Events for role changes, and for a replica that starts or stops following its source.
 
 use quorate_api::{Condition, ConditionReason, ConditionStatus, ConditionType, ConsistentClusterStatus, EventReason};
 use quorate_plan::replica::RoleChange;
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn following_emits_events_only_when_a_fault_begins_or_ends() {
+    fn a_replica_emits_following_events_only_when_a_fault_begins_or_ends() {
         let status = |(status, reason): (&str, &str)| -> ConsistentClusterStatus {
             let condition = json!({"type": "Following", "status": status, "reason": reason, "message": "", "lastTransitionTime": ""});
             from_value(json!({"conditions": [condition]})).unwrap()

@@ -10,7 +10,7 @@
 //! | `controller` | schedules passes and elects the active operator |
 //! | [`certificates`], `users`, `backups` | the controllers of certificates, users and backups |
 //!
-//! Watches trigger passes and confirm that a cluster is steady. A step is always decided on a live read.
+//! Watches trigger passes and confirm that a cluster is in a steady state. A step is always based on a direct read from the API server.
 
 mod act;
 mod backups;
@@ -47,7 +47,8 @@ use observe::cache;
 use observe::participants::NeighbourDirectory;
 use render::objects;
 
-/// How long a stopping operator keeps releasing clusters. It is shorter than the pod's termination grace period.
+/// How long a stopping operator continues to remove the finalizers of deleted clusters. It is shorter than the pod's termination grace
+/// period.
 pub const SHUTDOWN_WAIT_MAX: Duration = Duration::from_secs(20);
 const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -118,7 +119,8 @@ impl Observer for KubernetesPlatform {
 }
 
 impl KubernetesPlatform {
-    /// Finds a source in the same namespace, and keeps the NetworkPolicies that admit the follower to both clusters.
+    /// Finds the replica's source cluster if it is in the same namespace, and maintains the NetworkPolicies that admit the follower pod
+    /// to both clusters.
     async fn connect_follower(&self, cluster: &ValidatedCluster, seen: &mut ObservedCluster) {
         let (source, endpoints) = self.neighbours.local_source(&self.cache, cluster).unzip();
         seen.observation.followers.local_source = endpoints;

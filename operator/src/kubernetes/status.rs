@@ -31,7 +31,7 @@ use crate::{clock, events};
 
 /// The API server rejects an Event with a longer note.
 const NOTE_BYTES_MAX: usize = 1_024;
-/// How often the status is written if only volatile numbers have changed.
+/// How often the status is written if only frequently changing values, such as log indexes and lags, have changed.
 const VOLATILE_EVERY: Duration = Duration::from_secs(30);
 
 pub(super) struct Publisher {
@@ -80,7 +80,8 @@ impl Publisher {
                 self.detach_from_service(identity, pod).await;
             }
         }
-        // Remove the pruning label even while the cluster is paused, because this disrupts nothing and may save a member's data.
+        // Remove the label by which GitOps tools prune volumes even while the cluster is paused, because this disrupts nothing and may
+        // save a member's data.
         for volume in &pass.seen.prunable {
             self.keep_from_pruning(identity, volume).await;
         }
@@ -128,7 +129,7 @@ impl Publisher {
         Ok(())
     }
 
-    /// Publishes an Event, unless its text is that of the previous call.
+    /// Publishes an Event, unless the previous call published the same text.
     pub async fn publish_once(&self, cluster: &ConsistentCluster, reason: EventReason, text: String) {
         let uid = cluster.metadata.uid.as_deref().unwrap_or_default();
         if self.with_state(uid, |state| state.once.replace(text.clone())) == Some(text.clone()) {
@@ -160,8 +161,8 @@ impl Publisher {
             secondary: None,
         };
         let regarding = cluster.object_ref(&());
-        // Use a new recorder for each Event. A shared recorder would merge it into an earlier Event with the same reason, and lose the
-        // member's name.
+        // Use a new recorder for each Event. A shared recorder would merge the Event into an earlier one with the same reason, and lose
+        // the member's name.
         let recorder = Recorder::new(self.client.clone(), self.reporter.clone());
         timed(recorder.publish(&event, &regarding)).await
     }
@@ -190,8 +191,8 @@ impl Publisher {
     }
 
     /// Removes a terminating pod from its member's Service. That Service includes unready pods so that members can find each other at
-    /// startup, and would otherwise keep a dead address for a while. A client that dials it would wait up to twenty seconds, whereas
-    /// a Service without endpoints refuses at once. Established connections continue.
+    /// startup, so it would otherwise keep a dead address for a while. A client that connects to a dead address waits up to twenty
+    /// seconds, whereas a Service without endpoints refuses the connection immediately. Established connections continue.
     async fn detach_from_service(&self, identity: &ClusterIdentity, pod: &TerminatingPod) {
         let api = Api::<Pod>::namespaced(self.client.clone(), &identity.namespace);
         let unlabel = json!({"metadata": {"uid": pod.uid, "labels": {names::LABEL_INCARNATION: null}}});
@@ -215,7 +216,8 @@ impl Publisher {
         }
     }
 
-    /// Updates the pod's revision label. Otherwise, a common alert would report indefinitely that the StatefulSet is not rolled out.
+    /// Updates the pod's revision label. Otherwise, a widely used Prometheus alert would report indefinitely that the StatefulSet is
+    /// not rolled out.
     async fn count_as_rolled_out(&self, identity: &ClusterIdentity, renamed: &RenamedRevision) {
         let api = Api::<Pod>::namespaced(self.client.clone(), &identity.namespace);
         let label = json!({"metadata": {"uid": renamed.uid, "labels": {LABEL_REVISION: renamed.revision}}});
@@ -288,7 +290,7 @@ impl Publisher {
     }
 }
 
-/// Server-side apply refuses status fields that an older CRD lacks. Removes those that the error names, and returns whether there were any.
+/// Removes the status fields that a server-side apply error lists as missing from an older CRD. Returns whether any were removed.
 fn drop_undeclared(status: &mut serde_json::Value, error: &kube::Error) -> bool {
     let (Some(fields), kube::Error::Api(refusal)) = (status.as_object_mut(), error) else { return false };
     let before = fields.len();
@@ -305,8 +307,8 @@ fn leader_serves(status: &ConsistentClusterStatus) -> ConditionStatus {
     status.condition("LeaderServing").map_or(ConditionStatus::False, |c| c.status)
 }
 
-/// The member that the leader Service should point to. If no member answers, the current one is kept, because the operator's own
-/// isolation says nothing about the leader.
+/// Returns the member that the leader Service should point to. If no member answers, the current target is kept, because the operator
+/// may itself be isolated while the leader still serves.
 fn leads_to(status: &ConsistentClusterStatus, now: &[impl Borrow<EndpointSlice>]) -> Option<String> {
     match leader_serves(status) {
         ConditionStatus::True => status.leader.as_ref().map(|leader| leader.name.clone()),
@@ -319,8 +321,8 @@ fn leads_to(status: &ConsistentClusterStatus, now: &[impl Borrow<EndpointSlice>]
     }
 }
 
-/// The desired EndpointSlices of the leader Service, given the current ones in `now`. While the leader is unknown, only unchanged
-/// addresses are kept.
+/// Returns the desired EndpointSlices of the leader Service, given the current slices in `now`. While the leader is unknown, an address
+/// is kept only if it has not changed.
 fn slices(
     identity: &ClusterIdentity,
     status: &ConsistentClusterStatus,

@@ -42,7 +42,7 @@ impl Manifest {
     /// Returns the intent for the file's current content. A missing or malformed file yields `Intent::Refused`, not an error.
     ///
     /// # Errors
-    /// Fails if the generation cannot be saved.
+    /// Fails if the manifest's generation number cannot be saved.
     pub fn intent(&mut self, platform: &LocalPlatform) -> Result<Intent> {
         let text = read(&self.file).with_context(|| format!("cannot read {}: put it back", self.file.display()));
         let key = text.as_ref().map_or_else(|error| format!("{error:#}"), Clone::clone);
@@ -127,7 +127,7 @@ fn read(file: &Path) -> Result<String> {
     Ok(manifest::decode(&std::fs::read(file)?)?)
 }
 
-/// The incarnation in a local cluster's token. It never changes.
+/// The incarnation that is part of the cluster token in local mode. It never changes.
 pub(super) const INCARNATION: u64 = names::FIRST_INCARNATION;
 
 #[cfg(test)]

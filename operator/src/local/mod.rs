@@ -37,7 +37,7 @@ use screen::Screen;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay after a failed step, which prevents a busy loop if every step fails.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(500);
-/// Interval at which constantly changing values are written to `status.json`.
+/// The interval at which `status.json` is rewritten if only frequently changing values have changed.
 const STATUS_EVERY: Duration = Duration::from_secs(1);
 /// File with the voters' client URLs, comma-separated as etcdctl expects.
 const ENDPOINTS: &str = "endpoints";

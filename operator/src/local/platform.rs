@@ -1,6 +1,6 @@
-//! The local platform, which implements records, pods and volumes as files, processes and directories.
+//! The local platform, which implements member records as files, pods as processes, and volumes as directories.
 //!
-//! Preconditions are checked as on an API server: the UID and version of a record or a volume, and the UID of a process.
+//! Preconditions are checked as on an API server: the UID and version of a member record or a volume, and the UID of a process.
 
 use std::fs;
 use std::path::PathBuf;
@@ -51,7 +51,7 @@ impl LocalPlatform {
         self.inner.lock().expect("the lock is not poisoned")
     }
 
-    /// Starts and stops processes to match the records.
+    /// Starts and stops processes to match the member records.
     pub fn tend(&self, intent: &Intent) {
         let PlatformState { store, supervisor } = &mut *self.lock();
         if let Intent::Run(cluster) = intent {
@@ -60,8 +60,8 @@ impl LocalPlatform {
         supervisor.tend(store);
     }
 
-    /// Returns the cluster's identity. Its generation increases when the manifest changes, and its name stays that of the first
-    /// manifest.
+    /// Returns the cluster's identity. The generation increases when the manifest changes. The name is taken from the first manifest
+    /// and never changes.
     pub fn identity(&self, namespace: &str, name: Option<&str>, manifest: &str) -> Result<ClusterIdentity> {
         let store = &mut self.lock().store;
         let fresh = || -> Result<ClusterFile> {
@@ -348,7 +348,7 @@ impl PlatformState {
         self.store.save_cluster().map_err(|e| failed(&e))
     }
 
-    /// The record, if it has not changed since it was read.
+    /// Returns the member record, if it has not changed since it was read.
     fn record(&self, expect: &RecordRef) -> Result<&RecordFile, ActError> {
         let known = self.store.records.get(&expect.name);
         known

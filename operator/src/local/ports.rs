@@ -1,4 +1,4 @@
-//! Allocates three consecutive ports for a member. They are chosen once and stored in its record.
+//! Allocates three consecutive ports for a member. They are chosen once and stored in the member's record file.
 
 use std::net::TcpListener;
 

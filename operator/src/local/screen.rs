@@ -14,19 +14,19 @@ use crate::reconcile::PassResult;
 
 /// How many Events are shown under the table.
 const EVENTS_SHOWN: usize = 6;
-/// The keys of `said` that are not member names.
+/// The keys in the `said` map that are not member names.
 const OTHER_KEYS: [&str; 4] = ["manifest", "ready", "waits", "failure"];
 const UNKNOWN: &str = "-";
 
 #[derive(Debug)]
 pub(super) struct Screen {
-    /// Non-blocking, so that a slow reader cannot stall the cluster.
+    /// The output writer. It does not block, so that a slow reader cannot stall the cluster.
     out: Log,
     is_terminal: bool,
     file: PathBuf,
     /// The file that lists the client endpoints.
     endpoints: PathBuf,
-    /// The client in the suggested command. Without it, the command uses curl.
+    /// The etcdctl program to use in the suggested command. If it is `None`, the command uses curl.
     etcdctl: Option<PathBuf>,
     /// The line with the console's current link, or empty if there is no console.
     console: String,
@@ -58,7 +58,7 @@ impl Screen {
         self.drawn_lines = 0;
     }
 
-    /// Shows this link from now on. The link changes whenever a browser has used it.
+    /// Sets the link to the web console that is displayed from now on. The link changes whenever a browser has used it.
     pub fn set_console_link(&mut self, link: &str) {
         let line = format!("Console: {link}\n");
         if !self.is_terminal && line != self.console {
@@ -224,7 +224,7 @@ fn health(pass: &PassResult, name: &str, is_ready: bool) -> String {
     }
 }
 
-/// A shell command that sets the key `a` to `b`. curl takes one endpoint.
+/// Returns a shell command that sets the key `a` to `b`. The curl variant uses only one of the endpoints.
 fn put_command(etcdctl: Option<&Path>, endpoints: &str) -> String {
     match etcdctl {
         Some(etcdctl) => format!("{} --endpoints={endpoints} put a b", etcdctl.display()),
@@ -272,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_suggested_put_uses_curl_without_etcdctl() {
+    fn the_suggested_put_command_uses_curl_if_etcdctl_is_not_installed() {
         assert_eq!(put_command(Some(Path::new("/bin/etcdctl")), "h:1,h:2"), "/bin/etcdctl --endpoints=h:1,h:2 put a b");
         assert_eq!(put_command(None, "h:1"), r#"curl h:1/v3/kv/put -d '{"key":"YQ==","value":"Yg=="}'"#);
     }

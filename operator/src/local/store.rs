@@ -30,7 +30,7 @@ pub(super) struct ClusterFile {
     pub name: String,
     pub uid: String,
     pub generation: i64,
-    /// The manifest text of `generation`.
+    /// The text of the manifest at `generation`.
     pub manifest: String,
     pub has_finalizer: bool,
     pub objects_hash: Option<String>,
@@ -48,7 +48,7 @@ pub(super) struct Template {
     pub image: String,
     pub heartbeat_ms: u64,
     pub election_ms: u64,
-    /// Set only in older records, which have no `flags`.
+    /// The storage quota. It is set only in older member records, which have no `flags`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota_bytes: Option<u64>,
     /// The flags from `spec.options`.
@@ -153,7 +153,8 @@ pub(super) fn take(dir: &Path) -> Result<Taken> {
 }
 
 impl Taken {
-    /// Loads the directory, after clearing it if `fresh` is set. In that case, no member may still be running in it.
+    /// Loads the local cluster's directory. If `fresh` is set, the directory is cleared first; in that case, no member may still be
+    /// running in it.
     ///
     /// # Errors
     /// Fails if a file cannot be read or removed.
@@ -347,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn records_and_volumes_survive_a_restart() {
+    fn member_records_and_volumes_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let mut store = open(dir.path(), false).unwrap();
         store.save_record(record("a")).unwrap();
@@ -389,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn error_names_the_damaged_file() {
+    fn a_load_error_names_the_damaged_state_file() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("cluster.json"), "{").unwrap();
         let error = format!("{:#}", open(dir.path(), false).unwrap_err());

@@ -1,7 +1,7 @@
-//! Supervises member processes as a kubelet does containers: starts them from the record's template, restarts them when they exit, and
-//! stops them gracefully.
+//! Supervises member processes as a kubelet supervises containers: starts them from the template in the member record, restarts them
+//! when they exit, and stops them gracefully.
 //!
-//! The records decide which members run. A process keeps its original template until it is recreated.
+//! The member records determine which members run. A process keeps its original template until it is recreated.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -20,10 +20,10 @@ use crate::clock;
 
 /// Time for a member to transfer leadership and flush before it is killed.
 const GRACE: Duration = Duration::from_secs(10);
-/// A process that runs this long resets its restart backoff.
+/// The restart backoff is reset once a process has run for this long.
 const RAN_WELL: Duration = Duration::from_secs(10);
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(10);
-/// A larger log is rotated at the next start.
+/// A log file that is larger than this is rotated at the member's next start.
 const LOG_BYTES_MAX: u64 = 16 << 20;
 /// How much of a log's tail is read to find its last line.
 const LOG_TAIL_BYTES: u64 = 4096;
@@ -41,7 +41,7 @@ pub(super) struct MemberProcess {
     log: PathBuf,
     child: Option<Child>,
     started: Instant,
-    /// The number of consecutive exits soon after a start.
+    /// The number of consecutive times that the process exited soon after it started.
     failures: u32,
     restart_at: Instant,
     /// The last exit status, with the error from the log.
@@ -54,7 +54,7 @@ pub(super) struct MemberProcess {
 #[derive(Debug)]
 pub(super) struct Supervisor {
     node_bin: PathBuf,
-    /// The backup from which the seed member restores.
+    /// The backup from which the first member restores its data.
     pub restore_from: Option<BackupLocation>,
     processes: BTreeMap<String, MemberProcess>,
 }
@@ -68,7 +68,7 @@ impl Supervisor {
         self.processes.get(record)
     }
 
-    /// Starts and stops processes to match the records.
+    /// Starts and stops processes to match the member records.
     pub fn tend(&mut self, store: &LocalStore) {
         for process in self.processes.values_mut() {
             process.reap();
@@ -121,7 +121,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Stops a record's process so that `tend` recreates it. Returns false if there is no process with this UID.
+    /// Stops a member's process so that `tend` recreates it. Returns false if there is no process with this UID.
     pub fn recreate(&mut self, record: &str, uid: &str) -> bool {
         let Some(process) = self.processes.get_mut(record).filter(|p| p.uid == uid) else { return false };
         process.stop();
@@ -234,7 +234,7 @@ pub(super) fn admin_url(record: &RecordFile) -> String {
     format!("http://127.0.0.1:{}", record.ports.admin)
 }
 
-/// Builds the flags of `quorate-node`. The seed bootstraps a one-member cluster; other members join the existing one.
+/// Builds the flags of `quorate-node`. The first member bootstraps a one-member cluster; other members join the existing cluster.
 fn arguments(store: &LocalStore, record: &RecordFile, start: StartMode) -> Vec<String> {
     let own = format!("{}={}", record.name, peer_url(record));
     let token = store

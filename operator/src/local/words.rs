@@ -3,7 +3,7 @@
 /// Punctuation that can surround a word.
 const MARKS: [char; 8] = [',', ';', ':', '.', '(', ')', '"', '\n'];
 
-/// Replaces the words "pod" and "pods". Names that contain them are left unchanged.
+/// Replaces the words "pod" and "pods" with "process" and "processes". Names that contain these words are left unchanged.
 pub(super) fn of_processes(text: &str) -> String {
     let said = |word: &str| match word.trim_matches(MARKS) {
         "pod" => word.replace("pod", "process"),
@@ -20,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pod_becomes_process_except_in_names() {
+    fn local_mode_messages_replace_the_word_pod_with_process_except_in_names() {
         let member = || "pod-7f2x7".to_owned();
         let starting = Waiting::MemberStarting { member: member(), reason: "the pod does not exist yet".to_owned() };
         assert_eq!(

@@ -17,8 +17,8 @@ pub(super) async fn read(channel: Channel) -> Result<AlarmReport, Status> {
         report.largest_prefixes = super::largest_prefixes::read(channel.clone()).await;
     }
     if !report.corrupt.is_empty() {
-        // The API does not report who raised a CORRUPT alarm. Attempt a write that changes nothing, to see whether the alarm stops
-        // writes.
+        // The API does not report whether an administrator or the auditor raised a CORRUPT alarm. Attempt a write that changes nothing,
+        // to see whether the alarm stops writes.
         let outcome = LeaseClient::new(channel).lease_revoke(pb::LeaseRevokeRequest { id: NO_LEASE }).await;
         report.is_write_protected = outcome.is_err_and(|refusal| refusal.code() == Code::DataLoss);
     }

@@ -14,7 +14,7 @@ const NAMED_MAX: usize = 3;
 /// Maximum length of a displayed prefix, which keeps the message within the 1 KiB that Kubernetes allows for an Event.
 const NAME_CHARS_MAX: usize = 100;
 
-/// Returns nothing if the member does not respond, or runs a release before 0.4.
+/// Reads the largest key prefixes from a member. Returns an empty list if the member does not respond, or runs a release before 0.4.
 pub(super) async fn read(channel: Channel) -> Vec<PrefixSize> {
     let (mut client, request) =
         (UsageClient::new(channel), SizesRequest { limit: 5, depth: 3, ..SizesRequest::default() });
@@ -28,8 +28,8 @@ fn bytes_of(entry: &SizesEntry) -> u64 {
     entry.sizes.map_or(0, |sizes| sizes.live_bytes + sizes.history_bytes)
 }
 
-/// Chooses the largest prefixes. A prefix is replaced by its largest subprefixes if they hold most of it, because `/registry/events/`
-/// says more than `/registry/`.
+/// Chooses the largest prefixes. A prefix is replaced by its largest subprefixes if they hold most of its data, because
+/// `/registry/events/` is more informative than `/registry/`.
 fn select(entries: &[SizesEntry]) -> Vec<PrefixSize> {
     let (mut chosen, mut rest) = (Vec::new(), entries);
     while let Some((entry, after)) = rest.split_first() {
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_is_replaced_by_subprefixes_that_hold_most_of_it() {
+    fn a_large_prefix_is_reported_as_its_subprefixes_if_they_hold_most_of_its_data() {
         let long = format!("\n{}/", "x".repeat(200));
         let entries = [
             ("/registry/", 1, 100),

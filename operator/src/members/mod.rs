@@ -28,14 +28,14 @@ use tonic::{Code, Status};
 use crate::auth::AuthAdministrator;
 use crate::platform::{ActError, AdminTls, MemberUrls, ObservedCluster};
 
-/// A member whose status takes longer counts as unreachable.
+/// The timeout of a status request. A member that takes longer counts as unreachable.
 const STATUS_LIMIT: Duration = Duration::from_millis(1_500);
-/// A linearizable read takes two round trips. One that takes longer than this counts as failed.
+/// The timeout of the linearizable read that probes the cluster. Such a read takes two round trips.
 const PROBE_LIMIT: Duration = Duration::from_millis(2_500);
 /// The timeout of a membership change, which must be flushed to the disks of a majority.
 const CHANGE_LIMIT: Duration = Duration::from_secs(5);
-/// The size of the connection cache. Each connection takes 54 KiB, measured with TLS. Further members need a new handshake in every
-/// pass.
+/// The maximum number of cached connections. Each takes 54 KiB, measured with TLS. Members beyond this limit need a new handshake in
+/// every pass.
 const CHANNELS_MAX: usize = 96;
 /// A connection that is unused for this long may be evicted. Every managed cluster is polled more often.
 const UNUSED: Duration = Duration::from_secs(60);
@@ -58,8 +58,8 @@ impl Channels {
         Some(channel.clone())
     }
 
-    /// Caches the channel unless the cache is full. Clusters are polled in turn, so the least recently used channel is needed next and
-    /// must not be evicted.
+    /// Caches the channel unless the cache is full. LRU eviction is not used: clusters are polled in turn, so the least recently used
+    /// channel is the one that is needed next.
     fn keep(&mut self, known_as: String, channel: Channel, now: Instant) {
         if self.0.len() >= CHANNELS_MAX {
             self.0.retain(|_, (_, used)| now.duration_since(*used) < UNUSED);
@@ -263,7 +263,7 @@ impl MemberClients {
         }
     }
 
-    /// Reads through the leader of the highest term, or through any member if none leads.
+    /// Performs a linearizable read through the leader of the highest term, or through any member if there is no leader.
     async fn probe(&self, reported: &[(MemberReport, Instant)], seen: &ObservedCluster) -> Option<Probe> {
         let (report, _) = reported.iter().max_by_key(|(w, _)| (w.role == Role::Leader, w.term, w.ready))?;
         let url = seen.admin_urls.get(&report.record)?;
@@ -309,8 +309,8 @@ impl MemberClients {
             return Err(ActError::Conflict(format!("member {} has no address now", call.to)));
         };
         let channel = self.channel(url, seen.admin_tls.get(url))?;
-        // Treat a rejected role change as a failure, so that the status shows it. It usually has a lasting cause, such as quorum
-        // registers.
+        // Treat a rejected role change as a failure, so that the status shows it. The rejection usually has a lasting cause, such as
+        // quorum registers that would not be replicated.
         let is_role_change = matches!(call.request, MemberRequest::ChangeRole(_));
         match tokio::time::timeout(CHANGE_LIMIT, send(channel, call.request)).await {
             Ok(Ok(())) => Ok(()),
@@ -509,7 +509,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_record_uid_is_the_idempotency_key_of_add_learner() {
+    fn the_member_record_uid_is_the_idempotency_key_of_add_learner() {
         let record = RecordRef { name: "orders-b7xk2".into(), uid: "u-1".into(), resource_version: "7".into() };
         let expect = ConfigId { incarnation: 1, term: 2, index: 3 };
         let step = MemberStep::AddLearner { record, leader: MemberId(9), expect };

@@ -12,7 +12,8 @@ const FORGET_AFTER: Duration = Duration::from_secs(300);
 /// A log index, and a second counter whose change also counts as progress.
 type LogPosition = (u64, u64);
 
-/// The position of each stage of a member's log. None while the stage has no work to do.
+/// The position that each stage of a member's log (appending, flushing and committing) has reached. It is `None` while the stage has no
+/// work to do.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct LogPositions {
     appended: Option<LogPosition>,
@@ -32,7 +33,7 @@ impl LogPositions {
     }
 }
 
-/// How long each stage has had work and stayed at one position.
+/// For each stage of a member's log, how long the stage has had pending work without advancing.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct LogStalls {
     pub append_ms: u64,

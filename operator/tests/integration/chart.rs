@@ -42,7 +42,7 @@ fn check_generated(file: &str, wanted: &str) {
 }
 
 #[test]
-fn no_wildcard_is_granted_and_secrets_are_never_listed() {
+fn the_chart_grants_no_wildcard_and_no_permission_to_list_secrets() {
     for file in ["templates/_helpers.tpl", "templates/rbac.yaml"] {
         let text = read(file);
         let granted = |line: &&str| {
@@ -55,7 +55,7 @@ fn no_wildcard_is_granted_and_secrets_are_never_listed() {
             assert!(!line.contains('*'), "{file}: {line}");
         }
     }
-    // Secrets may be read only by name, because listing them reveals all of their contents.
+    // The operator may read Secrets only by name, because permission to list them reveals all of their contents.
     let helpers = read("templates/_helpers.tpl");
     let rules: Vec<&str> = helpers.split("resources: [secrets]").skip(1).collect();
     let [rule] = rules.as_slice() else { panic!("expected one RBAC rule for Secrets, found {}", rules.len()) };
@@ -68,7 +68,7 @@ fn no_wildcard_is_granted_and_secrets_are_never_listed() {
 
 /// Some tools add a `+` to the chart version, which is invalid in a label value.
 #[test]
-fn versions_are_sanitized_for_labels() {
+fn chart_versions_are_sanitized_for_use_as_label_values() {
     let helpers = read("templates/_helpers.tpl");
     let labels: Vec<&str> = helpers.lines().filter(|l| l.contains("set $own") && l.contains(".Chart.")).collect();
     assert_eq!(labels.len(), 2, "expected two version labels in _helpers.tpl");
@@ -102,10 +102,10 @@ fn every_chart_value_has_a_schema() {
     assert_eq!(schema["additionalProperties"], false);
 }
 
-/// If its own namespace is deleted, the operator must release the clusters in it before exiting, or their finalizers block the deletion
-/// forever.
+/// If the operator's own namespace is deleted, the operator must remove the finalizers of the clusters in that namespace before it
+/// exits. Otherwise they block the deletion forever.
 #[test]
-fn termination_grace_period_allows_releasing_the_clusters() {
+fn the_termination_grace_period_is_long_enough_to_remove_the_cluster_finalizers() {
     let text = read("templates/deployment.yaml");
     let key = "terminationGracePeriodSeconds: ";
     let seconds = text.lines().find_map(|line| line.trim().strip_prefix(key)).expect("the grace period is set");

@@ -107,7 +107,7 @@ fn check(cluster: &ValidatedCluster, rows: &[(&str, From, [bool; 4])]) {
 }
 
 #[test]
-fn default_policy_admits_the_namespace_peers_and_operator() {
+fn the_default_network_policy_admits_the_same_namespace_the_peers_and_the_operator() {
     let rows = [
         ("a pod of the namespace", pod("shop", SHOP), [true, false, false, false]),
         ("a member of the cluster", pod("shop", MEMBER), [true, true, false, false]),

@@ -205,7 +205,7 @@ fn missing_in(there: &Value, wanted: &Value, path: &str, missing: &mut Vec<Strin
 }
 
 #[test]
-fn omitted_selector_defaults_to_the_members() {
+fn an_omitted_label_selector_defaults_to_the_clusters_member_pods() {
     let made = pod::template(
         &wanted(&json!({"podTemplate": {
             "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "rack"}]}},
@@ -236,7 +236,7 @@ fn empty_security_context_lets_the_platform_choose_the_user() {
 }
 
 #[test]
-fn options_and_images_reach_the_member() {
+fn spec_options_and_images_are_passed_to_the_member_pod() {
     let made = pod::template(
         &wanted(&json!({
             "image": "registry.example/node:1", "imagePullPolicy": "Always", "imagePullSecrets": [{"name": "registry"}],
@@ -266,7 +266,7 @@ fn options_and_images_reach_the_member() {
 }
 
 #[test]
-fn request_logs_and_revocation_lists_reach_the_member() {
+fn request_log_and_revocation_list_settings_are_passed_to_the_member_pod() {
     let cluster = wanted(&json!({
         "options": {"auditLogLevel": "writes", "auditLogPrefixes": ["shop/", "blog/"], "slowRequestThreshold": "0.1s"},
         "tls": {"client": {"mode": "Required", "revocationListSecretRef": {"name": "revoked"}}},
@@ -321,7 +321,7 @@ fn only_the_seed_member_may_bootstrap() {
 }
 
 #[test]
-fn volume_has_its_statefulsets_uid_and_no_owner() {
+fn a_volume_claim_has_the_uid_of_its_statefulset_and_no_owner_reference() {
     let claim = objects::claim(&cluster(), RECORD, "uid-1");
     assert_eq!(claim.metadata.owner_references, None, "garbage collection must not delete data");
     golden("claim", &claim);
@@ -390,12 +390,12 @@ fn leader_service_has_an_endpoint_for_each_ip_family_of_the_leader() {
 }
 
 #[test]
-fn budget_requires_an_absolute_number_of_voters() {
+fn the_pod_disruption_budget_requires_an_absolute_number_of_voters() {
     golden("budget", &objects::budget(&cluster().identity, 2));
 }
 
 #[test]
-fn statefulset_round_trips_through_observe() {
+fn a_rendered_statefulset_is_observed_with_the_same_values() {
     let mut set = objects::stateful_set(&cluster(), facts(None, &[]));
     let fresh = observe::member_record(&set, None);
     assert_eq!((fresh.running, fresh.start, fresh.member_id), (Running::Stopped, None, None));

@@ -1,7 +1,7 @@
 //! `cargo xtask bench all`: measures every section of the performance and cost pages, and writes the results into them.
 //!
-//! The performance page is the list of its own benchmarks. Each measured section begins with its command, so the figures and the
-//! command that the page shows cannot disagree.
+//! The list of benchmarks is read from the performance page itself. Each measured section begins with its command, so the figures and
+//! the command that the page shows cannot disagree.
 
 use std::ops::Range;
 use std::process::{Command, Stdio};
@@ -56,7 +56,7 @@ fn with_results(page: &str, name: &str, commit: &str, output: &str) -> Result<St
     let section = sections(page)?.into_iter().find(|section| section.name == name);
     let results =
         section.and_then(|section| section.results).with_context(|| format!("{PAGE} has no section {name}"))?;
-    // The targets that benchmarks print are for developers.
+    // Omit the "Target" lines that benchmarks print, because they are meant for developers.
     let lines: Vec<&str> = output.lines().map(str::trim_end).filter(|line| !line.starts_with("Target")).collect();
     let text = lines.join("\n");
     let text = if text.starts_with('|') { text } else { format!("```text\n{text}\n```") };
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_results_of_the_measured_section_change() {
+    fn only_the_results_in_the_measured_section_of_the_page_are_replaced() {
         let page = section("a", ": old\n") + &section("b", ": old\n");
         let first = section("a", ", at commit c1:\n\n| new |\n\n");
         let page = with_results(&page, "a", "c1", "| new |\n").unwrap();
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_section_without_an_end_is_rejected() {
+    fn a_benchmark_section_without_an_end_marker_is_rejected() {
         let page = section("a", "").replace(END, "") + &section("b", "");
         assert!(sections(&page).unwrap_err().to_string().starts_with("docs/performance.md:2:"));
     }

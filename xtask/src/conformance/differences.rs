@@ -4,7 +4,7 @@ use super::ConformanceSuite;
 
 #[derive(Debug)]
 pub(super) struct KnownDifference {
-    /// Case names, which may end in `*`. Every case that matches must differ.
+    /// Case names, which may end in `*`. Every matching case must have different outcomes on etcd and Quorate.
     pub cases: &'static [&'static str],
     /// Text that the failure's output must contain, so that a failure with another cause is still reported.
     pub symptom: &'static str,

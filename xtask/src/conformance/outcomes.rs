@@ -39,8 +39,9 @@ fn is_below(case: &str, parent: &str) -> bool {
     case.strip_prefix(parent).is_some_and(|rest| rest.starts_with('/'))
 }
 
-/// Parses the outcomes of `test` and its subtests. A parent is listed only if it failed and none of its subtests did. A run without a
-/// final result crashed or timed out, and counts as failed as a whole, so that a retry includes the subtests that never began.
+/// Parses the outcomes of `test` and its subtests. A parent test is listed only if it failed and none of its subtests did. A run
+/// without a final result has crashed or timed out. Such a run counts as failed as a whole, so that a retry includes the subtests that
+/// never began.
 pub(super) fn parse(test: &str, log: &str) -> CaseOutcomes {
     if !log.lines().any(|line| matches!(line, "PASS" | "FAIL")) {
         return CaseOutcomes::from([(test.to_owned(), CaseOutcome::Fail { output: log.to_owned() })]);
@@ -76,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn only_leaf_subtests_are_counted() {
+    fn only_leaf_subtests_are_counted_as_conformance_results() {
         let log =
             "=== RUN T\n=== RUN T/a\n=== RUN T/ab\n--- FAIL: T (1s)\n  --- PASS: T/a (0s)\n  --- FAIL: T/ab (0s)\nFAIL";
         assert_eq!(words(log), ["T/a pass", "T/ab FAIL"]);
@@ -84,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn crashes_and_failures_outside_subtests_are_not_lost() {
+    fn crashes_and_failures_outside_subtests_are_reported() {
         assert_eq!(words(""), ["T FAIL"]);
         assert_eq!(words("=== RUN T\n=== RUN T/a\npanic: timeout"), ["T FAIL"]);
         assert_eq!(words("--- FAIL: T (1s)\n  --- PASS: T/a (0s)\nFAIL"), ["T FAIL", "T/a pass"]);

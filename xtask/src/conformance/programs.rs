@@ -11,7 +11,7 @@ use crate::{cmd, tools};
 
 const ETCD_TESTS: &str = "go.etcd.io/etcd/tests/v3";
 const BUILD_LIMIT_SECONDS: u64 = 45 * 60;
-/// A package whose only purpose is to make cargo download the crate.
+/// The manifest of a dummy package whose only purpose is to make Cargo download the crate under test.
 const CRATE_MANIFEST: &str = r#"
 package = { name = "download", edition = "2024" }
 lib = { path = "unused.rs" }

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unexplained_and_obsolete_differences_are_reported() {
+    fn unexplained_differences_from_etcd_and_obsolete_explanations_are_reported() {
         let fail = |output: &str| CaseOutcome::Fail { output: output.to_owned() };
         let known = [KnownDifference { cases: &["Known"], symptom: "refused", reason: "by design" }];
         for (case, etcd, quorate, expected) in [

@@ -13,7 +13,7 @@ use crate::cmd;
 use crate::tools::{self, run::Run};
 
 const TEST_LIMIT_SECONDS: u64 = 20 * 60;
-/// The cases of tests/common have deadlines of a few seconds, which a busy machine can miss.
+/// The number of retries for the cases of tests/common. They have deadlines of a few seconds, which a busy machine can miss.
 const COMMON_RETRIES: usize = 2;
 
 struct SuiteRun {
@@ -73,7 +73,7 @@ impl SuiteRun {
 
     fn command(&self) -> Run {
         let bin = self.dir.join("bin");
-        // Both servers get etcd's default timing.
+        // Run both servers with etcd's default heartbeat interval and election timeout.
         let run =
             isolated(&bin.join("suite")).env("ETCD_ELECTION_TIMEOUT", "1000").env("ETCD_HEARTBEAT_INTERVAL", "100");
         run.dir(&bin).arg("-bin-dir").arg(&bin).limit(TEST_LIMIT_SECONDS)

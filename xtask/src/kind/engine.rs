@@ -26,8 +26,9 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 /// Shutdown gives each container ten seconds to stop.
 const STOP_LIMIT: Duration = Duration::from_secs(40);
 
-/// Raises the containers' CPU shares under cgroup v1. By default they share the weight of a single process (1024), so a concurrent build
-/// would starve the members and cause elections. Does nothing if the file does not exist.
+/// A script that raises the containers' CPU shares under cgroup v1. By default, all containers together have the weight of a single
+/// process (1024), so a concurrent build would starve the members and cause elections. The script does nothing if the cgroup file does
+/// not exist.
 const WEIGH_CONTAINERS: &str = "f=/sys/fs/cgroup/cpu/docker/cpu.shares; [ ! -e $f ] || echo 16384 >$f";
 
 /// Saves the IP forwarding setting and the FORWARD policy, which Docker changes, so that they can be restored at shutdown.
@@ -157,12 +158,12 @@ fn start() -> Result<Engine> {
         format!("--pidfile={}", pid_file().display()),
         format!("--host=unix://{}", socket().display()),
         format!("--group={}", group.trim()),
-        // kind creates its own network.
+        // Create no default bridge, because kind creates its own network.
         "--bridge=none".to_owned(),
         "--log-level=warn".to_owned(),
     ];
     if !has_resource_capability()? {
-        // Copy the wrapper to the cache, because the engine can outlive the checkout that started it.
+        // Copy the runc wrapper to the cache, because the engine can outlive the checkout that started it.
         let detour = cache_dir().join("bin").join("runc-without-resource-cap");
         fs::create_dir_all(cache_dir().join("bin")).context("cannot create the cache's bin directory")?;
         fs::copy(root().join("e2e/rig/node/bin/runc-without-resource-cap"), &detour)
@@ -270,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn single_quotes_are_escaped() {
+    fn shell_quoting_escapes_single_quotes() {
         assert_eq!(quoted("ENV A='b'"), r"'ENV A='\''b'\'''");
     }
 }

@@ -60,7 +60,7 @@ impl fmt::Display for MutantCheck {
 }
 
 impl MutantCheck {
-    /// Returns this check and, for the simulator, the same run with the seeds up to `seeds_max`.
+    /// Returns this check. For a simulator check, also returns the same check with each other seed up to `seeds_max`.
     pub fn with_other_seeds(&self, seeds_max: u64) -> Vec<MutantCheck> {
         let mut checks = vec![self.clone()];
         if let MutantCheck::Sim { seed: listed, flags } = self {
@@ -141,7 +141,7 @@ impl CheckRunner {
                 command.args(["--seed", &seed.to_string()]).args(flags);
             }
         }
-        // Resolving a backtrace can take longer than the check itself.
+        // Disable backtraces, because resolving one can take longer than the check itself.
         command.envs([("RUST_BACKTRACE", "0"), ("ALL_FAULTS", "1")]);
         let mut log = tempfile::tempfile()?;
         command.env(VARIABLE, mutant).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log.try_clone()?);

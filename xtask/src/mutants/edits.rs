@@ -54,7 +54,7 @@ impl SourceEdit {
 /// Source code without whitespace and line comments.
 struct SqueezedCode {
     bytes: Vec<u8>,
-    /// The position of each byte in the source.
+    /// For each remaining byte, its position in the original source.
     offsets: Vec<usize>,
 }
 
@@ -103,7 +103,8 @@ fn render(source: &str, span: Range<usize>, mut sites: &[(Range<usize>, &SourceE
     Ok(text + &source[done..span.end])
 }
 
-/// Adds the function that the edits call to the root module of a crate, and silences the warnings that they cause.
+/// Adds the run-time switch function, which the edits call, to the root module of a crate. Also silences the warnings that the edits
+/// cause.
 pub fn add_switch(crate_root: &str) -> String {
     format!(
         "#![allow(unused)] {crate_root}
@@ -132,13 +133,13 @@ mod tests {
     }
 
     #[test]
-    fn whitespace_and_comments_are_ignored() {
+    fn mutation_patterns_ignore_whitespace_and_comments() {
         let text = applied("f(\"//\"); // g();\n  g( );", &[(EditKind::Statements, "\"//\"); «g();»", "h();")]);
         assert_eq!(text.expect("it applies"), "f(\"//\"); // g();\n  if on(\"0\") { h(); } else { g( ); }");
     }
 
     #[test]
-    fn edits_can_be_nested_and_share_a_site() {
+    fn mutation_edits_can_be_nested_and_can_share_a_source_location() {
         let edits = [
             (EditKind::Expression, "«b»", "c"),
             (EditKind::Raw, "«a + b»", "[$active, $original]"),

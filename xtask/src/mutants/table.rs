@@ -148,7 +148,7 @@ mod tests {
     const SAMPLE: &str = "mutant a\n breaks r\n bug A bug.\n detect sim 1\n file x/src/y.rs\n expr «b»\n with c\n";
 
     #[test]
-    fn every_edit_in_the_table_applies_exactly_once() {
+    fn every_edit_in_the_mutant_table_matches_the_source_exactly_once() {
         let table = MutantTable::read(&cmd::root()).expect("the table is valid");
         let mut problems = Vec::new();
         for (file, edits) in table.edits_by_file() {
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn inconsistent_tables_are_rejected() {
+    fn inconsistent_mutant_tables_are_rejected() {
         let error = |text: String| format!("{:#}", MutantTable::parse(&text).expect_err("the table is invalid"));
         assert_eq!(error(format!("rule r R.\n{SAMPLE}{SAMPLE}")), "two mutants are named a");
         assert_eq!(error(format!("rule r R.\nrule s S.\n{SAMPLE}")), "rule s has no mutant");

@@ -25,7 +25,8 @@ pub fn files(programs: &Programs) -> Result<()> {
     package(programs, tempfile::tempdir()?.path())
 }
 
-/// Renders the chart with numeric tags, and with the values of earlier charts as `--reuse-values` does.
+/// Checks that the chart renders with numeric image tags, and with the values of earlier charts, as `helm upgrade --reuse-values`
+/// supplies them.
 fn chart() -> Result<()> {
     let render = |chart: &Path| anyhow::Ok(helm("template")?.arg("quorate").arg(chart));
     let chart = cmd::root().join("charts/quorate");

@@ -10,7 +10,7 @@ use crate::tools::write;
 
 pub const CHECKSUMS: &str = "SHA256SUMS";
 pub const SIGNATURE: &str = "SHA256SUMS.sig";
-/// The SSH signature namespace, which prevents a signature that the key made for another purpose from being accepted.
+/// The SSH signature namespace. It ensures that a signature made with the same key for another purpose is not accepted.
 const SIGNATURE_NAMESPACE: &str = "quorate-release";
 
 /// Lists every file in `dir`, and signs the list if there is a key.

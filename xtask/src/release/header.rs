@@ -8,7 +8,8 @@ use anyhow::{Context, Result};
 
 use super::platform::{DARWIN_AMD64, DARWIN_ARM64, LINUX_AMD64, LINUX_ARM64, ReleasePlatform};
 
-/// Linkers put the ELF program headers directly after the file header.
+/// The number of bytes to read from the start of a program. This is enough because linkers put the ELF program headers directly after
+/// the file header.
 const HEADER_BYTES_MAX: u64 = 64 << 10;
 /// The magic numbers of 64-bit little-endian files.
 const ELF: &[u8] = b"\x7fELF\x02\x01";
@@ -83,7 +84,7 @@ pub mod tests {
     }
 
     #[test]
-    fn every_platform_is_recognized_unless_the_header_is_truncated() {
+    fn the_platform_is_recognized_from_an_executable_header_unless_it_is_truncated() {
         for platform in PLATFORMS {
             let bytes = example(platform, false);
             assert_eq!(parse(&bytes), Some(ProgramHeader { platform, needs_loader: false }));
@@ -93,7 +94,7 @@ pub mod tests {
     }
 
     #[test]
-    fn the_system_shell_is_a_dynamic_program_of_the_host() {
+    fn the_system_shell_is_detected_as_dynamically_linked_for_the_host_platform() {
         let expected = ProgramHeader { platform: ReleasePlatform::host().unwrap(), needs_loader: true };
         assert_eq!(read(Path::new("/bin/sh")).unwrap(), expected);
     }

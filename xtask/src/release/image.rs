@@ -48,7 +48,8 @@ fn qualified(repository: &str) -> String {
     }
 }
 
-/// Builds the image archive. Dynamically linked programs, which only tests package, get the host's shared libraries.
+/// Builds the image archive. For dynamically linked programs, which are packaged only in tests, the image also includes the host's
+/// shared libraries.
 pub fn build(
     platform: ReleasePlatform,
     bin: &Path,
@@ -116,7 +117,7 @@ mod tests {
     use crate::tools::run::Run;
 
     #[test]
-    fn a_repository_may_have_a_port_but_no_tag() {
+    fn an_image_repository_may_have_a_port_but_no_tag() {
         for good in ["quorate", "team/quorate", "localhost:5000/quorate", "example.com/a_b/c-d"] {
             assert!(parse_repository(good).is_ok(), "{good}");
         }
@@ -126,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dynamic_program_gets_its_loader_and_libraries() {
+    fn the_image_includes_the_loader_and_libraries_of_a_dynamically_linked_program() {
         let dir = tempfile::tempdir().unwrap();
         let host = ReleasePlatform::host().unwrap();
         build(host, Path::new("/bin"), &["sh"], "quorate", "test", &dir.path().join("image.tar")).unwrap();

@@ -170,7 +170,7 @@ fn package_platform(
     Ok(())
 }
 
-/// The files of the release in `out`. Fails if the directory holds anything else.
+/// Returns the files of an earlier release in `out`. Fails if the directory contains anything else.
 fn earlier_release(out: &Path) -> Result<Vec<String>> {
     if !out.exists() {
         return Ok(Vec::new());

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_workflow_builds_every_platform() {
+    fn the_release_workflow_builds_every_platform() {
         let workflow = std::fs::read_to_string(crate::cmd::root().join(".github/workflows/programs.yaml")).unwrap();
         for platform in PLATFORMS {
             assert!(workflow.contains(&format!("platform: {platform},")), "{platform}");

@@ -12,7 +12,7 @@ use crate::cmd::Programs;
 use crate::kind::copy;
 use crate::tools::run::Run;
 
-/// jemalloc aborts on a kernel with larger pages than it was compiled for. arm64 kernels use up to 64 KiB.
+/// The largest page size of arm64 kernels. jemalloc aborts on a kernel whose pages are larger than those it was compiled for.
 const ARM64_PAGE_BYTES: u64 = 64 << 10;
 const PAGE_SIZE_SETTING: &str = "AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE";
 
@@ -26,7 +26,7 @@ pub fn strip(programs: &Programs, names: &[&str], into: &Path, packaging: Packag
     })
 }
 
-/// The platforms that have a subdirectory in `dir`. Any other entry is an error, so that none is left out unnoticed.
+/// Returns the platforms that have a subdirectory in `dir`. Any other entry is an error, so that no platform is silently omitted.
 pub fn platforms_in(dir: &Path) -> Result<Vec<ReleasePlatform>> {
     let (names, known) = (file_names(dir)?, PLATFORMS.map(|platform| platform.to_string()));
     let expected = format!("expected subdirectories named {}", known.join(", "));
@@ -37,8 +37,8 @@ pub fn platforms_in(dir: &Path) -> Result<Vec<ReleasePlatform>> {
     Ok(PLATFORMS.into_iter().filter(|platform| names.contains(&platform.to_string())).collect())
 }
 
-/// Copies the programs of a platform and makes them executable, because workflow artifacts lose their modes.
-/// The bytes stay unchanged: on macOS, they include a code signature.
+/// Copies the programs of a platform and makes them executable, because CI workflow artifacts lose their file modes. The contents are
+/// not modified, because on macOS they include a code signature.
 pub fn import(platform: ReleasePlatform, from: &Path, into: &Path) -> Result<()> {
     check_headers(platform, from, Packaging::Release)?;
     for name in platform.programs() {
@@ -61,7 +61,7 @@ pub fn check_headers(platform: ReleasePlatform, dir: &Path, packaging: Packaging
     Ok(())
 }
 
-/// The checks that run a program, and therefore apply only to the host's platform.
+/// Runs the checks that must execute a program, and that therefore apply only to the host's platform.
 pub fn check_native(dir: &Path, packaging: Packaging) -> Result<()> {
     for name in ["quorate-node", "quorate-operator"] {
         let run = Run::new(dir.join(name), format!("running {name}")).arg("--version");
@@ -104,7 +104,7 @@ pub mod tests {
     }
 
     #[test]
-    fn a_missing_foreign_or_dynamic_program_is_refused() {
+    fn import_refuses_missing_programs_other_platforms_and_dynamic_linking() {
         let dir = tempfile::tempdir().unwrap();
         let (from, into) = (dir.path().join("from"), dir.path().join("into"));
         let error = || format!("{:#}", import(LINUX_ARM64, &from, &into).unwrap_err());
@@ -133,7 +133,7 @@ pub mod tests {
     }
 
     #[test]
-    fn arm64_builds_support_the_largest_pages() {
+    fn arm64_builds_support_the_largest_memory_page_size() {
         check_page_size("node", "Quantum size: 16\nPage size: 65536\n").unwrap();
         assert!(check_page_size("node", "Page size: 4096\n").unwrap_err().to_string().contains(PAGE_SIZE_SETTING));
         assert!(check_page_size("node", "").is_err());

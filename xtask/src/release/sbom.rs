@@ -44,7 +44,7 @@ fn document(tree: &str, lock: &str, packages: &[&str]) -> Result<Value> {
         let purl = format!("pkg:cargo/{name}@{}", version.replace('+', "%2B"));
         let mut component = json!({"type": "library", "bom-ref": purl, "purl": purl, "name": name, "version": version});
         if !license.is_empty() {
-            // Older crates separate alternatives with a slash, which is not SPDX.
+            // Older crates separate alternative licenses with a slash, which is not valid SPDX.
             let expression = license.split('/').map(str::trim).collect::<Vec<_>>().join(" OR ");
             component["licenses"] = json!([{"expression": expression}]);
         }

@@ -27,7 +27,7 @@ const PURE_PACKAGES: [&str; 11] = [
 /// The package with the most tests that start members. Its run time determines how long the integration tests take.
 const MEMBER_PACKAGE: &str = "quorate-node";
 const CONCURRENT_PROGRAMS: usize = 3;
-/// The time limit of one test program, which only a hang reaches. The output then names the tests that were still running.
+/// The time limit of one test program, which is reached only if a test hangs. The output then names the tests that were still running.
 const PROGRAM_LIMIT: &str = "40m";
 
 /// The tests of the pure crates, and the examples in all documentation comments.

@@ -170,7 +170,7 @@ fn run_lanes(report: &TestReport, parts: &[&TestPart], tier: Tier) {
     });
 }
 
-/// Runs a part in a child process and prints its output at the end, so that the output of the lanes does not interleave.
+/// Runs a test part in a child process and prints its output at the end, so that the output of parallel parts does not interleave.
 fn run_with_log(part: &TestPart, tier: Tier) -> Result<()> {
     let path = cmd::report_path(&format!("{}.log", part.name))?;
     eprintln!("output: {}", path.display());
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn each_tier_includes_the_parts_of_the_smaller_tiers() {
+    fn each_test_tier_includes_the_parts_of_the_smaller_tiers() {
         let [fast, default, full] =
             [(true, false), (false, false), (false, true)].map(|(a, b)| names(&[], a, b).unwrap());
         assert!(fast.iter().all(|name| default.contains(name)) && !fast.contains(&"kubernetes"));
@@ -203,14 +203,14 @@ mod tests {
     }
 
     #[test]
-    fn named_parts_run_alone_and_unknown_names_are_refused() {
+    fn only_the_named_test_parts_run_and_unknown_names_are_refused() {
         assert_eq!(names(&["chaos", "format"], false, false).unwrap(), ["format", "chaos"]);
         let error = names(&["chaoss"], false, true).unwrap_err().to_string();
         assert!(error.contains("\"chaoss\"") && error.contains("chaos,"), "{error}");
     }
 
     #[test]
-    fn the_manual_describes_every_part() {
+    fn the_manual_describes_every_part_of_the_test_suite() {
         let page = std::fs::read_to_string(crate::cmd::root().join("docs/internals/testing.md")).unwrap();
         for part in PARTS {
             assert!(page.contains(&format!("| `{}` |", part.name)), "docs/internals/testing.md lacks {}", part.name);

@@ -1,4 +1,4 @@
-//! The table of test parts: what each one needs and runs.
+//! The table of test parts (the named steps of `cargo xtask test`), with the prerequisites and the action of each.
 
 use std::process::Command;
 
@@ -16,7 +16,7 @@ pub enum Tier {
     Full,
 }
 
-/// What a part needs from the machine, in the order of installation.
+/// The prerequisites that a test part can have, in the order in which they are installed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Needs {
     Rustfmt,
@@ -53,8 +53,8 @@ impl Needs {
 /// A group of test parts that run one after another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lane {
-    /// Parts that run real processes. Running two at once would be no faster, because each generates load and polls for as long as it
-    /// lasts.
+    /// Parts that run real processes. Running two at once would be no faster, because each one generates load and polls throughout its
+    /// run.
     Foreground,
     /// Parts that do not depend on real time. They run at the lowest CPU priority, and so use the time in which the foreground lane is
     /// idle.
@@ -108,7 +108,8 @@ pub static PARTS: &[TestPart] = {
         part("packaging", Default, Foreground, &[Build, History, Go, Python], |run| {
             release::check::files(&run.programs()?)
         }),
-        // Before `integration`: the scenarios mostly wait, which leaves the processors to the background lane and its test build.
+        // This part precedes `integration`, because its scenarios mostly wait. That leaves the processors free for the background lane,
+        // which builds the tests.
         part("kubernetes", Default, Foreground, &[Build, Kind, Servers, Go], |run| {
             suite::kubernetes_suite(&run.programs()?, &E2eArgs::on_kind(false)).and(kind::down())
         }),
@@ -166,7 +167,7 @@ impl TestRun {
         TestRun { tier }
     }
 
-    /// The programs that the setup built.
+    /// Returns the programs that were built during setup.
     fn programs(&self) -> Result<Programs> {
         let built = Programs { dir: cmd::target_dir().join(BuildProfile::Test.output_dir()?), is_static: false };
         Ok(Programs::prebuilt("QUORATE_PROGRAMS")?.unwrap_or(built))

@@ -1,4 +1,4 @@
-//! Finds everything that a test run needs and cannot install itself, before anything is built.
+//! Detects, before anything is built, the missing prerequisites that a test run cannot install itself.
 
 use std::process::Command;
 
@@ -8,7 +8,7 @@ use super::parts::Needs;
 use crate::baseline::{PRERELEASE, RELEASE_0_1, RELEASE_0_3};
 use crate::{build, cmd, console, kind, tools};
 
-/// Go 1.21 and later download the newer toolchain that a module asks for.
+/// The minimum Go version. Go 1.21 and later automatically download a newer toolchain if a module requires one.
 const GO_MIN: (u32, u32) = (1, 21);
 const PYTHON_MIN: (u32, u32) = (3, 11);
 const NODE_MIN: (u32, u32) = (20, 0);
@@ -107,7 +107,7 @@ fn missing(needs: &[Needs], host: &HostFacts) -> Vec<String> {
     require(
         Needs::Kind,
         host.has_docker_engine || host.can_install_packages,
-        "kind needs Docker: start an engine, or run on Debian as root or with passwordless sudo so that one is installed",
+        "kind needs Docker: start a Docker engine, or run on Debian as root or with passwordless sudo to have one installed",
     );
     require(
         Needs::History,

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-/// Interval for checking whether the child has exited, which is negligible compared with its run time.
+/// Interval for checking whether the child has exited. The delay that this adds is negligible compared with the child's run time.
 const POLL: Duration = Duration::from_millis(20);
 /// How long to keep reading after the child exits, since a surviving grandchild can hold the pipes open indefinitely.
 const DRAIN_LIMIT: Duration = Duration::from_secs(2);
@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeout_kills_the_program_and_names_its_purpose() {
+    fn a_timeout_kills_the_program_and_the_error_names_the_programs_purpose() {
         let run = Run::new("sh", "sleeping").args(["-c", "echo begun; exec sleep 60"]).limit(5);
         let error = run.output().unwrap_err().to_string();
         assert!(error.starts_with("sleeping: no end after 5 s"), "{error}");

@@ -46,7 +46,7 @@ fn crash_at_every_step(crash: impl Fn(&mut Shop)) {
 }
 
 #[test]
-fn the_coordinator_is_killed_at_every_step() {
+fn transactions_stay_atomic_when_the_coordinator_is_killed_at_any_step() {
     crash_at_every_step(|shop| {
         let member = &mut shop.cluster.members[0];
         member.kill();
@@ -56,17 +56,17 @@ fn the_coordinator_is_killed_at_every_step() {
 }
 
 #[test]
-fn the_adapter_is_killed_at_every_step() {
+fn transactions_stay_atomic_when_the_adapter_is_killed_at_any_step() {
     crash_at_every_step(Shop::restart_adapter);
 }
 
 #[test]
-fn the_database_is_killed_at_every_step() {
+fn transactions_stay_atomic_when_the_database_is_killed_at_any_step() {
     crash_at_every_step(|shop| shop.postgres.crash());
 }
 
 #[test]
-fn recovery_fetches_a_decision_that_is_not_delivered() {
+fn recovery_fetches_a_decision_that_the_coordinator_could_not_deliver() {
     let mut shop = Shop::open();
     shop.postgres.sql("BEGIN; PREPARE TRANSACTION 'another manager'");
     let _lost = shop.relay.pause_at(Before("COMMIT PREPARED"), || shop.begin(sale("apple")));
@@ -78,7 +78,7 @@ fn recovery_fetches_a_decision_that_is_not_delivered() {
     assert_contains(&shop.run(&["resolve", &id, "abort", "--coordinator-is-gone"]).unwrap_err(), "could not be asked");
     shop.config["clusters"][0]["secretDir"].take();
 
-    // Neither an address that the coordinator does not know nor a broken statement prevents recovery.
+    // Recovery succeeds even if the adapter moves to an address unknown to the coordinator and has an invalid statement.
     shop.address = format!("127.0.0.1:{}", free_port());
     shop.config["listen"] = shop.address.clone().into();
     shop.config["statements"]["record"]["sql"] = "SELECT * FROM missing".into();

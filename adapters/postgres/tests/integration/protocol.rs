@@ -29,7 +29,7 @@ fn inspect(shop: &Shop, number: u64) -> (ShareState, Option<bool>) {
 }
 
 #[test]
-fn repeated_late_and_contradictory_messages_change_nothing() {
+fn repeated_late_and_contradictory_protocol_messages_do_not_change_the_outcome() {
     let mut shop = Shop::open();
     assert_eq!(inspect(&shop, 1), (ShareState::Absent, None));
     let vote = prepare(&shop, 1);
@@ -72,7 +72,7 @@ fn repeated_late_and_contradictory_messages_change_nothing() {
 }
 
 #[test]
-fn an_abort_releases_the_rows_of_a_running_prepare() {
+fn an_abort_releases_the_row_locks_of_a_prepare_in_progress() {
     let mut shop = Shop::without_adapter(Testbed::start(1, &[]));
     shop.config["statements"]["hang"] = serde_json::json!({"sql": "SELECT pg_sleep(600)::text"});
     shop.config["database"]["statementTimeout"] = "8s".into();
@@ -110,7 +110,7 @@ fn an_abort_releases_the_rows_of_a_running_prepare() {
 }
 
 #[test]
-fn lock_waits_end_and_do_not_block_decisions() {
+fn row_lock_waits_time_out_and_do_not_block_commit_or_abort_decisions() {
     let mut shop = Shop::open();
     assert!(prepare(&shop, 1).yes);
     let cause = prepare(&shop, 2).abort_cause.unwrap();

@@ -38,7 +38,7 @@ pub fn share(participant: &str, puts: &[(&str, &str)]) -> pb::Share {
     pb::Share { participant: participant.into(), operations: puts.iter().map(put).collect(), ..Default::default() }
 }
 
-/// Records one sale on both sides and charges 1 for it.
+/// Builds a transaction that records one sale in both the cluster and the database, and charges an amount of 1.
 pub fn sale(id: &str) -> pb::ExecuteRequest {
     let billing = share("billing", &[("record", &json!([id, "alice"]).to_string()), ("charge", r#"["alice",1]"#)]);
     pb::ExecuteRequest { shares: vec![share("stock", &[(id, "sold")]), billing], ..Default::default() }

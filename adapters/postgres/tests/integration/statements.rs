@@ -97,7 +97,7 @@ fn values_round_trip_and_bad_statements_prevent_startup() {
 }
 
 #[test]
-fn settings_roles_and_session_locks_do_not_reach_the_next_caller() {
+fn session_settings_roles_and_locks_do_not_leak_to_the_next_caller() {
     let mut shop = Shop::without_adapter(Testbed::start(1, &[]));
     shop.config["database"]["connections"] = 1.into();
     let sql = "SELECT set_config('search_path', 'elsewhere', false), pg_advisory_lock(7)::text";
@@ -126,7 +126,7 @@ fn settings_roles_and_session_locks_do_not_reach_the_next_caller() {
     assert_eq!(shop.settled_sales(), ["apple"]);
     assert_eq!(shop.postgres.sql("SELECT string_agg(author, ' ') FROM notes"), "tenant tenant");
 
-    // Release 0.3 prepared such a transaction with the role that the statement had set as its owner.
+    // In release 0.3, the role that a statement had set became the owner of the prepared transaction.
     let (id, to) = ("1f.1.1".to_owned(), request(&shop, 1).to);
     let gid = format!("quorate:{:x}:{id}", to.unwrap().cluster_id);
     shop.postgres.sql(&format!("BEGIN; SET LOCAL ROLE tenant; DELETE FROM notes; PREPARE TRANSACTION '{gid}'"));

@@ -23,7 +23,8 @@ use crate::{ClientConfig, Error, Outcome, Reason, Result};
 
 /// How long to wait for an endpoint or address to respond before the next is tried in parallel.
 const STAGGER: Duration = Duration::from_millis(250);
-/// Each unread watch occupies up to one stream window. The connection window is large so that other calls proceed.
+/// The HTTP/2 flow-control window per stream. Each unread watch can fill its stream window, so the connection window is much larger,
+/// which lets other calls proceed.
 const STREAM_WINDOW: u32 = 2 << 20;
 const CONNECTION_WINDOW: u32 = 1 << 30;
 
@@ -37,7 +38,7 @@ pub(super) struct MemberLink {
     pub config: Arc<LoadedConfig>,
     /// The position of the endpoint in the rotation.
     pub turn: usize,
-    /// Set when the client abandons the member because it cannot reach its peers. Each open call has a receiver.
+    /// Set when the client abandons the member because the member cannot reach its peers. Each open call has a receiver.
     pub is_isolated: watch::Sender<bool>,
 }
 
@@ -72,7 +73,8 @@ pub(super) async fn any(options: &ClientConfig, next: &mut usize, probe: Option<
     let uses_tls = config.endpoints.iter().any(is_https);
     let tls = uses_tls.then(|| super::tls::connector(&config, options.insecure_skip_verify)).transpose()?;
     let mut untried = *next..*next + config.endpoints.len();
-    // Advance now, so that the call after a cancelled call does not start at the same unresponsive endpoint.
+    // Advance the index before connecting, so that if this call is cancelled, the next call does not start at the same unresponsive
+    // endpoint.
     *next += 1;
     let (mut attempts, mut failures) = (FuturesUnordered::new(), Vec::new());
     loop {
@@ -184,8 +186,8 @@ async fn one_address(
             "no gRPC response ({cause}); check the port, and use https:// if it requires TLS"
         )));
     }
-    // With TLS 1.3, a rejected client certificate is reported after the handshake, and a failed write can hide the alert.
-    // Connect again and only read.
+    // With TLS 1.3, the server rejects a client certificate only after the handshake, and a failed write can hide its TLS alert. To
+    // receive the alert, connect again and read without writing.
     let mut socket = BufReader::new(open_socket(options, endpoint, tls, address).await?);
     match timeout(Duration::from_secs(1), socket.fill_buf()).await {
         Ok(Err(error)) => Err(tls_failure(&error)),
@@ -208,7 +210,7 @@ async fn open_socket(
         Box::new(socket)
     };
     let Some(tls) = tls else { return Ok(socket) };
-    // As in etcd, a socket file named HOST:PORT is verified as HOST.
+    // As in etcd, if the socket file is named HOST:PORT, the server certificate is verified against HOST.
     let socket_host = path.as_deref().map(|path| {
         let file = path.rsplit('/').next().unwrap_or(path);
         file.rsplit_once(':').map_or("localhost", |(host, _)| host)

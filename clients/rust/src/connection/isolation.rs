@@ -16,7 +16,8 @@ use crate::{ClientConfig, Error, Outcome, Reason};
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(300);
 /// How long a probe may take before other members are tried.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-/// After an election, all members answer at about the same time. The current member gets this long to answer.
+/// The extra time that the current member has to answer a probe before the client fails over. After an election, all members answer at
+/// about the same time.
 const GRACE: Duration = Duration::from_millis(200);
 /// The time limit for one search for a reachable member, so that the next search retries members that were down.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -49,8 +50,8 @@ pub(super) async fn replacement(config: &ClientConfig, link: &MemberLink, probe:
     };
     let search = async {
         sleep(PROBE_TIMEOUT).await;
-        // The probe may be queued behind a large transfer, which a failover would only restart. A ping sent now is queued behind both,
-        // so wait for its response first.
+        // The probe may merely be queued behind a large transfer, which a failover would restart. A ping sent now is queued behind the
+        // transfer and the probe, so wait for the ping's response before failing over.
         link.send(probe::ping().ok()?).await.ok()?;
         let other = dial::any(config, &mut (link.turn + 1), Some(probe)).await.ok()?;
         sleep(GRACE).await;

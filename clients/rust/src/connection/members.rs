@@ -238,7 +238,7 @@ impl MemberSelector {
         }
     }
 
-    /// Applies the rules of [`MemberSelector::send`] to a call that fails after its headers.
+    /// Handles a call that fails after its response headers were received, by the same rules as [`MemberSelector::send`].
     fn note_late_failure(&self, link: &Arc<MemberLink>, error: &Error) {
         self.note_failure(link, error);
         if error.reason() == Reason::Unauthenticated {
@@ -260,7 +260,8 @@ impl MemberSelector {
 
     /// Returns whether the next attempt will present different credentials.
     fn renew_credentials(&self, link: &Arc<MemberLink>, sent: &AuthToken, error: &Error) -> bool {
-        // Without a token, a member that has since enabled authentication takes the user from the certificate.
+        // If authentication was enabled after the client connected, the request has no token, and the member takes the user name from
+        // the client certificate.
         let needs_login = link.config.login.is_some() && (sent.is_none() || error.reason() == Reason::Unauthenticated);
         if self.is_outdated(link) {
             self.abandon(link);

@@ -28,8 +28,8 @@ use crate::{ClientConfig, Result, locked};
 
 /// An authenticated channel to a cluster, for use with any generated stub. Clones share one socket.
 ///
-/// It logs in again when its token expires. After a member fails, freezes or loses its leader, the next call goes to
-/// another member. Unlike [`Client`](crate::Client), it does not retry the call that failed.
+/// The connection logs in again when its token expires. After a member fails, freezes or loses its leader, the next call goes to
+/// another member. Unlike [`Client`](crate::Client), a connection does not retry the call that failed.
 #[derive(Clone)]
 pub struct Connection(Route);
 

@@ -44,7 +44,8 @@ fn identity(cert: &LoadedPem, key: &LoadedPem, provider: &CryptoProvider) -> Res
     let der = der.map_err(|_| invalid("expected an unencrypted PEM PRIVATE KEY block"))?;
     let signer = provider.key_provider.load_private_key(der).map_err(|error| invalid(&error.to_string()))?;
     let identity = CertifiedKey::new(certificates(cert)?, signer);
-    // Other errors are left to the member, which accepts X.509 v1 certificates that rustls cannot parse.
+    // Report only a key mismatch. Other errors are ignored, because the member accepts X.509 v1 certificates, which rustls cannot
+    // parse.
     if identity.keys_match() == Err(InconsistentKeys::KeyMismatch.into()) {
         return Err(invalid(&format!("does not match {}", cert.label)));
     }

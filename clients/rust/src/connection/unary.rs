@@ -1,6 +1,7 @@
 //! The framing of calls with one request and one response.
 //!
-//! tonic's streaming codec and its metadata copies would cost more CPU than request IDs and retries together.
+//! Unary calls bypass tonic, because its streaming codec and metadata copies would cost more CPU time than request IDs and retries
+//! combined.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::header::{CONTENT_TYPE, TE};
@@ -140,7 +141,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_whole_message_with_status_0_is_a_success() {
+    async fn a_unary_call_succeeds_only_with_a_complete_message_and_grpc_status_ok() {
         let frame = UnaryCall::new("/a.B/C", &"hello".to_owned()).unwrap().frame;
         let ok = [("grpc-status", "0")];
         for (response, reason) in [

@@ -26,7 +26,7 @@ async fn enable(cluster: &Testbed) -> AuthClient<Connection> {
 }
 
 #[tokio::test]
-async fn stubs_and_watches_log_in_when_authentication_starts_and_tokens_expire() {
+async fn grpc_stubs_and_watches_log_in_when_authentication_is_enabled_or_a_token_expires() {
     let cluster = Testbed::start(1, &["--bcrypt-cost=4", "--auth-token-ttl=2"]);
     let config = |password: &str| ClientConfig {
         username: Some("old".into()),

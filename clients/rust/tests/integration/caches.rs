@@ -1,4 +1,4 @@
-//! Prefix caches. The scenario table covers transactions, compaction and restore.
+//! Tests of prefix caches. Transactions, compaction and restore are covered by the table-driven scenario tests instead.
 
 use crate::{single, soon};
 

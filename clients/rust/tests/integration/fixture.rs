@@ -1,4 +1,4 @@
-//! The member that applications start in their tests.
+//! Tests of `TestMember`, the member process that applications start in their own tests.
 
 use quorate_client::testing::TestMember;
 use quorate_testbed::program;

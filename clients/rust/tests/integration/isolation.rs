@@ -1,4 +1,4 @@
-//! A member that answers its clients but not its peers.
+//! Tests client failover from a member that answers its clients but cannot reach its peers.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::{connect, until, version};
 
-/// Shorter than the time that the first member needs to detect its own isolation.
+/// The time limit for a failover. It is shorter than the time that the first member needs to detect its own isolation.
 const LIMIT: Duration = Duration::from_secs(25);
 
 /// Starts a cluster with a relay task. After the task is aborted, the first member receives nothing from its peers, but they still

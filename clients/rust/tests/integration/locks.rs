@@ -13,7 +13,7 @@ use crate::{LONG, assert_fails, connect, single, soon, until, version};
 const TTL: Duration = Duration::from_secs(600);
 
 #[tokio::test]
-async fn tasks_that_share_a_client_exclude_each_other() {
+async fn a_lock_is_mutually_exclusive_between_tasks_that_share_a_client() {
     let (_cluster, client) = single().await;
     let tasks = (0..8).map(|_| client.clone()).map(|client| {
         tokio::spawn(async move {
@@ -64,7 +64,7 @@ async fn a_lost_lock_rejects_writes_and_a_waiter_queues_again() {
 }
 
 #[tokio::test]
-async fn a_holder_that_polls_notices_a_deleted_key() {
+async fn a_lock_holder_that_polls_detects_that_its_lock_key_was_deleted() {
     let (_cluster, client) = single().await;
     let lock = client.lock("l", Duration::from_secs(5)).await.unwrap();
     client.delete(lock.key()).await.unwrap();
@@ -72,7 +72,7 @@ async fn a_holder_that_polls_notices_a_deleted_key() {
 }
 
 #[tokio::test]
-async fn a_leader_that_cannot_renew_stops_before_the_next_is_elected() {
+async fn a_leader_that_cannot_renew_its_lease_stops_before_its_successor_is_elected() {
     let cluster = Testbed::start(3, &[]);
     let leader = cluster.leader();
     let [own, other] = [1, 2].map(|offset| &cluster.members[(leader + offset) % 3]);
@@ -98,7 +98,7 @@ async fn a_leader_that_cannot_renew_stops_before_the_next_is_elected() {
 }
 
 #[tokio::test]
-async fn a_waiter_keeps_its_place_when_the_client_fails_over() {
+async fn a_lock_waiter_keeps_its_queue_position_when_the_client_fails_over() {
     let (cluster, holder) = single().await;
     let (first, client) = (holder.lock("l", TTL).await.unwrap(), connect(cluster.endpoints()).await);
     let fail_over = async {
@@ -120,9 +120,9 @@ async fn a_waiter_keeps_its_place_when_the_client_fails_over() {
 }
 
 #[tokio::test]
-async fn a_semaphore_fills_its_permits_and_never_exceeds_them() {
+async fn a_semaphore_grants_all_its_permits_and_never_exceeds_its_limit() {
     let (_cluster, client) = single().await;
-    // With ten permits, a waiter has too many blockers to watch each of them.
+    // With ten permits, a waiting client is blocked by too many keys to watch each key individually.
     for permits in [3, 10] {
         let (holders, has_filled) = (AtomicU32::new(0), tokio::sync::watch::Sender::new(false));
         let tasks = (0..2 * permits + 1).map(|_| async {

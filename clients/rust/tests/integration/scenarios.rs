@@ -129,7 +129,7 @@ struct Runner<'a> {
 }
 
 #[tokio::test]
-async fn the_shared_scenarios_pass() {
+async fn the_client_passes_the_scenarios_shared_by_all_client_libraries() {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../scenarios.json");
     let table: Table = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
     assert!(!table.scenarios.is_empty());

@@ -11,7 +11,7 @@ use crate::{assert_fails, configure, single, soon, until};
 const SHORT: Duration = Duration::from_secs(1);
 
 #[tokio::test]
-async fn a_commit_shows_whether_all_participants_applied_it_and_can_be_awaited() {
+async fn a_client_can_check_or_wait_until_all_participants_have_applied_a_commit() {
     let ((a, client), (b, _)) = (single().await, single().await);
     for cluster in [&a, &b] {
         configure(cluster, "participant/a", &a.endpoints()[0]).await;
@@ -20,7 +20,7 @@ async fn a_commit_shows_whether_all_participants_applied_it_and_can_be_awaited()
     let write = |key| Transaction::new().on("a", Txn::new().get("old").put(key, "")).on("b", Txn::new().put(key, ""));
     assert!(all_applied(&client.execute(write("old")).await.unwrap()));
 
-    // `a` votes, and then gets a policy under which it cannot confirm the commit.
+    // Participant `a` votes yes, and is then given a replication policy under which it cannot confirm the commit.
     let (short_client, mut stub) = (client.with_timeout(SHORT), TransactionsClient::new(client.connection()));
     b.members[0].freeze();
     let undecided = short_client.execute(write("new")).await.unwrap_err();

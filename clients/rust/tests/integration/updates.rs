@@ -1,4 +1,4 @@
-//! Updates and idempotency keys under failures. The scenario table covers conflicts and repeated calls.
+//! Tests updates and idempotency keys under failures. Conflicts and repeated calls are tested in `clients/scenarios.json`.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -45,7 +45,7 @@ async fn an_update_runs_again_only_if_it_certainly_did_not_commit() {
     });
     assert_eq!(read.await.unwrap(), None);
 
-    // The empty key is invalid. Ignoring that failure must not commit the write.
+    // Reading the empty key fails because the key is invalid. The write must not be committed even if the function ignores that error.
     let careless = direct.update(async |tx| {
         assert!(tx.get("").await.is_err());
         tx.put("k", "");

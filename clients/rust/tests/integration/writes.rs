@@ -134,7 +134,7 @@ async fn a_txn_with_a_false_condition_is_never_reported_as_applied() {
     assert_eq!((other.outcome(), other.succeeded()), (Outcome::Applied, Some(false)));
     assert_eq!(other.revision(), Some(created + 1));
 
-    // The response is too large to store, so each retry reads it from history.
+    // The response is too large to store with the request ID, so each retry rebuilds it from the MVCC history.
     let lease = connect(cluster.endpoints()).await.lease(Duration::from_secs(60)).await.unwrap();
     let (id, request) = (format!("{:x}.1", lease.id()), create_or(Txn::new().get("k")));
     let first = client.with_request_id(&id).txn(request.clone()).await.unwrap();
@@ -154,7 +154,7 @@ async fn a_txn_with_a_false_condition_is_never_reported_as_applied() {
 }
 
 #[tokio::test]
-async fn a_full_cluster_still_accepts_deletes() {
+async fn a_cluster_that_is_out_of_space_still_accepts_deletes() {
     let (cluster, client) = single().await;
     client.txn(Txn::new().put("a", "").put("b", "")).await.unwrap();
     let member_id = client.range(Keys::from("a")).await.unwrap().header.unwrap().member_id;

@@ -11,7 +11,8 @@ use crate::error::ArchiveError;
 
 pub(super) fn settle_all(mut sources: Vec<CutSource>) -> Result<Vec<SettledCluster>, ArchiveError> {
     let open: BTreeSet<_> = sources.iter().flat_map(CutSource::open_transactions).collect();
-    // Collect the evidence for all transactions first, because finishing one transaction can evict the evidence about another.
+    // Collect what each cluster records about every transaction first, because finishing one transaction can evict the recorded outcome
+    // of another.
     let cases: Vec<_> = open.into_iter().map(|id| OpenAtCut::new(&sources, id)).collect();
     for case in cases {
         if let Some(commits) = case.decision()? {
@@ -24,7 +25,7 @@ pub(super) fn settle_all(mut sources: Vec<CutSource>) -> Result<Vec<SettledClust
     Ok(sources.iter().map(settled).collect())
 }
 
-/// The index of the cluster that has this history or was restored from it.
+/// Returns the index of the cluster that has the identity `history`, or that was restored from a cluster with that identity.
 fn position(group: &[TransactionEvidence], history: ClusterHistory) -> Option<usize> {
     let current = group.iter().position(|one| one.history == history);
     current.or_else(|| group.iter().position(|one| one.predecessors.contains(&history)))
@@ -32,7 +33,7 @@ fn position(group: &[TransactionEvidence], history: ClusterHistory) -> Option<us
 
 struct OpenAtCut {
     id: TransactionId,
-    /// The evidence from each source cluster.
+    /// What each source cluster records about the transaction.
     evidence: Vec<TransactionEvidence>,
     coordinator: Option<usize>,
     record: Option<TransactionRecord>,
@@ -55,7 +56,8 @@ impl OpenAtCut {
         self.record.as_ref()?.participants.iter().map(|one| position(&self.evidence, one.history)).collect()
     }
 
-    /// Whether to commit. `None` if a cluster outside the cut, or a lost history, may have decided.
+    /// Decides whether to commit the transaction. Returns `None` if it may have been decided by a cluster outside the consistent cut,
+    /// or by a cluster incarnation whose data is lost.
     fn decision(&self) -> Result<Option<bool>, ArchiveError> {
         let refuse = |why| ArchiveError::NoCut(format!("transaction {} {why}: resolve it and try again", self.id));
         if self.evidence.iter().any(|one| one.decision.is_some()) {
@@ -64,7 +66,8 @@ impl OpenAtCut {
         match (self.fate, self.participants()) {
             (Some(Fate::Abort), _) => Ok(Some(false)),
             (Some(Fate::Undecided), Some(participants)) => {
-                // With three phases, a participant can commit without the coordinator and later forget that it did.
+                // With three-phase commit, a participant can commit without the coordinator and later discard its record of that
+                // commit.
                 let may_have_committed = self.record.as_ref().is_some_and(|record| !record.is_voting())
                     && participants.iter().any(|at| self.evidence[*at].share == ShareStatus::Ended);
                 if may_have_committed { Err(refuse("has ended with an unknown outcome")) } else { Ok(Some(false)) }
@@ -121,7 +124,9 @@ impl CutSource {
         let outside = participants.filter(|one| position(group, one.history).is_none());
         let names: BTreeSet<_> = outside.map(|one| one.name).collect();
         let warning = |name| {
-            format!("participant {name:?} is not in the cut, so transactions with it may be only partially restored")
+            format!(
+                "participant {name:?} is not in the consistent cut, so its transactions may be only partially restored"
+            )
         };
         names.into_iter().map(warning).collect()
     }

@@ -1,7 +1,8 @@
 //! Keeps the listing of a long archive small, by replacing each run of consecutive older objects with a single name.
 //!
-//! A summarized listing has the same windows as the full listing. Its expired names cover only objects that have expired in
-//! the full listing. It cannot be replayed, because the name of a run of segments is not the name of an object.
+//! A summarized listing has the same restore windows as the full listing. A name in it expires only if all objects that it represents
+//! have expired in the full listing. It cannot be used for a replay, because a name that represents several segments is not the name of
+//! a stored object.
 
 use std::collections::BTreeSet;
 use std::mem::discriminant;
@@ -29,7 +30,7 @@ fn merge(run: ArchiveName, next: ArchiveName) -> Option<ArchiveName> {
 impl ArchiveListing {
     /// Merges all but the `detailed` most recent names into runs. A few names remain for each base, gap and failure.
     ///
-    /// Runs end at failure records, so the listing must already have all failure records that concern the merged names.
+    /// Merging stops at a failure record, so the listing must already contain every failure record that applies to the merged names.
     pub fn summarize(&mut self, detailed: usize) {
         let mut times: Vec<u64> = self.names.iter().map(|name| name.time_us).collect();
         times.sort_unstable();
@@ -48,7 +49,7 @@ impl ArchiveListing {
             names.extend(run.replace(name));
             match name.kind {
                 ArchiveObjectKind::Base => follows_base = true,
-                // The first segment after a base keeps its name, so that it can be read to test its key and storage class.
+                // The first segment after a base is not merged, so that it can be read to check its encryption key and storage class.
                 ArchiveObjectKind::Segment { .. } if follows_base => {
                     follows_base = false;
                     names.extend(run.take());
@@ -62,7 +63,8 @@ impl ArchiveListing {
 
     /// Whether the listing has this name, or the name of a run that includes it.
     pub fn covers(&self, name: ArchiveName) -> bool {
-        // A run can sort before its own last segment, because it has the same position and an earlier start.
+        // The merged name of a run can sort before the run's last segment, because both have the same end position and the run starts
+        // earlier.
         let later = self.names.range(ArchiveName { kind: ArchiveObjectKind::Base, ..name }..);
         let includes = |run: ArchiveName| run == name || merge(name, run) == Some(run);
         let mut runs = later.copied().filter(|run| discriminant(&run.kind) == discriminant(&name.kind));

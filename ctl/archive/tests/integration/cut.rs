@@ -1,4 +1,4 @@
-//! Takes cuts at random moments of randomly interleaved transactions among three clusters.
+//! Tests consistent cuts that are taken at random moments while three clusters run randomly interleaved transactions.
 
 use bytes::Bytes;
 use quorate_archive::{CutSource, SettledCluster, consistent_cut};
@@ -108,7 +108,7 @@ fn cut(seed: u64, count: usize) -> (CutWorld, Vec<SettledCluster>, [View; 3]) {
 }
 
 #[test]
-fn a_cut_applies_each_transaction_in_all_clusters_or_in_none() {
+fn a_consistent_cut_applies_each_transaction_in_all_clusters_or_in_none() {
     let mut torn_floors = 0;
     for seed in 0..100 {
         let (world, settled, floors) = cut(seed, 3);
@@ -125,7 +125,7 @@ fn a_cut_applies_each_transaction_in_all_clusters_or_in_none() {
 }
 
 #[test]
-fn a_cut_does_not_decide_transactions_for_a_cluster_outside_it() {
+fn a_consistent_cut_does_not_decide_transactions_for_a_cluster_that_it_does_not_include() {
     let (mut undecided, mut warned) = (0, 0);
     for cluster in (0..30).flat_map(|seed| cut(seed, 1).1) {
         let records = [true, false].into_iter().flat_map(|is_over| cluster.view.catalog().transactions(is_over, 0));

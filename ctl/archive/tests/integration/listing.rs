@@ -28,7 +28,7 @@ fn bases(listing: &ArchiveListing, target: RestoreTarget) -> Result<Vec<u64>, Ar
 }
 
 #[test]
-fn a_restore_needs_an_earlier_base_and_may_target_idle_time() {
+fn a_restore_target_needs_an_earlier_base_snapshot_and_may_lie_in_an_idle_period() {
     let stamp = ArchiveName { time_us: 20 * HOUR, ..segment(9, 9) };
     let listing = listing(&[base(2), segment(2, 6), segment(4, 9), base(5), stamp]);
     assert_eq!(bases(&listing, Time(5 * HOUR - 1)), Ok(vec![2]));
@@ -40,7 +40,7 @@ fn a_restore_needs_an_earlier_base_and_may_target_idle_time() {
 }
 
 #[test]
-fn a_gap_ends_the_window_until_the_next_base() {
+fn a_log_gap_ends_the_recovery_window_and_the_next_base_snapshot_starts_a_new_one() {
     let other_timeline = ArchiveName { timeline: 2, ..segment(4, 5) };
     let mut listing = listing(&[base(2), segment(2, 4), other_timeline, segment(5, 9)]);
     assert_eq!(bases(&listing, Revision(4)), Ok(vec![2]));
@@ -53,7 +53,7 @@ fn a_gap_ends_the_window_until_the_next_base() {
 }
 
 #[test]
-fn a_failed_replay_is_left_out_of_the_reported_windows_until_it_expires() {
+fn a_range_that_failed_replay_is_omitted_from_the_windows_until_the_failure_record_expires() {
     let whole = [base(2), segment(2, 5), base(5), segment(5, 7), segment(7, 9)];
     let failure = listing(&whole).current_plan(1).unwrap().failure();
     let mut listing = listing(&[&whole[..], &[failure, segment(9, 12)][..]].concat());
@@ -69,7 +69,7 @@ fn a_failed_replay_is_left_out_of_the_reported_windows_until_it_expires() {
 }
 
 #[test]
-fn a_damaged_base_does_not_expire_its_predecessor() {
+fn a_damaged_base_snapshot_does_not_cause_the_previous_base_to_expire() {
     let mut listing = listing(&[base(2), segment(2, 5), base(5), segment(5, 9)]);
     assert!(listing.expired(HOUR).contains(&base(2)));
     listing.names.insert(ArchiveName { kind: ArchiveObjectKind::Failure { base: 5 }, ..base(5) });
@@ -77,7 +77,7 @@ fn a_damaged_base_does_not_expire_its_predecessor() {
 }
 
 #[test]
-fn retention_keeps_every_point_in_the_period_even_if_interrupted() {
+fn interrupted_pruning_keeps_every_restore_point_in_the_retention_period() {
     let mut names: Vec<_> = (1..10).map(|step| segment(3 * step, 3 * step + 3)).collect();
     names.extend([3, 10, 21].into_iter().flat_map(|index| [base(index), base(index).part(0)]));
     names.extend([2, 8, 15].map(|hour| ArchiveName::registers(1, hour * HOUR)));
@@ -98,7 +98,8 @@ fn retention_keeps_every_point_in_the_period_even_if_interrupted() {
     assert_eq!(whole.expired(0).len(), 13);
 }
 
-/// Two overlapping writers with gaps, bases, parts, copies of the registers and failures. Entry `n` is written in hour `n`.
+/// Builds a random archive as two concurrent archivers would write it, with gaps, bases, parts, register copies and failure records.
+/// Entry `n` is written in hour `n`.
 fn random_archive(random: &mut fastrand::Rng) -> ArchiveListing {
     let mut names = Vec::new();
     for timeline in 1..=random.u64(1..=2) {

@@ -1,4 +1,4 @@
-//! Tests of planning, replay and cuts against the real state machine.
+//! Tests of restore planning, replay and consistent cuts against the real state machine.
 
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 

@@ -30,7 +30,7 @@ fn replay(log: &LogRecorder, segments: &[LogSegment], target: RestoreTarget) -> 
 }
 
 #[test]
-fn overlapping_segments_reach_every_revision_and_time() {
+fn replay_of_overlapping_segments_can_reach_every_revision_and_time() {
     let log = recorded();
     let segments = [(0, 5), (2, 4), (3, 20), (20, 30), (25, 30)].map(|(after, last)| log.segment(after, last));
     let one_batch = [LogSegment { marks: vec![log.mark(30)], ..log.segment(1, 30) }];
@@ -47,7 +47,7 @@ fn overlapping_segments_reach_every_revision_and_time() {
 }
 
 #[test]
-fn gaps_contradictions_and_unknown_entries_are_refused() {
+fn replay_rejects_log_gaps_conflicting_entries_and_unknown_entries() {
     let log = recorded();
     let error = |segments: &[LogSegment], target| replay(&log, segments, target).unwrap_err().to_string();
     assert!(error(&[log.segment(1, 4), log.segment(5, 30)], Latest).contains("after revision 11 are missing"));
@@ -82,7 +82,7 @@ fn an_interrupted_read_continues_on_another_member() {
 }
 
 #[test]
-fn any_changed_byte_or_wrong_name_is_detected() {
+fn an_archive_object_with_a_changed_byte_or_a_wrong_name_is_rejected() {
     let segment = recorded().segment(2, 6);
     let (bytes, name) = (encode_object(&segment), segment.name(3));
     assert_eq!(decode_object(&bytes), Ok(segment.clone()));
@@ -101,7 +101,7 @@ fn any_changed_byte_or_wrong_name_is_detected() {
 }
 
 #[test]
-fn a_transaction_that_is_applied_after_the_target_is_left_out() {
+fn replay_omits_a_transaction_that_is_applied_after_the_restore_target() {
     let (mut log, own) = (LogRecorder::new(), ClusterHistory { cluster: 1, incarnation: 1 });
     let message = Addressed { id: TransactionId { coordinator: own, number: 2 }, to: own, own };
     let participants = vec![Enlisted { name: "own".to_owned(), history: own, ..Enlisted::default() }];

@@ -13,7 +13,7 @@ fn kv(key: &str, value: &str, mod_revision: i64) -> Kv {
 }
 
 #[test]
-fn the_file_round_trips_and_a_torn_last_line_is_skipped() {
+fn the_acknowledgement_file_round_trips_and_a_torn_last_line_is_skipped() {
     let acks = [ack("k1", "say \"hi\"\n", 2), ack("k2", "v", 5)];
     let text: String = acks.iter().map(Ack::to_line).collect();
     assert_eq!(text.lines().count(), 2);
@@ -32,7 +32,7 @@ fn a_malformed_line_is_reported_with_its_number() {
 }
 
 #[test]
-fn acknowledged_writes_that_are_stored_pass() {
+fn the_check_passes_if_all_acknowledged_writes_are_stored() {
     let acks = [ack("a", "1", 2), ack("b", "1", 3), ack("a", "2", 4)];
     assert_eq!(check(&acks, &[kv("a", "2", 4), kv("b", "1", 3), kv("other", "x", 9)]), Ok(2));
     assert_eq!(check(&acks, &[kv("a", "3", 7), kv("b", "1", 3)]), Ok(2), "a later put of unknown outcome");

@@ -98,7 +98,7 @@ fn a_valid_sequential_history_passes() {
 }
 
 #[test]
-fn calls_that_overlap_may_take_either_order() {
+fn overlapping_calls_may_be_linearized_in_either_order() {
     let early = HistoryBuilder::default().put(1, (1, 9), ("a", "1"), 2).read(2, (2, 3), 1, Vec::new());
     both_pass(&early.changes(&[a1()]).end(2));
     let late = HistoryBuilder::default().put(1, (1, 9), ("a", "1"), 2).read(2, (2, 3), 2, vec![a1()]);
@@ -124,7 +124,7 @@ fn a_serializable_read_may_be_old_but_not_wrong() {
 }
 
 #[test]
-fn a_lost_write_is_refused() {
+fn a_history_with_a_lost_write_is_rejected() {
     let gone = HistoryBuilder::default().put(1, (1, 2), ("a", "1"), 2).read(2, (3, 4), 1, Vec::new()).end(1);
     assert_eq!(both_refuse(&gone), Violation::LostWrite { id: 1, revision: 2, final_revision: 1 });
 
@@ -136,14 +136,14 @@ fn a_lost_write_is_refused() {
 }
 
 #[test]
-fn two_writes_with_one_revision_are_refused() {
+fn a_history_with_two_writes_at_one_revision_is_rejected() {
     let twice = HistoryBuilder::default().put(1, (1, 4), ("a", "1"), 2).put(2, (2, 5), ("b", "1"), 2);
     let violation = both_refuse(&twice.changes(&[a1()]).end(2));
     assert_eq!(violation, Violation::TwoWriters { revision: 2, first: 1, second: 2 });
 }
 
 #[test]
-fn a_dirty_read_is_refused() {
+fn a_history_with_a_dirty_read_is_rejected() {
     // The read sees a value that never was in the history: its write was rolled back.
     let builder = HistoryBuilder::default().called(1, 1, put(("a", "1"))).read(2, (2, 3), 2, vec![a1()]);
     let violation = strict::check(&builder.read(3, (4, 5), 1, Vec::new()).end(1)).unwrap_err();
@@ -155,7 +155,7 @@ fn a_dirty_read_is_refused() {
 }
 
 #[test]
-fn an_unknown_write_may_be_executed_late_or_never_but_not_twice() {
+fn a_write_with_an_unknown_outcome_may_be_executed_late_or_never_but_not_twice() {
     let unknown = || HistoryBuilder::default().called(1, 1, put(("a", "1"))).put(2, (2, 3), ("b", "1"), 2);
     let b = kv("b", "1", (2, 2, 1));
     let covered = both_pass(&unknown().read(3, (4, 5), 2, vec![b.clone()]).changes(std::slice::from_ref(&b)).end(2));
@@ -173,7 +173,7 @@ fn an_unknown_write_may_be_executed_late_or_never_but_not_twice() {
 }
 
 #[test]
-fn an_acknowledged_write_applied_twice_is_refused() {
+fn a_history_that_applies_an_acknowledged_write_twice_is_rejected() {
     let builder =
         HistoryBuilder::default().put(1, (1, 2), ("a", "1"), 2).read(2, (3, 4), 3, vec![kv("a", "1", (2, 3, 2))]);
     let violation = both_refuse(&builder.changes(&[a1(), kv("a", "1", (2, 3, 2))]).end(3));
@@ -189,7 +189,7 @@ fn executing_a_write_that_was_reported_as_refused_is_a_violation() {
 }
 
 #[test]
-fn writes_out_of_real_time_order_are_refused() {
+fn a_history_with_writes_out_of_real_time_order_is_rejected() {
     let builder = HistoryBuilder::default().put(1, (1, 2), ("a", "1"), 3).put(2, (3, 4), ("b", "1"), 2);
     let changes = [kv("b", "1", (2, 2, 1)), kv("a", "1", (3, 3, 1))];
     let violation = both_refuse(&builder.changes(&changes).end(3));
@@ -197,7 +197,7 @@ fn writes_out_of_real_time_order_are_refused() {
 }
 
 #[test]
-fn an_unknown_write_cannot_take_effect_before_it_is_invoked() {
+fn a_write_with_an_unknown_outcome_cannot_take_effect_before_it_is_invoked() {
     let a = kv("a", "1", (2, 2, 1));
     let builder = HistoryBuilder::default().put(1, (1, 2), ("b", "1"), 3).called(2, 5, put(("a", "1")));
     let violation = both_refuse(&builder.changes(&[a, kv("b", "1", (3, 3, 1))]).end(3));
@@ -205,7 +205,7 @@ fn an_unknown_write_cannot_take_effect_before_it_is_invoked() {
 }
 
 #[test]
-fn two_creations_of_one_key_are_refused() {
+fn a_history_that_creates_one_key_twice_is_rejected() {
     let created = |revision| Answer::Txn { revision, succeeded: true, responses: vec![Answer::Put { revision }] };
     let builder = HistoryBuilder::default().call(1, (1, 5), create("a", "1"), created(2));
     let both = builder.call(2, (2, 6), create("a", "2"), created(3)).changes(&[a1(), a2()]).end(3);
@@ -217,7 +217,7 @@ fn two_creations_of_one_key_are_refused() {
 }
 
 #[test]
-fn a_partially_visible_transaction_is_refused() {
+fn a_history_with_a_partially_visible_transaction_is_rejected() {
     let call = Call::Txn { compares: Vec::new(), success: vec![put(("a", "1")), put(("b", "1"))], failure: Vec::new() };
     let responses = vec![Answer::Put { revision: 2 }, Answer::Put { revision: 2 }];
     let answer = Answer::Txn { revision: 2, succeeded: true, responses };
@@ -227,7 +227,7 @@ fn a_partially_visible_transaction_is_refused() {
 }
 
 #[test]
-fn reads_of_old_revisions_are_compared_with_that_revision() {
+fn a_read_at_an_old_revision_is_checked_against_the_state_at_that_revision() {
     let past = Call::Range { key: "a".into(), range_end: String::new(), revision: 2, limit: 0, serializable: false };
     let writes = || HistoryBuilder::default().put(1, (1, 2), ("a", "1"), 2).put(2, (3, 4), ("a", "2"), 3);
     let answer = |kv| Answer::Range { revision: 3, kvs: vec![kv], count: 1 };

@@ -132,7 +132,7 @@ fn damage(rng: &mut Rng, history: &mut History) -> bool {
 }
 
 #[test]
-fn the_strict_checker_rejects_at_least_what_the_search_rejects() {
+fn the_strict_checker_rejects_every_history_that_the_search_checker_rejects() {
     let (mut damaged, mut fast, mut both) = (0, 0, 0);
     for seed in 0..1_500 {
         let mut history = right_history(seed, 14);
@@ -156,7 +156,7 @@ fn the_strict_checker_rejects_at_least_what_the_search_rejects() {
 }
 
 #[test]
-fn a_long_history_is_checked() {
+fn the_strict_checker_handles_a_long_history() {
     let covered = strict::check(&right_history(1, 20_000)).unwrap();
     assert!(covered.writes > 8_000 && covered.reads > 4_000, "{covered:?}");
 }

@@ -68,13 +68,13 @@ fn decreasing_revisions_violate_the_ordering_guarantee() {
 }
 
 #[test]
-fn an_event_that_comes_twice_breaks_uniqueness() {
+fn a_duplicate_event_violates_the_uniqueness_guarantee() {
     let c = changes();
     breaks(&watch(2, vec![events(&c[..2]), events(&c[1..2])]), Promise::Unique);
 }
 
 #[test]
-fn a_revision_in_two_responses_breaks_atomicity() {
+fn a_revision_split_across_two_responses_violates_the_atomicity_guarantee() {
     let c = changes();
     breaks(&watch(4, vec![events(&c[2..3]), events(&c[3..4])]), Promise::Atomic);
 }
@@ -96,7 +96,7 @@ fn invented_or_unrequested_events_are_detected() {
 }
 
 #[test]
-fn skipped_events_at_the_start_break_resumption() {
+fn skipping_events_at_the_start_of_a_watch_violates_the_resumability_guarantee() {
     breaks(&watch(2, vec![events(&changes()[2..4])]), Promise::Resumable);
 }
 

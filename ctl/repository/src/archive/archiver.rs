@@ -91,7 +91,7 @@ impl Archiver {
         self.state().status(self.started.elapsed(), self.options.max_lag)
     }
 
-    /// The backups of the current history at the last scan. `None` before the first scan.
+    /// Returns the backups that the last scan found in the current backup history, or `None` before the first scan.
     pub fn backups(&self) -> Option<BackupScan> {
         let (started, scan) = self.state().backups.clone()?;
         Some(BackupScan { age_seconds: started.elapsed().as_secs_f64(), ..scan })
@@ -158,7 +158,7 @@ impl Archiver {
         if let Some(warning) = unreadable.warning(history) {
             (self.log)(&warning);
         }
-        // After a key rotation, a new base makes the latest state independent of the older key.
+        // After an encryption key rotation, request a new base, so that the latest state can be restored without the older key.
         let newest_base = listing.current_plan(timeline).map(|plan| folder.path(plan.base));
         let has_older_key = match newest_base {
             Some(path) => self.repository.has_older_key(&path).await,
@@ -175,7 +175,7 @@ impl Archiver {
         locked(&self.state)
     }
 
-    /// Records the result of an activity, and logs it if the reason has changed.
+    /// Records the result of an archiver activity, and logs it if the failure reason has changed.
     pub(super) fn report<T>(&self, activity: ArchiverActivity, result: Result<T>) -> Option<T> {
         let previous = match &result {
             Ok(_) => self.state().failures.remove(&activity),

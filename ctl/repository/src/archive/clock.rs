@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_in_the_far_future_is_replaced_and_reported() {
+    fn an_archive_timestamp_far_in_the_future_is_replaced_and_reported() {
         let (guard, now) = (ClockGuard::default(), now_us());
         let limited = ClockGuard::limit_mark(LogMark { committed_us: now, complete_us: 2 * now, ..LogMark::default() });
         assert!(limited.committed_us == now && (now..=now_us()).contains(&limited.complete_us));

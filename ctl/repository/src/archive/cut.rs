@@ -1,4 +1,5 @@
-//! Reads several clusters for [`consistent_cut`]. It only reads, so killing it leaves nothing to clean up in them.
+//! Reads the state of several clusters for [`consistent_cut`]. Nothing is written to the clusters, so no cleanup is needed if the
+//! process is killed.
 
 use std::ops::ControlFlow;
 use std::path::PathBuf;

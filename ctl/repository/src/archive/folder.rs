@@ -9,7 +9,7 @@ use crate::error::{RepositoryError, Result};
 use crate::manifest::HistoryId;
 use crate::store::Repository;
 
-/// A summarized listing has this many of the most recent names individually.
+/// The number of most recent object names that a summarized listing keeps unmerged.
 pub(super) const DETAILED_NAMES: usize = 2_000;
 
 #[derive(Clone)]

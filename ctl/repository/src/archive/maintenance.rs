@@ -20,9 +20,9 @@ use crate::scan::{BackupScanner, BackupState};
 use crate::store::{LISTING_PAGE, RefusedDeletions, StoredObject};
 
 const PART_BYTES: usize = 8 << 20;
-/// The number of scans between complete listings of a large archive, per page of its listing.
+/// For each page in the listing of a large archive, this many scans pass between two complete listings.
 const SCANS_PER_PAGE: usize = 4;
-/// Between complete listings, the ends of the window are checked once in this many scans.
+/// Between complete listings, the start and end of the restore window are checked once in this many scans.
 const SCANS_PER_END_CHECK: u32 = 10;
 /// The time after which the deletion of locked objects is tried again.
 const LOCKED_RETRY: Duration = Duration::from_hours(1);
@@ -52,7 +52,8 @@ fn scans_per_log_listing(objects: usize, interval: Duration, longest: Duration) 
     u32::try_from(limit.min(scans as u128)).unwrap_or(u32::MAX).max(1)
 }
 
-/// Whether a timeline's window has lost points that retention keeps. Another archiver may have applied retention.
+/// Whether a timeline's restore window has lost points that the retention period still covers. Older points do not count, because
+/// another archiver may have expired them.
 fn has_lost_points(before: &ArchiveListing, after: &ArchiveListing, timeline: u64, keep_us: u64) -> bool {
     let newest = |listing: &ArchiveListing| {
         let mut own = listing.intact();
@@ -67,7 +68,7 @@ fn has_lost_points(before: &ArchiveListing, after: &ArchiveListing, timeline: u6
 impl TimelineWriter<'_> {
     pub async fn maintain(&self) {
         let (archiver, copied) = (self.archiver, RegisterCopy::default());
-        // A window needs a copy of the registers from before its first base.
+        // A restore window needs a copy of the registers that predates its first base.
         let mut is_copied = archiver.report(ArchiverActivity::Registers, self.copy_registers(&copied).await).is_some();
         let registers = async {
             let every = archiver.options.registers_every;
@@ -238,7 +239,8 @@ impl TimelineWriter<'_> {
             self.copy_registers(copied).await?;
         }
         if is_base_due {
-            // Otherwise the new base could depend on a much older copy, which a lifecycle rule moves to cold storage first.
+            // Copy the registers first. Otherwise the new base could depend on a much older copy, which a lifecycle rule would move to
+            // cold storage before the base.
             if copied.try_lock().is_ok() {
                 self.archiver.report(ArchiverActivity::Registers, self.copy_registers(copied).await);
             }
@@ -276,7 +278,8 @@ impl TimelineWriter<'_> {
             stored = self.store_parts(name, download, &mut manifest.parts) => stored.map(|()| true),
             _ = self.pause(Duration::MAX), if !is_first => Ok(false),
         };
-        // A later read of the log shows that the snapshot belongs to this timeline, and that segments lead up to it.
+        // Unless the timeline has no base yet, the new base is usable only after a later read of the log confirms that its snapshot
+        // belongs to this timeline and that the segments reach it.
         let is_usable = stored == Ok(true) && (self.ship_past(taken).await || is_first);
         if !is_usable {
             // If this fails, retention removes the parts.
@@ -289,11 +292,11 @@ impl TimelineWriter<'_> {
         self.archiver.state().needs_base = false;
         self.archiver.state().wants_base = false;
         self.update_lag();
-        (self.archiver.log)(&format!("stored a base at revision {}", name.revision));
+        (self.archiver.log)(&format!("stored a base snapshot at revision {}", name.revision));
         Ok(())
     }
 
-    /// Waits until a read that began after `instant` is uploaded. Returns false if the timeline ends first.
+    /// Waits until the entries from a log read that began after `instant` have been uploaded. Returns false if the timeline ends first.
     async fn ship_past(&self, instant: Option<Instant>) -> bool {
         self.request_upload(instant);
         let mut shipped = self.shipped.subscribe();
@@ -355,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shortened_window_counts_as_data_loss_unless_retention_caused_it() {
+    fn a_shortened_recovery_window_counts_as_data_loss_unless_retention_caused_it() {
         let name = |index, kind| ArchiveName { timeline: 1, index, time_us: index, revision: 1, kind };
         let (base, after) = (ArchiveObjectKind::Base, |after| ArchiveObjectKind::Segment { after });
         let names = [name(10, base), name(50, after(10)), name(50, base), name(90, after(50))];

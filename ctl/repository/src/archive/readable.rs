@@ -1,7 +1,7 @@
 //! Finds the parts of an archive that are intact but cannot be read, because of a lost key, cold storage or a permission.
 //!
-//! These conditions can end, so they are never recorded in the repository. They usually affect all objects of a period, so a
-//! sample from each base is enough to find them.
+//! These conditions can be temporary, so they are never recorded in the repository. They usually affect all objects from one period, so
+//! reading a sample from each base is enough to find them.
 
 use quorate_archive::{ArchiveListing, ArchiveName, ArchiveObjectKind, timestamp};
 
@@ -13,12 +13,12 @@ use crate::manifest::HistoryId;
 use crate::restore_points::RestorePoints;
 use crate::store::Repository;
 
-/// The maximum number of segments with the same entry that are tried. Concurrent archivers store overlapping segments.
+/// The maximum number of segments to try that contain the same log entry. Concurrent archivers store overlapping segments.
 const OVERLAPPING_SEGMENTS_MAX: usize = 3;
 
 #[derive(Default, Debug)]
 pub(super) struct UnreadableRanges {
-    /// Failure records that take the unreadable objects out of the windows.
+    /// Failure records that exclude the unreadable objects from the restore windows.
     pub records: Vec<ArchiveName>,
     /// Why the object of the last record is unreadable.
     pub cause: Option<RepositoryError>,
@@ -70,7 +70,8 @@ impl ArchiveFolder {
         Ok(found)
     }
 
-    /// The reason why an object is unreadable. Damage is left to the scanner, and an outage is an error.
+    /// Returns the reason why an object is unreadable. Damaged objects are ignored, because the scanner handles them. A storage outage
+    /// is returned as an error.
     async fn obstacle(&self, read: Result<()>) -> Result<Option<RepositoryError>> {
         match read {
             Err(error) if error.reason != Corrupt => self.repository.isolate(error).await.map(Some),
@@ -107,8 +108,8 @@ impl Repository {
         Ok(warnings)
     }
 
-    /// The positions in the key file, from 1, of the older keys that no backup or archive needs. Call this after
-    /// [`Repository::exclude_unreadable`] has read all histories. It returns no key if the key of any object is unknown.
+    /// Returns the 1-based positions in the key file of the older encryption keys that no backup or log archive needs. Call this after
+    /// [`Repository::exclude_unreadable`] has read all backup histories. The result is empty if the key of any object is unknown.
     pub async fn unused_keys(&self, points: &RestorePoints) -> Vec<usize> {
         if self.keys().unused().is_empty() {
             return Vec::new();
@@ -118,14 +119,14 @@ impl Repository {
             let copies = || listing.names.iter().filter(|name| name.kind == ArchiveObjectKind::Registers);
             let ends = [copies().min_by_key(|name| name.time_us), copies().max_by_key(|name| name.time_us)];
             for copy in ends.into_iter().flatten() {
-                // The keyring records which key decrypts the object.
+                // Read the object only so that the keyring records which key decrypts it.
                 let _ = self.get(&folder.path(*copy)).await;
             }
         }
         if self.has_failed_reads() { Vec::new() } else { self.keys().unused() }
     }
 
-    /// Whether the key file can read the newest base and the newest segment of a history.
+    /// Whether the keys in the key file can decrypt the newest base and the newest segment of a backup history.
     pub(crate) async fn archive_key_evidence(&self, history: HistoryId) -> Result<Vec<KeyEvidence>> {
         let folder = ArchiveFolder { repository: self.clone(), history };
         let (listing, mut evidence) = (folder.summary().await?, Vec::new());

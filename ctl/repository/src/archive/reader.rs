@@ -28,7 +28,8 @@ pub struct ArchivedBase {
     parts: Range<u64>,
 }
 
-/// Returns the segments of one history in order. Between two calls, the caller may obtain entries elsewhere.
+/// Returns the archived segments of one backup history in order. Between two calls, the caller may obtain log entries from another
+/// source.
 #[derive(Debug)]
 pub struct ArchiveReader {
     repository: Repository,
@@ -79,8 +80,8 @@ impl ArchiveReader {
         self.revision
     }
 
-    /// Returns a segment that continues the log after `index`, or that confirms `index` for a later time. Returns `None` if the
-    /// archive has nothing new. Fails with `LogGap` if the archive continues only at a later index.
+    /// Returns a segment that continues the log after `index`, or an empty segment which shows that the log still ended at `index` at a
+    /// later time. Returns `None` if the archive has nothing new. Fails with `LogGap` if the archive continues only at a later index.
     pub async fn segment_after(&mut self, index: u64) -> Result<Option<LogSegment>> {
         self.upcoming.drain(..self.upcoming.partition_point(|name| name.index < index));
         if self.upcoming.front().is_none_or(|name| !contains(name, index)) {
@@ -93,7 +94,8 @@ impl ArchiveReader {
                 self.last = Some((name, Instant::now()));
                 Ok(Some(segment))
             }
-            // The archiver deletes each empty segment that only records idle time when it writes the next, so this object may be gone.
+            // This object may no longer exist, because the archiver deletes each empty segment that only records idle time when it
+            // writes the next segment.
             Err(error) if name.is_idle_stamp() && error.is_unreadable_object() => Ok(None),
             Err(error) => {
                 (self.upcoming, self.last) = (VecDeque::new(), None);
@@ -109,7 +111,8 @@ impl ArchiveReader {
         let (mut pages, mut names) = (self.repository.pages(&folder, start.as_deref())?, BTreeSet::new());
         while let Some(page) = pages.next_page().await? {
             let parsed = page.iter().filter_map(|object| ArchiveName::parse(&object.path));
-            // An archive that ends before `index` has no name to continue from, so its last name starts the next listing.
+            // Of the names before `index`, keep only the last. If the archive ends before `index`, the next listing starts from that
+            // name.
             for name in parsed.filter(|name| first_index(name).is_some()) {
                 if names.last().is_some_and(|last: &ArchiveName| last.index < index) {
                     names.pop_last();
@@ -192,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_stamp_is_read_once_and_an_early_base_is_not_a_gap() {
+    fn an_empty_idle_segment_is_read_once_and_a_base_ahead_of_the_segments_is_not_a_gap() {
         let names = [segment(1, 0, 10, 1), segment(1, 10, 10, 5), base(1, 15, 6)];
         assert_eq!(ends(&names, 10, 1), Some(vec![10]));
         assert_eq!(ends(&names, 10, 5), Some(vec![]));

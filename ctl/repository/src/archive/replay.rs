@@ -55,7 +55,10 @@ impl Repository {
             if let Some(backup) = last_backup.filter(|backup| has_later_registers(backup, &registers, time_us)) {
                 match self.registers_of(backup, &path).await {
                     Err(error) if error.is_unreadable_object() => {
-                        warnings.push(format!("the later registers of backup {} are unusable: {error}", backup.name));
+                        warnings.push(format!(
+                            "backup {} has a newer copy of the registers, but that copy is unusable: {error}",
+                            backup.name
+                        ));
                     }
                     read => registers = read?,
                 }
@@ -86,13 +89,17 @@ impl Repository {
         let registers = downloaded?.extension().registers.clone();
         Ok(ReadRegistersResponse {
             registers: registers.into_iter().map(|(key, value)| ArchivedRegister { key, value }).collect(),
-            warnings: vec![format!("registers are not in the log: they have the values of backup {}", backup.name)],
+            warnings: vec![format!(
+                "the log does not include registers, so their values are taken from backup {}",
+                backup.name
+            )],
             ..Default::default()
         })
     }
 }
 
-/// A backup with warnings may have read its registers without a quorum.
+/// Whether the backup has more recent register values than the archived `copy`. A backup with warnings is not used, because it may have
+/// read its registers without a quorum.
 fn has_later_registers(backup: &BackupManifest, copy: &ReadRegistersResponse, time_us: u64) -> bool {
     let copied_us = copy.time_us.max(time_us.saturating_sub(REGISTER_LAG_US));
     backup.registers + copy.registers.len() > 0
@@ -149,7 +156,8 @@ impl ArchiveFolder {
         Ok(state)
     }
 
-    /// The newest readable copy made by `time_us`. Clocks differ between members, so the first copy always qualifies.
+    /// Returns the newest readable copy of the registers that was made at or before `time_us`. The oldest copy qualifies regardless of
+    /// its time, because members' clocks differ.
     async fn registers(
         &self,
         mut listing: ArchiveListing,
@@ -163,7 +171,9 @@ impl ArchiveFolder {
             match self.get::<ReadRegistersResponse>(name).await {
                 Ok(mut copy) => {
                     let time = timestamp(name.time_us);
-                    let age = format!("registers are not in the log: they have the values copied at {time:.0}");
+                    let age = format!(
+                        "the log does not include registers, so their values are taken from a copy made at {time:.0}"
+                    );
                     copy.warnings.extend(warnings.into_iter().chain((!copy.registers.is_empty()).then_some(age)));
                     return Ok(copy);
                 }
@@ -178,7 +188,7 @@ impl ArchiveFolder {
         // Fail instead of warning, because the latest state is restored unattended and a warning would go unread.
         if target == RestoreTarget::Latest {
             return Err(Corrupt.error(
-                "the archive's copy of the registers is missing or damaged: use --backup latest, or --to-revision to do without it",
+                "the archive's copy of the registers is missing or damaged: use --backup latest, or --to-revision to skip the registers",
             ));
         }
         warnings.push("registers are not included, as the archive has no readable copy of them".to_owned());

@@ -21,8 +21,8 @@ use crate::manifest::HistoryId;
 use crate::restore_points::HistoryWindow;
 use crate::store::{Repository, StoredObject};
 
-/// The maximum number of objects of unknown earlier size that one scan reads. The scanner picks the objects that were modified longest
-/// after their expected upload time. The limit matters in a copied repository, where this applies to every object.
+/// The maximum number of objects that one scan reads when their size was not recorded earlier. The scanner picks the objects that were
+/// modified longest after their expected upload time. The limit matters in a copied repository, where every object was modified late.
 const UNKNOWN_OBJECTS_READ_MAX: usize = 16;
 
 /// The size and the modification time of objects, ordered by the time in their names.
@@ -65,13 +65,13 @@ struct ListingPass {
     still_damaged: BTreeSet<ArchiveName>,
     /// Objects whose size or modification time differs from the value that the scanner recorded earlier.
     changed: Vec<ArchiveName>,
-    /// Objects of unknown earlier size, ordered by how long after their expected upload time they were modified.
+    /// Objects whose size was not recorded earlier, ordered by how long after their expected upload time they were modified.
     late: BTreeSet<(SignedDuration, ArchiveName)>,
 }
 
 impl LogScanner {
-    /// Lists the whole history, or only the log archive from the base `from` on. `uploads` has the sizes of the objects that
-    /// this process has stored since the previous scan.
+    /// Lists the whole backup history, or only the part of the log archive that starts at the base `from`. `uploads` contains the sizes
+    /// of the objects that this process has stored since the previous scan.
     pub async fn scan(
         &mut self,
         folder: &ArchiveFolder,
@@ -220,7 +220,7 @@ impl LogScanner {
         if listed >= count {
             return Ok(true);
         }
-        // A listing is not atomic, and can lack a part of a base that was stored meanwhile.
+        // A listing is not atomic, so it can miss a part of a base that was uploaded while the listing was in progress.
         for number in 0..count {
             if !folder.contains(base.part(number)).await? {
                 return Ok(false);
@@ -240,7 +240,8 @@ fn failure_of(name: ArchiveName) -> Option<ArchiveName> {
 }
 
 impl Repository {
-    /// The newest range of the log archive that is readable, and in which a scan finds no gap and no damage. It writes nothing.
+    /// Returns the newest range of the log archive that is readable and has no gap or damage. This function does not write to the
+    /// repository.
     pub async fn scan_log(&self, history: HistoryId) -> Result<Option<HistoryWindow>> {
         let folder = ArchiveFolder { repository: self.clone(), history };
         let mut listing = LogScanner::default().scan(&folder, None, &BTreeMap::new()).await?.listing;

@@ -1,4 +1,5 @@
-//! Reads the log and uploads it in segments. The two run concurrently, so a stall of one does not delay the other.
+//! Reads the cluster's log and uploads it in segments. Reading and uploading run concurrently, so a stall in one does not delay the
+//! other.
 //!
 //! An idle cluster still logs the auditor's probe writes. They change no restorable data, so they do not count as lag, and
 //! they are uploaded only with the next write or after `--idle-every`.
@@ -22,9 +23,9 @@ use crate::error::Result;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
-/// The first time limit for a read or an upload. It doubles with each failure, so slow links still make progress.
+/// The initial time limit for a read or an upload. It doubles with each failure, so that slow links still make progress.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(2);
-/// A segment of this size is uploaded at once.
+/// A segment that reaches this size is uploaded immediately.
 const SEGMENT_BYTES: usize = 4 << 20;
 /// Reading the log pauses while this many bytes are waiting to be uploaded.
 const BUFFER_BYTES: usize = 32 << 20;
@@ -62,7 +63,8 @@ struct UnshippedLog {
 }
 
 impl UnshippedLog {
-    /// Entries after the last mark cannot be uploaded yet. The member's log bounds their size.
+    /// Whether the upload buffer is full. A buffer without a log mark is never full, because entries after the last mark cannot be
+    /// uploaded yet. The size of the member's log bounds the size of those entries.
     fn is_full(&self) -> bool {
         self.bytes >= BUFFER_BYTES && !self.segment.marks.is_empty()
     }
@@ -97,13 +99,14 @@ impl TimelineWriter<'_> {
         self.shipped.borrow().index
     }
 
-    /// Makes [`TimelineWriter::run`] return once everything acknowledged before the returned instant is uploaded.
+    /// Returns the instant of the first stop request. [`TimelineWriter::run`] returns once it has uploaded every write that was
+    /// acknowledged before that instant.
     pub fn stop(&self) -> Instant {
         self.upload_now.notify_one();
         *self.stopped.get_or_init(Instant::now)
     }
 
-    /// Makes the uploaded log reach past `instant` within the usual lag, even if the cluster is idle.
+    /// Requests that the log be uploaded past `instant` within the usual lag, even if the cluster is idle.
     pub fn request_upload(&self, instant: Option<Instant>) {
         let mut awaited = locked(&self.awaited);
         *awaited = instant.max(*awaited);
@@ -233,7 +236,8 @@ impl TimelineWriter<'_> {
             let slow =
                 |_| Err(StorageUnreachable.error(format!("the storage did not accept a segment within {limit:?}")));
             let result = match timeout(limit, self.put(name, segment)).await.unwrap_or_else(slow) {
-                // A write-once bucket may have this segment from another archiver, with other times in its marks.
+                // A write-once bucket may already contain this segment, uploaded by another archiver with different times in its log
+                // marks.
                 Err(error) if error.reason == AccessDenied && self.folder.segment(name).await.is_ok() => Ok(()),
                 result => result,
             };

@@ -40,7 +40,7 @@ pub struct ArchiveSource {
     pub(super) clock: ClockGuard,
     config: ClientConfig,
     connections: Mutex<BTreeMap<String, Connection>>,
-    /// The members that answered the last survey. The leader is first, because it learns of commits first.
+    /// The members that responded when all members were last polled. The leader is first, because it learns of commits first.
     responsive: Mutex<Vec<String>>,
 }
 
@@ -94,7 +94,7 @@ impl ArchiveSource {
         })
     }
 
-    /// Contacts all members, and returns the cluster's history and current position.
+    /// Polls all members, and returns the cluster's backup history ID and current log position.
     pub async fn survey(self: &Arc<Self>) -> Result<(HistoryId, LogMark)> {
         self.survey_waiting(STRAGGLER_WAIT).await
     }
@@ -137,7 +137,7 @@ impl ArchiveSource {
         };
         if let Some((_, other)) = answers.iter().find(|((other, ..), _)| other.cluster_id != history.cluster_id) {
             return Err(InvalidConfiguration
-                .error(format!("{url} and {other} are different clusters: give the endpoints of one")));
+                .error(format!("{url} and {other} are different clusters: specify endpoints of a single cluster")));
         }
         *locked(&self.responsive) = answers.into_iter().map(|(_, url)| url).collect();
         Ok((history, ClockGuard::limit_mark(mark)))
@@ -190,8 +190,9 @@ impl ArchiveSource {
         result.map_err(|error| if error.reason == LogDiverged { LogGap.error(error.message) } else { error })
     }
 
-    /// Passes the entries after `after` to `receive`, possibly with repeats, until the log ends or `receive` breaks. It reads from the
-    /// members that answered the last survey, and fails with `LogGap` or `LogDiverged` only if none of them can continue from there.
+    /// Passes the log entries after `after` to `receive`, possibly with duplicates, until the log ends or `receive` returns `Break`.
+    /// Entries are read from the members that responded to the last poll. Fails with `LogGap` or `LogDiverged` only if none of those
+    /// members can continue from `after`.
     pub async fn read_entries(
         &self,
         history: HistoryId,

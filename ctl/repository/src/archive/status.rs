@@ -65,7 +65,7 @@ pub struct ArchiverStatus {
     pub window: Option<HistoryWindow>,
     /// No unarchived write is older than this.
     pub lag_seconds: f64,
-    /// How often this process could not continue the log of a history, or found that a part of its window was lost.
+    /// The number of times that this process could not continue archiving the log, or found that part of the restore window was lost.
     pub gaps: u64,
     pub error: Option<RepositoryError>,
 }

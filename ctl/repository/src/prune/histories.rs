@@ -1,4 +1,4 @@
-//! Removes whole histories, with their backups and their log archives.
+//! Removes whole backup histories, including their backups and log archives.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ use crate::store::{RefusedDeletions, Repository, StoredObject};
 const SUPERSEDED: &str = "superseded";
 /// The incarnation of a restored history is the time of its restore, in microseconds since this Unix time, 2026-01-01.
 const INCARNATION_EPOCH_US: u64 = 1_767_225_600_000_000;
-/// The last upload of a replaced history may be this much later than the restore. The value allows for small clock errors.
+/// The last upload to a replaced backup history may occur up to this long after the restore that replaced it. The value allows for
+/// small clock errors.
 const LAST_UPLOAD_GRACE_US: u64 = 300_000_000;
 
 /// The modification times of the objects of a history.
@@ -38,7 +39,8 @@ impl HistoryTimes {
     }
 }
 
-/// Whether `current` follows `old` by restores of the same dataset, and has verified backups that can replace those of `old`.
+/// Whether the backup history `current` descends from `old` through restores of the same dataset, and has verified backups that can
+/// replace the backups of `old`.
 fn supersedes(inventory: &Inventory, current: HistoryId, old: HistoryId) -> bool {
     let is_usable = |backup: &&StoredBackup| backup.health.is_verified() && inventory.is_complete(backup);
     let verified: Vec<_> = inventory.of_history(current).filter(is_usable).map(|backup| &backup.manifest).collect();
@@ -50,14 +52,14 @@ fn supersedes(inventory: &Inventory, current: HistoryId, old: HistoryId) -> bool
         && (!had_cut || verified.iter().any(|manifest| !manifest.cut.is_empty()))
 }
 
-/// For a backup's manifest or an archived base, the start of the paths of all objects that belong to it.
+/// If `path` is a backup manifest or an archived base, returns the path prefix that all of its objects share.
 fn committed_prefix(path: &str) -> Option<&str> {
     let is_base = ArchiveName::parse(path).is_some_and(|name| name.kind == ArchiveObjectKind::Base);
     path.strip_suffix(if is_base { "base" } else { MANIFEST })
 }
 
 impl Repository {
-    /// Removes the histories that `current` has superseded for at least `period`.
+    /// Removes the backup histories that have been superseded by `current` for at least `period`.
     pub(super) async fn prune_histories(
         &self,
         inventory: &Inventory,
@@ -93,7 +95,8 @@ impl Repository {
         Ok(())
     }
 
-    /// Deletes a history, and returns whether it existed. Without `force`, a later history must supersede it.
+    /// Deletes a backup history, and returns whether it existed. Unless `force` is set, the history must have been superseded by a
+    /// later history.
     pub async fn delete_history(&self, history: HistoryId, force: bool) -> Result<bool> {
         let histories = self.histories().await?;
         if !histories.contains(&history) {

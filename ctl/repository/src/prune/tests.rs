@@ -18,7 +18,8 @@ pub(super) const KEEP_ONE: RetentionPolicy =
     RetentionPolicy { keep: NonZeroUsize::new(1), keep_for: None, keep_histories_for: None };
 const BACKUP_BYTES: u64 = 10_000;
 
-/// Digits name cuts of the clusters `own` and `partner`, and letters name separate backups. Later names are newer.
+/// Builds a backup manifest. A digit names a consistent cut of the clusters `own` and `partner`, and a letter names an independent
+/// backup. Names that sort later are newer.
 pub(super) fn manifest(name: char) -> BackupManifest {
     let order = i64::from(u32::from(name));
     BackupManifest {
@@ -60,7 +61,7 @@ pub(super) struct Rig {
 }
 
 impl Rig {
-    /// Each word is the name of a backup and its health.
+    /// Each word in `own` and `partner` is a backup name followed by its health letter, as in `store`.
     pub(super) async fn new(own: &str, partner: &str) -> Rig {
         let bucket = Arc::new(FaultyBucket::default());
         let root = Repository::new(bucket.clone(), None, String::new(), Keyring::default(), Duration::from_secs(600));
@@ -154,7 +155,7 @@ async fn pruning_after_a_backup_never_removes_that_backup() {
 }
 
 #[tokio::test]
-async fn the_last_cuts_that_all_their_clusters_can_restore_are_kept() {
+async fn pruning_keeps_the_newest_consistent_cuts_that_every_participating_cluster_can_restore() {
     for (own, partner, stored) in [
         ("1v 2v 3v", "1v 2v 3v", "3"),
         ("1v 2v 3v", "1v 2v", "23"),
@@ -176,7 +177,7 @@ async fn the_last_cuts_that_all_their_clusters_can_restore_are_kept() {
 }
 
 #[tokio::test]
-async fn cuts_of_partner_clusters_match_only_if_name_and_time_are_equal() {
+async fn consistent_cuts_of_partner_clusters_match_only_if_name_and_time_are_equal() {
     for other in [
         BackupManifest { name: "2".to_owned(), ..manifest('9') },
         BackupManifest { name: "9".to_owned(), ..manifest('2') },
@@ -189,7 +190,7 @@ async fn cuts_of_partner_clusters_match_only_if_name_and_time_are_equal() {
 }
 
 #[tokio::test]
-async fn a_cut_is_complete_without_the_clusters_that_were_added_later() {
+async fn a_consistent_cut_stays_complete_when_later_cuts_include_an_additional_cluster() {
     let rig = Rig::new("1v 2v", "1v 2v").await;
     let cut = ["own", "partner", "added"].map(str::to_owned).into();
     store(&rig.own, BackupManifest { cut, ..manifest('3') }, 'v').await;
@@ -198,7 +199,7 @@ async fn a_cut_is_complete_without_the_clusters_that_were_added_later() {
 }
 
 #[tokio::test]
-async fn no_cut_is_removed_while_a_partner_is_unreadable() {
+async fn no_consistent_cut_is_pruned_while_the_backups_of_a_partner_cluster_are_unreadable() {
     for (own, stored, failures) in [("1v 2v 3v xv yv", "123y", &[AccessDenied][..]), ("1v xv yv", "1y", &[])] {
         let rig = Rig::new(own, "1v 2v 3v").await;
         rig.inject(BucketFaults { list: Some(("partner/", ErrorKind::PermissionDenied)), ..BucketFaults::default() });

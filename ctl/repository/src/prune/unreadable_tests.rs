@@ -64,7 +64,7 @@ async fn a_restore_does_not_skip_an_unreadable_backup_that_may_have_the_latest_d
 }
 
 #[tokio::test]
-async fn partners_do_not_choose_different_cuts_if_one_is_unreadable() {
+async fn partner_clusters_do_not_choose_different_cuts_when_a_backup_is_unreadable() {
     let rig = Rig::new("1v 2v 3v", "1v 2v 3v").await;
     let path = "partner/0000000000000007-0000000000000001-1/backups/3/";
     rig.inject(BucketFaults { get: Some((path, COLD)), ..BucketFaults::default() });
@@ -72,7 +72,7 @@ async fn partners_do_not_choose_different_cuts_if_one_is_unreadable() {
 }
 
 #[tokio::test]
-async fn new_backups_need_the_key_of_the_newest_backup_or_the_lost_keys_line() {
+async fn a_new_backup_needs_the_key_of_the_newest_backup_unless_the_key_file_allows_lost_keys() {
     let rig = Rig::new("", "").await;
     let [old, new] = ["old", "new"].map(|name| name.repeat(11));
     let with = |file: &str| {
@@ -98,7 +98,7 @@ async fn a_write_once_bucket_accepts_a_repeated_upload_only_with_the_same_payloa
 }
 
 #[tokio::test]
-async fn an_earlier_history_is_pruned_only_if_a_verified_successor_replaces_it() {
+async fn an_earlier_backup_history_is_pruned_only_if_a_verified_successor_replaces_it() {
     let successor = BackupManifest { history: SUCCESSOR, ..manifest('x') };
     let unrelated = HistoryId { dataset_id: 8, ..SUCCESSOR };
     for (case, old, new, health, hours, stored) in [
@@ -137,7 +137,7 @@ async fn retention_of_an_old_history_starts_when_pruning_first_finds_it_supersed
 }
 
 #[tokio::test]
-async fn a_restored_copy_does_not_replace_a_history_that_is_still_written() {
+async fn a_restored_copy_does_not_supersede_a_backup_history_that_is_still_being_written() {
     // `OTHER_HISTORY` was restored long ago, so its only backup is later than the last backup of the original.
     for (copy, names) in [(SUCCESSOR, "axb"), (OTHER_HISTORY, "abx")] {
         let rig = Rig::new("", "").await;
@@ -153,7 +153,7 @@ async fn a_restored_copy_does_not_replace_a_history_that_is_still_written() {
 }
 
 #[tokio::test]
-async fn deleting_a_history_needs_force_and_leaves_locked_backups_intact() {
+async fn deleting_a_backup_history_needs_force_and_leaves_locked_backups_intact() {
     let rig = Rig::new("av bv", "").await;
     assert_eq!(rig.own.delete_history(HISTORY, false).await.unwrap_err().reason, LastVerifiedBackup);
     rig.inject(BucketFaults { delete: Some(("/backups/a/", ErrorKind::PermissionDenied)), ..BucketFaults::default() });

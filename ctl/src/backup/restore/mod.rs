@@ -99,7 +99,8 @@ fn parse_cluster_id(text: &str) -> Result<u64, String> {
     u64::from_str_radix(text, 16).map_err(|_| "use at most 16 hexadecimal digits".to_owned())
 }
 
-/// The cluster's status shows `label` as the source. `progress` periodically receives the number of keys sent and the total.
+/// Restores a backup into a running cluster. The cluster's status shows `label` as the source of the restore. `progress` periodically
+/// receives the number of keys sent and the total.
 ///
 /// # Errors
 /// Fails if `options` do not permit the restore into this cluster, if the file is damaged, or if the cluster refuses the restore or is
@@ -157,7 +158,8 @@ async fn grant_upload(channel: &Connection) -> Result<i64> {
     if let Some(id) = granted.await? {
         return Ok(id);
     }
-    // The CORRUPT alarm stops ordinary grants. Members of release 0.3 ignore `grant_ttl`, and then find no lease.
+    // The CORRUPT alarm blocks ordinary lease grants, so request the lease through `Stage`. Members of release 0.3 ignore `grant_ttl`,
+    // and then fail because the lease does not exist.
     let upload = (RandomState::new().hash_one(0) >> 1).cast_signed().max(1);
     let request = StageRequest { upload, grant_ttl: UPLOAD_TTL_SECONDS, ..StageRequest::default() };
     with_retries(async || RestoreClient::new(channel.clone()).stage(request.clone()).await).await.context(
@@ -240,7 +242,8 @@ impl Upload<'_> {
         };
         let client = RestoreClient::new(self.channel.clone());
         if !extension.registers.is_empty() {
-            // Registers are outside the log. They are written first, so that they are in place once the keys appear.
+            // Registers are not stored in the Raft log. They are written before the backup is installed, so that they exist by the time
+            // the keys appear.
             with_retries(async || client.clone().install(InstallRequest { dry_run: true, ..request }).await).await?;
             self.restore_registers(&extension.registers, &target).await?;
         }
@@ -258,7 +261,8 @@ impl Upload<'_> {
         .await
     }
 
-    /// Returns the number of parts, including part 0, and how the keys differ from the cluster's if every member reported that.
+    /// Uploads the parts and returns their number, including part 0. Also returns how the backup's keys differ from the cluster's keys,
+    /// if every member reported the differences.
     async fn stage_parts(
         &self,
         living: &Living<'_>,
@@ -330,7 +334,10 @@ impl Upload<'_> {
                     client.clone().write(request.clone()).await
                 }
             });
-            written.await.map(drop).context("no keys and only some registers were restored: run the restore again")
+            written
+                .await
+                .map(drop)
+                .context("the restore wrote only some of the registers and no keys: run the restore again")
         };
         for batch in registers.chunks(REGISTERS_PER_RENEWAL).filter(|_| !self.options.overwrite) {
             stream::iter(batch).map(&check).buffer_unordered(CONCURRENT_REQUESTS).try_collect::<()>().await?;
@@ -350,7 +357,7 @@ fn key_parts(living: &Living<'_>) -> impl Iterator<Item = Result<StageRequest, B
     batches.map(|keys| Ok(StageRequest { keys: keys?, ..StageRequest::default() }))
 }
 
-/// Groups items into requests of at most `count` items and, unless one item alone is larger, [`PART_BYTES`].
+/// Groups items into requests of at most `count` items and at most [`PART_BYTES`] bytes. A larger item is sent in its own request.
 fn batches<T, E>(
     items: impl Iterator<Item = Result<T, E>>,
     count: usize,

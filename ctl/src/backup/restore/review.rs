@@ -20,7 +20,7 @@ pub struct RestoreCase<'a> {
     pub extension: &'a BackupExtension,
     pub auth: &'a AuthImage,
     pub target: &'a RestoreTarget,
-    /// Members of release 0.3 reject the setting that holds an unconfirmed participant.
+    /// Whether the target runs release 0.3, whose members reject the setting that marks a transaction participant as unconfirmed.
     pub is_older_target: bool,
     pub options: RestoreOptions,
 }
@@ -62,8 +62,8 @@ impl RestoreCase<'_> {
         keys == 0 && !self.has_same_dataset() && (revision == FIRST_REVISION || dataset_id == 0)
     }
 
-    /// Whether the backup is of the target or of a cluster that the target was restored from. A copy of the target has the
-    /// same dataset, but another cluster ID and a later incarnation.
+    /// Whether the backup was taken from the target, or from a cluster that the target was restored from. A copy of the target does not
+    /// count: it has the same dataset ID, but another cluster ID and a later incarnation.
     fn is_own(&self, origin: &BackupOrigin) -> bool {
         let has_same_id = origin.cluster_id == self.target.cluster_id;
         match origin.dataset_id {
@@ -89,7 +89,9 @@ impl RestoreCase<'_> {
         }
         if self.is_own(origin) {
             // The backup does not show whether it is from the target's predecessor or from an earlier copy of that predecessor.
-            let relative = format!("the backup is of cluster {id:x}, a predecessor of the target or a copy of one");
+            let relative = format!(
+                "the backup is of cluster {id:x}, which is a predecessor of the target or a copy of a predecessor"
+            );
             review.warnings.extend((id != self.target.cluster_id && named.is_none()).then_some(relative));
             return Ok(());
         }
@@ -101,7 +103,7 @@ impl RestoreCase<'_> {
         review.warnings.push(format!("the backup has the data of another cluster ({id:x})"));
         if origin.dataset_id != 0 && !self.has_same_dataset() {
             review.changes.push(format!(
-                "the cluster takes the backup's dataset ID {:016x}, so its own earlier backups count as another cluster's",
+                "the cluster adopts the backup's dataset ID {:016x}, so its earlier backups will be treated as another cluster's",
                 origin.dataset_id
             ));
         }
@@ -117,7 +119,7 @@ impl RestoreCase<'_> {
         let text = |name: &Bytes| name.escape_ascii().to_string();
         let enables = auth.is_enabled && !target.auth_enabled;
         if review.takes_users {
-            // While authentication is enabled, members keep the definitions of existing names.
+            // While authentication is enabled, members do not overwrite existing users and roles.
             let users = || auth.users.keys().filter(|name| !target.auth_enabled || is_new_user(name));
             let roles = auth.roles.keys().filter(|name| !target.auth_enabled || is_new_role(name));
             review.changes.extend(listing("users from the backup", users().map(text)));
@@ -163,7 +165,7 @@ impl RestoreCase<'_> {
 }
 
 impl RestoreReview {
-    /// Adds the effects on keys and registers. `compared` is `None` if a member did not compare the keys with its own.
+    /// Adds the effects on keys and registers. `compared` is `None` if a member did not compare the backup's keys with its own keys.
     pub fn add_data(&mut self, target: &RestoreTarget, keys: u64, compared: Option<KeyChanges>, registers: usize) {
         let line = match compared {
             Some(KeyChanges { created, replaced }) => {
@@ -244,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn restoring_the_backup_of_another_cluster_requires_from_cluster() {
+    fn restoring_the_backup_of_another_cluster_requires_the_from_cluster_flag() {
         let emptied = RestoreTarget { keys: 0, ..running() };
         for (case, origin, is_own) in [
             ("its own backup", OWN, true),
@@ -265,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_in_use_keeps_its_users_and_settings_unless_asked() {
+    fn restoring_into_a_cluster_in_use_keeps_its_users_and_settings_by_default() {
         for target in [running(), RestoreTarget { keys: 0, auth_enabled: false, ..running() }] {
             let kept = review(OWN, &target, RestoreOptions::default()).unwrap();
             assert!(!kept.takes_users && kept.settings.is_empty(), "{kept:?}");
@@ -281,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_cluster_takes_users_and_settings_but_not_confirmed_participants() {
+    fn restoring_into_a_new_cluster_copies_users_and_settings_but_not_participant_confirmations() {
         for (confirm_participants, name) in [(false, "unconfirmed-participant/a"), (true, "participant/a")] {
             let options = RestoreOptions { confirm_participants, ..RestoreOptions::default() };
             let taken = review(OWN, &unwritten(), options).unwrap();

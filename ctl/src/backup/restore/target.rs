@@ -1,4 +1,5 @@
-//! Describes the target of a restore through older RPCs, for members of release 0.3, whose `Stage` does not describe it.
+//! Collects information about a restore target through older RPCs. This is needed for members of release 0.3, whose `Stage` RPC does
+//! not return that information.
 
 use anyhow::{Context, Result};
 use quorate_client::Connection;
@@ -19,8 +20,8 @@ pub const FIRST_REVISION: i64 = 1;
 pub async fn describe_older_target(channel: &Connection) -> Result<RestoreTarget> {
     let counted = count_keys(channel).await?;
     let header = counted.header.unwrap_or_default();
-    // Do not read the history of an empty cluster: reading it assigns a dataset ID, and an empty cluster should adopt the backup's ID
-    // instead.
+    // Do not request the history ID of an empty cluster. The request assigns a dataset ID, and an empty cluster should adopt the
+    // backup's dataset ID instead.
     let history = if header.revision > FIRST_REVISION { history(channel).await? } else { LogHistory::default() };
     let lease = LeaseClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
     let leases = with_retries(async || lease.clone().lease_leases(pb::LeaseLeasesRequest {}).await).await?.leases;

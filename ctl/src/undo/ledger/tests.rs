@@ -93,7 +93,7 @@ fn undone(script: &str, mistake: &Mistake, overwrites: bool) -> String {
 }
 
 #[test]
-fn keys_that_changed_after_the_mistake_are_conflicts() {
+fn keys_that_changed_after_the_undone_write_are_conflicts() {
     let script = "a=1 b=1 c=1 d=1 e=1 h=1; -a -b -c d=x e=x f=x g=x h=1; b=2 c=2 g=2 new=2; -c e=1";
     let expected = [Write, Conflict, Conflict, Write, AlreadyUndone, Write, Conflict, Unchanged];
     assert_eq!(decisions(&Store::of(script).ledger(&revisions(3..=3)), &UndoChoices::default()), expected);
@@ -102,7 +102,7 @@ fn keys_that_changed_after_the_mistake_are_conflicts() {
 }
 
 #[test]
-fn a_range_is_undone_as_a_whole_or_only_in_its_deletions() {
+fn a_revision_range_can_be_undone_entirely_or_only_for_its_deletions() {
     let script = "a=1 b=1 c=1; -a; c=2 new=2; a=2; -a; -b";
     assert_eq!(undone(script, &revisions(3..=7), false), "a=1 b=1 c=1");
     assert_eq!(
@@ -120,14 +120,14 @@ fn an_open_ended_undo_reverts_deletions_and_keeps_other_writes() {
 }
 
 #[test]
-fn an_open_ended_undo_prefers_the_next_write_if_it_changed_more_keys_than_were_deleted() {
+fn an_open_ended_undo_reverts_the_first_write_if_it_changed_more_keys_than_were_deleted() {
     let script = "a=1 b=1 c=1 d=1; a=x b=x c=x wrong=x; b=2 new=2; -c; -d";
     assert_eq!(undone(script, &AFTER_FIRST_WRITE, false), "a=1 b=2 new=2");
     assert_eq!(undone(script, &AFTER_FIRST_WRITE, true), "a=1 b=1 c=1 d=1");
 }
 
 #[test]
-fn a_deletion_from_a_history_with_higher_revisions_does_not_hide_new_writes() {
+fn a_write_after_a_restore_is_a_conflict_even_if_its_revision_is_below_the_undone_deletion() {
     let mut ledger = Store::of("a=1; b=1; b=2; b=3; -a").ledger(&revisions(6..=6));
     ledger.observe(&BTreeMap::new(), 1);
     ledger.apply(&Store::of("a=2").history[0]);
@@ -135,7 +135,7 @@ fn a_deletion_from_a_history_with_higher_revisions_does_not_hide_new_writes() {
 }
 
 #[test]
-fn locks_and_the_keys_of_other_leases_are_never_written() {
+fn an_undo_never_writes_lock_keys_or_keys_attached_to_other_leases() {
     let script = "alive=1@7 ended=1@8 leader=1@7 lock/7=@7 permanent=1 pool/7.max2=@7; \
                   -alive -ended -leader -lock/7 -pool/7.max2 lock/9=@9 permanent=1@9 registered=1@9; leader=2@9";
     let ledger = Store::of(script).ledger(&revisions(3..=3));
@@ -188,7 +188,7 @@ fn a_resumed_undo_keeps_every_write_that_followed_its_first_attempt() {
     }
 }
 
-/// Every combination of a mistake, `--overwrite`, and the number of writes before an interruption.
+/// Returns every combination of a mistake to undo, `--overwrite` on or off, and the number of writes completed before an interruption.
 fn interruptions(mistakes: &[Mistake]) -> impl Iterator<Item = (&Mistake, bool, usize)> {
     mistakes.iter().flat_map(|mistake| (1..=6).flat_map(move |done| [(mistake, false, done), (mistake, true, done)]))
 }

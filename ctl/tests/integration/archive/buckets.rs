@@ -15,7 +15,7 @@ async fn an_idle_archiver_uploads_nothing_and_reports_a_small_lag() {
     let client = connect(&cluster).await;
     archiver.wait("the first base", |status| status["window"].is_object());
     let revision = put(&client, "a").await;
-    // The lag is counted from the last read, so it stays below the age of the last upload.
+    // The lag is measured from the archiver's last log read, so it stays below the time since the last upload.
     let status = archiver.wait("two idle seconds", |status| {
         let end = status["window"]["toTime"].as_str().and_then(|time| time.parse().ok());
         let age = end.map_or(0.0, |end| Timestamp::now().duration_since(end).as_secs_f64());
@@ -29,7 +29,7 @@ async fn an_idle_archiver_uploads_nothing_and_reports_a_small_lag() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rotated_key_is_needed_only_for_the_points_before_the_rotation() {
+async fn an_old_encryption_key_is_needed_only_for_restore_points_before_the_rotation() {
     let (cluster, mut rig) = (Testbed::start(1, &[]), ArchiveRig::new());
     rig.env.push(("QUORATE_ENCRYPTION_KEY_FILE", "keys".to_owned()));
     let [old, new, third] = ["old", "new", "third"].map(|name| name.repeat(11));

@@ -52,7 +52,7 @@ fn fetched_total(rig: &ArchiveRig, selector: &str) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_cut_is_transactionally_consistent() {
+async fn a_restored_multi_cluster_backup_is_transactionally_consistent() {
     let (clusters, rig) = (NAMES.map(|_| Testbed::start(1, &[])), ArchiveRig::new());
     let (clients, cut) = (introduce(&clusters).await, cut_of(clusters.each_ref()));
     let (transfers, mut workers) = (Arc::new(AtomicUsize::new(0)), tokio::task::JoinSet::new());
@@ -116,7 +116,7 @@ async fn a_restored_cut_is_transactionally_consistent() {
 }
 
 #[test]
-fn a_cut_with_an_unusable_source_stores_nothing() {
+fn a_consistent_cut_stores_nothing_if_one_source_cluster_is_unusable() {
     let (current, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
     let held = Testbed::start(1, &["--max-cluster-version=0.1"]);
     assert_eq!(rig.run(&cut_of([&current, &current]))["reason"], "InvalidConfiguration");

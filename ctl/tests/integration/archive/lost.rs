@@ -1,4 +1,5 @@
-//! Objects that are deleted or damaged in the repository. What is reported afterwards must be restorable.
+//! Tests with objects that are deleted or damaged in the repository. Every restore window that is reported afterwards must be
+//! restorable.
 
 use std::fs;
 use std::path::Path;
@@ -39,7 +40,8 @@ impl ArchiverProcess {
     }
 }
 
-/// Damages the objects that have `pattern` in their path, while the archiver runs or between two archivers.
+/// Damages the objects whose path contains `pattern`, either while the archiver runs or during an archiver restart, and then checks the
+/// restore window.
 async fn check_window_after(pattern: &str, damage: Damage, restarts: bool) {
     let (cluster, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
     let (client, mut archiver) = (connect(&cluster).await, rig.archive(&cluster.endpoints(), FREQUENT));
@@ -66,27 +68,27 @@ async fn check_window_after(pattern: &str, damage: Damage, restarts: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_window_restarts_after_all_objects_are_deleted() {
+async fn a_new_recovery_window_starts_after_all_archive_objects_are_deleted() {
     check_window_after("/log/", delete, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_window_restarts_after_a_part_of_its_base_is_deleted() {
+async fn a_new_recovery_window_starts_after_part_of_the_base_snapshot_is_deleted() {
     check_window_after(".part-", delete, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_window_restarts_after_a_segment_is_deleted() {
+async fn a_new_recovery_window_starts_after_a_segment_is_deleted() {
     check_window_after("-3.after-", delete, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_window_restarts_after_a_segment_is_truncated() {
+async fn a_new_recovery_window_starts_after_a_segment_is_truncated() {
     check_window_after("-3.after-", truncate, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_archiver_finds_damage_from_before_its_start() {
+async fn an_archiver_detects_damage_that_occurred_before_it_started() {
     check_window_after("-3.after-", overwrite, true).await;
 }
 

@@ -30,7 +30,7 @@ async fn put_expiring(client: &Client, key: &'static str) -> (i64, i64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deleted_prefix_is_restored_despite_leases_retries_policies_and_compaction() {
+async fn a_deleted_prefix_is_restored_from_a_log_with_leases_retries_policies_and_compaction() {
     let (mut cluster, rig) = (Testbed::start(3, &[]), ArchiveRig::new());
     let client = connect(&cluster).await;
     // Only the base stores this request ID, so a replay from a backup file would execute the retry a second time.
@@ -75,7 +75,7 @@ async fn a_deleted_prefix_is_restored_despite_leases_retries_policies_and_compac
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_to_a_time_is_exact_when_idle_and_after_the_archiver_lags() {
+async fn a_point_in_time_restore_is_exact_in_idle_periods_and_after_the_archiver_has_lagged() {
     let (cluster, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
     let (client, too_early) = (connect(&cluster).await, Timestamp::now());
     rig.archive(&cluster.endpoints(), "--max-lag 1s").catch_up();
@@ -109,7 +109,7 @@ async fn restore_to_a_time_is_exact_when_idle_and_after_the_archiver_lags() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_archiver_follows_a_restore_into_a_new_history() {
+async fn the_archiver_continues_in_a_new_backup_history_after_the_cluster_is_restored() {
     let (cluster, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
     let (client, archiver) = (connect(&cluster).await, rig.archive(&cluster.endpoints(), "--max-lag 1s"));
     archiver.catch_up();

@@ -26,7 +26,7 @@ async fn contents(client: &Client) -> String {
 }
 
 #[tokio::test]
-async fn compacted_deletions_are_found_and_undone_also_after_a_restore() {
+async fn compacted_deletions_can_be_found_and_undone_even_after_a_restore() {
     let (rig, mut cluster) = (ArchiveRig::new(), Testbed::start(1, &[]));
     let client = connect(&cluster).await;
     // Revisions 2 and 3 precede the archive, so only its base has them.
@@ -44,7 +44,7 @@ async fn compacted_deletions_are_found_and_undone_also_after_a_restore() {
     archiver.catch_up();
     archiver.terminate();
     quoratectl(&rig, &cluster, "compact 6").unwrap();
-    // The restart discards the times that the member remembers.
+    // A restart discards the commit times that the member keeps in memory.
     cluster.members[0].kill();
     cluster.members[0].start();
     cluster.members[0].wait_ready();

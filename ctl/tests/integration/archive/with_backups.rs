@@ -44,7 +44,7 @@ async fn partner_clusters_choose_the_same_cut_despite_interrupted_cuts_and_later
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_supplies_later_registers_and_verifies_the_archive() {
+async fn a_backup_provides_newer_register_values_and_its_verification_checks_the_archive() {
     let (cluster, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
     let create = |flags: &str| rig.succeed(&format!("create --endpoints {} {flags}", cluster.endpoints().join(",")));
     let client = connect(&cluster).await;
@@ -83,7 +83,7 @@ fn the_first_backup_must_use_the_encryption_key_of_the_archive() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_after_a_gap_does_not_hide_later_writes() {
+async fn a_backup_taken_after_an_archive_gap_does_not_hide_later_writes() {
     let (cluster, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
     let create = format!("create --no-verify --name only --endpoints {}", cluster.endpoints().join(","));
     let (client, archiver) = (connect(&cluster).await, rig.archive(&cluster.endpoints(), "--max-lag 1s"));

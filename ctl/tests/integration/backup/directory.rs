@@ -31,8 +31,8 @@ async fn an_incomplete_backup_does_not_cause_a_complete_backup_to_expire() {
     fs::remove_file(objects.iter().find(|path| path.ends_with("part-000000")).unwrap()).unwrap();
     assert_eq!(shell.ok("prune --keep 1")["lastVerified"]["name"], "good");
     shell.fails("delete --backup good", "LastVerifiedBackup");
-    // An unattended restore must not fall back to older data, because the missing part may still be on its way in a repository that is
-    // being copied.
+    // An unattended restore must not fall back to older data, because the missing part may still arrive if the repository is being
+    // copied.
     shell.fails("fetch out.db --if-exists", "Corrupt");
     shell.ok("fetch out.db --backup good");
 }
@@ -66,7 +66,7 @@ async fn one_flipped_byte_fails_verification_and_the_last_good_backup_survives()
 }
 
 #[tokio::test]
-async fn verification_compares_what_the_scratch_member_restored() {
+async fn verification_compares_the_backup_with_the_data_that_the_scratch_member_restored() {
     let cluster = Testbed::start(1, &[]);
     let shell = BackupShell::new().cluster(&cluster);
     put(&cluster, "k", "old").await;
@@ -75,7 +75,7 @@ async fn verification_compares_what_the_scratch_member_restored() {
     put(&cluster, "k", "new").await;
     shell.ok("create --no-verify");
 
-    // A copy of the program runs this script in place of `quorate-node`.
+    // Run a copy of the program that finds this script instead of `quorate-node`.
     let verify_with = |script: &str| {
         fs::write(shell.path("script"), format!("#!/bin/sh\n{script}\n")).unwrap();
         let run = "install script quorate-node && cp \"$0\" . && ./quorate-backup verify --result-file result";
@@ -138,7 +138,7 @@ async fn a_cluster_whose_keys_are_all_deleted_keeps_its_revision_and_dataset_id_
 }
 
 #[tokio::test]
-async fn encryption_hides_the_data_and_a_wrong_key_changes_nothing() {
+async fn encrypted_backups_hide_the_data_and_a_command_with_a_wrong_key_changes_nothing() {
     let cluster = Testbed::start(1, &[]);
     let shell = BackupShell::new().cluster(&cluster).with([("QUORATE_ENCRYPTION_KEY_FILE", "key")]);
     put(&cluster, "confidential", "confidential").await;

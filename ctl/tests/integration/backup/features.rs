@@ -43,7 +43,8 @@ async fn a_cluster_with_users_registers_and_a_prepared_transaction_is_verified_a
     assert_eq!(created["backup"]["status"], "verified");
     assert!(created["warnings"].to_string().contains("1.1.1"), "{created}");
 
-    // The source never had a key, but its backup has a register, so that backup is preferred to this newer, empty backup.
+    // The source cluster never had a key, but its backup contains a register. That backup is therefore preferred to the newer, empty
+    // backup created here.
     shell.cluster(&target).ok("create");
     shell.cluster(&target).ok("restore");
     shell.cluster(&target).fails("create", "AccessDenied");

@@ -11,7 +11,7 @@ use super::BackupShell;
 const S3: [(&str, &str); 3] =
     [("QUORATE_REPOSITORY", "s3://bucket"), ("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "secret")];
 
-/// Returns the URL and the head of each request.
+/// Starts a server with a fixed response. Returns its URL, and a channel that receives the request line and headers of each request.
 fn serve(status: &'static str, body: &'static str) -> (String, Receiver<String>) {
     serve_with(move |_| (status, body))
 }
@@ -82,7 +82,7 @@ fn workload_identity_is_used_only_on_request() {
 }
 
 #[test]
-fn google_and_azure_use_the_endpoint_and_report_denial() {
+fn google_and_azure_storage_use_the_configured_endpoint_and_report_denied_access() {
     let (url, requests) = serve("403 Forbidden", "");
     let account = r#"{"private_key":"","private_key_id":"","client_email":"","disable_oauth":true}"#;
     let shell = BackupShell::new().with([
@@ -101,7 +101,7 @@ fn google_and_azure_use_the_endpoint_and_report_denial() {
 }
 
 #[test]
-fn a_repository_is_not_empty_if_a_later_page_of_its_versions_has_a_backup() {
+fn a_repository_is_not_empty_if_a_later_page_of_the_object_version_listing_has_a_backup() {
     let (url, _requests) = serve_with(|head| {
         let body = if head.contains("marker=next") {
             "<R><Contents><Key>a/manifest</Key></Contents><Blob><Name>a/manifest</Name></Blob></R>"

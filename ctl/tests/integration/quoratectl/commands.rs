@@ -1,4 +1,4 @@
-//! Output and exit statuses.
+//! Tests the output and exit statuses of `quoratectl` commands.
 
 use quorate_testbed::{Testbed, free_port};
 
@@ -71,7 +71,7 @@ fn invalid_input_is_reported_and_changes_nothing() {
 }
 
 #[test]
-fn settings_transactions_and_members_are_managed() {
+fn quoratectl_manages_settings_transactions_and_members() {
     let add = format!("quoratectl member add new --learner --peer-urls http://127.0.0.1:{}", free_port());
     let steps = [
         ("quoratectl settings set participant/a=$ETCDCTL_ENDPOINTS synchronous=ALL", 0, "OK\n"),

@@ -1,4 +1,4 @@
-//! `tx watch` when its member stops.
+//! Tests that `tx watch` resumes when the member that it is connected to stops.
 
 use std::fs::{self, File};
 use std::process::{Child, Command};

@@ -1,4 +1,5 @@
-//! The clients, followers, administrators and faults of the switchover scenario. Each reads the present state and sends proposals.
+//! The clients, followers, administrators and faults of the switchover scenario. Each actor reads the current state and sends
+//! proposals.
 
 use std::collections::BTreeMap;
 
@@ -62,7 +63,8 @@ impl Sites {
         self.send(target, vec![Command::Guarded { guard, write }], &Reaction::Acknowledge(number));
     }
 
-    /// Sends a command whose result depends on the log index, on the site's own state, or on the progress of compaction.
+    /// Sends a command whose result could differ between clusters, because it depends on the log index, on the cluster's local state,
+    /// or on the progress of compaction.
     fn disturb(&mut self) {
         let target = self.client_target();
         let (machine, rng) = (&self.clusters[target].machine, &mut self.rng);

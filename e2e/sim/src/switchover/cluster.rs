@@ -91,7 +91,7 @@ impl SiteCluster {
         Ok(())
     }
 
-    /// The lessor, if the cluster may renew and expire leases.
+    /// Returns the lessor, or `None` if the cluster is not allowed to renew and expire leases.
     pub fn lessor(&mut self, now_us: u64) -> Option<&mut Lessor> {
         let is_active =
             self.site().is_primary() && self.lessor.advance_clock(Time(now_us), self.term, &self.machine.overview());

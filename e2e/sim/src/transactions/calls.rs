@@ -1,4 +1,5 @@
-//! Runs a client's call through a member: first admission, then either a validated read or a write that records its caller.
+//! Runs a client's call through a member. The call first passes the admission check. It is then executed either as a validated read or
+//! as a write that records its caller.
 //!
 //! This is the simulator's counterpart of `node/src/api`. Every decision is made by [`quorate_state::request`] and
 //! [`ReadLevel::start`]; this module only fetches the states that they ask for and executes their effects.
@@ -46,7 +47,7 @@ impl ClientRequest {
     }
 }
 
-/// The response that a call is currently waiting for.
+/// What a call is currently waiting for.
 #[derive(Debug)]
 enum CallStage {
     Admission(Freshness),
@@ -65,7 +66,7 @@ pub(super) struct ClientCall {
     process: ProcessId,
     request: ClientRequest,
     login: Login,
-    /// The result of admission.
+    /// The caller's identity, as determined by the admission check.
     caller: Caller,
     stage: CallStage,
     began: u64,
@@ -76,7 +77,7 @@ pub(super) struct ClientCall {
 #[derive(Debug, Default)]
 pub(super) struct ClientCalls {
     pub open: BTreeMap<u64, ClientCall>,
-    /// When each process last began a linearizable read that succeeded.
+    /// For each process, the start time of its most recent successful linearizable read.
     confirmed_at: BTreeMap<ProcessId, u64>,
     pub slowest_read_us: u64,
 }
@@ -86,7 +87,7 @@ enum CallProgress {
     Waiting,
     Permitted,
     Denied,
-    /// The call ended without showing whether the caller has the permission.
+    /// The call ended with a result that does not indicate whether the caller has the required permission.
     Ended,
 }
 

@@ -16,7 +16,7 @@ use crate::oracle::{SimViolation, hold};
 
 #[derive(Debug, Default)]
 pub(super) struct FencedTransfers {
-    /// The fences of fenced transfers. Each transfer's request hash is its 1-based index in this list.
+    /// The fencing tokens of the transfers that use one. A transfer's request hash is the 1-based index of its token in this list.
     fences: Vec<Fence>,
     /// Transfers whose lock was lost before their votes were counted.
     lost_lock: BTreeSet<TransactionId>,

@@ -192,8 +192,8 @@ impl PrecedenceGraph {
 mod tests {
     use super::*;
 
-    /// Checks a history in which a transaction writes `a` at index 3, and a put of `c` at index 2 begins after that transaction was
-    /// reported as committed. A client reads at `index`.
+    /// Checks a history with two writes. A transaction writes `a` at index 3. After that transaction is reported as committed, a put of
+    /// `c` begins and is applied at index 2. A client reads at `index`.
     fn read_at(index: Index) -> Result<(), SimViolation> {
         let (transaction, put, read) =
             (HistoryCall::Transaction(TransactionId::default()), HistoryCall::Client(1), HistoryCall::Client(2));

@@ -1,7 +1,7 @@
 //! An administrator who enables authentication and changes permissions while clients run, and a model of what each caller may do.
 //!
-//! The model follows the committed log. A call may be permitted or denied only if the model agrees at some log index between
-//! its invocation and its return, and a write may be executed only if the model permits it at its own index.
+//! The model is derived from the committed log. The decision to permit or deny a call must match the model at some log index between
+//! the call's invocation and its return. A write may be executed only if the model permits it at the write's own log index.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,10 +19,10 @@ use crate::rng::Rng;
 
 const USER: &str = "ann";
 pub(super) const ROLE: &str = "teller";
-/// If its state has no users, a member trusts that state for this long after a linearizable read.
+/// A member whose state has no users treats that state as current for this long after a linearizable read.
 pub(super) const RECENT_US: u64 = 2_000_000;
 
-/// The role that a participant applies to the callers of a coordinator.
+/// Returns the role that a participant cluster assigns to callers from the given coordinator cluster.
 fn delegated_role(coordinator: usize) -> Bytes {
     format!("{ROLE}@{coordinator}").into()
 }
@@ -212,7 +212,7 @@ fn missing_setup(store: &AuthStore) -> Vec<AuthCommand> {
     commands
 }
 
-/// Reverts the last permission change, or makes a new change if there is none to revert, so that most calls are permitted.
+/// Reverts the last permission change, or makes a new change if there is none to revert. Reverting keeps most calls permitted.
 fn change_permissions(store: &AuthStore, rng: &mut Rng) -> Vec<AuthCommand> {
     let user = Bytes::from(USER);
     let mut repairs = missing_setup(store);

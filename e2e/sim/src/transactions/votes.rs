@@ -1,4 +1,4 @@
-//! Delays Prepare requests until earlier reads release their holds on votes, as a real member does.
+//! Delays Prepare requests while earlier reads are holding back their votes, as a real member does.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +47,8 @@ impl Federation {
         self.votes.holds.entry(process).or_default().update(update, self.now / 1_000);
     }
 
-    /// Proposes a Prepare after earlier reads have released their holds, and any other command immediately.
+    /// Proposes a command. A Prepare is proposed only once no earlier read is holding back its vote; any other command is proposed
+    /// immediately.
     pub(super) fn propose_after_reads(
         &mut self,
         call: u64,

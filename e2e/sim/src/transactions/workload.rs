@@ -24,7 +24,8 @@ const BETWEEN_ADMINISTRATION_US: (u64, u64) = (100_000, 700_000);
 const LINK_DELAYS_US: [u64; 4] = [0, 0, 40_000, 200_000];
 /// Number of extra keys that ordinary writes create and delete within the range of the accounts.
 const NOTES: u64 = 3;
-/// For the contention workload: enough keys that no two open transactions share a key, and the number of concurrent readers.
+/// The number of keys and the number of concurrent readers in the contention workload. There are enough keys that no two open
+/// transactions share one.
 const BUSY_KEYS: u64 = 1_000;
 const BUSY_READERS: usize = 4;
 
@@ -143,7 +144,7 @@ impl Federation {
         }
     }
 
-    /// Moves money between accounts of two or three clusters, based on the balances that some member shows.
+    /// Moves money between accounts in two or three clusters, based on balances read from an arbitrary member.
     fn transfer(&mut self) -> Result<(), SimViolation> {
         let Some(views) = self.views().into_iter().collect::<Option<Vec<_>>>() else { return Ok(()) };
         let (protocol, clusters) = self.draw_participants();

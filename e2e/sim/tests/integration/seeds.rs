@@ -20,7 +20,7 @@ fn assert_repeatable(seed: u64, options: &Options, trace_hash: u64) {
 }
 
 #[test]
-fn no_profile_violates_an_invariant() {
+fn no_simulation_profile_violates_an_invariant() {
     for profile in Profile::ALL {
         for seed in 1..=if is_long() { 3 } else { 1 } {
             let outcome = run(seed, &options(Some(profile)));
@@ -31,7 +31,7 @@ fn no_profile_violates_an_invariant() {
 }
 
 #[test]
-fn runs_are_identical_only_for_equal_seeds() {
+fn simulation_runs_are_identical_only_for_equal_seeds() {
     let first = run(7, &options(None));
     assert_eq!(first.trace_hash, run(7, &options(None)).trace_hash);
     assert_ne!(first.trace_hash, run(8, &options(None)).trace_hash);

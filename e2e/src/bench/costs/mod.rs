@@ -1,7 +1,7 @@
 //! Measures the cost of each replication policy and consistency level, on the same members and in the same run.
 //!
-//! The members share one machine, and a relay adds latency between them. Each round measures every choice once, in reverse order in every
-//! other round. The results are stored in `docs/costs`, from which the tables and charts are generated.
+//! The members share one machine, and a relay adds latency between them. Each round measures every request option once, and every other
+//! round reverses the order. The results are stored in `docs/costs`, from which the tables and charts are generated.
 
 pub mod levels;
 mod page;
@@ -61,7 +61,7 @@ impl CostArgs {
         }
         ensure!(
             !writes_pages || self.members.contains(&page::MEMBERS_SHOWN),
-            "--members must include {}, which the charts show; add it, or pass --out FILE to leave the documentation unchanged",
+            "the charts need --members to include {}; add it, or pass --out FILE to leave the documentation unchanged",
             page::MEMBERS_SHOWN
         );
         for (flag, delay) in [("--zone-delay", self.zone_delay), ("--slow-delay", self.slow_delay)] {

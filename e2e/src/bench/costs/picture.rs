@@ -8,7 +8,7 @@ pub struct Picture<'a> {
     pub title: &'a str,
     /// The legend labels of the two points.
     pub circumstances: [&'a str; 2],
-    /// Follows the last number on the axis.
+    /// The unit that is printed after the last number on the axis.
     pub unit: &'a str,
     pub rows: Vec<PictureRow>,
 }
@@ -165,7 +165,7 @@ fn point(svg: &mut String, (x, y): (f64, f64)) {
         .expect("writing to a String cannot fail");
 }
 
-/// The ring is larger than a point, so that both are visible if they coincide.
+/// Draws a ring. It is larger than a point, so that both are visible if they coincide.
 fn ring(svg: &mut String, (x, y): (f64, f64)) {
     writeln!(svg, "<circle class=\"ring\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"7\"/>")
         .expect("writing to a String cannot fail");
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scale_keeps_values_ordered_and_inside_the_plot() {
+    fn the_chart_scale_keeps_values_ordered_and_inside_the_plot() {
         for values in [vec![2.4, 41.0], vec![0.2, 0.21], vec![1.0], vec![0.001, 5_000.0], vec![7_000.0]] {
             let scale = Scale::around(values.iter().copied());
             assert!(scale.marks.len() >= 2, "{values:?}");

@@ -12,7 +12,7 @@ use super::writer::count_keys;
 use crate::chaos::members::{channel, status};
 use crate::poll::until;
 
-/// Only detects hangs.
+/// A generous timeout for each step, intended only to detect hangs.
 pub const STEP_TIMEOUT: Duration = Duration::from_secs(3_600);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -88,7 +88,8 @@ impl LargeCluster {
         until("a leader", CALL_TIMEOUT, POLL_INTERVAL, probe).await
     }
 
-    /// Removes the member at `at`, and adds a new member as a learner through the member at `via`. Returns once that is a voter.
+    /// Removes the member at `at`, and adds a new member as a learner through the member at `via`. Returns once the new member is a
+    /// voter.
     pub async fn replace(&mut self, at: usize, via: usize) -> Result<()> {
         let mut client = ClusterClient::new(channel(&self.members[via].client_url, CALL_TIMEOUT).await?);
         let id = member_id(&status(&self.members[at].client_url).await?);
@@ -115,7 +116,7 @@ impl LargeCluster {
         self.pids().iter().try_for_each(|pid| Ok(std::fs::write(format!("/proc/{pid}/clear_refs"), "5")?))
     }
 
-    /// The highest resident memory of any member since [`LargeCluster::reset_peak_memory`] or its start.
+    /// The highest resident memory of any member since the last [`LargeCluster::reset_peak_memory`], or since the member started.
     pub fn peak_memory_bytes(&self) -> Result<u64> {
         let peak = |pid: &u32| proc_bytes(&format!("/proc/{pid}/status"), "VmHWM:");
         self.pids().iter().try_fold(0, |highest: u64, pid| Ok(highest.max(peak(pid)?)))

@@ -17,7 +17,7 @@ use crate::poll::until;
 /// Keys have the form `fill/BATCH/SLOT`, with eight and four digits.
 pub const PREFIX: &str = "fill/";
 const KEY_BYTES: u64 = 18;
-/// What a member adds to the size of each version.
+/// The per-version overhead that a member includes in the reported size of the store.
 const OVERHEAD_BYTES: u64 = 256;
 pub const BATCH_KEYS_MAX: u64 = 1_000;
 const BATCH_BYTES_MAX: u64 = 1 << 20;

@@ -16,7 +16,7 @@ use crate::bench::programs::{BenchPrograms, output};
 use crate::chaos::members::channel;
 
 const BASELINE: Duration = Duration::from_secs(8);
-/// After this share of the keys is overwritten and compacted, a member rewrites its checkpoint in full.
+/// After this percentage of the keys is overwritten and compacted, a member rewrites its checkpoint in full.
 const OVERWRITTEN_PERCENT: u64 = 28;
 
 struct LargeStoreRun {
@@ -100,7 +100,7 @@ impl LargeStoreRun {
         &self.cluster.members[self.serving].client_url
     }
 
-    /// A member to which no client connects, unless the cluster has only one.
+    /// Returns a member to which no client connects, or the only member of a single-member cluster.
     fn other_member(&self) -> usize {
         (self.serving + 1) % self.cluster.members.len()
     }
@@ -115,7 +115,7 @@ impl LargeStoreRun {
     /// Prints the row, and returns its p99 if any put completed.
     async fn end_row(&self, name: &str, start: RowStart) -> Result<Option<Duration>> {
         let seconds = start.time.elapsed().as_secs_f64();
-        // Include the puts that an outage delayed until now.
+        // Wait briefly, so that puts that were delayed by an outage complete and are included.
         tokio::time::sleep(POLL_INTERVAL).await;
         let (latencies, (_, status)) = (self.writers.take_latencies(), self.cluster.leader().await?);
         let p99 = latencies.get(latencies.len() * 99 / 100).copied();
@@ -137,7 +137,7 @@ impl LargeStoreRun {
         let start = self.begin_row().await?;
         self.layout.write(self.url(), batches).await?;
         for _ in 0..2 {
-            // The backlog of one checkpoint can start the next.
+            // Writes that accumulate during one checkpoint can trigger the next checkpoint, so wait twice.
             self.cluster.await_checkpoints().await?;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -209,7 +209,7 @@ impl LargeStoreRun {
         for member in &self.cluster.members {
             let (url, keys) = (&member.client_url, self.layout.keys());
             let found = writer::count_keys(url, fill::PREFIX.to_owned(), format!("{}~", fill::PREFIX)).await?;
-            ensure!(found == keys, "{url} has {found} of the {keys} keys that were filled in");
+            ensure!(found == keys, "{url} has {found} of the {keys} keys that were written");
             writer::verify(url, acknowledged).await?;
         }
         Ok(())

@@ -157,7 +157,7 @@ impl ControlPlaneBench<'_> {
         stream::iter((0..self.keys).step_by(PUTS_PER_TXN).map(Ok)).try_for_each_concurrent(4, write).await
     }
 
-    /// A percentile of the latency of sequential puts, sent by their own task and connection while `load` runs.
+    /// Returns a percentile of the latency of sequential puts. The puts are sent from a separate task and connection while `load` runs.
     async fn put_latency<T>(&self, percentile: usize, load: impl Future<Output = Result<T>>) -> Result<Duration> {
         let (mut kv, request) = (KvClient::new(channel(self.url, TIMEOUT).await?), self.put_request("/lone"));
         let (running, stop) = tokio::sync::oneshot::channel::<()>();

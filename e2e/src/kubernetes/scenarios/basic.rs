@@ -16,7 +16,7 @@ pub async fn apply(cluster: &Cluster) -> Result<String> {
 
 pub async fn etcdctl(cluster: &Cluster) -> Result<String> {
     cluster.start_writer().await?;
-    // Nodes learn of a Service after a delay, and etcdctl retries for only five seconds.
+    // A new Service reaches the nodes only after a delay, and etcdctl retries for only five seconds.
     poll::until("both Services to have endpoints", LIMIT, POLL, async || {
         let put = cluster.etcdctl(&["put", "from", "a pod"]).await?;
         ensure!(put.contains("OK"), "etcdctl put through the client Service: {put:?}");

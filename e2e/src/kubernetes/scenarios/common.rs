@@ -15,7 +15,7 @@ pub(super) fn beside(name: &str, replicas: u64, storage: Value) -> Value {
     })
 }
 
-/// Returns a cluster that clients in any namespace can write to without a certificate.
+/// Returns the manifest of a cluster that clients in any namespace can write to without a certificate.
 pub(super) fn open(name: &str, replicas: u64, storage: Value) -> Value {
     let mut made = beside(name, replicas, storage);
     made["spec"]["tls"] = json!({"client": {"mode": "Disabled"}});
@@ -202,7 +202,7 @@ pub(super) async fn event(cluster: &Cluster, about: &str, reason: &str) -> Resul
     .await
 }
 
-/// Creates a ResourceQuota that the existing claims of the namespace use up, and returns it as `KIND/NAME`.
+/// Creates a ResourceQuota that is already exhausted by the namespace's existing PVCs, and returns it as `KIND/NAME`.
 pub(super) async fn limit_claims(cluster: &Cluster) -> Result<String> {
     let count = cluster.mine(&["get", "pvc", "-o", "name"]).await?.lines().count();
     cluster.mine(&["create", "quota", "claims", &format!("--hard=persistentvolumeclaims={count}")]).await?;

@@ -65,15 +65,15 @@ pub async fn leader_scaled_in(cluster: &Cluster) -> Result<String> {
     Ok(format!("{leader} left, {after} leads"))
 }
 
-/// Scales from three voters to two while one is down and another's StatefulSet is deleted. The member that is down must leave first, and
-/// the deleted one must stay until its replacement is a voter.
+/// Scales from three voters to two while one member is down and the StatefulSet of another member is being deleted. The member that is
+/// down must be removed first. The member whose StatefulSet is being deleted must stay until its replacement is a voter.
 pub async fn down_member_leaves_first(cluster: &Cluster) -> Result<String> {
     let (leader, _) = cluster.leader().await?;
     let others: Vec<String> = names(cluster).await?.into_iter().filter(|n| *n != leader).collect();
     let [down, wanted_gone] = others.as_slice() else { anyhow::bail!("followers: {others:?}") };
     let pod = cluster.pod(&format!("{down}-0")).await?.context("the follower has no pod")?;
     let node = text(&pod, "/spec/nodeName");
-    // Pause, so that the operator sees all of these changes together.
+    // Pause reconciliation, so that the operator sees all of these changes together.
     cluster.edit(json!({"paused": true})).await?;
     cluster.kubectl(&["cordon", &node], None).await?;
     cluster.mine(&["delete", "pod", &format!("{down}-0")]).await?;
@@ -104,7 +104,8 @@ pub async fn down_member_leaves_first(cluster: &Cluster) -> Result<String> {
     Ok(format!("{down} was down and was removed first; {wanted_gone} was removed once another voter existed"))
 }
 
-/// A combined edit is applied in order: scale-out before the rolling update, and scale-in after it.
+/// An edit that both scales the cluster and changes its pod template is applied in a fixed order: a scale-out precedes the rolling
+/// update, and a scale-in follows it.
 pub async fn roll_and_scale(cluster: &Cluster) -> Result<String> {
     let grown = json!({"replicas": 5, "resources": {"requests": {"cpu": "22m"}}});
     let old = pods(cluster).await?;
@@ -115,7 +116,7 @@ pub async fn roll_and_scale(cluster: &Cluster) -> Result<String> {
         Ok(cluster.custom_resource().await?["status"]["replicas"].clone())
     })
     .await?;
-    ensure!(at_first == 5, "the rolling update began at {at_first} voters, before the scale-out finished");
+    ensure!(at_first == 5, "the rolling update began with {at_first} voters, before the scale-out finished");
     cluster.ready(5).await?;
     let old = pods(cluster).await?;
     cluster.edit(json!({"replicas": 3, "resources": {"requests": {"cpu": "23m"}}})).await?;
@@ -131,7 +132,7 @@ pub async fn roll_and_scale(cluster: &Cluster) -> Result<String> {
     Ok("5 voters, then the roll; the roll, then 3 voters".to_owned())
 }
 
-/// A rolling update starts with the member that is down, and updates no other until that member is back.
+/// A rolling update starts with the member that is down, and updates no other member until that member is ready again.
 pub async fn unhealthy_first(cluster: &Cluster) -> Result<String> {
     let (leader, _) = cluster.leader().await?;
     let down = text(&follower(cluster).await?, "/metadata/name");

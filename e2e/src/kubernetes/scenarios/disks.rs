@@ -1,4 +1,5 @@
-//! Disks that are wiped, corrupted, full or reattached after a replacement. The faults are injected into the volumes' host directories.
+//! Scenarios in which a disk is wiped, corrupted or full, or is reattached after its member was replaced. The faults are injected into
+//! the volumes' host directories.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,8 @@ use crate::poll;
 /// How long to wait when checking that nothing happens.
 const QUIET_PERIOD: Duration = Duration::from_secs(12);
 
-/// A member whose disk is wiped is replaced instead of bootstrapping, even if all of its initial peers have since been replaced.
+/// A member whose disk is wiped must be replaced and must not bootstrap a new cluster, even if all of its initial peers have since been
+/// replaced.
 pub async fn data_dir_lost(cluster: &Cluster) -> Result<String> {
     let victim = text(&follower(cluster).await?, "/metadata/name");
     let pod = cluster.pod(&format!("{victim}-0")).await?.context("the follower has no pod")?;
@@ -116,7 +118,8 @@ pub async fn returned(cluster: &Cluster) -> Result<String> {
     let pod = cluster.pod(&format!("{name}-0")).await?.context("the follower has no pod")?;
     let (node, path) = directory(cluster, &name).await?;
     let copy = format!("{path}.returned");
-    // Save the member's private keys before they are deleted with its StatefulSet, since they could be restored with the disk.
+    // Save the member's private keys before they are deleted with its StatefulSet, because a user who restores the disk could restore
+    // the keys too.
     let secret = format!("/api/v1/namespaces/{}/secrets/{name}-tls", cluster.args.namespace);
     let keys = cluster.api.get(&secret).await?["data"].clone();
     fence(cluster, &name).await?;
@@ -126,7 +129,7 @@ pub async fn returned(cluster: &Cluster) -> Result<String> {
     unfence(cluster).await?;
     copied?;
     cluster.ready(3).await?;
-    // Disable the NetworkPolicy, so that the test exercises the members' own rejection.
+    // Disable the NetworkPolicy, so that the other members themselves must reject the replaced member.
     cluster.edit(json!({"network": {"policy": "Disabled"}})).await?;
     cluster.gone(&format!("networkpolicy/{NAME}")).await?;
     let outcome = haunted(cluster, &name, &id, &former_member(&pod, &name, &node, &copy, &keys)).await;
@@ -184,8 +187,8 @@ async fn haunted(cluster: &Cluster, name: &str, id: &str, former_member: &[Value
     Ok(format!("{name} returned and was rejected: {}", last_line.split_once("  ").map_or(last_line, |(_, rest)| rest)))
 }
 
-/// A full volume is reported and rejects writes, and a larger size in the spec fixes it without a restart. The volume is a tmpfs on a node,
-/// and this function acts as its resizer.
+/// A full volume is reported in the status and causes writes to be rejected. Raising the size in the spec fixes this without a restart.
+/// The volume is a tmpfs on a node, and this function acts as its resizer.
 pub async fn full(cluster: &Cluster) -> Result<String> {
     const CLASS: &str = "quorate-e2e-memory";
     let (name, node) = ("full", cluster.quiet_node().await?);

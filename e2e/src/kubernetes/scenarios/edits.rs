@@ -29,7 +29,7 @@ pub async fn config_roll(cluster: &Cluster) -> Result<String> {
     let last = after.iter().max_by_key(|pod| pod.created.clone()).map(|pod| pod.name.clone());
     let (_, now) = cluster.leader().await?;
     let is_last = last.as_deref() == Some(&format!("{leader}-0"));
-    // A handover advances the term by one. A larger increase means that another election changed the leader.
+    // A leadership handover advances the term by one. A larger increase means that an additional election changed the leader.
     ensure!(is_last || now > term + 1, "{leader} led but {last:?} was rolled last");
     cluster.gone(&policy).await?;
     cluster.edit(json!({"disruption": {"podDisruptionBudget": "Enabled"}, "network": {"policy": null}})).await?;
@@ -182,7 +182,7 @@ pub async fn learner_bad_image(cluster: &Cluster) -> Result<String> {
     back_to_three(cluster).await
 }
 
-/// Changing any single field updates the members.
+/// Changing any single field of the spec updates the members.
 pub async fn each_field(cluster: &Cluster) -> Result<String> {
     let before = pods(cluster).await?;
     cluster.edit(json!({"timing": {"profile": "WAN"}})).await?;
@@ -285,7 +285,7 @@ pub async fn hostile(cluster: &Cluster) -> Result<String> {
         }
     }
     let names: Vec<&str> = taken.iter().map(|(name, ..)| name.as_str()).collect();
-    // Every accepted cluster is paused, so it should have only a status.
+    // Every cluster that was accepted is paused, so the operator should have written its status but created no StatefulSet.
     let sets = cluster.api.items(&format!("/apis/apps/v1/namespaces/{}/statefulsets", cluster.args.namespace)).await?;
     let strays = sets.iter().filter(|s| text(s, "/metadata/name").starts_with("hostile")).count();
     for chunk in names.chunks(20) {

@@ -9,7 +9,8 @@ use crate::poll;
 
 const INSTANCE: &str = "app.kubernetes.io/instance";
 
-/// Volumes lack the instance label that pruning tools select by, and the operator removes it from older volumes.
+/// Checks that PVCs do not have the instance label by which pruning tools select objects, and that the operator removes the label from
+/// older PVCs.
 pub async fn pruned(cluster: &Cluster) -> Result<String> {
     let selector = format!("{INSTANCE}={NAME}");
     let found = async || cluster.mine(&["get", "pvc", "-l", &selector, "-o", "name"]).await;
@@ -46,7 +47,7 @@ pub async fn client_service(cluster: &Cluster) -> Result<String> {
     Ok("the type stayed NodePort while the spec did not set one".to_owned())
 }
 
-/// Pod template settings that platform policies require reach every member through a rolling update.
+/// The pod template settings required by platform policies are applied to every member through a rolling update.
 pub async fn pod_template(cluster: &Cluster) -> Result<String> {
     let template = json!({
         "metadata": {"labels": {"cost-center": "42"}, "annotations": {"example.com/team": "shop"}},

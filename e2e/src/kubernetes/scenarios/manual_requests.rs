@@ -21,7 +21,8 @@ pub async fn leader_record_deleted(cluster: &Cluster) -> Result<String> {
     Ok(format!("{leader} replaced, {after} leads"))
 }
 
-/// A StatefulSet that is force-deleted without leaving the cluster is recreated with the same name, volume and member ID.
+/// If a member's StatefulSet is force-deleted while the member is still in the Raft configuration, the StatefulSet is recreated with
+/// the same name, volume and member ID.
 pub async fn record_orphaned(cluster: &Cluster) -> Result<String> {
     let record = |set: &Value| (text(set, "/metadata/name"), text(set, "/metadata/uid"), member_id(set));
     let (name, uid, id) = record(&follower(cluster).await?);
@@ -102,7 +103,7 @@ pub async fn removed_by_hand(cluster: &Cluster) -> Result<String> {
     Ok(remark)
 }
 
-/// An externally added member is reported and left alone. It blocks only the operations that conflict with it.
+/// A member that was added outside the operator is reported but not modified. It blocks only the operations that conflict with it.
 pub async fn foreign_member(cluster: &Cluster) -> Result<String> {
     let id = add_absent_learner(cluster).await?;
     poll::until("the unmanaged member to be reported", LIMIT, POLL, async || {
@@ -159,7 +160,7 @@ pub async fn learner_removed(cluster: &Cluster) -> Result<String> {
     cluster.apply(&pods_at_most(4)).await?;
     cluster.scale(5).await?;
     let ours = |line: &str| line.contains(NAME) && !before.iter().any(|name| line.contains(name));
-    let id = poll::until("a learner that the quota blocks", LIMIT, POLL, async || {
+    let id = poll::until("a learner that is blocked by the resource quota", LIMIT, POLL, async || {
         id_of(&member_list(cluster).await?, ours).context("no learner of ours")
     })
     .await?;
@@ -226,7 +227,7 @@ pub async fn stuck_finalizer(cluster: &Cluster) -> Result<String> {
 
 const NO_MORE: &str = "no-more";
 
-/// A pod quota. The writer's pod counts toward it.
+/// Returns a ResourceQuota that limits the number of pods. The writer's pod counts toward the limit.
 fn pods_at_most(count: u64) -> Value {
     json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": NO_MORE}, "spec": {"hard": {"pods": count.to_string()}}})
 }

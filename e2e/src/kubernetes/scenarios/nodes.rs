@@ -144,7 +144,8 @@ pub async fn rotation(cluster: &Cluster) -> Result<String> {
     Ok(format!("{} nodes, never fewer than {least} ready", workers.len()))
 }
 
-/// Losing a zone has the effect that the status predicted: three members in three zones keep serving, and two in two do not.
+/// Losing a zone has the effect that the status predicted: a cluster of three members in three zones keeps serving, and a cluster of
+/// two members in two zones does not.
 pub async fn zone_lost(cluster: &Cluster) -> Result<String> {
     let name = "pair";
     cluster.apply(&beside(name, 2, json!({"size": "64Mi"}))).await?;

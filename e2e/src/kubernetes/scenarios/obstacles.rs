@@ -89,10 +89,10 @@ pub async fn learner_on_a_voters_node(cluster: &Cluster) -> Result<String> {
         Ok(())
     })
     .await?;
-    // Pause the operator, which would otherwise free the replaced member's node first.
+    // Pause the operator, which would otherwise free the node of the member being replaced before the scenario is set up.
     edit(cluster, name, json!({"paused": true})).await?;
     let pod = format!("{displaced}-0");
-    poll::until("the learner to take the voter's node", LIMIT, POLL, async || {
+    poll::until("the learner to be scheduled on the voter's node", LIMIT, POLL, async || {
         let found = cluster.pod(&pod).await?.context("the voter has no pod")?;
         if found["spec"]["nodeName"].is_string() {
             cluster.mine(&["delete", "pod", &pod]).await?;
@@ -157,7 +157,7 @@ pub async fn stale_status(cluster: &Cluster) -> Result<String> {
     let name = "unattended";
     start(cluster, &beside(name, 1, json!({}))).await?;
     operator_replicas(cluster, 0).await?;
-    // The rollout is complete while the operator's pod is still terminating, and may still write the status.
+    // The rollout is reported as complete while the operator's pod is still terminating, and that pod may still write the status.
     let namespace = &cluster.args.operator_namespace;
     let operators =
         format!("/api/v1/namespaces/{namespace}/pods?labelSelector=app.kubernetes.io/name=quorate-operator");

@@ -15,7 +15,8 @@ const QUIET_PERIOD: Duration = Duration::from_secs(10);
 /// The status must be correct within this time.
 const STATUS_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Deletions that happen while no operator is running are handled when one starts, so reconciliation does not depend on seeing events.
+/// Objects that are deleted while no operator is running are handled once an operator starts. This shows that reconciliation does not
+/// depend on observing the deletion events.
 pub async fn missed_deletions(cluster: &Cluster) -> Result<String> {
     let other = "forgotten";
     cluster.apply(&beside(other, 1, json!({"size": "64Mi"}))).await?;
@@ -43,7 +44,8 @@ pub async fn missed_deletions(cluster: &Cluster) -> Result<String> {
     Ok(format!("{victim} replaced, {other} gone"))
 }
 
-/// Clusters with hung members do not delay fifty other clusters. Those are scaled to zero, so that they need only reconciliation.
+/// Clusters with hung members do not delay fifty other clusters. The fifty clusters are scaled to zero, so that they need
+/// reconciliation but no pods.
 pub async fn crowd(cluster: &Cluster) -> Result<String> {
     const OTHERS: usize = 50;
     const WEDGED: usize = 3;
@@ -106,7 +108,7 @@ async fn await_reconciled(cluster: &Cluster, path: &str, limit: Duration) -> Res
     .await
 }
 
-/// The node and the command line of a single member's process.
+/// Returns the node of the cluster's first member, and a command-line fragment that identifies that member's process.
 async fn hosts(cluster: &Cluster, name: &str) -> Result<(String, String)> {
     let label = format!("quorate.dev/cluster={name}");
     let jsonpath = "jsonpath={.items[0].spec.nodeName} {.items[0].metadata.labels.quorate\\.dev/member}";
@@ -186,7 +188,7 @@ pub async fn scoped(cluster: &Cluster) -> Result<String> {
         scoped.here(&["patch", &format!("qcc/{inside}"), "--type=merge", "-p", &grown]).await?;
         scoped.up(inside).await?;
         tokio::time::sleep(QUIET_PERIOD).await;
-        // The CRD gives every cluster a default status, so check the `operator` field.
+        // The CRD gives every cluster a default status, so only `status.operator` shows whether an operator manages the cluster.
         let manager = object(cluster, outside).await?["status"]["operator"].clone();
         ensure!(manager.is_null(), "{outside} is outside the operator's namespace, but is managed by {manager}");
         ensure!(

@@ -119,7 +119,7 @@ fn kstatus(object: &Value) -> &'static str {
     }
 }
 
-/// An invalid spec is reported as failed and changes no member. Reverting it clears the failure.
+/// An invalid spec is reported as failed and changes no member. Reverting the spec clears the failure.
 pub async fn invalid(cluster: &Cluster) -> Result<String> {
     let before = pods(cluster).await?;
     let now = async || -> Result<&'static str> { Ok(kstatus(&cluster.custom_resource().await?)) };
@@ -147,7 +147,7 @@ pub async fn invalid(cluster: &Cluster) -> Result<String> {
     Ok("Current, Failed, Current".to_owned())
 }
 
-/// A cluster that is recreated with the same name while the old volumes still exist uses its own volumes.
+/// A cluster that is recreated with the same name while the old volumes still exist gets new volumes and does not use the old ones.
 pub async fn namesake(cluster: &Cluster) -> Result<String> {
     let name = "again";
     let made = beside(name, 1, json!({"size": "64Mi"}));

@@ -9,7 +9,8 @@ use super::common::{beside, edit, object, up};
 use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, conditions, text};
 use crate::poll;
 
-/// An admission policy rejects pods that set their own user or group. The status shows its message, and one spec field satisfies it.
+/// An admission policy rejects pods that set their own user or group. The status must show the policy's message, and setting a single
+/// spec field must satisfy the policy.
 pub async fn own_users(cluster: &Cluster) -> Result<String> {
     let (name, policy) = ("own-users", "quorate-e2e-own-users");
     let is_ours = format!("object.metadata.?labels['quorate.dev/cluster'].orValue('') == '{name}'");
@@ -101,7 +102,7 @@ pub async fn mesh(cluster: &Cluster) -> Result<String> {
     outcome.map(|()| EXCLUDED.to_owned())
 }
 
-/// Like a sidecar, accepts the connection and resets it at the first data packet.
+/// Firewall rule arguments that imitate a sidecar: the connection is accepted, and then reset at the first data packet.
 const RESET: [&str; 11] =
     ["-p", "tcp", "--dport", "2381", "-m", "length", "--length", "80:", "-j", "REJECT", "--reject-with=tcp-reset"];
 

@@ -44,7 +44,7 @@ async fn shows(cluster: &Cluster) -> Result<()> {
     ensure!(all.contains(&leader), "{leader} is missing from the all-namespaces listing:\n{all}");
     let json: Value = serde_json::from_str(&cluster.plugin(&["status", NAME, "-o", "json"]).await?)?;
     ensure!(json["leader"]["name"] == leader.as_str(), "status -o json names {}", json["leader"]["name"]);
-    // The plan uses the members' reports, and does not apply the edit.
+    // `kubectl quorate plan` must use the members' live reports, and must not apply the edit.
     let manifest = std::fs::read_to_string(&cluster.args.manifest)?.replace("replicas: 3", "replicas: 5");
     let file = std::env::temp_dir().join(format!("quorate-plan-{}.yaml", std::process::id()));
     std::fs::write(&file, manifest)?;

@@ -62,7 +62,7 @@ pub async fn quorum_away(cluster: &Cluster) -> Result<String> {
     })
     .await?;
     tokio::time::sleep(Duration::from_secs(20)).await;
-    ensure!(members().await? == before, "members were changed without a quorum");
+    ensure!(members().await? == before, "members were changed while the cluster had no quorum");
     for node in cluster.nodes().await? {
         cluster.kubectl(&["uncordon", &node], None).await?;
     }
@@ -87,7 +87,7 @@ pub async fn operator_absent(cluster: &Cluster) -> Result<String> {
     let (leader, _) = cluster.leader().await?;
     cluster.mine(&["delete", "pod", &format!("{leader}-0")]).await?;
     // The Services route to the members without the operator.
-    poll::until("a write without the operator", LIMIT, POLL, async || {
+    poll::until("a write to succeed while the operator is down", LIMIT, POLL, async || {
         cluster.etcdctl(&["put", "from", "nobody"]).await.map(drop)
     })
     .await?;
@@ -167,11 +167,11 @@ pub async fn two_operators(cluster: &Cluster) -> Result<String> {
         cluster.kubectl(&["-n", namespace, "delete", what, name], None).await?;
     }
     let steps = log?.lines().filter(|l| l.contains("done step=")).count();
-    ensure!(steps > 0, "the second operator took no step, so the operators never competed");
+    ensure!(steps > 0, "the second operator performed no action, so the operators never competed");
     Ok(format!("the second took {steps} steps"))
 }
 
-/// An unresponsive member can be evicted while the others are healthy, but a healthy member cannot.
+/// While one member is unresponsive and the others are healthy, the unresponsive member can be evicted, but a healthy member cannot.
 pub async fn evict_unhealthy(cluster: &Cluster) -> Result<String> {
     let sick = text(&follower(cluster).await?, "/metadata/name");
     let pod = cluster.pod(&format!("{sick}-0")).await?.context("the follower has no pod")?;
@@ -202,7 +202,7 @@ pub async fn evict_unhealthy(cluster: &Cluster) -> Result<String> {
     Ok(format!("{sick} was evicted"))
 }
 
-/// Waits until an evicted pod has been replaced. It may keep serving for a while after the eviction.
+/// Waits until an evicted pod has been replaced. The old pod may keep serving for a while after the eviction.
 async fn replaced(cluster: &Cluster, uid: &str) -> Result<()> {
     poll::until("the evicted pod to be gone", LIMIT, POLL, async || {
         ensure!(pods(cluster).await?.iter().all(|pod| pod.uid != uid), "it is still there");
@@ -250,7 +250,7 @@ pub async fn drain_two(cluster: &Cluster) -> Result<String> {
             )
             .await?;
         remarks.push(format!("{node} in {:.0} s", since.elapsed().as_secs_f64()));
-        // A local volume cannot move, so its member needs the node back.
+        // A local volume cannot move to another node, so uncordon the node to let its member start again.
         cluster.kubectl(&["uncordon", node], None).await?;
     }
     cluster.ready(3).await?;

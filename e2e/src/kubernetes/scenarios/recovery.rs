@@ -1,4 +1,5 @@
-//! Disaster recovery drills. Each has its own cluster and a continuous writer, which keeps the certificate and CA that it started with.
+//! Disaster recovery scenarios. Each has its own cluster and a continuous writer. The writer keeps using the certificate and CA that it
+//! started with.
 
 use std::time::Instant;
 
@@ -154,7 +155,8 @@ pub async fn quorum_lost(cluster: &Cluster, name: &'static str, megabytes: u32) 
     drill.finish(remark).await
 }
 
-/// The operator is killed in every phase. Afterwards an old member returns, and the stored identity is removed.
+/// The operator is killed in every phase of a recovery. Afterward, a member of the old cluster returns, and the stored cluster identity
+/// is removed.
 pub async fn operator_killed(cluster: &Cluster) -> Result<String> {
     let drill = Drill::start(cluster, "interrupted").await?;
     let old_members = drill.objects("statefulsets").await?;
@@ -177,7 +179,7 @@ pub async fn operator_killed(cluster: &Cluster) -> Result<String> {
     let members = drill.uids("statefulsets,pods").await?;
     cluster.mine(&["annotate", "consistentcluster", drill.name, "quorate.dev/identity-"]).await?;
     restore_objects(cluster, &old_members).await?;
-    poll::until("only the new members to exist", LIMIT, POLL, async || {
+    poll::until("all members except the new members to be removed", LIMIT, POLL, async || {
         ensure!(drill.uids("statefulsets,pods").await? == members, "the members differ");
         Ok(())
     })
@@ -187,7 +189,8 @@ pub async fn operator_killed(cluster: &Cluster) -> Result<String> {
     drill.finish(remark).await
 }
 
-/// The resource is deleted and applied again: first with `--cascade=orphan` under the policy Delete, then normally under Retain.
+/// The ConsistentCluster is deleted and applied again twice: first with `--cascade=orphan` and `onClusterDelete: Delete`, and then with
+/// a normal deletion and `onClusterDelete: Retain`.
 pub async fn reapplied(cluster: &Cluster) -> Result<String> {
     let drill = Drill::start(cluster, "reapplied").await?;
     let everything = "statefulsets,pods,pvc,services,secrets";
@@ -260,7 +263,8 @@ pub async fn namespace_restored(cluster: &Cluster) -> Result<String> {
     drill.finish(remark).await
 }
 
-/// All volumes are lost. The cluster returns from a backup: first by a recovery, then by `spec.bootstrap.restore`.
+/// All volumes are lost. The cluster is restored from a backup twice: first through a recovery request, then through
+/// `spec.bootstrap.restore`.
 pub async fn all_volumes_lost(cluster: &Cluster) -> Result<String> {
     let mut drill = Drill::start(cluster, "wiped").await?;
     let (name, claim) = (drill.name, "wiped-backups");

@@ -32,7 +32,7 @@ pub async fn template(cluster: &Cluster) -> Result<String> {
     })
     .await?;
     tokio::time::sleep(QUIET_PERIOD).await;
-    ensure!(uid().await? == before, "the member was stopped for a pod that cannot be created");
+    ensure!(uid().await? == before, "the member was stopped although its new pod cannot be created");
     edit(cluster, name, json!({"podTemplate": {"priorityClassName": null}})).await?;
     up(cluster, name).await?;
     ensure!(uid().await? == before, "the member was restarted when the edit was reverted");
@@ -61,7 +61,7 @@ pub async fn pod(cluster: &Cluster) -> Result<String> {
     Ok(format!("{victim} was back"))
 }
 
-/// A rejected Service blocks only its own member, and neither a rolling update nor a scale-in.
+/// If the API server rejects a member's Service, only that member is blocked. A rolling update and a scale-in still proceed.
 pub async fn service(cluster: &Cluster) -> Result<String> {
     let quota = "quorate-e2e-no-services";
     let path = format!("/api/v1/namespaces/{}/services", cluster.args.namespace);

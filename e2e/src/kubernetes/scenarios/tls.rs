@@ -14,7 +14,8 @@ use crate::poll;
 
 /// The kubelet takes up to 90 seconds to update a mounted Secret, and a CA rotation needs three updates.
 const EXCHANGE_LIMIT: Duration = Duration::from_secs(600);
-/// Each step of a CA rotation lasts a tenth of the certificate lifetime, which must exceed the kubelet's delay.
+/// The certificate lifetime. Each step of a CA rotation lasts a tenth of it, and a step must be longer than the kubelet's delay in
+/// updating Secrets.
 const LIFETIME_SECONDS: u32 = 1_000;
 
 /// How long to wait when checking that the operator takes no action.
@@ -66,7 +67,8 @@ async fn remove(cluster: &Cluster, name: &str, pods: &[&str]) -> Result<()> {
     cluster.mine(&["delete", "consistentcluster", name, "--timeout=120s"]).await.map(drop)
 }
 
-/// Migrates from plaintext to required TLS and back while clients write, first without and then with a certificate.
+/// Migrates from plaintext to required TLS and back while clients write. The clients first connect without a certificate, and later
+/// with one.
 pub async fn off_to_required(cluster: &Cluster) -> Result<String> {
     let (name, plain, by_tls) = ("opened", "writer-plain", "writer-tls");
     let mut wanted = beside(name, 3, json!({"size": "64Mi"}));
@@ -108,7 +110,7 @@ pub async fn older(cluster: &Cluster) -> Result<String> {
     let mut wanted = beside(name, 1, json!({"size": "64Mi"}));
     wanted["spec"]["tls"] = tls_spec("Disabled")["tls"].clone();
     wanted["spec"]["network"] = json!({"policy": "Disabled"});
-    // Set explicitly the values that only the current defaults would supply.
+    // Explicitly set the values that only the current defaults would supply.
     wanted["spec"]["resources"] = json!({"requests": {"cpu": "10m", "memory": "64Mi"}});
     wanted["spec"]["options"] = json!({"autoCompactionRetention": "1h"});
     cluster.apply(&wanted).await?;
@@ -195,7 +197,7 @@ pub async fn rotation(cluster: &Cluster) -> Result<String> {
         summary.unknown,
         summary.unconnected
     );
-    ensure!(pods().await? == before.1, "members were restarted for their certificates");
+    ensure!(pods().await? == before.1, "members were restarted to load new certificates");
     lifetime("7776000").await?;
     cluster.mine(&["delete", "pod", writer, "--grace-period=0", "--force"]).await?;
     Ok(format!("{writes}, 0 connections refused, rotated in {took} s"))
@@ -356,7 +358,7 @@ pub async fn expired(cluster: &Cluster) -> Result<String> {
 /// A marker line that may appear only in a key file.
 const CANARY: &str = "Q0FOQVJZLW5vYm9keS1tYXktcmVhZC10aGlzLWxpbmUtYW55d2hlcmU=";
 
-/// The lines of all private keys in these Secrets that are long enough not to match by accident.
+/// Returns the lines of all private keys in these Secrets, except lines so short that they could match other text by accident.
 pub(super) fn key_lines(secrets: &[Value]) -> Result<BTreeSet<String>> {
     let mut lines = BTreeSet::new();
     for (name, data) in secrets.iter().flat_map(|s| s["data"].as_object().into_iter().flatten()) {

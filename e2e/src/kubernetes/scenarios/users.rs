@@ -13,7 +13,7 @@ use super::{backups, tls};
 use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, WRITER, text};
 use crate::poll;
 
-/// The users of examples/users.yaml, with a certificate and with a password, and the prefixes that they may write.
+/// The two users in examples/users.yaml, each with the prefix that it may write. One uses a certificate and the other a password.
 const EXAMPLE: [(&str, &str); 2] = [("checkout", "carts/"), ("pricing", "prices/")];
 const DENIED: &str = "permission denied";
 const REVOKED: &str = "authentication failed";
@@ -137,7 +137,7 @@ impl UserFixture<'_> {
         Ok(progress(&after))
     }
 
-    /// Limits a user that may write `prices/` to less than it has stored, and then removes the quota.
+    /// Sets a quota below the current usage of a user that may write `prices/`, and then removes the quota.
     async fn check_quota(&self, user: &str, login: &str) -> Result<()> {
         self.patch("consistentusers", user, json!({"spec": {"quota": {"bytes": 100, "leases": 1000}}})).await?;
         self.reaches(user, "Reconciled").await?;

@@ -26,7 +26,7 @@ pub fn declarations(text: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn declarations_are_qualified_by_their_scope() {
+    fn proto_declarations_are_qualified_by_their_scope() {
         let text = "syntax = \"proto3\"; package p; // a { comment
             service S { rpc A(M) returns (stream M) {} }
             message M { enum E { X = 0; } string message = 1 [deprecated = true]; }";

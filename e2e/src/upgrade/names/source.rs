@@ -1,4 +1,4 @@
-//! Public names that are read from a source tree: schemas, and names that a healthy standalone cluster does not show.
+//! Collects public names from a source tree: schemas, and names that a healthy standalone cluster does not expose at run time.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use crate::upgrade::read;
 
 pub fn names(root: &Path) -> Result<PublicNames> {
     let mut names = PublicNames::new();
-    // Some crates have moved since the releases. A directory that does not exist has no files.
+    // Some crates have moved since the earlier releases, so try both locations. A directory that does not exist is treated as empty.
     for dir in ["node/proto/proto", "common/proto/proto"] {
         names.extend(files(&root.join(dir), "proto")?.iter().flat_map(|text| proto::declarations(text)));
     }

@@ -1,4 +1,5 @@
-//! Writes and removes large files in small steps, because the log shares the disk and its flushes must not wait for gigabytes.
+//! Writes and removes large files in small steps. The write-ahead log shares the disk, and its flushes must not wait behind gigabytes
+//! of other I/O.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -6,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Instant;
 
-/// The number of bytes that one step of a removal frees.
+/// The number of bytes by which a file is truncated at a time while it is being removed.
 pub(super) const SHRINK_BYTES: u64 = 4 << 20;
 
 /// A file that is flushed periodically while it is written.
@@ -39,8 +40,8 @@ impl FlushingFile {
     }
 }
 
-/// Removes the directories of obsolete chains at once, and then frees the space of their files gradually. Blocks while a snapshot
-/// transfer reads the files.
+/// Removes the directories of obsolete checkpoint chains immediately, and then frees the space of their files gradually. Blocks while a
+/// snapshot transfer reads the files.
 pub(super) fn remove_chains(dirs: &[PathBuf]) {
     let mut files = Vec::new();
     for dir in dirs {
@@ -57,14 +58,14 @@ pub(super) fn remove_chains(dirs: &[PathBuf]) {
     }
 }
 
-/// Truncates an unlinked file step by step, and leaves half of the disk's time to other writers.
+/// Truncates an unlinked file in steps. After each step it sleeps for as long as the step took, so that other writers can use the disk.
 fn shrink(file: &File) -> io::Result<()> {
     let metadata = file.metadata()?;
-    // The file still has a name, for example in a copy that was made with hard links.
+    // Do not truncate a file that another hard link still refers to, for example in a copy of the data directory.
     if metadata.nlink() > 0 {
         return Ok(());
     }
-    // Every `RunReader` holds a shared lock.
+    // Wait for readers to finish. Every `RunReader` holds a shared lock on its file.
     file.lock()?;
     let mut bytes = metadata.len();
     while bytes > 0 {

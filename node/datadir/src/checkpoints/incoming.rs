@@ -22,7 +22,7 @@ use super::{RUNS_MAX, RunFile, RunKind, Snapshots, beside, crash_point, decode_m
 /// Bytes written between flushes. One flush of gigabytes at the end would stall every log on the same disk.
 const FLUSH_BYTES: usize = 512 << 10;
 
-/// Controls which stream may write to `incoming`.
+/// Controls which snapshot stream may write to the `incoming` directory.
 #[derive(Default, Debug)]
 pub(super) struct Slot {
     /// Identifies the current stream. Streams with an older ticket may no longer write.
@@ -60,7 +60,7 @@ impl RunProgress {
         Ok(progress)
     }
 
-    /// Keeps only the progress that a snapshot with these `runs` can reuse.
+    /// Keeps only the received data that a snapshot made of the run files `runs` can reuse.
     fn shared_with(mut self, runs: &[RunFile]) -> RunProgress {
         let shared = self.complete.iter().zip(runs).take_while(|(have, wanted)| have == wanted).count();
         let is_next = |(next, place, bytes): &(RunFile, RunPosition, u64)| {
@@ -120,7 +120,7 @@ impl IncomingSnapshot {
         Ok(incoming)
     }
 
-    /// The number of complete chunks across all runs, which is also the number of the next chunk.
+    /// Returns the number of complete chunks received across all run files, which is also the number of the next chunk.
     pub fn have(&self) -> u64 {
         let complete: u64 = self.progress.complete.iter().map(|run| u64::from(run.chunks)).sum();
         complete + self.progress.next.as_ref().map_or(0, |(_, place, _)| u64::from(place.sequence))
@@ -142,12 +142,13 @@ impl IncomingSnapshot {
         let mut after = *place;
         after.take(&head)?;
         let size = *bytes + chunk.len() as u64;
-        // The chunks are valid but belong to a different run than announced, so discard everything.
+        // Valid chunks that do not match the announced size and end of the run belong to a different run. In that case, discard all
+        // received data.
         let is_wrong = after.is_over != is_complete(run, after, size) || size > run.bytes;
         if is_wrong {
             slot.kept = None;
             remove_dir(&self.snapshots.incoming_dir())?;
-            return Err(anyhow::anyhow!("the chunks do not belong to the announced run").into());
+            return Err(anyhow::anyhow!("the chunks do not belong to the announced run file").into());
         }
         crash_point()?;
         let file = self.file.as_mut().expect("an incomplete run has an open file");
@@ -167,7 +168,7 @@ impl IncomingSnapshot {
         Ok(self.open_next()?)
     }
 
-    /// Removes the received data. Used when the sender cannot resume from it.
+    /// Removes the received data. Used when the sender cannot resume the transfer from that data.
     pub fn discard(self) -> Result<()> {
         let mut slot = self.snapshots.slot();
         if slot.ticket == self.ticket && !slot.is_staged {
@@ -229,7 +230,7 @@ impl IncomingSnapshot {
         let restored = load::exactly(&dir, &self.runs, resident).context("the snapshot received is damaged")?;
         std::fs::remove_file(dir.join(LOADING)).context("cannot mark a snapshot as loaded")?;
         if decode_meta(restored.meta)? != self.meta || restored.machine.applied_index() != self.meta.index {
-            bail!("the snapshot received is not the one announced");
+            bail!("the received snapshot is not the one that the sender announced");
         }
         Ok(restored.machine)
     }
@@ -243,7 +244,7 @@ fn check_runs(meta: &SnapshotMeta, runs: &[RunFile]) -> Result<()> {
         && runs[1..].iter().all(|run| run.kind == RunKind::Changes)
         && runs.is_sorted_by(|a, b| a.end.index < b.end.index)
         && last.end.index == meta.index;
-    ensure!(is_chain, "the announced runs do not form a snapshot at {}", meta.index);
+    ensure!(is_chain, "the announced run files do not form a snapshot at {}", meta.index);
     Ok(())
 }
 
@@ -301,7 +302,7 @@ impl Staged {
         if !self.snapshots.put_in_place(&incoming, self.meta.clone(), runs, state_bytes)? {
             bail!("a checkpoint at or after the snapshot's index {} already exists", self.meta.index);
         }
-        Ok(self.machine.take().expect("a staged snapshot has a machine"))
+        Ok(self.machine.take().expect("a staged snapshot has a state machine"))
     }
 }
 
@@ -312,7 +313,7 @@ impl Drop for Staged {
         if adopted {
             return snapshots.free_slot();
         }
-        // Clean up in the background, because the driver thread drops this and must not block on the disk.
+        // Clean up in the background, because this value is dropped on the driver thread, which must not block on the disk.
         beside(move || {
             if let Err(error) = remove_dir(&snapshots.incoming_dir()) {
                 tracing::warn!("cannot remove an unused snapshot: {error:#}");

@@ -32,7 +32,7 @@ impl RunReader {
         #[cfg(test)]
         super::testing::read_point(path).with_context(|| format!("cannot read {}", path.display()))?;
         let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
-        // The lock defers the gradual removal of the file. If it cannot be taken, the removal may end this read with an error.
+        // The shared lock delays the gradual removal of the file. Without the lock, a removal may make this read fail.
         let _ = file.try_lock_shared();
         Ok(RunReader { file, place: RunPosition::default() })
     }
@@ -123,7 +123,8 @@ fn of_other_format(path: &Path) -> Option<OtherFormat> {
     Some(OtherFormat { path: path.to_owned(), version })
 }
 
-/// The runs in one directory according to their file names, full run first. Their contents have not been verified.
+/// The checkpoint run files in one directory, with the full run first. Only their names have been read; their contents have not been
+/// verified.
 #[derive(Clone, Debug)]
 pub(super) struct Claimed {
     dir: PathBuf,
@@ -172,7 +173,7 @@ impl Claimed {
     }
 }
 
-/// A run that could not be read. Its file is left in place.
+/// A checkpoint run file that could not be read. The file is left in place.
 #[derive(Debug)]
 pub struct Unreadable {
     pub path: PathBuf,
@@ -222,7 +223,7 @@ impl ReadRetries {
     }
 }
 
-/// The result of loading the chains on disk.
+/// The result of loading the checkpoint chains on disk.
 pub(super) struct Newest {
     pub loaded: Option<(Chain, Machine)>,
     pub unreadable: Vec<Unreadable>,
@@ -261,7 +262,7 @@ pub(super) fn newest(mut chains: Vec<Claimed>, mut retries: ReadRetries) -> Resu
     }
 }
 
-/// A state that stays in memory while a newer state is loaded.
+/// The member's current state, which stays in memory while a newer state is loaded.
 #[derive(Clone, Copy)]
 pub(super) struct ResidentState<'a> {
     pub view: &'a View,
@@ -269,12 +270,12 @@ pub(super) struct ResidentState<'a> {
     pub is_memory_short: &'a (dyn Fn(u64) -> bool + Sync),
 }
 
-/// A received snapshot differs so much from the current state that both do not fit in memory.
+/// The received snapshot and the current state differ so much that they do not fit in memory together.
 #[derive(Debug, thiserror::Error)]
 #[error("the received snapshot does not fit in memory together with the current state")]
 pub struct NoMemoryToLoad;
 
-/// Loads the state from exactly these runs in `dir`.
+/// Loads the state from exactly the listed run files in `dir`.
 pub(super) fn exactly(dir: &Path, runs: &[RunFile], resident: Option<ResidentState<'_>>) -> Result<RestoredMachine> {
     let named = |run: &RunFile| (run.end, dir.join(run.name()));
     let (whole, changes) = runs.split_first().context("a snapshot without runs")?;

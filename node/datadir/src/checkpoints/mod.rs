@@ -6,7 +6,7 @@
 //! only when they are durable, through one rename and a directory flush. `incoming` holds a partially received chain from another
 //! member.
 //!
-//! The checkpoint thread writes from a view, so it blocks neither applying entries nor reads.
+//! The checkpoint thread writes from an immutable view of the state, so it does not block reads or the application of log entries.
 
 mod files;
 mod incoming;
@@ -43,10 +43,10 @@ pub use pace::CheckpointPace;
 
 /// Maximum number of runs in a chain. Each is a file that is opened at startup and when a snapshot is sent.
 pub const RUNS_MAX: usize = 64;
-/// A chain may hold this much obsolete data, however small the state is.
+/// A checkpoint chain may always hold this much obsolete data, however small the state is.
 const OBSOLETE_BYTES_MIN: u64 = 64 << 20;
-/// Above that minimum, obsolete data may total a quarter of the state. Startup then reads at most 25% more, and write amplification
-/// is about five.
+/// Above `OBSOLETE_BYTES_MIN`, obsolete data may total a quarter of the state's size. Startup then reads at most 25% more data, and
+/// write amplification is about five.
 const STATE_PER_OBSOLETE: u64 = 4;
 const INCOMING: &str = "incoming";
 /// Extension of files and directories that are incomplete or being removed.
@@ -138,7 +138,7 @@ pub struct Chain {
 }
 
 impl Chain {
-    /// `state_bytes` is the size of the state that the runs yield.
+    /// Creates a checkpoint chain. `state_bytes` is the size of the state that is loaded from `runs`.
     fn new(dir: PathBuf, meta: SnapshotMeta, runs: Vec<RunFile>, state_bytes: u64) -> Chain {
         let stored_bytes = state_bytes.max(runs.iter().map(|run| run.bytes).sum());
         Chain { dir, meta, runs, stored_bytes }
@@ -148,7 +148,8 @@ impl Chain {
         self.runs.last().expect("a chain has a full run").end
     }
 
-    /// Whether the chain may be extended by changes of `bytes`, after which the state has `state_bytes`.
+    /// Whether an incremental run of size `bytes` may be added to the chain. `state_bytes` is the size of the state after those
+    /// changes.
     fn has_capacity(&self, bytes: u64, state_bytes: u64) -> bool {
         let obsolete_bytes = (self.stored_bytes + bytes).saturating_sub(state_bytes);
         self.runs.len() < RUNS_MAX && obsolete_bytes <= OBSOLETE_BYTES_MIN.max(state_bytes / STATE_PER_OBSOLETE)
@@ -168,7 +169,7 @@ pub struct Snapshots {
     incoming: Mutex<incoming::Slot>,
     /// Number of chunks received since startup. It shows progress during a long transfer, when no entries arrive.
     taken: AtomicU64,
-    /// The member's current state. A received snapshot shares the versions that have not changed with it.
+    /// The member's current state. A received snapshot shares the memory of unchanged key versions with this state.
     live: OnceLock<StateReader>,
 }
 
@@ -259,8 +260,8 @@ impl Snapshots {
         self.root.join(format!("{index:020}"))
     }
 
-    /// Removes every chain except the current one. They are renamed first, so that they are never loaded again, and then deleted
-    /// in the background. Any leftovers are removed at the next start.
+    /// Removes every checkpoint chain except the current one. The chains are renamed first, so that they are never loaded again, and
+    /// then deleted in the background. Any leftovers are removed at the next start.
     fn remove_others(&self) {
         let _swap = self.swap();
         let Some(current) = self.newest() else { return };
@@ -307,7 +308,7 @@ impl Snapshots {
         let Checkpoint { meta, view, changes, pace, .. } = checkpoint;
         let temporary = chain.dir.join("checkpoint.tmp");
         let chunks = view.change_chunks(changes, chain.end(), &encode_meta(&meta));
-        // While a view exists, writes must copy the parts of the index that they change.
+        // Drop the view early. While it exists, writes must copy the parts of the key index that they change.
         drop(view);
         let run = self.write_run(&temporary, RunKind::Changes, meta.index, chunks, &pace).inspect_err(|_| {
             // Free the space now, since the volume may be full. If this fails, the next start removes the file.
@@ -351,8 +352,8 @@ impl Snapshots {
                 return Ok(false);
             }
             let dir = self.chain_dir(meta.index);
-            // An existing chain at this index was unreadable at startup, since it would otherwise be the current chain. Removing it is
-            // safe because the log still has its entries.
+            // If a chain directory already exists at this index, it was unreadable at startup; otherwise it would be the current chain.
+            // Removing it is safe because the log still has its entries.
             remove_dir(&dir)?;
             crash_point()?;
             durable_file::rename_durably(from, &dir)

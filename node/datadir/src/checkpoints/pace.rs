@@ -10,10 +10,10 @@ const PAUSE: Duration = Duration::from_millis(50);
 const FLUSH_BYTES: usize = 8 << 20;
 /// Bytes written between flushes while clients write. A flush of the log may have to wait for this much checkpoint data.
 const SHARED_FLUSH_BYTES: usize = 256 << 10;
-/// The number of chunks for which one call of [`CheckpointPace::share_disk`] lasts.
+/// The number of chunks that are written with small flushes after each call of [`CheckpointPace::share_disk`].
 const SHARED_CHUNKS: u32 = 16;
 
-/// Shared by the thread that asked for a checkpoint and the thread that writes it.
+/// Throttling requests for a checkpoint, shared by the thread that requested the checkpoint and the thread that writes it.
 #[derive(Clone, Default, Debug)]
 pub struct CheckpointPace(Arc<PaceRequests>);
 

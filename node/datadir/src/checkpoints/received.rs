@@ -13,7 +13,7 @@ use super::load::Claimed;
 use super::{CHUNK_BYTES, Chain, INCOMING, Opened, Snapshots, newest_named_index, sync_dir};
 use crate::{layout, versions};
 
-/// This file is in `incoming` while a complete snapshot is being loaded.
+/// The name of a marker file that exists in `incoming` while a complete snapshot is being loaded.
 pub(super) const LOADING: &str = "loading";
 
 impl Snapshots {
@@ -41,7 +41,8 @@ fn load_received(root: &Path) -> Result<Option<(Chain, Machine)>> {
     if !dir.join(LOADING).exists() {
         return Ok(None);
     }
-    // Make only one attempt, so that a snapshot that is too large by itself does not prevent every start.
+    // Remove the marker first, so that loading is attempted only once. Otherwise a snapshot that does not fit in memory even alone
+    // would make every start fail.
     std::fs::remove_file(dir.join(LOADING))?;
     sync_dir(&dir)?;
     let newest = newest_named_index(root)?;

@@ -37,7 +37,7 @@ pub(crate) fn crash_point() -> Result<()> {
 /// Injected read errors by file: the remaining count and the errno.
 static FAILING: Mutex<BTreeMap<PathBuf, (u32, i32)>> = Mutex::new(BTreeMap::new());
 
-/// The next `times` reads of this file fail with this error of the operating system.
+/// Makes the next `times` reads of this file fail with the errno `error`.
 pub(crate) fn fail_reads(path: &Path, times: u32, error: i32) {
     FAILING.lock().unwrap_or_else(PoisonError::into_inner).insert(path.to_owned(), (times, error));
 }

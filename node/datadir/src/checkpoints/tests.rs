@@ -57,7 +57,7 @@ fn a_restart_loads_and_extends_the_last_checkpoint() {
 }
 
 #[test]
-fn a_chain_at_its_limit_is_replaced_by_a_new_chain() {
+fn a_checkpoint_chain_at_its_length_limit_is_replaced_by_a_new_chain() {
     let mut member = small_member(1);
     let first = member.snapshots.newest().expect("a checkpoint").dir;
     for n in 0..RUNS_MAX - 3 {
@@ -104,7 +104,7 @@ const EACCES: i32 = 13;
 const EMFILE: i32 = 24;
 
 #[test]
-fn an_unreadable_run_is_kept_and_loaded_once_it_is_readable() {
+fn an_unreadable_run_file_is_kept_and_is_loaded_once_it_becomes_readable() {
     let for_ever = u32::MAX;
     let troubles =
         [EIO, EACCES, EMFILE].map(|error| [InjectedFault::Refused(1, error), InjectedFault::Refused(for_ever, error)]);
@@ -147,7 +147,7 @@ fn an_unreadable_run_is_kept_and_loaded_once_it_is_readable() {
 }
 
 #[test]
-fn an_unreadable_run_is_removed_after_a_new_checkpoint_is_durable() {
+fn an_unreadable_run_file_is_removed_after_a_new_checkpoint_is_durable() {
     for bad in 0..3 {
         let mut member = small_member(20);
         let chain = member.snapshots.newest().expect("a checkpoint");
@@ -171,7 +171,7 @@ fn an_unreadable_run_is_removed_after_a_new_checkpoint_is_durable() {
 }
 
 #[test]
-fn an_unreadable_chain_does_not_block_a_checkpoint_at_its_index() {
+fn an_unreadable_checkpoint_chain_does_not_block_a_new_checkpoint_at_the_same_index() {
     let mut member = small_member(3);
     let chain = member.snapshots.newest().expect("a checkpoint");
     let whole = chain.dir.join(chain.runs[0].name());
@@ -190,13 +190,13 @@ fn an_unreadable_chain_does_not_block_a_checkpoint_at_its_index() {
 }
 
 #[test]
-fn a_transfer_resumes_after_any_chunk_and_after_a_restart() {
+fn a_snapshot_transfer_resumes_after_any_chunk_and_after_a_restart() {
     let from = small_member(30);
     let chain = from.snapshots.newest().expect("a checkpoint");
     let chunks = from.chunks();
     assert!(chunks.len() > 15, "{} chunks", chunks.len());
     for restart in [false, true] {
-        // Restarts are slow, so test them only near the run boundaries.
+        // Restarts are slow, so test them only near the boundaries between run files.
         let ends = [chain.runs[0].chunks, chain.runs[0].chunks + chain.runs[1].chunks, chunks.len() as u32];
         let near_an_end = |cut: &usize| ends.iter().any(|end| (*end as usize).abs_diff(*cut) <= 1);
         for cut in (0..=chunks.len()).filter(|cut| !restart || *cut == 0 || near_an_end(cut)) {
@@ -271,7 +271,7 @@ fn a_corrupt_chunk_is_rejected_and_its_retransmission_accepted() {
 }
 
 #[test]
-fn a_different_incoming_snapshot_reuses_only_the_shared_runs() {
+fn a_different_incoming_snapshot_reuses_only_the_run_files_that_both_snapshots_share() {
     let mut from = small_member(30);
     let to = small_member(0);
     let before = from.snapshots.newest().expect("a checkpoint");
@@ -300,7 +300,7 @@ fn a_different_incoming_snapshot_reuses_only_the_shared_runs() {
 }
 
 #[test]
-fn a_newer_stream_supersedes_the_older_one() {
+fn a_newer_snapshot_stream_supersedes_the_older_stream() {
     let from = small_member(30);
     let to = small_member(0);
     let chain = from.snapshots.newest().expect("a checkpoint");
@@ -327,7 +327,7 @@ fn a_dropped_staged_snapshot_is_removed() {
 }
 
 #[test]
-fn invalid_run_lists_are_rejected() {
+fn a_snapshot_with_an_invalid_list_of_run_files_is_rejected() {
     let from = small_member(2);
     let to = small_member(0);
     let chain = from.snapshots.newest().expect("a checkpoint");
@@ -351,7 +351,7 @@ fn invalid_run_lists_are_rejected() {
 }
 
 #[test]
-fn a_crash_while_receiving_leaves_the_old_or_the_new_state() {
+fn a_crash_while_receiving_a_snapshot_leaves_the_old_or_the_new_state() {
     let from = small_member(6);
     let new = from.machine.state_hash();
     let mut seen = [false, false];
@@ -425,7 +425,7 @@ fn as_of_other_format(run: &mut [u8]) {
 }
 
 #[test]
-fn another_format_version_is_distinguished_from_corruption() {
+fn an_unsupported_format_version_is_distinguished_from_corruption() {
     for other in 0..3 {
         let member = small_member(20);
         let chain = member.snapshots.newest().expect("a checkpoint");
@@ -449,7 +449,7 @@ fn another_format_version_is_distinguished_from_corruption() {
 }
 
 #[test]
-fn a_chain_is_rewritten_for_obsolete_data_but_not_for_growth() {
+fn a_checkpoint_chain_is_rewritten_when_its_data_becomes_obsolete_but_not_when_it_grows() {
     const GIB: u64 = 1 << 30;
     let chain = Chain { stored_bytes: 8 * GIB, ..small_member(1).snapshots.newest().expect("a checkpoint") };
     assert!(chain.has_capacity(4 * GIB, 12 * GIB), "all changes are new keys");
@@ -458,7 +458,7 @@ fn a_chain_is_rewritten_for_obsolete_data_but_not_for_growth() {
 }
 
 #[test]
-fn a_checkpoint_uses_small_flushes_only_while_it_is_asked_to() {
+fn a_checkpoint_uses_small_flushes_only_temporarily_after_a_request_to_share_the_disk() {
     let pace = CheckpointPace::default();
     let large = pace.take_flush_bytes();
     pace.share_disk();
@@ -503,7 +503,7 @@ fn a_snapshot_that_does_not_fit_in_memory_is_installed_by_the_next_start() {
 }
 
 #[test]
-fn removing_a_chain_spares_open_readers_and_other_links() {
+fn removing_a_checkpoint_chain_does_not_affect_open_readers_or_other_hard_links() {
     let dir = tempfile::tempdir().expect("a directory");
     let (chain, link) = (dir.path().join("chain"), dir.path().join("link"));
     fs::create_dir(&chain).expect("a directory");

@@ -9,7 +9,7 @@ use quorate_raft::types::{Entry, Index, LogPosition, Record, SnapshotMeta, Term}
 pub(crate) struct TermIndex {
     mark: LogPosition,
     pub(super) last: Index,
-    /// The position of the first entry of each term, in ascending order.
+    /// The log position of the first entry of each term, in ascending order.
     runs: Vec<LogPosition>,
 }
 

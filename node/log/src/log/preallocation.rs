@@ -1,5 +1,5 @@
-//! Background work, done in small steps between appends: preallocating the next segment (the spare) and the reserve, and removing
-//! obsolete segments.
+//! Background work that is done in small steps between appends. It preallocates the next segment (the spare) and the reserve file, and
+//! removes obsolete segments.
 
 use std::io;
 
@@ -69,8 +69,8 @@ impl<D: Disk> Log<D> {
         result
     }
 
-    /// Turns the preallocated spare segment into the reserve file by renaming it. Its zeros are already durable, so a reserve file
-    /// found at open is always complete.
+    /// Turns the preallocated spare segment into the reserve file by renaming it. Its zeros are already durable, so a reserve file that
+    /// exists when the log is opened is always complete.
     fn set_aside(&mut self) -> Result<bool, LogError> {
         let Some(spare) = self.spare.take() else { return Ok(true) };
         if let Err(error) = self.disk.rename(SPARE_NAME, RESERVE_NAME) {
@@ -156,8 +156,8 @@ impl<D: Disk> Log<D> {
         Ok(false)
     }
 
-    /// Measures the available space. Space is low once the reserve file and one more segment no longer fit, because votes, truncations,
-    /// snapshot marks and entries from the leader need that much.
+    /// Measures the available space. Space is low once the volume cannot hold the reserve file and one more segment. That much is
+    /// needed for votes, truncations, snapshot marks and entries from the leader.
     pub fn space(&mut self) -> Result<VolumeSpace, LogError> {
         let free_bytes = self.disk.free_bytes().map_err(failed("measuring the free space", "."))?;
         let spare_bytes = self.spare.as_ref().map_or(0, |spare| spare.filled_bytes);

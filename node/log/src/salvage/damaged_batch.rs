@@ -16,7 +16,7 @@ const RECORD_HEADER_BYTES: usize = 5;
 pub(super) struct DamagedBatch {
     /// The entries in the order in which they were written. `None` marks a place where entries may be missing.
     entries: Vec<Option<Entry>>,
-    /// The summary from the batch's own header, if that is intact.
+    /// The summary of the batch's entries from its own header, if that header is intact.
     summary: Option<BatchEntries>,
     /// Whether a torn write cannot explain the damage, because a block is unreadable or there is data after the end of the batch.
     pub(super) exceeds_one_write: bool,

@@ -1,8 +1,8 @@
 //! Reads as much as possible of a log that may be damaged, for recovery from a cluster's last disk.
 //!
-//! Unlike recovery at startup, salvage needs only the entries after a checkpoint, and neither votes nor earlier entries. It therefore
-//! continues at the next valid batch header. Stored values cannot be mistaken for headers, because header checksums are salted. Salvage
-//! changes nothing on disk, and its result must not be used for voting.
+//! Unlike recovery at startup, salvage needs only the entries after a checkpoint; it needs neither votes nor earlier entries. After
+//! damage, it therefore continues at the next valid batch header. Stored values cannot be mistaken for headers, because header
+//! checksums are salted. Salvage changes nothing on disk, and its result must not be used for voting.
 
 mod damaged_batch;
 mod runs;
@@ -41,7 +41,7 @@ pub struct LogDamage {
     pub offset_bytes: u64,
 }
 
-/// The entries after the last salvaged entry that the log contained or may have contained.
+/// The lost entries: those that the log contained, or may have contained, after the last salvaged entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogLoss {
     pub first_index: Index,
@@ -49,8 +49,8 @@ pub struct LogLoss {
     pub last_index: Option<Index>,
     /// The lost entries that are intact, but cannot be applied because an earlier entry is missing.
     pub readable: Vec<Entry>,
-    /// Whether only the last batch is affected and nothing shows that it was ever durable. A power loss during a write has the same
-    /// effect.
+    /// Whether only the last batch is affected and there is no evidence that it was ever durable. A power loss during a write could
+    /// have caused such damage.
     pub may_be_torn_write: bool,
 }
 
@@ -136,7 +136,8 @@ struct Scan {
     last_seq: Option<u64>,
     /// The header checksum of the last processed batch, if it is known.
     chain: Option<u32>,
-    /// Invalid bytes after the last processed batch. The next valid header shows whether they were a batch, and which entries it had.
+    /// Invalid bytes after the last processed batch. The next valid header shows whether these bytes were a batch and, if so, which
+    /// entries that batch contained.
     pending: Option<(LogDamage, DamagedBatch)>,
     damage: Vec<LogDamage>,
 }

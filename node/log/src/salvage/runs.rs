@@ -1,7 +1,8 @@
 //! Collects the entries of a damaged log in runs. A run is a sequence of entries that are known to have been consecutive in the log.
 //!
-//! Damage that may hide an entry starts a new run, because the entries before and after it may belong to different leaders' logs. The
-//! last run is the end of the real log. No entry is lost if that run starts at or before the checkpoint.
+//! Damage that may hide an entry starts a new run, because the entries before and after the damage may belong to different leaders'
+//! logs. The last run is the end of the log as it was before the damage. No entry is lost if that run starts at or before the
+//! checkpoint.
 
 use quorate_raft::types::{Entry, Index, LogPosition, Payload, SnapshotMeta};
 
@@ -87,7 +88,7 @@ impl Runs {
         self.next_index = Some(index + 1);
     }
 
-    /// Ends the current run. `next_index` is the index at which the log continues, if it is known.
+    /// Ends the current run of consecutive entries. `next_index` is the index at which the log continues, if it is known.
     pub(super) fn interrupt(&mut self, next_index: Option<Index>) {
         self.earlier.push(std::mem::take(&mut self.current));
         self.next_index = next_index;
@@ -98,7 +99,7 @@ impl Runs {
         last.map(|last| last.max(self.mark.index))
     }
 
-    /// Whether the checkpoint and the current run together contain the whole log.
+    /// Whether the checkpoint and the current run of consecutive entries together contain the whole log.
     pub(super) fn is_complete(&self) -> bool {
         let covered = self.checkpoint.index;
         let joined =

@@ -33,8 +33,8 @@ fn a_crash_at_any_operation_of_a_full_disk_loses_nothing_that_was_acknowledged()
     }
 }
 
-/// Crashes at every disk operation in turn. The disk is full during the batches in `full`, and reports that on write or, if `is_late`,
-/// on flush.
+/// Crashes at every disk operation in turn. The disk is full during the batches in `full`. It reports the lack of space on write or, if
+/// `is_late` is set, on flush.
 fn crash_everywhere(full: Range<usize>, is_late: bool) {
     let restarts = [4, 9, 15];
     let recorded = FaultyDisk::new(0);
@@ -162,7 +162,7 @@ fn bit_flips_in_segments_are_detected_or_harmless() {
 }
 
 #[test]
-fn misdirected_and_zeroed_sectors_are_refused_or_harmless() {
+fn misdirected_and_zeroed_sectors_are_detected_or_harmless() {
     let disk = FaultyDisk::new(8);
     run_script(&disk, &[]).expect("runs");
     let truth = models().last().expect("not empty").clone();
@@ -253,7 +253,7 @@ fn open_increases_the_generation_even_if_either_meta_slot_is_lost() {
         let (mut log, _) = Log::open(disk.clone(), options(round), Some(&ID)).expect("opens");
         assert!(log.generation() > highest, "{} after {highest}", log.generation());
         highest = log.generation();
-        // Only one meta slot records this start, so test the loss of each slot.
+        // Only one of the two meta slots records this process start, so test the loss of each slot.
         for slot in 0..2 {
             let copy = disk.fork(slot);
             copy.rot("meta", slot as usize * BLOCK_BYTES + 20, 1);
@@ -413,7 +413,7 @@ fn another_format_version_is_rejected_with_a_version_error() {
 }
 
 #[test]
-fn a_directory_records_its_earlier_starts() {
+fn a_log_directory_records_the_earlier_starts_of_its_member() {
     let disk = FaultyDisk::new(1);
     drop(Log::create(disk.clone(), options(10), ID, mark(0, 0)).expect("creates"));
     drop(Log::open(disk.clone(), options(20), None).expect("opens"));
@@ -424,7 +424,7 @@ fn a_directory_records_its_earlier_starts() {
 }
 
 #[test]
-fn open_and_create_reject_foreign_existing_and_missing_logs() {
+fn open_rejects_a_foreign_or_missing_log_and_create_rejects_an_existing_log() {
     let disk = FaultyDisk::new(1);
     drop(Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates"));
     let other = DirectoryOwner { member_id: 0xB1, ..ID };
@@ -469,7 +469,7 @@ fn a_failed_flush_stops_the_log_and_recovery_ignores_the_page_cache() {
 }
 
 #[test]
-fn a_full_disk_rejects_the_batch_and_keeps_acknowledged_entries() {
+fn a_batch_is_rejected_on_a_full_disk_and_acknowledged_entries_are_kept() {
     let disk = FaultyDisk::new(1);
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
     disk.set_capacity(Some(disk.used_bytes() + 100));

@@ -128,7 +128,7 @@ impl Tally {
                     let (mut was, is) =
                         (original.medium(&name).expect("is there"), damaged.medium(&name).expect("is there"));
                     if was[..BLOCK_BYTES] != is[..BLOCK_BYTES] {
-                        // A lost salt is replaced by an equivalent one that yields the same checksums.
+                        // Repair replaces a lost segment salt with an equivalent salt that yields the same checksums.
                         was[40..48].copy_from_slice(&is[40..48]);
                         was[BLOCK_BYTES - 4..BLOCK_BYTES].copy_from_slice(&is[BLOCK_BYTES - 4..BLOCK_BYTES]);
                     }
@@ -166,7 +166,8 @@ fn is_padding(was: &[u8], at: usize) -> bool {
     was[at..end].iter().all(|byte| *byte == 0)
 }
 
-/// The factor by which the slowest tests thin out their damaged positions. With the variable `ALL_FAULTS`, they try all of them.
+/// The sampling factor by which the slowest tests reduce the number of positions that they corrupt. If the environment variable
+/// `ALL_FAULTS` is set, they test every position.
 fn thinning() -> usize {
     if std::env::var_os("ALL_FAULTS").is_some() { 1 } else { 5 }
 }
@@ -392,7 +393,7 @@ fn damage_below_the_snapshot_mark_is_repaired_without_peers() {
 }
 
 #[test]
-fn a_rewrite_can_be_repeated_after_a_crash_at_any_step() {
+fn a_log_rewrite_can_be_repeated_after_a_crash_at_any_step() {
     let (disk, model) = compacted_log();
     let damaged = disk.fork(1);
     let name = &segments_of(&damaged)[0];

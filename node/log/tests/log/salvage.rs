@@ -117,7 +117,7 @@ fn damage_to_the_last_two_batches_is_not_a_torn_write() {
 }
 
 #[test]
-fn entries_of_different_leaders_are_not_joined_across_damage() {
+fn salvage_does_not_join_entries_from_different_leaders_across_a_damaged_region() {
     let (disk, _log) =
         write([vec![append(1, 1..=5)], vec![Record::TruncateTo(3), append(2, 4..=5)], vec![append(2, 6..=6)]]);
     damage_entry(&disk, 2, 4);

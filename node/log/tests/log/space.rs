@@ -6,7 +6,7 @@ use quorate_raft::types::{HardState, MemberId, Record, WriteSeq};
 
 use crate::{ID, entry, hard, mark, names_of, options};
 
-/// Creates a log with a preallocated reserve.
+/// Creates a log with a preallocated reserve file.
 fn with_reserve(disk: &FaultyDisk) -> Log<FaultyDisk> {
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
     while !names_of(disk).iter().any(|name| name == "reserve") {
@@ -29,7 +29,7 @@ fn a_full_volume_stores_votes_truncations_and_snapshot_marks_in_the_reserve() {
         log.append(&[(WriteSeq(seq), record)])
     };
     append(&mut log, hard(1, 1)).expect("a vote");
-    // Entries from the leader cannot be rejected. They fill the segment and part of the reserve.
+    // Entries from the leader cannot be rejected. They fill the segment and part of the reserve file.
     for index in 1..=10 {
         append(&mut log, Record::Append(vec![entry(1, index, 3000)])).expect("the entry fits in the reserve");
     }
@@ -53,7 +53,7 @@ fn a_full_volume_stores_votes_truncations_and_snapshot_marks_in_the_reserve() {
 }
 
 #[test]
-fn the_reserve_is_usable_after_a_restart() {
+fn the_reserved_disk_space_is_usable_after_a_restart() {
     let disk = FaultyDisk::new(1);
     drop(with_reserve(&disk));
     disk.power_loss(Survival::Nothing);
@@ -75,7 +75,7 @@ fn the_reserve_is_usable_after_a_restart() {
 }
 
 #[test]
-fn the_next_segment_is_ready_before_it_is_needed() {
+fn the_next_segment_is_preallocated_before_it_is_needed() {
     let disk = FaultyDisk::new(1);
     let mut log = with_reserve(&disk);
     disk.record_ops();

@@ -20,7 +20,7 @@ fn at(tenths: u64) -> Time {
     Time(tenths * SECOND_US / 10)
 }
 
-/// Checks every half second, and returns the time and ID of each expiry. Times are in tenths of a second.
+/// Checks for expired leases every half second, and returns the time and lease ID of each expiry. Times are in tenths of a second.
 fn ends(lessor: &mut Lessor, view: &Overview, from: u64, upto: u64) -> Vec<(u64, i64)> {
     let mut ended = Vec::new();
     for now in (from..=upto).step_by(5) {
@@ -34,7 +34,7 @@ fn ends(lessor: &mut Lessor, view: &Overview, from: u64, upto: u64) -> Vec<(u64,
 }
 
 #[test]
-fn expiries_are_ordered_rate_limited_and_reissued() {
+fn lease_expiries_are_ordered_rate_limited_and_proposed_again() {
     let (view, mut lessor) = (machine(&[3, 1, 1, 1]).overview(), Lessor::default());
     assert_eq!(ends(&mut lessor, &view, 0, 40), [(10, 2), (10, 3), (15, 4), (30, 1)]);
     // The expiries were never applied, so they are issued again.
@@ -53,7 +53,7 @@ fn a_pause_of_the_leader_does_not_expire_leases() {
 }
 
 #[test]
-fn stale_terms_and_states_are_ignored() {
+fn the_lessor_ignores_input_from_stale_terms_and_stale_states() {
     let mut machine = machine(&[5]);
     let before = machine.overview();
     assert!(apply(&mut machine, 1, &Command::LeaseGrant { id: 9, ttl: 5 }));
@@ -68,7 +68,8 @@ fn stale_terms_and_states_are_ignored() {
     assert!(lessor.advance_clock(at(2), 3, &before));
 }
 
-/// Runs leaders that each last `term_ms`, and renews lease `renewed` every third of its TTL. Returns when each lease expired.
+/// Simulates successive leaders that each last `term_ms`, and renews the lease `renewed` at intervals of one third of its TTL. Returns
+/// when each lease expired.
 fn expiries_ms(term_ms: u64, machine: &mut Machine, renewed: Option<(i64, u64)>, until_ms: u64) -> Vec<(i64, u64)> {
     let (mut expired, mut renew_us) = (Vec::new(), 0);
     for term in 1..=until_ms.div_ceil(term_ms) {
@@ -141,7 +142,7 @@ fn a_reelected_leader_measures_the_length_of_its_own_previous_term() {
 }
 
 #[test]
-fn every_later_leader_resumes_from_the_logged_remaining_time() {
+fn every_later_leader_resumes_a_lease_from_its_logged_remaining_time() {
     let mut machine = machine(&[3_600]);
     let mut lessor = Lessor::default();
     // Use a one-hour lease that is never renewed, as Kubernetes does for Events.
@@ -157,7 +158,7 @@ fn every_later_leader_resumes_from_the_logged_remaining_time() {
 }
 
 #[test]
-fn timely_renewals_write_no_entries() {
+fn timely_lease_renewals_write_no_log_entries() {
     let (view, mut lessor) = (machine(&[6; 100]).overview(), Lessor::default());
     assert!(lessor.advance_clock(at(0), 1, &machine(&[]).overview()));
     for half in 0..100 {
@@ -190,11 +191,11 @@ enum Bug {
     LateRenewal,
     /// A renewal is acknowledged before the logged remaining time is cleared.
     BesideLog,
-    /// A logged remaining time takes effect although it was issued before the last renewal.
+    /// A command that logs a lease's remaining time takes effect although it was issued before the last renewal.
     LateNote,
 }
 
-/// A keep-alive whose leader has confirmed its leadership but has not processed it yet.
+/// A keep-alive request that the leader has not processed yet, although it has already confirmed its leadership for the request.
 #[derive(Clone)]
 struct KeepAlive {
     id: i64,
@@ -265,7 +266,7 @@ impl World {
 
     fn grant_or_revoke(&mut self) {
         let (id, ttl) = (1 + self.below(4).cast_signed(), 1 + self.below(4));
-        // Without a leader change, the remaining time is logged only for longer leases, so generate some.
+        // Generate some longer leases, because the remaining time of a short lease is logged only after a leader change.
         let ttl = if self.below(3) == 0 { ttl + 4 } else { ttl };
         if apply(&mut self.machine, self.term, &Command::LeaseGrant { id, ttl: ttl.cast_signed() }) {
             self.promised.insert(id, self.now + 10 * ttl);

@@ -37,7 +37,7 @@ fn lag_is_the_age_of_the_oldest_missing_entry() {
 }
 
 #[test]
-fn each_crossing_of_a_lag_limit_raises_one_alert() {
+fn each_crossing_of_a_replication_lag_limit_raises_one_alert() {
     let mut lags = ReplicaLags::default();
     let mut observe = |ms: u64, last: Index, matched: Index| {
         lags.examine(at(ms), (1, last), &peers(&[(2, matched)]));
@@ -86,7 +86,7 @@ fn a_long_replica_outage_is_measured_with_bounded_memory() {
 }
 
 #[test]
-fn an_election_storm_requires_more_than_five_elections_in_a_minute() {
+fn an_election_storm_is_reported_only_above_five_elections_per_minute() {
     let mut elections = Elections::default();
     let mut observe = |seconds: u64, term: Term| {
         elections.observe(at(seconds * 1_000), term);

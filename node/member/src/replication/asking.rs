@@ -11,8 +11,8 @@ use super::{ReplicationDemand, ReplicationReport};
 use crate::io::{CallError, MemberEffect, PeerMessage};
 use crate::member::Member;
 
-/// The leader responds when the timeout expires, so a member waits at least this much longer than the timeout. The extra time covers a
-/// distant follower's round trip.
+/// The leader responds when a request's timeout expires, so the requesting member waits at least this much longer than the timeout. The
+/// extra time covers a distant follower's round trip.
 const ANSWER_GRACE_US: u64 = 1_000_000;
 
 /// The event that a client of this member waits for after its write was proposed.
@@ -20,7 +20,7 @@ const ANSWER_GRACE_US: u64 = 1_000_000;
 enum Wanted {
     /// The client waits for a committed write to reach its replicas.
     Replicas { index: Index, demand: Arc<ReplicationDemand> },
-    /// The client waits for the decision on a pending write. `kept` is the token of the command that logs the write.
+    /// The client waits for the leader to execute or discard a pending write. `kept` is the token of the command that logs the write.
     Decision { kept: Token },
 }
 
@@ -72,7 +72,8 @@ impl ReplicaQuestions {
         Some(question)
     }
 
-    /// Called when the command that logs a pending write has failed, so that no decision will follow.
+    /// Removes the request that waits for a pending write. Called when the command that logs the write has failed, so the write will
+    /// never be decided.
     pub(crate) fn remove_kept(&mut self, kept: Token) {
         self.kept.get(&kept).copied().into_iter().for_each(|token| drop(self.take(token)));
     }
@@ -123,7 +124,7 @@ impl Member {
         self.asking.add(token, ReplicaQuestion { wanted: Wanted::Decision { kept }, until, due: until });
     }
 
-    /// Sends the requests that are due to the leader, and abandons those that have timed out.
+    /// Sends the leader every request that is due, and abandons the requests that have timed out.
     pub(crate) fn ask_leader(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         while let Some((_, token)) = self.asking.due.first().copied().filter(|(due, _)| *due <= now) {
             let question = self.asking.take(token).expect("every due token has a waiting request");
@@ -184,8 +185,8 @@ impl Member {
         }
     }
 
-    /// Called after a snapshot is installed. A logged write that is no longer pending was decided within the snapshot, so its
-    /// outcome is unknown.
+    /// Called after a snapshot is installed. If a logged write is no longer pending, an entry covered by the snapshot executed or
+    /// discarded it, so its outcome is unknown.
     pub(crate) fn close_decisions(&mut self, out: &mut Vec<MemberEffect>) {
         if self.asking.is_empty() {
             return;

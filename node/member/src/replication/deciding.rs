@@ -40,8 +40,8 @@ impl Member {
         self.decide(now, dropped, out);
     }
 
-    /// Returns the replication requirement of a pending write, or `None` if the write predates a restore or the requirement comes from
-    /// a later release.
+    /// Returns the replication requirement of a pending write. Returns `None` if the write predates a restore, or if a later release
+    /// wrote the requirement.
     fn demand_of(&self, pending: &PendingWrite) -> Option<Arc<ReplicationDemand>> {
         let is_ours = pending.incarnation == self.settings.incarnation;
         ReplicationDemand::decode(&mut pending.demand.clone()).filter(|_| is_ours).map(Arc::new)

@@ -6,9 +6,9 @@ use quorate_state::{Command, Range, Response, Txn, TxnOp};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WriteEffect {
     pub revision: i64,
-    /// For a `Txn`, whether its compares held.
+    /// For a `Txn`, whether its comparisons succeeded.
     pub succeeded: Option<bool>,
-    /// Whether a put or delete ran. `None` if that depends on compares whose result was not stored.
+    /// Whether a put or delete was executed. `None` if that depends on comparisons whose result was not stored.
     pub has_written: Option<bool>,
 }
 
@@ -51,8 +51,8 @@ fn txn_of(command: &Command) -> Option<&Txn> {
     }
 }
 
-/// Whether the response includes a put or delete. A delete that found no key counts, because it may repeat a delete that has not
-/// reached the replicas.
+/// Whether the response includes a put or delete. A delete that found no key also counts, because an earlier delete of that key may not
+/// have reached the replicas yet.
 fn contains_write(response: &Response) -> bool {
     match response {
         Response::Range(_) => false,

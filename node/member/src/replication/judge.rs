@@ -1,7 +1,7 @@
 //! Evaluates a replication policy and builds the report for the client.
 //!
-//! Policies are evaluated on the *committed* configuration, and on both halves of a joint one, so that an uncommitted removal
-//! cannot weaken a policy. Learners do not count.
+//! Policies are evaluated on the *committed* configuration, and on both voter sets of a joint configuration, so that an uncommitted
+//! member removal cannot weaken a policy. Learners do not count.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,8 @@ pub const FAILURE_DOMAIN: &str = "failure-domain/";
 pub struct FailureDomains(BTreeMap<MemberId, String>);
 
 impl FailureDomains {
-    /// A member without the setting uses its name as its domain, or its ID if it has no name.
+    /// Reads each member's failure domain from the cluster settings. If none is set, the domain is the member's name, or its ID if it
+    /// has no name.
     pub fn of(config: &Membership, catalog: &Catalog) -> FailureDomains {
         let domain = |(id, info): (&MemberId, &quorate_raft::types::MemberInfo)| {
             let set = catalog.setting(&format!("{FAILURE_DOMAIN}{id}"));
@@ -36,7 +37,7 @@ impl FailureDomains {
     }
 }
 
-/// The leader's knowledge of one voter for one write.
+/// What the leader knows about the replication of one write to one voter.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ReplicaState {
     pub has_it: bool,
@@ -103,7 +104,8 @@ impl ReplicationPolicy {
     }
 }
 
-/// Selects the first available replicas, and fills up with unavailable ones if there are too few.
+/// Selects the required number of replicas, taking the available ones in list order. If too few are available, unavailable replicas
+/// make up the difference.
 fn first(choice: &DomainChoice, replicas: Vec<AskedReplica>) -> Vec<AskedReplica> {
     let (there, away): (Vec<_>, Vec<_>) =
         replicas.into_iter().partition(|replica| replica.state.has_it || replica.state.is_there);
@@ -119,7 +121,7 @@ struct Voters<'a> {
 }
 
 impl Voters<'_> {
-    /// Returns one replica per voter. Each is named after its failure domain, followed by the voter's name if the domain has several
+    /// Returns one replica per voter. Each replica's name is its failure domain, followed by the voter's name if the domain has several
     /// voters.
     fn each(&self) -> Vec<AskedReplica> {
         let domains: Vec<(MemberId, String)> = self.voters.iter().map(|id| (*id, self.domains.domain(*id))).collect();

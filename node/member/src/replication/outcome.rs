@@ -1,8 +1,8 @@
 //! Decides which response the client of a write receives.
 //!
-//! The caller proposes the write, as a pending write if it may be rolled back, and passes the result to [`after_apply`]. If that
-//! returns [`WriteProgress::AwaitReplicas`], the caller requests a replication report from the leader and passes it to
-//! [`ExecutedWrite::after_replicas`].
+//! The caller proposes the write and passes the result to [`after_apply`]. A write that may be rolled back is proposed as a pending
+//! write. If [`after_apply`] returns [`WriteProgress::AwaitReplicas`], the caller requests a replication report from the leader and
+//! passes it to [`ExecutedWrite::after_replicas`].
 
 use quorate_state::{Command, Response, StateError};
 
@@ -11,11 +11,12 @@ use super::{ReplicationDemand, ReplicationReport, WriteEffect};
 /// The final result of one attempt of a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WriteOutcome {
-    /// The client gets the response. `report` is present under a replication policy.
+    /// The client gets the response. `report` is present if the write had a replication policy.
     Done { response: Response, report: Option<ReplicationReport> },
     /// An earlier attempt was executed, and its response was too large to store.
     ResponseLost { effect: WriteEffect, report: Option<ReplicationReport> },
-    /// The write is committed, but its policy is not confirmed. `report` is absent if no leader answered in time.
+    /// The write is committed, but there is no confirmation that its replication policy is met. `report` is absent if no leader
+    /// answered in time.
     NotReplicated { effect: WriteEffect, report: Option<ReplicationReport> },
     /// The pending write was discarded, and no other attempt was executed or is pending.
     RolledBack(ReplicationReport),
@@ -37,8 +38,8 @@ pub struct ExecutedWrite {
     effect: WriteEffect,
 }
 
-/// Determines how a write proceeds after it is applied. `applied` is the result of the entry with `command` or, for a pending write, of
-/// the entry that decided it. `demand` is `None` if the write waits only for its commit.
+/// Determines how a write proceeds after it is applied. `applied` is the result of the entry that contains `command` or, for a pending
+/// write, of the entry that executed or discarded the write. `demand` is `None` if the write waits only for its commit.
 pub fn after_apply(
     command: &Command,
     demand: Option<&ReplicationDemand>,

@@ -33,8 +33,8 @@ pub enum ReplicationPolicy {
 }
 
 impl ReplicationPolicy {
-    /// Whether this policy requires at least the replicas that `other` requires, comparing only the policies and not the cluster's
-    /// members.
+    /// Whether this policy requires at least the replicas that `other` requires. The comparison uses only the two policies and ignores
+    /// the cluster's membership.
     pub fn is_at_least(&self, other: &ReplicationPolicy) -> bool {
         use ReplicationPolicy::{All, Any, First, Majority};
         match (self, other) {
@@ -49,7 +49,7 @@ impl ReplicationPolicy {
     }
 }
 
-/// A required count and the failure domains to choose from.
+/// The number of failure domains that must have a write, and the list of domains to choose from.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct DomainChoice {
     pub(super) count: usize,

@@ -15,7 +15,8 @@ pub struct ReplicationReport {
     /// How many replicas the policy waited for, and how many of them have the write.
     pub needed: usize,
     pub held: usize,
-    /// The replicas of the policy that have the write, with the microseconds since the leader's append if known.
+    /// The policy's replicas that have the write, each with the time from the leader's append to its acknowledgement in microseconds,
+    /// if known.
     pub acked: Vec<(String, Option<u64>)>,
     pub missing: Vec<String>,
     /// The replicas that were skipped, which means that the policy was degraded.
@@ -38,8 +39,8 @@ impl ReplicationReport {
         ReplicationReport { needed: self.held, ..self }
     }
 
-    /// Combines the reports for the two voter sets of a joint configuration. If either set does not meet the policy, its counts are
-    /// used.
+    /// Combines the reports for the two voter sets of a joint configuration. If one set does not meet the policy, the result has that
+    /// set's replica counts.
     #[must_use]
     pub(super) fn and(self, other: ReplicationReport) -> ReplicationReport {
         let (mut worse, better) = if self.is_met() { (other, self) } else { (self, other) };
@@ -123,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_round_trips_and_truncated_input_is_rejected() {
+    fn a_replication_report_round_trips_and_truncated_input_is_rejected() {
         let report = ReplicationReport {
             needed: 3,
             held: 2,

@@ -1,7 +1,7 @@
 //! On the leader, tracks the requests that wait for an entry to be replicated, and each member's progress.
 //!
-//! A waiting member repeats its request, and the leader drops requests that are not repeated. Departed members and clients
-//! therefore leave no state behind, and a lost message only delays the response.
+//! A waiting member repeats its request, and the leader drops requests that are not repeated. Members and clients that have
+//! disconnected therefore leave no state behind, and a lost message only delays the response.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -43,7 +43,7 @@ pub(super) struct Awaited {
     pub(super) due: Time,
 }
 
-/// The times at which an increasing index reached its recent values.
+/// The recent values of an increasing log index, each with the time at which it was reached.
 #[derive(Debug, Default)]
 struct IndexTimeline(VecDeque<(Index, Time)>);
 
@@ -85,10 +85,10 @@ pub(crate) struct Watching {
     /// When this member became the leader.
     began: Time,
     appended: IndexTimeline,
-    /// Each member's durable index over time. `applied` is the same for its reported applied index.
+    /// Each member's durable index over time. The field `applied` records each member's reported applied index in the same way.
     held: BTreeMap<MemberId, IndexTimeline>,
     applied: BTreeMap<MemberId, IndexTimeline>,
-    /// The index up to which followers were last asked to report their applied index, and when.
+    /// The index up to which followers were last asked to report their applied index, and the time of that request.
     asked_upto: (Index, Time),
     /// The index of the last pending write that this leader has started to track.
     pub(super) pending_seen: Index,
@@ -148,7 +148,7 @@ impl Watching {
         }
     }
 
-    /// The highest index that any waiting request requires replicas to apply, and not only store.
+    /// Returns the highest index among the waiting requests that require replicas to apply an entry, and not only to store it.
     fn last_to_apply(&self) -> Option<Index> {
         let questions = self.by_demand.iter().filter(|(demand, _)| demand.needs_applied);
         questions.filter_map(|(_, questions)| questions.last().map(|(index, _)| *index)).max()

@@ -39,7 +39,7 @@ fn written() -> (Bench, Term, Index) {
 }
 
 #[test]
-fn a_leader_reports_when_the_policy_is_met_or_times_out() -> Result<(), String> {
+fn a_leader_sends_a_replication_report_when_the_policy_is_met_or_the_wait_times_out() -> Result<(), String> {
     let (mut bench, term, index) = written();
     let output = ask(&mut bench, index, demand("ANY 2 (1, 3)"), SECOND_US);
     assert!(report_text(&output).as_deref() == Some("2/2 replicas acknowledged"), "both have it already: {output:?}");
@@ -93,7 +93,7 @@ fn the_report_names_skipped_replicas() -> Result<(), String> {
     Ok(())
 }
 
-/// The recipient and number of each request for a report.
+/// Returns the recipient and the request number of each request for a replication report.
 fn asked_of(output: &StepOutput) -> Vec<(u64, u64)> {
     let asked = output.messages.iter().filter_map(|(to, message)| match message {
         PeerMessage::ReplicasAsked { number, .. } => Some((to.0, *number)),
@@ -103,7 +103,7 @@ fn asked_of(output: &StepOutput) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn a_distant_follower_waits_for_the_report_that_is_sent_at_the_timeout() {
+fn a_high_latency_follower_still_receives_the_report_that_the_leader_sends_on_timeout() {
     let mut bench = Bench::new(MemberSettings::default());
     bench.follow(LEADER, 1);
     bench.commit_from(LEADER, 1, 3);
@@ -158,7 +158,7 @@ fn remote_apply_polls_a_replica_until_it_has_applied() {
 }
 
 #[test]
-fn a_leader_reports_only_on_committed_entries() {
+fn a_leader_sends_replication_reports_only_for_committed_entries() {
     let mut bench = Bench::new(MemberSettings::default());
     bench.lead();
     bench.write(WRITE, "key", 1);
@@ -175,7 +175,8 @@ fn a_leader_reports_only_on_committed_entries() {
 const KEPT: Token = Token(10);
 const DECIDED: Token = Token(11);
 
-/// A put of the key `pending` by a client of this member, which is executed when `policy` is met.
+/// Returns a command that logs a pending put of the key `pending` for a client of this member. The put is executed when `policy` is
+/// met.
 fn keep(policy: &str, incarnation: u64) -> Command {
     let mut wanted = BytesMut::new();
     demand(policy).encode(&mut wanted);
@@ -249,7 +250,7 @@ fn a_new_leader_decides_inherited_pending_writes() {
 }
 
 #[test]
-fn a_decision_within_a_snapshot_has_an_unknown_outcome() {
+fn a_pending_write_whose_decision_arrives_in_a_snapshot_has_an_unknown_outcome() {
     let settings = MemberSettings::default();
     let mut bench = Bench::new(settings);
     bench.follow(LEADER, 1);

@@ -1,4 +1,4 @@
-//! Tests of the manual decisions that a coordinator accepts.
+//! Tests which manual decisions by an administrator a transaction coordinator accepts.
 
 use quorate_patterns::TransactionState::{Aborting, Committing, PreCommitting, Preparing};
 use quorate_patterns::resolution::{CoordinatorCase, ResolutionRequest, ShareStatus, TransactionEvidence};

@@ -17,8 +17,8 @@ fn choices() -> impl Iterator<Item = [bool; PARTICIPANTS]> {
     (0..1 << PARTICIPANTS).map(|set: u32| std::array::from_fn(|at| set >> at & 1 == 1))
 }
 
-/// Textbook outcome if all voted yes, the coordinator fails after sending the pre-commit to `reached`, and all participants time
-/// out.
+/// Returns the participants' states under textbook three-phase commit when all vote yes, the coordinator fails after sending the
+/// pre-commit to `reached`, and all participants time out.
 fn textbook(reached: [bool; PARTICIPANTS]) -> [ParticipantState; PARTICIPANTS] {
     reached
         .map(|is_pre_committed| if is_pre_committed { ParticipantState::Committed } else { ParticipantState::Aborted })
@@ -55,7 +55,8 @@ fn decide(clusters: &mut [Cluster], half: [bool; PARTICIPANTS], by: usize) -> Op
     }
 }
 
-/// The same scenario with consensus, under a partition between `half` and the rest that eventually heals.
+/// Runs the scenario of `textbook` with consensus-based three-phase commit. The participants in `half` are partitioned from the rest,
+/// and the partition eventually heals.
 fn ours(reached: [bool; PARTICIPANTS], half: [bool; PARTICIPANTS]) -> Vec<ParticipantState> {
     let history = |at: usize| ClusterHistory { cluster: at as u64 + 1, incarnation: 1 };
     let mut clusters: Vec<Cluster> = (0..PARTICIPANTS).map(|at| Cluster::new(history(at))).collect();
@@ -93,7 +94,7 @@ fn ours(reached: [bool; PARTICIPANTS], half: [bool; PARTICIPANTS]) -> Vec<Partic
 }
 
 #[test]
-fn a_partition_splits_textbook_three_phase_commit_but_not_consensus() {
+fn a_partition_causes_split_decisions_in_textbook_three_phase_commit_but_not_with_consensus() {
     let differ = |states: &[ParticipantState]| states.iter().any(|state| *state != states[0]);
     let splits = choices().filter(|reached| differ(&textbook(*reached))).count();
     assert_eq!(splits, 6, "the textbook is right only if the pre-commit reached all or none");

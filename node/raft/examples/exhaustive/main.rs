@@ -1,8 +1,8 @@
 //! The long exhaustive search: `cargo run --release -p quorate-raft --example exhaustive -- --states 10000000`.
 //!
-//! `--states N` is the budget of distinct states for all scopes together, `--seconds N` the time limit (600), and `--scope WORDS`
-//! searches only scopes whose name contains the words. The program prints one line per scope. At the first schedule that violates an
-//! invariant, it prints the schedule and fails.
+//! `--states N` sets the budget of distinct states for all search scopes together. `--seconds N` sets the time limit (default 600).
+//! `--scope WORDS` searches only the scopes whose name contains the words. The program prints one line per scope. At the first schedule
+//! that violates an invariant, it prints the schedule and fails.
 
 mod search;
 

@@ -1,15 +1,16 @@
 //! Searches every schedule of a small Raft group: every order of deliveries, flushes, campaigns and crashes. It runs the production
-//! core without a clock. Any member can campaign at any moment and voters ignore leader contact, which covers every order of deadlines.
+//! core without a clock. Any member can campaign at any moment, and voters ignore recent contact with a leader, so every order of
+//! timeouts is covered.
 //!
-//! The search is breadth-first. Members, messages and histories are interned, so a *world* is a few numbers, and the
-//! effect of an input on a member is computed only once. Visited worlds are stored as 64-bit fingerprints.
+//! The search is breadth-first. Members, messages and histories are interned, so a state of the whole group (a *world*) is a few
+//! numbers, and the effect of an input on a member is computed only once. Visited worlds are stored as 64-bit fingerprints.
 //!
 //! Messages are delivered in any order, and each is delivered once, twice or never. When more messages are in flight than the bound
 //! allows, every choice of messages to drop is searched, so dropping a message earlier would reach no additional state.
 //!
 //! Source of the invariants: Ongaro, thesis figure 3.2.
 
-#![allow(dead_code, reason = "the program and the test use different parts")]
+#![allow(dead_code, reason = "the example and the test each use only part of this module")]
 
 use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
@@ -111,7 +112,7 @@ impl Scope {
     }
 }
 
-/// Returns the search scopes. Small scopes come first, so that large scopes get their unused budget.
+/// Returns the search scopes. Small scopes come first, so that large scopes can use the state budget that the small ones leave.
 pub fn scopes() -> Vec<Scope> {
     let promote = vec![Change::Promote { id: MemberId(3), lag_max: 0 }];
     let swap = vec![Change::Swap { new: MemberId(3), old: MemberId(2), lag_max: 0 }];
@@ -184,7 +185,7 @@ struct Flight {
     msg: Msg,
 }
 
-/// The global history, with which every later step must be consistent.
+/// The global history of the Raft group, with which every later event must be consistent.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 struct Truth {
     leaders: BTreeMap<Term, MemberId>,
@@ -287,7 +288,7 @@ fn hash(salt: u8, value: &impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// The fingerprints of visited worlds, in an open-addressing table of fixed size.
+/// The fingerprints of visited group states, in an open-addressing table of fixed size.
 struct Seen {
     slots: Vec<u64>,
     count: usize,
@@ -326,7 +327,7 @@ pub struct Report {
     pub depth: usize,
     /// Whether every state within the bounds was visited.
     pub is_complete: bool,
-    /// The number of distinct member states, and of transitions computed for them.
+    /// The number of distinct member states. `acts` is the number of transitions that were computed for them.
     pub members: usize,
     pub acts: usize,
     pub took: Duration,
@@ -391,7 +392,7 @@ struct Search<'a> {
     flights: Store<Flight>,
     truths: Store<Truth>,
     logs: Store<Vec<Entry>>,
-    /// The log of each member.
+    /// The interned ID of the log of each member state.
     log_of: Vec<u32>,
     matching: HashSet<(u32, u32)>,
     done: HashMap<(u32, Act), Result<u32, String>>,
@@ -490,7 +491,8 @@ impl<'a> Search<'a> {
 
     // Generation of successor states.
 
-    /// Returns the enabled actions, each with its member and the group state without the consumed message.
+    /// Returns the enabled actions. Each comes with the member that performs it, and with the group state after any delivered message
+    /// is removed from the network.
     fn acts(&self, world: &World) -> Vec<(usize, Act, World)> {
         let mut acts = Vec::new();
         for (at, number) in world.members.iter().enumerate().filter(|(_, number)| **number != NONE) {
@@ -571,7 +573,8 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// Whether a message can be treated as lost: it has no effect now, and its term is below the term on its receiver's disk.
+    /// Whether a message can be treated as lost. That is the case if it has no effect now, and its term is below the term on its
+    /// receiver's disk.
     fn is_dead(&mut self, world: &World, flight: u32) -> Result<bool, String> {
         let Flight { to, msg, .. } = self.flights.get(flight);
         let (to, term) = (*to, msg.term());
@@ -587,7 +590,8 @@ impl<'a> Search<'a> {
 
     // Symmetry reduction, which merges states that differ only in member IDs.
 
-    /// Returns the smallest permutation of a group state, and the number of that permutation.
+    /// Returns the smallest of the group states that result from permuting member IDs, and the number of the permutation that produces
+    /// it.
     fn canonical(&mut self, world: &World) -> (u8, World) {
         let mut least = (0, *world);
         for order in 1..self.orders.len() {
@@ -753,7 +757,7 @@ impl<'a> Search<'a> {
 
     // Reconstruction of the schedule that leads to a violation.
 
-    /// The steps that lead to a state, and the member in each of its slots.
+    /// Returns the actions that lead to a state, and the ID of the member in each slot of that state.
     fn schedule(&mut self, origins: &[Origin], state: u32) -> (Vec<String>, [u64; MEMBERS_MAX]) {
         let mut path = Vec::new();
         let mut at = state;
@@ -781,7 +785,7 @@ impl<'a> Search<'a> {
         (words, names)
     }
 
-    /// Describes the first action of this world that violates an invariant.
+    /// Describes the first action that violates an invariant when it is taken in the group state `world`.
     fn failing_action(&mut self, names: &[u64; MEMBERS_MAX], world: &World) -> String {
         for (at, act, rest) in self.acts(world) {
             let mut is_made = false;
@@ -901,7 +905,7 @@ fn check_commit(truth: &mut Truth, node: &Node, was_leader: bool, entries: &[Ent
     Ok(())
 }
 
-// The transitions of a single member.
+// The result of one member's transition: its new state, the messages that it sent, and the observed events.
 
 type Made = (Member, Vec<Flight>, Vec<Observation>);
 
@@ -965,13 +969,13 @@ impl Disk {
             }
             Record::Append(entries) => self.entries.extend(entries),
             Record::TruncateTo(index) => self.entries.retain(|entry| entry.index <= index),
-            Record::SnapshotMark(_) => unreachable!("these scopes never write a snapshot mark"),
+            Record::SnapshotMark(_) => unreachable!("the searched models never write a snapshot mark"),
         }
     }
 }
 
 impl Member {
-    /// Sorts the messages that wait for the same write, so that their order does not distinguish states.
+    /// Sorts the messages that wait for the same log write, so that their order does not distinguish states.
     fn settle(&mut self) {
         self.waiting.sort_by_cached_key(|(seq, flight)| (*seq, hash(0, flight)));
     }

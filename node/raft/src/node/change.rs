@@ -1,6 +1,7 @@
 //! The leader's side of membership changes.
 //!
-//! Changes run one at a time, under compare-and-set. [`crate::membership`] computes the new configuration.
+//! Membership changes run one at a time, and can be conditional on the committed configuration (compare-and-set). [`crate::membership`]
+//! computes the new configuration.
 //!
 //! A configuration takes effect when it is appended, so the cluster would lose its quorum if the new voters could not commit it. Before
 //! it changes the voters, the leader therefore appends a no-op, the *barrier*, and waits until a majority of the new voters has made it
@@ -24,7 +25,7 @@ use super::{Node, Role};
 pub(super) struct ProposedChange {
     token: Token,
     next: Membership,
-    /// The learner that becomes a voter. It must acknowledge the barrier even if the majority does not need it.
+    /// The learner that becomes a voter. It must acknowledge the barrier entry even if a majority is reached without it.
     promoted: Option<MemberId>,
     barrier: Index,
     deadline: Time,
@@ -37,7 +38,7 @@ pub(super) struct PendingChange {
     index: Index,
     /// Whether the entry is a joint configuration, in which case the caller waits for the final configuration that follows it.
     is_joint: bool,
-    /// The deadline for committing the entry. After it, the leader withdraws the change if it can.
+    /// The deadline for committing the entry. After the deadline, the leader withdraws the change if it can.
     deadline: Time,
 }
 
@@ -68,7 +69,8 @@ impl Node {
         }
     }
 
-    /// Appends the proposed change once its barrier is acknowledged, or refuses the change if that fails.
+    /// Appends the proposed membership change once a quorum of the new configuration, including any promoted learner, has acknowledged
+    /// its barrier entry. Refuses the change if that can no longer happen in time.
     pub(super) fn advance_change(&mut self, out: &mut Vec<Effect>) {
         let Role::Leader(leader) = &self.role else { return };
         let Some(verdict) = leader.proposed_change.as_ref().and_then(|change| self.check_barrier(leader, change))
@@ -188,8 +190,8 @@ impl Node {
         }
     }
 
-    /// Resolves the change, notifies removed members, leaves a joint configuration, and steps down if this leader no
-    /// longer votes.
+    /// Handles committed configurations: answers the caller of the change, notifies removed members, leaves a joint configuration, and
+    /// steps down if this leader is no longer a voter.
     pub(super) fn on_configs_committed(
         &mut self,
         before: &Membership,
@@ -240,8 +242,8 @@ impl Node {
         }
     }
 
-    /// After losing its quorum, the former leader truncates a configuration that it appended and could not commit. A voter may
-    /// have failed just after the barrier, and the previous configuration may still have a quorum.
+    /// Truncates a configuration that this member appended as the leader and could not commit before it lost its quorum. A voter may
+    /// have failed just after it acknowledged the barrier entry, and the previous configuration may still have a quorum.
     ///
     /// The truncation is safe because the entries are from this member's own term, it did not commit them, and it has not acknowledged
     /// them to a later leader. To the other members it is the same as a crash before the entries reached this disk.
@@ -251,8 +253,8 @@ impl Node {
         }
     }
 
-    /// Whether this leader should step down to withdraw its change. Check-quorum does not notice a voter that answers
-    /// heartbeats but has stopped writing entries.
+    /// Whether this leader should step down so that it can withdraw its uncommitted membership change. Check-quorum does not detect a
+    /// voter that answers heartbeats but has stopped writing entries.
     pub(super) fn is_change_stuck(&self, leader: &Leader) -> bool {
         leader.change.as_ref().is_some_and(|change| self.now >= change.deadline) && self.can_withdraw_config()
     }
@@ -270,7 +272,7 @@ impl Node {
     }
 }
 
-/// The learner that a change promotes, and how many entries it may be behind.
+/// Returns the learner that a change promotes, and the maximum number of entries by which the learner may lag.
 fn promotion(change: &Change) -> Option<(MemberId, u64)> {
     match change {
         Change::Promote { id, lag_max } | Change::Swap { new: id, lag_max, .. } => Some((*id, *lag_max)),

@@ -1,7 +1,8 @@
 //! Pre-votes and elections.
 //!
-//! A voter refuses to vote while it is in contact with a leader and just after it starts, because a read lease may rely on that
-//! refusal. Otherwise its decision depends on the candidate's log and never on its own view of the configuration, which may be stale.
+//! A voter refuses to vote while it is in contact with a leader, and for a short time after the voter starts, because a read lease may
+//! rely on that refusal. Otherwise its decision depends on the candidate's log and never on its own view of the configuration, which
+//! may be stale.
 //!
 //! Source: Ongaro, thesis §4.2.3 (disruptive servers) and §9.6 (pre-vote).
 
@@ -17,7 +18,7 @@ use super::{Node, Role};
 impl Node {
     pub(super) fn schedule_election(&mut self) {
         let (min, max) = self.settings.election_us;
-        // A refusal to vote that began before the restart also prevents this member from voting for itself.
+        // The period after a restart in which this member refuses votes also prevents it from voting for itself.
         let from = self.now.max(Time(self.refuse_until.0.saturating_sub(min)));
         self.election_due = from.after(self.rng.between(min, max));
     }
@@ -42,8 +43,8 @@ impl Node {
         self.durable.is_hard_state_written()
     }
 
-    /// Called when the term and vote become durable. The messages that waited for them are sent only now, so they get a
-    /// full election timeout.
+    /// Restarts the election timer when the term and vote become durable. The messages that waited for that write are sent only now, so
+    /// they get a full election timeout.
     pub(super) fn restart_election_timer(&mut self) {
         let is_candidate = matches!(self.role, Role::Candidate { .. });
         if !self.is_leader() && (is_candidate || self.now >= self.election_due) {
@@ -56,8 +57,8 @@ impl Node {
         self.schedule_election();
         self.leader = None;
         let votes = BTreeMap::from([(self.settings.id, true)]);
-        // Keep the votes of the current term, because votes that are delayed by a slow disk or link can still win it. Discarding them
-        // would start one term after another for as long as a vote takes longer than the election timeout.
+        // Keep the votes of the current term, because votes that are delayed by a slow disk or link can still win this term's election.
+        // If they were discarded, new terms would keep starting for as long as a vote takes longer than the election timeout.
         let term_votes = self.term_votes().map(std::mem::take);
         self.role = Role::PreCandidate { votes, term_votes };
         out.push(Effect::Event(RaftEvent::BecamePreCandidate { term: self.hard.term }));
@@ -66,8 +67,8 @@ impl Node {
         self.count_pre_votes(out);
     }
 
-    /// Starts an election. `is_forced` means that the leader requested it, so voters ignore their contact with the
-    /// leader.
+    /// Starts an election. `is_forced` means that the leader requested the election, so voters may grant their votes even if they have
+    /// recently heard from the leader.
     pub(crate) fn campaign(&mut self, is_forced: bool, out: &mut Vec<Effect>) {
         assert!(!self.is_leader(), "a leader does not campaign");
         self.schedule_election();
@@ -97,8 +98,8 @@ impl Node {
         // Refuse the pre-vote while this voter's term is not durable, because it could not send a real vote either.
         let is_able = !self.refuses_votes() && self.is_term_safe();
         let is_granted = term > self.hard.term && self.is_up_to_date(last) && is_able;
-        // Two pre-candidates that grant each other's requests would both campaign and split the vote, so the lower-ranked candidate
-        // yields.
+        // Two pre-candidates that grant each other's requests would both campaign and split the vote. The one with the older log
+        // yields, or the one with the lower ID if the logs end at the same position.
         let is_outranked = (last, from) > (self.log.last(), self.settings.id);
         if is_granted && is_outranked && matches!(self.role, Role::PreCandidate { .. }) {
             self.role = Role::Follower;
@@ -184,7 +185,8 @@ impl Node {
 
     fn count_pre_votes(&mut self, out: &mut Vec<Effect>) {
         let Role::PreCandidate { votes, .. } = &self.role else { return };
-        // A vote that was granted in the meantime may not be durable yet. The next timeout then tries again.
+        // This member may have granted a vote in the meantime that is not durable yet. In that case it tries again at the next election
+        // timeout.
         if tally(self.config(), votes) == Tally::Won && self.is_term_safe() {
             self.campaign(false, out);
         }
@@ -202,7 +204,7 @@ impl Node {
         }
     }
 
-    /// The votes received so far, if this member can still win the current term.
+    /// Returns the votes received so far, if this member can still win the election of the current term.
     fn term_votes(&mut self) -> Option<&mut BTreeMap<MemberId, bool>> {
         match &mut self.role {
             Role::Candidate { votes } => Some(votes),
@@ -233,8 +235,8 @@ impl Node {
 
     // Early elections after the connection to the leader is lost.
 
-    /// If the replication connection to the leader broke, a follower campaigns early. It wins only if a majority has
-    /// lost the leader too. A random delay keeps followers that noticed at the same time from splitting the vote.
+    /// If the replication connection to the leader broke, a follower campaigns early. It wins only if a majority has also lost contact
+    /// with the leader. A random delay prevents a split vote among followers that noticed the failure at the same time.
     ///
     /// With lease reads enabled, a broken connection is ignored, because it does not prove that the lease holder is down.
     pub(super) fn on_peer_gone(&mut self, peer: MemberId) {

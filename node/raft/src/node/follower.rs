@@ -1,7 +1,7 @@
 //! The follower: appends, heartbeats, commit indexes and snapshots from the leader.
 //!
-//! The response to an append waits until the entries are durable. The response to a heartbeat never waits, so it reports only the index
-//! that an append in this term has matched.
+//! The response to an append waits until the entries are durable. The response to a heartbeat never waits for the disk, so it reports
+//! only the index up to which an append in this term has matched the leader's log.
 
 use crate::io::{Effect, RaftEvent};
 use crate::log::Log;
@@ -12,8 +12,8 @@ use crate::wire::Msg;
 use super::{INDEX_MAX, Node, Role};
 
 impl Node {
-    /// Records a message from the leader of `term`. Returns false if that term is over, and the caller then responds
-    /// with the current term.
+    /// Records a message from the leader of `term`. Returns false if that term is over, in which case the caller responds with the
+    /// current term.
     fn hear_leader(&mut self, from: MemberId, term: Term, out: &mut Vec<Effect>) -> bool {
         if term < self.hard.term {
             return false;
@@ -177,8 +177,8 @@ impl Node {
 
     // Handling of snapshots from the leader.
 
-    /// A snapshot at or below the commit index is ignored. If the log contains its position, only the commit index
-    /// advances. Otherwise it replaces both the state and the log.
+    /// Handles a received snapshot. A snapshot at or below the commit index is ignored. If the log contains the snapshot's position,
+    /// only the commit index advances. Otherwise the snapshot replaces both the state and the log.
     pub(super) fn on_snapshot_ready(&mut self, from: MemberId, term: Term, meta: SnapshotMeta, out: &mut Vec<Effect>) {
         if !self.hear_leader(from, term, out) {
             return self.answer_snapshot(from, 0, out);
@@ -226,7 +226,7 @@ impl Node {
     }
 }
 
-/// Whether the indexes of an append are contiguous and its terms are in order. Other appends are dropped.
+/// Whether the entry indexes of an append are contiguous and its terms are in order. Appends that fail this check are dropped.
 fn is_well_formed(term: Term, prev: LogPosition, entries: &[Entry]) -> bool {
     let LogPosition { mut index, term: mut last_term } = prev;
     index <= INDEX_MAX

@@ -1,7 +1,7 @@
 //! The leader: proposals, replication, commit, heartbeats and check-quorum.
 //!
-//! The leader's disk counts like a follower's, so it can commit an entry that it has not flushed itself. Only entries
-//! of its own term are committed by counting replicas, and earlier entries are committed with them.
+//! The leader's own disk counts toward the majority like a follower's, so the leader can commit an entry that it has not flushed
+//! itself. Only entries of its own term are committed by counting replicas, and earlier entries are committed with them.
 //!
 //! Source: Ongaro, thesis §3.5, §3.6.2 and §6.2.
 
@@ -20,10 +20,10 @@ use super::reads::ReadOrigin;
 use super::transfer::LeadershipTransfer;
 use super::{NEVER, Node, Role};
 
-/// After this many heartbeat intervals without progress on entries in flight, the leader sends an empty append to
-/// detect a loss.
+/// If the entries in flight make no progress for this many heartbeat intervals, the leader sends an empty append to detect lost
+/// messages.
 const QUIET_HEARTBEATS: u64 = 2;
-/// The number of heartbeat rounds whose send time is kept. A response to an older round does not extend a lease.
+/// The number of heartbeat rounds whose send time is kept. A response to an older round does not extend the leader's read lease.
 const ROUNDS_REMEMBERED_MAX: usize = 1_024;
 
 /// The state of the leader role.
@@ -141,7 +141,7 @@ impl Node {
 
     // Handling of proposals.
 
-    /// Appends a batch with one write and one append per peer.
+    /// Appends a batch of proposals with one log write and one append message per peer.
     pub(super) fn propose(&mut self, batch: Vec<(Token, Bytes)>, out: &mut Vec<Effect>) {
         let mut accepted = Vec::with_capacity(batch.len());
         for (token, data) in batch {
@@ -165,7 +165,7 @@ impl Node {
         self.replicate_all(out);
     }
 
-    /// Decides whether to accept a command, and charges it to the size budget. This runs before an index is assigned, so a refused
+    /// Decides whether to accept a command, and counts it against the size limits. This runs before an index is assigned, so a refused
     /// command never takes effect.
     fn admit(&mut self, _token: Token, data: &Bytes) -> Result<Admission, Refusal> {
         let Role::Leader(leader) = &mut self.role else {
@@ -187,7 +187,8 @@ impl Node {
             (self.unapplied_bytes, self.settings.unapplied_bytes_max),
         ];
         for (used, limit_bytes) in budgets {
-            // If none of the budget is in use, accept the command whatever its size, so that a large command is not rejected forever.
+            // If nothing counts against the limit yet, accept the command whatever its size, so that a large command is not rejected
+            // forever.
             if used > 0 && used + bytes > limit_bytes {
                 return Err(Refusal::Overloaded { uncommitted_bytes: used, limit_bytes });
             }
@@ -205,7 +206,7 @@ impl Node {
         }
     }
 
-    /// Appends entries that the core generates itself, which are exempt from the size budgets.
+    /// Appends entries that the core generates itself. They are exempt from the size limits.
     pub(super) fn append_payloads(&mut self, payloads: impl IntoIterator<Item = Payload>, out: &mut Vec<Effect>) {
         let before = self.log.bytes();
         self.append_admitted(payloads, out);
@@ -248,7 +249,7 @@ impl Node {
         }
     }
 
-    /// Resolves committed proposals and releases their budget.
+    /// Resolves committed proposals, which then no longer count against the limit on uncommitted bytes.
     pub(super) fn resolve_committed(&mut self, bytes: usize, out: &mut Vec<Effect>) {
         let (commit, log) = (self.commit, &self.log);
         let Role::Leader(leader) = &mut self.role else { return };
@@ -371,8 +372,8 @@ impl Node {
     pub(super) fn replicate(&mut self, to: MemberId, out: &mut Vec<Effect>) {
         let (term, commit, window) = (self.hard.term, self.commit, self.settings.inflight_bytes_max);
         let (now, et_us) = (self.now, self.settings.et_us());
-        // A learner receives only committed entries. It never campaigns, so if it had the newest log, it could block an election by
-        // refusing its vote to a candidate whose configuration counts it as a voter.
+        // A learner receives only committed entries. Otherwise it could have the newest log and block an election: it never campaigns
+        // itself, and it would refuse its vote to a candidate whose configuration counts it as a voter.
         let limit = if self.config().is_voter(to) { self.log.last_index() } else { commit };
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&to).filter(|peer| peer.reverted.is_none()) else { return };
@@ -401,7 +402,7 @@ impl Node {
         }
     }
 
-    /// Returns whether a peer's response is for the current leadership. Steps down if the response has a higher term.
+    /// Returns whether a peer's response belongs to this leader's current term. Steps down if the response has a higher term.
     fn accepts_response(&mut self, from: MemberId, term: Term, out: &mut Vec<Effect>) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         if !leader.peers.contains_key(&from) || term < self.hard.term {
@@ -421,7 +422,8 @@ impl Node {
         }
     }
 
-    /// Handles a peer's acknowledgement. It counts only in its own term, because a later leader may have truncated the entries.
+    /// Handles a peer's acknowledgement of entries. An acknowledgement counts only in the term in which it was sent, because a later
+    /// leader may have truncated the entries.
     pub(super) fn on_append_reply(&mut self, from: MemberId, term: Term, matched: Index, out: &mut Vec<Effect>) {
         if self.accepts_response(from, term, out) && matched <= self.log.last_index() {
             self.note_matched(from, matched, out);
@@ -461,7 +463,7 @@ impl Node {
         if !peer.is_rejected_by(prev_index) {
             return;
         }
-        // Without a common entry in memory, `next` is a compacted index and `replicate` sends a snapshot.
+        // If the two logs have no common entry in memory, `next` is a compacted index and `replicate` sends a snapshot.
         let next = common.map_or(base, |common| common.index + 1).max(peer.matched + 1);
         peer.probe(next);
         self.replicate(from, out);
@@ -549,7 +551,7 @@ impl Node {
 
     // Sending of snapshots to peers.
 
-    /// Entries after this index are kept for peers that lag or receive a snapshot.
+    /// Returns the index after which entries are kept for peers that are lagging or receiving a snapshot.
     pub(super) fn retention_floor(&self) -> Option<Index> {
         let Role::Leader(leader) = &self.role else { return None };
         let (base, bytes) = (self.log.base_index(), self.log.bytes());
@@ -571,8 +573,8 @@ impl Node {
         self.replicate(to, out);
     }
 
-    /// Handles a peer's report that it installed a snapshot or did not need it. Its log reaches `index`, but may not be durable that
-    /// far.
+    /// Handles a peer's report that it installed a snapshot or did not need it. The peer's log reaches `index`, but may not be durable
+    /// that far.
     pub(super) fn on_snapshot_reply(&mut self, from: MemberId, term: Term, index: Index, out: &mut Vec<Effect>) {
         if !self.accepts_response(from, term, out) || index > self.log.last_index() {
             return;
@@ -600,7 +602,7 @@ pub(super) struct HeartbeatResponse {
     pub(super) last_index: Index,
 }
 
-/// Whether an admitted proposal is appended now or held until a transfer ends.
+/// Whether an admitted proposal is appended now or queued until a leadership transfer ends.
 enum Admission {
     Append,
     Held,

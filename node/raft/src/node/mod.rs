@@ -33,8 +33,8 @@ use leader::{HeartbeatResponse, Leader};
 use reads::ForwardedReads;
 use transfer::PendingTransfer;
 
-/// Messages with a larger term or index are dropped, so that arithmetic cannot overflow. Reaching these values would
-/// take a century at a billion per second.
+/// Messages with a larger term or index are dropped, so that arithmetic cannot overflow. Reaching these values would take a century at
+/// a billion increments per second.
 const TERM_MAX: Term = 1 << 62;
 const INDEX_MAX: Index = 1 << 62;
 /// A deadline that is never reached.
@@ -60,24 +60,24 @@ pub struct Node {
     applied: Index,
     /// The index of the newest durable checkpoint.
     persisted: Index,
-    /// The last compaction of the log stopped at [`Settings::cut_bytes_max`], and continues after the next write.
+    /// Whether the last log compaction stopped at [`Settings::cut_bytes_max`]. If so, it continues after the next write.
     is_cut_unfinished: bool,
     unapplied_bytes: usize,
     role: Role,
     leader: Option<MemberId>,
-    /// The time of the last message from a leader of any term. Votes are refused for an election timeout after it. Setting it to `None`
-    /// ends that refusal.
+    /// The time of the last message from a leader of any term. This member refuses votes for one election timeout after that time.
+    /// Setting the field to `None` ends the refusal.
     contact: Option<Time>,
     /// Like `contact`, but never cleared. It is used to measure failover time.
     last_contact: Time,
     /// Votes are refused until this time after a restart, because the time of the last leader contact is not persisted.
     refuse_until: Time,
     election_due: Time,
-    /// The highest index that an append or snapshot of this term has matched.
+    /// The highest index up to which an append or snapshot of this term has shown that the log matches the leader's.
     matched_in_term: Index,
     /// The snapshot that is being installed.
     installing: Option<SnapshotMeta>,
-    /// For each member, the highest index that is both committed and durable on it; see [`sealed`].
+    /// For each member, the highest index that is both committed and durable on that member; see [`sealed`].
     sealed: BTreeMap<MemberId, Index>,
     forwarded: ForwardedReads,
     pending_transfer: Option<PendingTransfer>,
@@ -176,8 +176,8 @@ impl Node {
         }
         let Recovered { mut hard, snapshot, entries, incarnation } = disk;
         if snapshot.term > hard.term {
-            // The member crashed after installing a snapshot and before writing its term, so it sent no vote in that
-            // term.
+            // The member crashed after installing a snapshot and before writing the snapshot's term to its log, so it sent no vote in
+            // that term.
             hard = HardState { term: snapshot.term, vote: None };
         }
         let mut log = Log::behind(snapshot.position());
@@ -413,7 +413,7 @@ impl Node {
         }
     }
 
-    /// Compacts the entries that the checkpoint covers, except for a tail for slow followers.
+    /// Compacts the entries that the checkpoint covers, except for the most recent ones, which are kept for slow followers.
     fn maybe_cut(&mut self, out: &mut Vec<Effect>) {
         let (mut upto, last) = (self.log.base_index(), self.log.last_index());
         let mut bytes = self.log.bytes();

@@ -35,7 +35,7 @@ impl Node {
         self.heartbeat_round(out);
     }
 
-    /// Acts as if a change had passed its barrier and all checks that depend on time.
+    /// Appends a configuration as if its barrier entry had been acknowledged and all time-dependent checks had passed.
     pub fn append_change(&mut self, config: Membership, out: &mut Vec<Effect>) {
         self.append_config(config, out);
     }
@@ -82,8 +82,8 @@ impl super::leader::Leader {
 
 /// Symmetry reduction: the behavior of a group does not depend on its member IDs.
 impl Node {
-    /// A copy with every member ID mapped by `name`. It does not cover reads, transfers or snapshots, which the search
-    /// does not reach.
+    /// Returns a copy with every member ID mapped by `name`. IDs in reads, leadership transfers and snapshots are not mapped, because
+    /// the search does not reach those states.
     pub fn renamed(&self, name: &dyn Fn(MemberId) -> MemberId) -> Node {
         let mut node = self.clone();
         let config = |config: &Membership| Membership {

@@ -1,7 +1,7 @@
 //! Linearizable reads. One heartbeat round confirms every read that was queued before the round was sent.
 //!
 //! A lease read needs no heartbeat round. A majority has agreed not to vote until some future time, so no other leader can have
-//! committed anything. Its read index is the commit index at the moment when the lease is checked.
+//! committed anything. The read index of a lease read is the commit index at the moment when the lease is checked.
 //!
 //! A follower asks the leader for a read index, and the caller waits until that index is applied. A read that fails has no effect and
 //! can be retried.
@@ -27,8 +27,8 @@ pub(super) enum ReadOrigin {
 
 /// A follower's reads that are waiting for a read index from the leader.
 ///
-/// Read index requests are numbered. A response resolves every read that arrived before its request was sent, so a late response is
-/// still useful and a lost response is covered by the next response.
+/// Read index requests are numbered. A response resolves every read that arrived before the corresponding request was sent. A late
+/// response is therefore still useful, and the next response makes up for a lost one.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct ForwardedReads {
     /// A random offset that is added to request numbers on the wire, so that a response meant for an earlier process matches no
@@ -46,7 +46,7 @@ struct WaitingRead {
     token: Token,
     mode: ReadMode,
     deadline: Time,
-    /// The number of the first request that is sent after this read arrived.
+    /// The number of the first read index request that is sent after this read arrived.
     first_request: u64,
 }
 
@@ -164,8 +164,9 @@ impl Node {
         leader.is_ready && self.lease_until(leader).is_some_and(|until| self.now < until)
     }
 
-    /// When the read lease expires, which is when a majority may vote again. Each voter's refusal is measured from the send time of the
-    /// heartbeat that it answered, allowing for drift. `None` if lease reads are disabled, or if a transfer was started in this term.
+    /// Returns when the read lease expires, which is when a majority may vote again. The period in which each voter refuses to vote is
+    /// measured from the send time of the heartbeat that it answered, allowing for clock drift. Returns `None` if lease reads are
+    /// disabled, or if a leadership transfer was started in this term.
     pub(super) fn lease_until(&self, leader: &Leader) -> Option<Time> {
         let leases = self.settings.leases?;
         if leader.has_transferred {
@@ -255,7 +256,8 @@ impl Node {
         }
     }
 
-    /// Takes over the reads that were waiting for a read index when this member becomes the leader, which confirms its own reads.
+    /// Called when this member becomes the leader. The reads that were waiting for the previous leader's read index are now confirmed
+    /// by this member itself.
     pub(super) fn adopt_forwarded(&mut self, out: &mut Vec<Effect>) {
         for read in std::mem::take(&mut self.forwarded.reads) {
             self.queue_read(ReadOrigin::Local(read.token), read.mode, out);

@@ -4,8 +4,8 @@
 //! entries are never truncated, so a log that ends below its sealed index has lost data. Such a member must not vote, because
 //! it could help to elect a leader that lacks a committed entry.
 //!
-//! The leader tracks sealed indexes and the caller distributes them, so that they outlive the leader. They are checked in
-//! every heartbeat response and on both sides of an election. They are kept only in memory.
+//! The leader tracks sealed indexes, and the core's caller sends them to the other members, so that they remain known after the leader
+//! fails. They are checked in every heartbeat response, and by both candidates and voters in an election. They are kept only in memory.
 
 use crate::io::{Effect, RaftEvent, StepDown};
 use crate::types::{Index, MemberId, WriteSeq};
@@ -42,7 +42,8 @@ impl Node {
         self.on_sealed_indexes(&[(id, matched.min(self.commit))]);
     }
 
-    /// Sends a member its sealed index, so that it halts if its log is shorter. A candidate sends this before each vote request.
+    /// Sends a member its sealed index (the highest committed index that it has stored), so that the member halts if its log is
+    /// shorter. A candidate sends this before each vote request.
     pub(super) fn send_sealed_index(&self, to: MemberId, after: Option<WriteSeq>, out: &mut Vec<Effect>) {
         let held = self.sealed_index(to);
         if held > 0 {

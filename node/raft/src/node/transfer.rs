@@ -1,5 +1,5 @@
-//! Leadership transfer. The leader holds new proposals, lets the target catch up, and tells it to start an election. It
-//! gives up after one election timeout.
+//! Leadership transfer. The leader queues new proposals, lets the target catch up, and asks it to start an election. The transfer is
+//! aborted after one election timeout.
 //!
 //! Source: Ongaro, thesis §3.10.
 
@@ -24,7 +24,7 @@ pub(super) struct LeadershipTransfer {
     pub(super) held_bytes: usize,
 }
 
-/// A transfer whose leader has stepped down. Its caller is answered once a new leader is known.
+/// A leadership transfer in which the old leader has stepped down. The request is answered once a new leader is known.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct PendingTransfer {
     to: MemberId,
@@ -93,7 +93,7 @@ impl Node {
         }
     }
 
-    /// Aborts a transfer that has timed out. The leader continues, unless its disk is stalled.
+    /// Aborts a leadership transfer that has timed out. This member remains the leader, unless its disk is stalled.
     pub(super) fn expire_transfer(&mut self, out: &mut Vec<Effect>) {
         let now = self.now;
         let Role::Leader(leader) = &mut self.role else { return };
@@ -123,7 +123,7 @@ impl Node {
         }
     }
 
-    /// The best target among the allowed voters that have every committed entry.
+    /// Returns the best target for a leadership transfer among the voters that satisfy `is_allowed` and have every committed entry.
     pub(super) fn best_transferee(&self, is_allowed: impl Fn(MemberId) -> bool) -> Option<MemberId> {
         self.best_peer(|id, peer| is_allowed(id) && peer.matched >= self.commit)
     }
@@ -137,7 +137,8 @@ impl Node {
         best.map(|(id, _)| *id)
     }
 
-    /// Ends a leadership transfer after stepping down. The proposals that were held during it were never appended, so they are refused.
+    /// Ends a leadership transfer after stepping down. The proposals that were queued during the transfer were never appended, so they
+    /// are refused.
     pub(super) fn end_transfer(&mut self, transfer: LeadershipTransfer, out: &mut Vec<Effect>) {
         for (token, _) in transfer.held {
             let outcome = RequestOutcome::Refused(Refusal::NotLeader { leader: None });

@@ -200,7 +200,7 @@ fn configurations_that_break_an_invariant_are_refused() {
     }
 }
 
-/// The format allows future kinds of members, which this release must not mistake for the known kind.
+/// The format allows future kinds of members. This release must not mistake them for the only kind that it knows.
 #[test]
 fn an_unknown_member_kind_is_rejected_with_a_specific_error() {
     let members = BTreeMap::from([(MemberId(5), MemberInfo::default())]);

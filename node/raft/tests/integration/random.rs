@@ -13,7 +13,7 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
     }
 }
 
-/// Effects that at least one schedule must produce. A missing effect means that the schedules have too little coverage.
+/// Effects that at least one schedule must produce. If an effect never occurs, the schedules have too little coverage.
 const MUST_HAPPEN: &[&str] = &[
     "Write TruncateTo",
     "Write SnapshotMark",

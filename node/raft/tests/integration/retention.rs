@@ -28,7 +28,7 @@ fn compacted(net: &Net, member: MemberId) -> Index {
 }
 
 #[test]
-fn entries_are_kept_for_an_absent_follower_while_they_fit() {
+fn entries_are_kept_for_an_absent_follower_up_to_the_retention_limit() {
     let (net, leader, reached) = checkpoint_without_a_follower(2_000, usize::MAX);
     assert_eq!(compacted(&net, leader), reached);
     let (net, leader, reached) = checkpoint_without_a_follower(1_000, usize::MAX);

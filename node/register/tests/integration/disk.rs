@@ -25,8 +25,8 @@ fn store(epoch: u64, key: &str, counter: u64, bytes: usize) -> Asked {
     Asked { epoch, question: RegisterQuestion::Store { key: Bytes::copy_from_slice(key.as_bytes()), stamped } }
 }
 
-/// Returns batches of small and large writes across several epochs, enough to trigger a file rewrite. `life` counts restarts, and each
-/// life uses higher tags and epochs than the previous life.
+/// Returns batches of small and large writes across several epochs, enough to trigger a file rewrite. `life` is the number of restarts
+/// so far. The tags and epochs increase with each restart.
 fn questions(life: u64) -> Vec<Vec<Asked>> {
     let store = |epoch, key, counter, bytes| store(10 * life + epoch, key, 20 * life + counter, bytes);
     let large = (1..=11).map(|counter| vec![store(counter / 4, "large", counter, 220 << 10)]);
@@ -34,7 +34,7 @@ fn questions(life: u64) -> Vec<Vec<Asked>> {
     large.chain(small).collect()
 }
 
-/// The acknowledged state: the highest counter of each key, and the epoch.
+/// The acknowledged state: the highest tag counter of each key, and the epoch number.
 type Acknowledged = (BTreeMap<Bytes, u64>, u64);
 
 /// Sends requests until the disk crashes, and returns the acknowledged state.
@@ -96,7 +96,7 @@ fn acknowledged_writes_survive_a_power_loss_at_any_point() {
 }
 
 #[test]
-fn a_missing_foreign_or_damaged_file_is_rejected() {
+fn a_missing_foreign_or_damaged_register_file_is_rejected() {
     let disk = FaultyDisk::new(1);
     assert!(matches!(open(&disk, false), Err(RegisterError::Missing)));
     let mut durable_replica = open(&disk, true).expect("a new file is created");

@@ -1,4 +1,4 @@
-//! Tests the quorum that a handover needs after members were lost.
+//! Tests the quorum that a register handover needs after members were lost.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -25,7 +25,8 @@ use crate::replica::handle::Handle;
 const PIECE_BYTES: usize = 32 << 10;
 /// Number of pieces buffered for the client.
 const PIECES_AHEAD: usize = 16;
-/// A backup pins its state in memory, so the client must read `PACE_BYTES` per second after this initial allowance.
+/// The initial time allowance for a client that reads a backup. After it, the client must read `PACE_BYTES` per second, because a
+/// backup pins its state in memory.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 const PACE_BYTES: u64 = 256 << 10;
 /// While clients are writing, a backup sends one burst of this size per interval, which is at most 64 MiB/s.
@@ -58,7 +59,8 @@ impl Api {
                 (Arc::new(salvaged.view), self.registers().export_local().await, warnings)
             }
         };
-        // Authorize again, because the log can be ahead of the state against which the call was first authorized.
+        // Authorize again, because the state recovered from the log can be newer than the state against which the call was first
+        // authorized.
         view.rights(self.caller()).and_then(|rights| rights.root()).map_err(status::of_auth)?;
         let registers = registers.inspect_err(|why| warnings.push(format!("registers are not included: {why}")));
         warnings.iter().for_each(|warning| tracing::warn!("backup: {warning}"));
@@ -80,7 +82,7 @@ impl Api {
         if let Some(hash) = prepared.await.map_err(|_| Status::internal("the backup thread failed"))? {
             response
                 .metadata_mut()
-                .insert(KeyHash::HEADER, hash.to_string().parse().expect("digits are a valid header"));
+                .insert(KeyHash::HEADER, hash.to_string().parse().expect("a decimal number is a valid header value"));
         }
         Ok(response)
     }
@@ -98,14 +100,14 @@ impl Api {
         if !is_confirmed {
             return Ok(None);
         }
-        // The first backup gives the cluster its dataset ID, by which retention recognizes its files.
+        // The first backup assigns the cluster's dataset ID, which retention uses to recognize the cluster's backup files.
         let overview = self.handle().overview();
         if overview.catalog().dataset_id().is_none()
             && overview.require(Feature::Restore).is_ok()
             && let Ok(dataset_id) = crate::random()
             && let Err(error) = self.propose(&Command::Restore(RestoreCommand::Identify { dataset_id })).await
         {
-            tracing::warn!("backup: retention may not recognize this file: {}", error.message());
+            tracing::warn!("backup: the retention policy may not recognize this file: {}", error.message());
         }
         Ok(Some(self.handle().view()))
     }

@@ -24,7 +24,7 @@ const VOTE_ASKED_EVERY: Duration = Duration::from_millis(200);
 /// The mask for the random half of a member ID.
 const DRAWN: u64 = !0 << 32;
 
-/// Returns the ID for a member that is to be promoted automatically. The lower half of the ID is a hash of the upper half, so every
+/// Returns an ID for a learner that is to be promoted automatically. The lower half of the ID is a hash of the upper half, so every
 /// member, including the new member, can recognize such an ID.
 fn voting_id(drawn: u64) -> u64 {
     let drawn = drawn & DRAWN;

@@ -53,7 +53,8 @@ impl Api {
         if request.encoded_len() > self.options().max_request_bytes { Err(status::too_large()) } else { Ok(()) }
     }
 
-    /// A large compaction can take a long time, so the wait times out only if no entry is applied. Every entry advances the compaction.
+    /// Waits until this member has freed the compacted revisions. A large compaction can take a long time, so the wait times out only
+    /// if no entry is applied. Every applied entry advances the compaction.
     async fn await_forgotten(&self) -> Result<(), Status> {
         let mut progress = ApplyProgress { index: 0, since: Instant::now() };
         loop {
@@ -222,7 +223,7 @@ impl Kv for Api {
     }
 }
 
-/// The messages of a `RangeStream` response. Only the last message has a header.
+/// Builds the messages of a `RangeStream` response. Only the last message has a header.
 fn stream_messages(header: ResponseHeader, result: RangeResult, bytes_max: usize) -> Vec<LazyMessage> {
     let parts = split(result, bytes_max);
     let last = parts.len() - 1;
@@ -275,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_contain_every_key_once_and_only_the_last_has_the_count() {
+    fn range_stream_chunks_contain_every_key_once_and_only_the_last_chunk_has_the_count() {
         let all = chunks(1000, 10, 2000);
         let keys: Vec<_> = all.iter().flat_map(|c| c.kvs.iter().map(|kv| kv.copy_key())).collect();
         assert_eq!(keys, result(1000, 10).kvs.iter().map(|kv| kv.copy_key()).collect::<Vec<_>>());
@@ -295,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_result_is_one_chunk() {
+    fn an_empty_range_result_is_streamed_as_one_chunk() {
         assert_eq!(chunks(0, 0, 100).len(), 1);
     }
 

@@ -36,8 +36,8 @@ pub(crate) struct Granted {
 }
 
 impl Api {
-    /// Grants a lease. If `id` is 0, this member chooses the ID. A TTL shorter than an election is raised, because every leader change
-    /// would otherwise expire the lease.
+    /// Grants a lease. If `id` is 0, this member chooses the ID. A TTL that is shorter than the duration of an election is increased,
+    /// because otherwise every leader change would expire the lease.
     pub(crate) async fn grant(&self, id: i64, ttl: i64) -> Result<Granted, Status> {
         self.await_leases().await?;
         let ttl = ttl.max(shortest_ttl(self.options().election_timeout));
@@ -73,7 +73,7 @@ impl Api {
     }
 }
 
-/// One and a half election timeouts in whole seconds, as in etcd.
+/// Returns the minimum lease TTL, which is one and a half election timeouts in whole seconds, as in etcd.
 fn shortest_ttl(election: Duration) -> i64 {
     let ms = (election * 3 / 2).as_millis();
     i64::try_from(ms.div_ceil(1_000)).unwrap_or(i64::MAX).max(1)
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_minimum_ttl_outlasts_an_election() {
+    fn the_minimum_lease_ttl_is_longer_than_an_election() {
         assert_eq!([150, 600, 1_000, 1_400].map(|ms| shortest_ttl(Duration::from_millis(ms))), [1, 1, 2, 3]);
     }
 }

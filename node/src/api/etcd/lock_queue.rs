@@ -115,13 +115,14 @@ fn busy_in(view: &View, name: &[u8]) -> Result<Status, Status> {
 struct Place {
     api: Api,
     contender: Contender,
-    /// The revision at which this call wrote the key. `None` if the key already existed, in which case its lease may hold the
-    /// lock.
+    /// The revision at which this call wrote the key. `None` if the key already existed, in which case the client that owns its lease
+    /// may already hold the lock.
     written: Option<i64>,
 }
 
 impl Place {
-    /// The command that deletes the key unless another call has written it since, and the API through which to propose it.
+    /// Returns the command that deletes the queue key unless another call has written it since, and the API through which to propose
+    /// the command.
     fn departure(&self) -> Option<(Api, Command)> {
         let compares = vec![is_changed_last_at(&self.contender.key, self.written?)];
         let delete = DeleteRange { range: KeyRange::one(self.contender.key.clone()), prev_kv: false };
@@ -144,8 +145,8 @@ impl Drop for Place {
     fn drop(&mut self) {
         let Some((api, deletion)) = self.departure() else { return };
         tasks::spawn(async move {
-            // After a demotion, stop retrying: the key now belongs to the new primary, where its lease's expiry or a repeated call
-            // removes it.
+            // Stop retrying if the cluster has been demoted. The new primary cluster now owns the key, and removes it when its lease
+            // expires or the client repeats the call.
             let may_retry =
                 || !api.handle().shared.is_ending() && api.handle().overview().catalog().site().is_primary();
             while api.propose(&deletion).await.is_err() && may_retry() {
@@ -240,8 +241,8 @@ impl Api {
         self.put_if(vec![is_created_at(key, revision)], put).await
     }
 
-    /// Takes ownership of a key by rewriting it unchanged, and returns the new revision. Returns `None` if another call has
-    /// written it since or `before` has left the queue.
+    /// Takes ownership of a queue key by rewriting it unchanged, and returns the new revision. Returns `None` if another call has
+    /// written the key in the meantime, or if the blocking key `before` has left the queue.
     async fn take_over(&self, own: &KeyValue, before: Option<&KeyValue>) -> Result<Option<i64>, Status> {
         let put = Put { key: own.copy_key(), ignore_value: true, ignore_lease: true, ..Put::default() };
         let is_there = before.map(|before| is_created_at(&before.copy_key(), before.create_revision()));
@@ -249,8 +250,8 @@ impl Api {
         self.put_if(compares, put).await
     }
 
-    /// Proposes a change to a queue key, which needs only a majority. The client can name any key, so an enforced replication
-    /// policy applies if the key is not a queue key.
+    /// Proposes a change to a lock queue key. Such a change needs only a majority. However, the client can name any key, so an enforced
+    /// replication policy still applies to keys that are not queue keys.
     pub(crate) async fn change_contender(&self, key: &[u8], command: Command) -> Result<Response, Status> {
         let is_enforced = synchronous::is_enforced(self.current_overview().await?.catalog());
         if is_enforced {
@@ -271,8 +272,8 @@ impl Api {
         }
     }
 
-    /// Waits until the contender holds the lock and returns that revision. Returns `None` if the call that created the key has deleted
-    /// it while the lease is still alive, so the caller must join again.
+    /// Waits until the contender holds the lock, and returns the revision at which it was found to hold it. Returns `None` if the call
+    /// that created the key has deleted it while the lease is still alive. The caller must then rejoin the queue.
     async fn wait_in_line(
         &self,
         name: &[u8],

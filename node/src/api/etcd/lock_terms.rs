@@ -11,7 +11,8 @@ use crate::api::request::headers::{self, BLOCKING_KEY, LOCK_LIMIT, LOCK_WAIT};
 
 /// gRPC libraries reject a whole response if its trailers exceed a few kilobytes.
 const BLOCKING_KEY_BYTES_MAX: usize = 4 << 10;
-/// The message is a trailer too, so it shows only the beginning of a long key.
+/// The maximum length of a key in the error message. The message is also sent as a trailer, so it shows only the beginning of a long
+/// key.
 const SHOWN_KEY_BYTES_MAX: usize = 256;
 
 /// How a contender wants to hold a lock, and how long it will wait.
@@ -77,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn the_client_decodes_any_blocking_key() {
+    fn the_client_can_decode_any_key_that_is_reported_as_blocking_a_lock() {
         let key = b"a b/%41\xff\n/1f";
         let error = Error::from(busy(key));
         assert_eq!((error.reason(), error.outcome()), (Reason::LockBusy, Outcome::NotApplied));

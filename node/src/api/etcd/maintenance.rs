@@ -99,7 +99,7 @@ impl Maintenance for Api {
         self.admit(request.metadata(), ForLearner::Allowed)?;
         let view = self.handle().view();
         let revision = request.get_ref().revision;
-        // Members before version 0.3 report 0, and all members must agree.
+        // Below cluster version 0.3, report 0 for an empty store, because older members do and all members must report the same hash.
         let empty_hash = if view.cluster_version() >= ClusterVersion::new(0, 3) { EMPTY_STORE_HASH } else { 0 };
         // Hashing scans every version, so keep it off the request threads.
         let hashing = tokio::task::spawn_blocking(move || (view.hash_kv(revision), view.revision()));

@@ -48,7 +48,7 @@ const EVENTS_AT_ONCE: usize = 1_000;
 /// No more events are added to a response after it reaches this size. A revision is split only if the client allows fragments.
 const RESPONSE_BYTES: usize = 1 << 20;
 
-/// The size of the values read from history at a time. A slow client keeps them in memory.
+/// The maximum total size of the values that are read from history at a time. They stay in memory until the client reads them.
 const HISTORY_BYTES: usize = 4 << 20;
 /// The memory of one watcher in its stream and in the hub, without its keys.
 const WATCHER_BYTES: usize = 896;
@@ -87,7 +87,8 @@ impl pb::watch_server::Watch for Api {
 }
 
 impl Api {
-    /// Fails if new writes no longer reach this cluster, so that a client that requires a leader does not wait without notice.
+    /// Fails if new writes no longer reach this cluster, so that a client that requires a leader gets an error instead of a silent
+    /// stream.
     fn check_updates_arrive(&self) -> Result<(), Status> {
         self.handle().overview().catalog().site().require_updates(unix_us()).map_err(status::of_role)
     }
@@ -146,7 +147,7 @@ struct Session {
     /// An item that was taken from the queue but could not be joined to the previous response.
     held: Option<QueuedItem>,
     pace: ResponsePace,
-    /// While this is set, the stream finishes the current round of its queue but begins no other.
+    /// While this is set, the stream finishes its current pass over the event queue, but does not begin another pass.
     paused_until: Option<Instant>,
     /// The store revision at the time of an unanswered progress request.
     progress_wanted: Option<i64>,
@@ -246,8 +247,8 @@ impl Session {
         }
     }
 
-    /// Works until the outbox is full or the deadline passes. Returns true if no work is left, or if the rest must wait
-    /// for the end of a pause.
+    /// Builds responses until the outbox is full or the deadline passes. Returns true if no work is left, or if the remaining work must
+    /// wait until a rate-limiting pause ends.
     fn fill_outbox(&mut self, deadline: Instant) -> Result<bool, Status> {
         let (mut may_have_requests, mut now) = (true, Instant::now());
         while !self.outbox.is_full() && self.permissions.unconfirmed.is_none() {

@@ -41,7 +41,7 @@ pub(crate) fn calling_cluster(overview: &Overview, headers: &HeaderMap, extensio
     if let Some(CallRights::Participant(name)) = extensions.get() {
         return name.upgrade().map(|name| name.to_string());
     }
-    // Comparing digests keeps the time independent of how much of a secret matches.
+    // Compare digests of the secrets, so that the comparison time does not depend on how much of the secret matches.
     let presented = digest(&SHA256, headers.get(SECRET_HEADER)?.as_bytes());
     let mut secrets = overview.catalog().settings(PARTICIPANT_SECRET);
     let (setting, _) = secrets.find(|(_, secret)| digest(&SHA256, secret.as_bytes()).as_ref() == presented.as_ref())?;
@@ -84,7 +84,7 @@ impl Api {
         rule.admit(&credentials, state, freshness, self.has_outdated_users())
     }
 
-    /// Returns the services acting for the request's caller, if the local state is enough to admit the call. Otherwise use
+    /// Returns the `Api` for the request's caller if the member's local state is enough to admit the call. If this returns `None`, use
     /// [`Api::admit_caller`].
     pub(super) fn admit_caller_now(&self, rule: AccessRule, request: &Parts) -> Option<Api> {
         if *self.caller() == Caller::System {

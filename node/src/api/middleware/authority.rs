@@ -1,9 +1,9 @@
 //! Accepts HTTP/2 requests with an invalid `:authority` header.
 //!
-//! etcd's Go client 3.5.0, which many programs still use, sends `#initially=[http://…]`. etcd ignores the header, but
-//! `h2` rejects the request before a handler sees it. Quorate does not use the header, so an invalid value is replaced
-//! with filler of the same length, which keeps the HPACK tables of both sides in sync. If a connection's first request
-//! is valid, the rest is not inspected.
+//! Version 3.5.0 of etcd's Go client, which many programs still use, sends `#initially=[http://…]` as the authority. etcd ignores the
+//! header, but `h2` rejects the request before a handler sees it. Quorate does not use the header, so an invalid value is replaced with
+//! filler of the same length, which keeps the HPACK tables of both sides in sync. If a connection's first request is valid, later
+//! requests are not inspected.
 
 use std::io;
 use std::ops::Range;
@@ -216,7 +216,8 @@ impl Inbound {
     }
 }
 
-/// The bytes that the server reads if `bytes` arrive in parts of `part_bytes`, and whether any were rewritten.
+/// Passes `bytes` through the rewriter in chunks of `part_bytes`. Returns the bytes that the server would read, and whether any were
+/// rewritten.
 pub(crate) fn rewrite(bytes: &[u8], part_bytes: usize) -> (Vec<u8>, bool) {
     let mut inbound = Inbound::default();
     bytes.chunks(part_bytes).for_each(|part| inbound.take(part));

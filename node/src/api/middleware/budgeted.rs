@@ -30,7 +30,7 @@ use crate::tls::{CallRights, ConnectionOrigin};
 
 /// Unary methods that can wait indefinitely. They count as streams.
 const WAITING: [&str; 2] = ["Lock", "Campaign"];
-/// Unary methods that change nothing and that can have a large response encoded by tonic.
+/// Read-only unary methods whose responses are encoded by tonic and can be large.
 const READING: [&str; 9] =
     ["LeaseLeases", "LeaseTimeToLive", "Leader", "Get", "List", "Read", "Sizes", "Top", "Holders"];
 /// Methods that hold a view of the whole store and a thread. Each call takes a fixed share of the response budget.

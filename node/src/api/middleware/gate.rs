@@ -1,7 +1,7 @@
 //! The first layer of every service. It admits only well-formed gRPC calls, and counts and records them.
 //!
-//! A proxy that forwards a call as HTTP/1.1 cannot return its status, so the client would see a failure after a success
-//! and retry. Such a call is refused before it has any effect.
+//! If a proxy forwards a gRPC call as HTTP/1.1, it cannot return the status trailers. The client would then see a successful call as
+//! failed, and retry it. Such a call is therefore refused before it has any effect.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -144,8 +144,8 @@ fn with_recorded_admin_request(request: Request<Body>, record: &RecordGuard) -> 
     })
 }
 
-/// Returns a session token that covers any response sent now. This holds because the state is published before it is used for
-/// responses.
+/// Returns a session token that covers any response sent now. This is guaranteed because each state is published before any response is
+/// built from it.
 fn session_token(shared: &Shared, sent: Option<SessionToken>) -> Option<HeaderValue> {
     let overview = shared.state.overview();
     let (incarnation, index) = (shared.incarnation_of(&overview), overview.applied_index());
@@ -172,7 +172,9 @@ impl Service<Request<Body>> for Gated {
         }
         let caller = request.extensions().get::<CallRights>();
         if caller.is_some_and(|caller| !caller.may_call(request.uri().path())) {
-            let refusal = Status::permission_denied("members of other clusters may only take part in transactions");
+            let refusal = Status::permission_denied(
+                "members of other clusters may call only the transaction participant methods",
+            );
             self.record_refusal(&mut request, &refusal);
             let is_json = gateway::method(request.uri()).is_some();
             let refusal = if is_json { gateway::refusal(&refusal) } else { refusal.into_http() };
@@ -204,8 +206,8 @@ impl Service<Request<Body>> for Gated {
 
 impl Gated {
     fn serve_call(&mut self, mut request: Request<Body>) -> ResponseFuture {
-        // As in etcd, responses are compressed only if the request is. Most libraries advertise every encoding that
-        // they support.
+        // As in etcd, a response is compressed only if the request is compressed. The accepted encodings are not a useful signal,
+        // because most libraries advertise every encoding that they support.
         if !request.headers().contains_key(ENCODING) {
             request.headers_mut().remove(ENCODINGS_TAKEN);
         }
@@ -265,7 +267,7 @@ fn reworded(headers: &HeaderMap, uri: &Uri, calls: &CallCounts) -> Option<Status
     }
 }
 
-/// Uses the wording of gRPC's own servers.
+/// Builds the error for an unknown service or method, with the wording of the standard gRPC servers.
 fn unknown(uri: &Uri, calls: &CallCounts) -> Status {
     let path = without_slash(uri);
     let (service, method) = path.rsplit_once('/').unwrap_or((path, ""));

@@ -37,13 +37,13 @@ const IDLE_STREAMS: [&str; 4] = [
     "/quorate.v1.Archive/ReadLog",
 ];
 
-/// How long a call that is cheap to repeat waits for a new leader.
+/// How long a call waits for a new leader if the call is cheap for the client to repeat.
 fn short_grace(election_timeout: Duration) -> Duration {
     (election_timeout * 3 / 4).max(Duration::from_millis(400))
 }
 
-/// How long streams and other calls wait for a new leader. Ending them is costly for clients, so this outlasts several failed
-/// elections.
+/// How long streams and other calls wait for a new leader. Ending them is costly for clients, so this period is longer than several
+/// failed elections.
 pub(crate) fn long_grace(election_timeout: Duration) -> Duration {
     (election_timeout * 3).max(Duration::from_secs(1))
 }
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leader_loss_ends_only_opted_in_calls_and_reports_their_outcome_correctly() {
+    fn leader_loss_ends_only_calls_with_hasleader_or_a_request_id_and_reports_their_outcome() {
         let (put, range, lock) = ("/etcdserverpb.KV/Put", READS[0], QUEUED[0]);
         for (path, header, value, expected) in [
             (put, "user-agent", "true", None),

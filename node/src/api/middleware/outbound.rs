@@ -23,7 +23,7 @@ const SMALL_MESSAGE_BYTES: usize = 4 << 10;
 const HEADER_BYTES: usize = 96;
 /// A response lets other tasks run after this many bytes.
 const YIELD_BYTES: usize = 64 << 10;
-/// Smaller frames are sent even if the budget is exhausted.
+/// Frames smaller than this are sent even if the memory budget is exhausted.
 const ALWAYS_SENT_BYTES: usize = 48 << 10;
 
 impl From<BudgetExhausted> for Status {
@@ -40,7 +40,7 @@ pub(super) enum OverBudget {
     Send,
     /// Refuse the call, which is safe because it changes nothing.
     Refuse,
-    /// The call may have changed the store, so the error must not look like a refusal.
+    /// Report the call as executed. It may have changed the store, so the error must not be mistaken for a refusal.
     ReportExecuted,
 }
 
@@ -68,8 +68,8 @@ impl CallMemory {
         self.request.account()
     }
 
-    /// Buffers keep their capacity, so a call is charged for its largest message. The base charge covers small messages, which
-    /// lets an open stream cancel watches while the budget is exhausted.
+    /// Charges the call for a request message. Buffers keep their capacity, so a call is charged for its largest message. Small
+    /// messages are covered by the base charge, so that an open stream can still cancel watches while the budget is exhausted.
     pub(super) fn hold_request(&self, bytes: usize) -> Result<(), Status> {
         if bytes > SMALL_MESSAGE_BYTES {
             self.request.grow_to(self.base_bytes + bytes)?;

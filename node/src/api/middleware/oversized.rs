@@ -40,8 +40,8 @@ impl RequestLimits {
 
     fn check_shares(self, execute: &[u8]) -> Result<(), StateError> {
         let shares = || byte_fields(execute).filter(|(number, _)| *number == 2);
-        // Shares (each participant's operations) without a participant name are merged, so each share can be a single compare or
-        // operation.
+        // A `Share` holds one participant's operations. Shares without a participant name are merged, so a valid request can have one
+        // share for each compare or operation.
         if shares().count() > self.ops_max.saturating_mul(2).saturating_add(PARTICIPANTS_MAX) {
             return Err(StateError::TooManyOps);
         }
@@ -49,7 +49,8 @@ impl RequestLimits {
     }
 }
 
-/// Checks a `TxnRequest` or a `Share`. The field `compares` has the compares, and the following fields up to 3 have operations.
+/// Checks the operation count of an encoded `TxnRequest` or `Share`. `compares` is the field number of the compares. The fields after
+/// it, up to field 3, contain operations.
 fn check_operations(message: &[u8], compares: u32, ops_max: usize) -> Result<(), StateError> {
     let parts = || byte_fields(message).filter(|(number, _)| (compares..=3).contains(number));
     let mut counts = [0; 4];
@@ -76,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_early_check_counts_operations_exactly_as_the_handlers_do() {
+    fn the_size_check_before_decoding_counts_txn_operations_exactly_as_the_handlers_do() {
         let limits = RequestLimits { bytes_max: 1 << 10, ops_max: 8 };
         let error = |kind, message: Vec<u8>| {
             limits.check(kind, &message, usize::MAX).err().map(|error| error.message().to_owned())

@@ -1,4 +1,4 @@
-//! Keeps a member from serving data that the auditor has found to differ from the majority's.
+//! Prevents a member from serving data after the consistency auditor has found that its data differs from that of the majority.
 
 use std::sync::Arc;
 

@@ -26,7 +26,8 @@ use crate::system::memory::budget::{BudgetKind, ClientAccount};
 use crate::system::tasks;
 use crate::tls::{AcceptedConnections, SILENCE_MAX};
 
-/// The limit on concurrent streams of a connection, far above what clients open. Without a limit, memory stays allocated after a burst.
+/// The limit on concurrent streams per connection. It is far above what clients normally open. Without a limit, memory would stay
+/// allocated after a burst.
 const STREAMS_PER_CONNECTION_MAX: u32 = 100_000;
 /// The maximum size of all metadata of one request. Tokens and proxy headers can exceed the usual 16 KiB.
 const METADATA_BYTES_MAX: u32 = 1 << 20;
@@ -34,8 +35,8 @@ const METADATA_BYTES_MAX: u32 = 1 << 20;
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The limit on calls that a client cancelled before the member accepted them. With the default of 20, a pause of one second would
-/// close a busy connection with all its watches and leases.
+/// The limit on calls that a client has cancelled before the member accepted them. With the default of 20, a one-second stall of the
+/// member would close a busy connection, with all its watches and lease keep-alives.
 const PENDING_RESETS_MAX: usize = 4_096;
 
 /// The listener's shutdown waits until every clone of this value is dropped. Each HTTP/1 request carries a clone, so that an upgraded
@@ -43,7 +44,8 @@ const PENDING_RESETS_MAX: usize = 4_096;
 #[derive(Clone, Debug)]
 pub(super) struct ShutdownGuard(watch::Receiver<()>);
 
-/// Serves until `leave` completes and the last connection is closed. A connection is refused unless `connection_bytes` fit its budget.
+/// Serves connections until `leave` completes and the last connection is closed. A connection is refused if its memory budget cannot
+/// cover `connection_bytes`.
 pub(crate) async fn serve_on(
     incoming: AcceptedConnections,
     routes: Gated,

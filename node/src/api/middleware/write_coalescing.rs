@@ -1,7 +1,7 @@
 //! Coalesces responses that become ready at about the same time into one write to the connection.
 //!
-//! A commit completes many requests at once, and each response wakes the connection's writer task. That task runs ahead
-//! of the other responses, so each would cost a system call and a packet, on both server and client. Before a small
+//! A commit completes many requests at once, and each response wakes the connection's writer task. The writer task would run before the
+//! remaining responses are ready, so each response would cost a system call and a packet on both server and client. Before a small
 //! write, the writer therefore yields once, so that the other ready tasks can add their responses.
 
 use std::io;
@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Before flushing fewer bytes than this, the writer yields. Larger responses are exempt, because `h2` writes them frame by frame and
 /// would yield for each frame.
 const LITTLE: usize = 1 << 10;
-/// From this size on, copying into the buffer costs more than a separate write.
+/// At this size and above, copying data into the buffer costs more than a separate write.
 const LARGE: usize = 4 << 10;
 
 /// A connection that buffers small writes. It does not advertise vectored writes, so that `h2` joins small frames itself.

@@ -53,7 +53,8 @@ impl ProbeCounts {
     }
 }
 
-/// Adds etcd's health metrics. Unlike in etcd, the gauges show the state at the scrape, so they do not depend on probes.
+/// Adds etcd's health metrics. Unlike in etcd, the gauges show the state at the time of the scrape, so they do not depend on earlier
+/// health probes.
 pub(super) fn add_health_metrics(page: &mut Page, api: &Api) {
     let counts = api.readiness().probes.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
     let count = |endpoint, name| counts.get(&(endpoint, name)).copied().unwrap_or_default();

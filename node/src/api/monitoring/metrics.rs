@@ -186,7 +186,8 @@ pub(crate) fn text(api: &Api) -> String {
     let sizes = &status.batch_sizes;
     let family = page.histograms("quorate_batch_size", "Writes that this member, as the leader, proposed together.", 0);
     family.add_buckets(&[], BATCH_SIZE_BUCKETS.into_iter().zip(sizes.buckets), sizes.sum, sizes.count);
-    // The last name is etcd's separate backend flush. Quorate has only the log flush and reports it under both names.
+    // The last name is etcd's metric for its separate backend flush. Quorate has only the log flush, and reports it under that name
+    // too.
     for name in [
         "quorate_log_flush_seconds",
         "etcd_disk_wal_fsync_duration_seconds",

@@ -49,7 +49,8 @@ impl Page {
         self.family(name, help, MetricType::COUNTER, 0)
     }
 
-    /// `bound_decimals` fixes the spelling of `le` labels. Prometheus 2 treats `0.5` and `0.500` as different series.
+    /// Adds a histogram family. `bound_decimals` sets the number of decimal places in `le` labels, because Prometheus 2 treats `0.5`
+    /// and `0.500` as different series.
     pub(crate) fn histograms(&mut self, name: &str, help: &str, bound_decimals: usize) -> &mut PageFamily {
         self.family(name, help, MetricType::HISTOGRAM, bound_decimals)
     }
@@ -124,7 +125,8 @@ impl PageFamily {
     fn encode(self) -> String {
         let PageFamily { family, bound_decimals } = self;
         let Some(first) = family.get_metric().first() else {
-            // The encoder rejects a family without series, but every name is listed from the first scrape.
+            // The encoder rejects a metric family without series, so write its header directly. Every metric name must be listed from
+            // the first scrape on.
             let (name, kind) = (family.name(), format!("{:?}", family.get_field_type()).to_lowercase());
             return format!("# HELP {name} {}\n# TYPE {name} {kind}\n", family.help());
         };
@@ -143,7 +145,7 @@ mod tests {
     use crate::system::durations::Durations;
 
     #[test]
-    fn bucket_bounds_keep_their_format_and_empty_metric_families_are_listed() {
+    fn histogram_bucket_bounds_keep_their_format_and_empty_metric_families_are_listed() {
         let flushes = Durations::default();
         [125, 200, 300, 99_000_000].into_iter().for_each(|took_us| flushes.record(took_us));
         let mut page = Page::default();

@@ -22,7 +22,7 @@ use crate::api::request::record::{RequestClass, RequestRecord};
 use crate::config::logging::{AuditLogLevel, LoggingArgs};
 use line::LineContext;
 
-/// Each kind of record has its own queue, so that a flood of one kind cannot displace another.
+/// Each kind of log record has its own queue, so that a flood of one kind cannot displace records of another kind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum RecordQueue {
     Admin,
@@ -53,7 +53,8 @@ const POLL_RECORDED_EVERY: Duration = Duration::from_secs(60);
 struct RecordedPolls(Mutex<BTreeMap<(Bytes, Option<IpAddr>), Instant>>);
 
 impl RecordedPolls {
-    /// Whether to omit the record because a recent record already shows that this caller reads the log. Errors are never omitted.
+    /// Whether to omit an audit record because a recent record already shows that this caller is polling the Raft log. Errors are never
+    /// omitted.
     fn covers(&self, record: &RequestRecord, now: impl FnOnce() -> Instant) -> bool {
         if record.method.operation != POLLED_METHOD || !matches!(record.code, Code::Ok | Code::Cancelled) {
             return false;
@@ -107,7 +108,8 @@ impl RequestLogPolicy {
         (self.level >= level && self.matches_prefixes(record)).then_some(RecordQueue::Data)
     }
 
-    /// A write without keys always matches, because it can affect any key: revoking a lease deletes its keys.
+    /// Whether the request touches any of the audited key prefixes. A write without keys always matches, because it can affect any key.
+    /// For example, revoking a lease deletes its keys.
     fn matches_prefixes(&self, record: &RequestRecord) -> bool {
         if self.prefixes.is_empty() {
             return true;

@@ -231,7 +231,9 @@ impl Admin for Api {
             ));
         }
         if request.peer_urls.is_empty() {
-            return Err(Status::invalid_argument("peer_urls is empty: other members must reach the learner"));
+            return Err(Status::invalid_argument(
+                "peer_urls is empty: set the URLs at which other members reach the learner",
+            ));
         }
         let id = learner_id(self.handle().identity().cluster_id, &request.idempotency_key);
         let committed = &status.raft.committed_config;
@@ -314,8 +316,8 @@ impl Admin for Api {
             let set = overview.catalog().settings(REGISTER_QUORUM).map(|(name, _)| name);
             crate::config::settings::check_quorum_count(set, &settings).map_err(Status::invalid_argument)?;
         }
-        // These settings need upgraded members: an older member would show a secret in its status and would not enforce the restriction
-        // on overrides.
+        // These settings require all members to be upgraded. An older member would show a participant secret in its status, and would
+        // not enforce the restriction on replication policy overrides.
         let is_new = |name: &str| name.starts_with(PARTICIPANT_SECRET) || name == OVERRIDES;
         if let Some((name, _)) = settings.iter().find(|(name, value)| is_new(name) && !value.is_empty()) {
             let feature = Feature::Authentication;
@@ -353,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_without_an_expected_configuration_is_refused() {
+    fn a_membership_change_without_an_expected_configuration_is_refused() {
         assert_eq!(from_wire(None).expect_err("none").code(), tonic::Code::InvalidArgument);
     }
 }

@@ -1,6 +1,6 @@
 //! `quorate.v1.Archive`: the state, the committed log and the registers, for point-in-time restore.
 //!
-//! A reader never delays the truncation of the log. A reader that falls too far behind must take a new snapshot.
+//! A client of this service never delays log truncation. A client that falls too far behind must take a new snapshot.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -147,12 +147,14 @@ impl Api {
         Ok((LogHistory { cluster_id, incarnation: source.incarnation, dataset_id: source.dataset_id }, mark, view))
     }
 
-    /// Detects a cluster that kept its identity but lost entries, as when all volumes are rolled back.
+    /// Checks that this cluster's log continues from the reader's position. This detects a cluster that kept its identity but lost
+    /// entries, for example because all volumes were rolled back.
     async fn check_continues(&self, after: LogMark, end: LogMark) -> Result<(), Status> {
         let recorded = self.handle().shared.journal.lock().marks(after.index, after.index).pop();
         let agrees = match recorded.or((end.index == after.index).then_some(end)) {
             _ if after.index > end.index => false,
-            // A replica cluster knows only the term of its position and sends no state hash. It compares the data at later marks.
+            // A replica cluster sends only the term of its position, with a state hash of 0. It verifies its data against later log
+            // marks instead.
             Some(own) => own.term == after.term && [0, own.state_hash].contains(&after.state_hash),
             None => self.committed_entries(after.index, after.index).await?[0].term == after.term,
         };

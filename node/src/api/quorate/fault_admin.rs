@@ -20,7 +20,8 @@ use crate::tls::{self, Listener, ListenerGroup, Mode};
 /// Maximum connections per address: enough for the operator and a few administrators.
 const CONNECTIONS_MAX: usize = 32;
 
-/// Serves the admin sockets from the first fault until it is dropped. The sockets stay open for the regular admin service.
+/// Serves the admin sockets from the first startup fault until this value is dropped. The sockets then stay open for the regular admin
+/// service.
 #[derive(Debug)]
 pub(crate) struct FaultAdmin {
     /// Dropping these senders stops the servers.

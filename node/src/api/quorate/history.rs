@@ -76,7 +76,8 @@ fn locked_keys(view: &View, keys: &KeyRange) -> Vec<Bytes> {
     page.map(Bytes::copy_from_slice).collect()
 }
 
-/// Returns the events of one page. They begin after the compaction revision, because the values that this revision replaced are gone.
+/// Returns the events of one page. They begin after the compaction revision, because the values that were overwritten at that revision
+/// are no longer stored.
 fn page_of(view: &View, keys: &KeyRange, request: &ChangesRequest) -> Result<ChangesResponse, Status> {
     let start = request.start_revision.max(view.compact_revision() + 1);
     let end = if request.end_revision > 0 { request.end_revision } else { view.revision() };

@@ -89,7 +89,8 @@ impl Api {
         Ok(pb::WriteRegisterResponse { tag: tag(written), held_by: ids(held_by), epoch })
     }
 
-    /// A call first waits for one of its user's permits, so that one user never holds all of the member's permits.
+    /// Runs a register call. The call first waits for one of its user's concurrency permits, so that one user never holds all of the
+    /// member's permits.
     pub(crate) async fn call_register(&self, task: Task) -> Result<(Done, u64), Status> {
         let account = self.tenants().account(&self.handle().overview(), self.caller());
         let _permit = match &account {
@@ -105,7 +106,8 @@ impl Api {
             return Err(fenced());
         }
         match self.registers().call(task).await.map_err(|error| of_error(&error))? {
-            // The value is stored in this cluster, and becomes visible if the cluster is the primary again.
+            // The outcome is unknown, because the value is stored in this cluster and becomes visible if the cluster becomes the
+            // primary again.
             (Done::Written { .. }, epoch) if epoch.is_closed => Err(fenced().outcome_unknown("REPLICA")),
             (_, epoch) if epoch.is_closed => Err(fenced()),
             (done, epoch) => Ok((done, epoch.number)),

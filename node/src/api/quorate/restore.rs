@@ -39,8 +39,9 @@ impl Api {
         Err(Status::unimplemented(refused.message()))
     }
 
-    /// A cluster that is bootstrapped again with its old flags has its old member IDs. A voter that has not started in it could
-    /// return with the lost cluster's log, which would be indistinguishable from the new log.
+    /// Refuses a restore until every voter has started. A cluster that is bootstrapped again with the same flags gets the same member
+    /// IDs as before. A voter that has not yet started in the new cluster could return with the previous cluster's log, which would be
+    /// indistinguishable from the new log.
     fn check_voters_started(&self) -> Result<(), Status> {
         let raft = &self.handle().status().raft;
         let config = &raft.committed_config.config;
@@ -117,8 +118,8 @@ fn key_value(saved: mvccpb::KeyValue) -> KeyValue {
     })
 }
 
-/// An installation holds the uploaded parts and the new keys at once. A member that ran out of memory while it applied the entry would
-/// do so again after every restart.
+/// Fails if installing the backup would exceed the member's memory. An installation holds the uploaded parts and the new keys at the
+/// same time. A member that ran out of memory while applying the entry would do so again after every restart.
 fn check_install_memory(state_bytes: u64, growth_bytes: u64, memory_bytes: u64) -> Result<(), Status> {
     let needed_bytes = state_bytes.saturating_mul(2).saturating_add(growth_bytes);
     if needed_bytes <= memory_bytes {
@@ -274,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_installation_needs_memory_for_the_upload_and_the_new_keys() {
+    fn installing_a_restore_needs_memory_for_both_the_upload_and_the_restored_keys() {
         assert!(check_install_memory(100, 20, 220).is_ok());
         let refused = check_install_memory(100, 20, 180).expect_err("1.5 times the data is not enough");
         assert!(refused.message().contains("--restore-from"), "{refused}");

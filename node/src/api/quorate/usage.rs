@@ -16,11 +16,11 @@ use crate::api::request::status;
 use crate::api::{Api, ForLearner};
 use crate::features::load::{TopQuery, WINDOW_SECONDS_MAX};
 
-/// Names are cut to this length, which keeps the largest report below gRPC's usual limit of 4 MiB.
+/// Names are truncated to this length, which keeps the largest report below gRPC's usual limit of 4 MiB.
 const NAME_BYTES_MAX: usize = 1_024;
 const SEPARATOR_BYTES_MAX: usize = 16;
 
-/// Limits size reports to one thread. It is separate from the scan threads, which an overloaded member keeps busy.
+/// Limits size reports to one thread. The scan threads are not used, because they are all busy on an overloaded member.
 static REPORTING: Semaphore = Semaphore::const_new(1);
 /// Allows one call at a time from callers other than root, so that they cannot queue ahead of an administrator.
 static RESTRICTED_CALLS: Semaphore = Semaphore::const_new(1);

@@ -55,10 +55,12 @@ pub(crate) fn delete_range(request: pb::DeleteRangeRequest) -> state::DeleteRang
     state::DeleteRange { range: KeyRange::new(request.key, request.range_end), prev_kv: request.prev_kv }
 }
 
-/// Maximum nesting depth of transactions. The limit on operations is stricter, but it is checked later, so this limit bounds the stack.
+/// The maximum nesting depth of transactions, which bounds stack use during conversion. The limit on operations is stricter, but it is
+/// checked later.
 const NESTING_MAX: usize = 128;
 
-/// A transaction, and whether each of its ranges may be answered from local state.
+/// Converts a transaction, and returns whether all of its range operations are serializable, so that it may be answered from local
+/// state.
 pub(crate) fn txn(request: pb::TxnRequest) -> Result<(state::Txn, bool), Status> {
     let mut serializable = true;
     let txn = nested(request, &mut serializable, NESTING_MAX)?;
@@ -206,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_keeps_all_its_options() {
+    fn converting_a_range_request_preserves_all_its_options() {
         let request = pb::RangeRequest {
             key: Bytes::from("a"),
             range_end: Bytes::from_static(b"\0"),
@@ -252,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_compare_without_a_value_compares_with_zero() {
+    fn a_compare_without_a_target_value_uses_zero() {
         let given = pb::Compare { target: 2, target_union: Some(TargetUnion::Version(9)), ..Default::default() };
         assert_eq!(compare(given).expect("valid").target, CompareTarget::ModRevision(0));
         assert_eq!(

@@ -106,12 +106,14 @@ fn of_quota(QuotaRefusal { quota, resource, limit, .. }: QuotaRefusal, mut statu
         headers::set_text(status.metadata_mut(), "quorate-limit", limit.to_string());
     }
     status.not_applied(match resource {
-        // After this reason, the client libraries of every release retry the write without a request ID, so their deletes still work.
+        // When they receive this reason, the client libraries of every release retry the write without a request ID, so deletes still
+        // succeed.
         Resource::Leases | Resource::Sessions => "TOO_MANY_SESSIONS",
-        // A user's share of these tables is freed automatically, so report the same temporary reason as for a full table.
+        // A user's entries in these tables are freed automatically, so exceeding the per-user share is reported with the same temporary
+        // reason as a full table.
         Resource::PendingWrites | Resource::Transactions if quota.is_none() => "OVERLOADED",
-        // A user whose share of the store is full cannot grant leases either. After this reason, the client libraries also retry
-        // without a request ID.
+        // A user whose share of the store is full cannot grant leases either. This reason also makes the client libraries retry without
+        // a request ID.
         Resource::Bytes if quota.is_none() => "NO_SPACE",
         _ if resource.is_rate() => "RATE_LIMITED",
         _ => "QUOTA_EXCEEDED",

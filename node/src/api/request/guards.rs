@@ -9,14 +9,15 @@ use crate::api::Api;
 use crate::api::request::headers::{self, FENCE, REQUEST_ID};
 use crate::api::request::status;
 
-/// gRPC libraries reject a whole response if its headers exceed a few kilobytes. For a lock with a longer name, the client must build
-/// the fence itself.
+/// The maximum size of a fence in a response. gRPC libraries reject a whole response if its headers exceed a few kilobytes. If the lock
+/// name is longer, the client must build the fence itself.
 const FENCE_BYTES_MAX: usize = 4 << 10;
 
 impl Api {
     /// The conditions that the headers put on a write.
     pub(crate) fn guard(&self, metadata: &MetadataMap) -> Result<Option<Guard>, Status> {
-        // Only validate the session token. A write sees everything that the token covers, provided that the token is from this history.
+        // The session token is only validated. A write always sees everything that the token covers, provided that the token is valid
+        // for this cluster and its current incarnation.
         self.seen_by(metadata)?;
         let own = self.handle().incarnation();
         let fence = headers::text(metadata, FENCE)?.map(|text| parse_fence(text, own)).transpose();

@@ -1,7 +1,7 @@
 //! Quorate's request headers, with which any etcd client can use features that etcd's API lacks.
 //!
-//! A call rejects a header that it cannot honor before it does anything. The sender relies on the header: an unchecked fence would
-//! admit the write that it should have stopped. Quorate's response headers are sent as trailers.
+//! If a call cannot honor one of these headers, it fails before it has any effect, because the sender relies on the header. For
+//! example, ignoring a fence would admit a write that the fence should have rejected. Quorate's response headers are sent as trailers.
 
 use std::time::Duration;
 
@@ -36,8 +36,8 @@ pub(crate) const ON_TIMEOUT: &str = "quorate-on-timeout";
 pub(crate) const ACKED: &str = "quorate-acked";
 pub(crate) const DEGRADED: &str = "quorate-degraded";
 
-/// On a watch stream: the ID of the first cluster that served the data, if that is another cluster. Unlike the other response headers, it
-/// is sent before the first message.
+/// On a watch stream, the ID of the cluster in which the data originated, if that is not this cluster. Unlike the other response
+/// headers, it is sent before the first message.
 pub(crate) const ORIGIN: &str = "quorate-origin";
 
 /// Lets `Execute` return a commit that a participant has not applied yet. The name lacks the `quorate-` prefix so that older members,

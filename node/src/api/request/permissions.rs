@@ -22,7 +22,8 @@ impl Api {
         self.overview_after(self.handle().current_overview()).await
     }
 
-    /// Whether this member has restarted from a checkpoint that lacks a restore or changes of users or roles, and has not caught up.
+    /// Whether this member's users and roles may be outdated. That is the case if it restarted from a checkpoint that predates a
+    /// restore or a change to users or roles, and has not caught up yet.
     pub(crate) fn has_outdated_users(&self) -> bool {
         self.handle().shared.current_at_us.load(Ordering::Acquire) == 0
             && self.handle().overview().applied_index() < self.options().authenticator.last_logged_change()

@@ -39,7 +39,8 @@ fn refusal_in(outcome: &Result<Response, StateError>) -> Option<QuotaRefusal> {
 }
 
 impl Api {
-    /// The account of a connection, extended so that it also charges the caller. `None` if the caller is exempt from shares.
+    /// Returns the connection's memory account, extended so that it also charges the calling user. Returns `None` if the caller is
+    /// exempt from per-user shares.
     pub(crate) fn user_account(&self, connection: &ClientAccount) -> Option<Arc<ClientAccount>> {
         if matches!(self.caller(), Caller::Anonymous | Caller::System) {
             return None;
@@ -53,8 +54,8 @@ impl Api {
         self.tenants().take_slot(&self.handle().overview(), self.caller(), resource)
     }
 
-    /// Delays or refuses a command before it is proposed. The command must be authorized and carry its caller, so that a caller cannot use
-    /// up the allowance of keys that it may not write.
+    /// Delays or refuses a command according to the quotas, before it is proposed. The command must already be authorized and carry its
+    /// caller, so that a caller cannot use up the quota of keys that it may not write.
     pub(crate) async fn admit_quotas(&self, command: &Command, is_pending: bool) -> Result<(), Status> {
         let assessed = {
             let state = self.handle().overview();
@@ -81,7 +82,8 @@ impl Api {
         }
     }
 
-    /// Delays an already counted refusal by its pause, and returns its error.
+    /// Waits for the pause that applies to a refusal, and then returns the refusal's error. The refusal must already be counted in the
+    /// metrics.
     pub(crate) async fn refuse_slowly(&self, refusal: QuotaRefusal) -> Status {
         self.throttle(refusal_pause(refusal.resource)).await;
         status::of_state(StateError::Quota(refusal))

@@ -57,8 +57,8 @@ impl Api {
         query: ReadQuery<'_>,
         metadata: &MetadataMap,
     ) -> Result<Arc<View>, Status> {
-        // A backup may be taken of any cluster that has data. For other reads, check the cluster's role against the level that the
-        // client requested, even if the level was raised to confirm a denial.
+        // A backup may be taken from any cluster that has data, including a replica. For other reads, check the cluster's role against
+        // the consistency level that the client requested, even if the level was raised internally to confirm a permission denial.
         let asked = if matches!(query, ReadQuery::Backup) { ReadLevel::From { from: 0 } } else { level };
         loop {
             let view = self.handle().view_at(level).await.map_err(status::of_call)?;
@@ -93,7 +93,8 @@ impl Api {
         self.transactions().validate_read(&mut validation, query, self.caller(), limit).await.map_err(status::of_state)
     }
 
-    /// A write is linearizable and so meets every level. An invalid level is still refused.
+    /// Validates the consistency header of a write. A write is linearizable and so meets every level, but an invalid level is still
+    /// refused.
     pub(crate) fn check_level(&self, metadata: &MetadataMap) -> Result<(), Status> {
         level_of(metadata).map(drop)
     }

@@ -116,7 +116,8 @@ impl RequestRecord {
         }
     }
 
-    /// Whether `used` is a write outside the branch that a `Txn` is known to have skipped.
+    /// Whether `used` is a write that may have been executed, which excludes writes in the branch that a `Txn` is known to have
+    /// skipped.
     pub(crate) fn may_write(&self, used: &KeyUse<'_>) -> bool {
         let skipped = self.succeeded.map(|succeeded| if succeeded { "failure" } else { "success" });
         used.action.writes() && Some(used.branch) != skipped
@@ -177,7 +178,8 @@ impl RequestRecord {
 
     /// Builds a load sample for this request's caller, with all counts at zero.
     fn sample<'a>(&'a self, key: &'a [u8], range_end: &'a [u8]) -> LoadSample<'a> {
-        // The name in an administrator's certificate may also be that of a user, who must not see this load as their own.
+        // The name in an administrator's certificate may also be the name of a user. That user must not see the administrator's load as
+        // their own.
         let is_administrator = self.is_admin_port && self.origin.certificate.as_ref() == Some(&self.user);
         let user = if is_administrator { &[] } else { &self.user[..] };
         LoadSample { user, address: self.origin.address.ip(), key, range_end, ..LoadSample::default() }
@@ -225,7 +227,7 @@ impl fmt::Debug for OpenRecord {
     }
 }
 
-/// Ends a record exactly once. If it is dropped before the call has a status, the call counts as canceled.
+/// Completes a request record exactly once. If the guard is dropped before the call has a status, the call is recorded as canceled.
 pub(crate) struct RecordGuard {
     pub open: Arc<OpenRecord>,
     is_ended: bool,
@@ -280,7 +282,7 @@ impl Drop for RecordGuard {
 }
 
 impl Api {
-    /// Returns the services with the record of the call that they serve.
+    /// Returns this `Api` with the request record of the current call attached.
     pub(crate) fn recording(mut self, record: Option<Arc<OpenRecord>>) -> Api {
         self.2 = record;
         self

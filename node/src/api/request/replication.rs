@@ -20,7 +20,7 @@ use crate::api::request::status;
 use crate::config::synchronous::{self, MeaninglessTerm, OwnTerms, UnmetPolicy, WriteTerms};
 use crate::system::clock;
 
-/// The result of a write, and its replicas if it has a replication policy.
+/// The result of a write. If the write has a replication policy, it includes the replicas that acknowledged the write.
 #[derive(Debug)]
 pub(crate) struct Written {
     pub answer: Answer,
@@ -66,7 +66,9 @@ fn meaningless(term: MeaninglessTerm) -> Status {
         MeaninglessTerm::Timeout => {
             (ACK_TIMEOUT, "which every commit meets, so the write waits as long as the call lasts")
         }
-        MeaninglessTerm::Rollback => (ON_TIMEOUT, "which every commit meets, so there is nothing to roll back"),
+        MeaninglessTerm::Rollback => {
+            (ON_TIMEOUT, "which every committed write satisfies, so there is nothing to roll back")
+        }
     };
     Status::invalid_argument(format!(
         "{header}: this write asks for a MAJORITY only, {why}; nothing was done. Omit the header, or set a stricter {ACK}"
@@ -162,7 +164,8 @@ impl Api {
         }
     }
 
-    /// Describes the missing failure domains that have no member, which suggests a typo. Returns an empty string if there are none.
+    /// Returns a hint that lists the missing failure domains in which there is no member, because their names may be misspelled.
+    /// Returns an empty string if there are none.
     fn hint_at_names(&self, report: &ReplicationReport) -> String {
         let (status, overview) = (self.handle().status(), self.handle().overview());
         let config = &status.raft.committed_config.config;

@@ -67,8 +67,8 @@ pub(crate) fn of_role(refusal: ReplicaRefusal) -> Status {
     of_state(StateError::Replica(refusal))
 }
 
-/// Returns the status code for a refusal. A refusal that is temporary during a switchover is `Unavailable`, so that etcd's clients
-/// retry their reads and watches.
+/// Returns the status code for a request that is refused because of the cluster's role. If the refusal is temporary, as during a
+/// switchover, the code is `Unavailable`, so that etcd's clients retry their reads and watches.
 fn role_code(refusal: ReplicaRefusal) -> Code {
     match refusal {
         ReplicaRefusal::IsFenced
@@ -161,7 +161,7 @@ pub(crate) fn done_before(effect: WriteEffect) -> Status {
         (Some(false), Some(false)) => "its compares failed (succeeded=false), and it wrote nothing",
         (Some(false), _) => "its compares failed (succeeded=false), so its failure branch ran",
         (None, Some(true)) => "read what it wrote",
-        (None, _) => "read the keys to learn whether its compares held",
+        (None, _) => "read the keys to determine whether its compares succeeded",
     };
     Status::already_exists(format!(
         "request id: this request was executed at revision {}, and its answer was too large to keep: {result}",
@@ -184,7 +184,7 @@ pub(crate) fn of_carried(header: &str, error: &CarriedError) -> Status {
     Status::new(code, format!("{header}: {error}")).not_applied(reason)
 }
 
-/// The write is committed, but some replicas of its policy lack it.
+/// The error for a write that is committed but has not reached all replicas that its policy requires.
 ///
 /// The code is `Unknown` because this is neither success nor failure. Some clients, including etcd's for Go, treat `Unavailable` and
 /// `DeadlineExceeded` as a lost connection and would repeat the write until their deadline.

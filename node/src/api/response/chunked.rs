@@ -40,8 +40,8 @@ impl ChunkedBody {
         self.rest.push_back((Box::new(writer), Vec::new()));
     }
 
-    /// Writes `bytes` through `encode`, now if they are short and otherwise when the reader reaches them. In the second case,
-    /// `share` is called to obtain the same bytes as an owned buffer.
+    /// Writes `bytes` through `encode`. Short values are written immediately. Long values are written when the reader reaches them, in
+    /// which case `share` is called to obtain the same bytes as an owned buffer.
     pub(crate) fn write_shared(&mut self, bytes: &[u8], share: &dyn Fn() -> Bytes, encode: fn(&mut Vec<u8>, &[u8])) {
         if bytes.len() <= SLICE_BYTES {
             return encode(self.tail(), bytes);

@@ -25,7 +25,7 @@ const SMALL_BYTES: usize = 16 << 10;
 const FRAMING_BYTES: usize = 64;
 /// Larger responses are sent uncompressed, because compression needs the whole message in memory.
 const COMPRESSED_BYTES_MAX: usize = 4 << 20;
-/// A result keeps its values alive after a compaction, so it is dropped if the client reads nothing for this long.
+/// A result is dropped if the client reads nothing for this long, because it keeps its values in memory even after they are compacted.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The response message of a unary KV method.
@@ -105,8 +105,8 @@ impl KvResponder {
         Ok(self.memory.grow(bytes.saturating_sub(SMALL_BYTES))?)
     }
 
-    /// The size limit of a response. The whole store is smaller than the member's memory, so only a request that reads keys repeatedly
-    /// can reach it.
+    /// The size limit of a response. The whole store is smaller than the member's memory, so only a request that reads the same keys
+    /// repeatedly can reach this limit.
     pub(crate) fn bytes_max(&self) -> usize {
         self.client.account.budgets.memory_bytes().min(MESSAGE_BYTES_MAX)
     }
@@ -137,7 +137,7 @@ impl KvResponder {
         if fit(MESSAGE_BYTES_MAX, &result).is_none() {
             let (what, remedy) = match effect.has_written {
                 Some(false) => ("the transaction wrote nothing", "read the keys in pages"),
-                _ => ("the write was applied", "do not repeat it; read the keys in pages"),
+                _ => ("the write was applied", "do not repeat the write; read the keys in pages"),
             };
             return Err(Status::unknown(format!(
                 "etcdserver: {what} at revision {}{}, but its response exceeds {MESSAGE_BYTES_MAX} bytes: {remedy}",

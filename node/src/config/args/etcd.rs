@@ -89,7 +89,7 @@ pub(super) const FLAGS: &[Flag] = &[
     no_effect("raft-read-timeout", "5s", "members notice a dead connection by its heartbeats"),
     no_effect("raft-write-timeout", "5s", "members notice a dead connection by its heartbeats"),
     same("initial-advertise-peer-urls", "defaults to this member's URLs in --initial-cluster, or to its listen URLs"),
-    same("initial-cluster", "defaults to only this member"),
+    same("initial-cluster", "defaults to a cluster of only this member"),
     same("initial-cluster-state", ""),
     same("initial-cluster-token", "a joining member must have the same token, or none"),
     same("advertise-client-urls", "defaults to --listen-client-urls"),

@@ -15,7 +15,7 @@ use super::etcd::{self, FlagSupport};
 use super::yaml;
 
 const CONFIG_FILE: &str = "config-file";
-/// Flags that clap handles by itself, ignoring all others.
+/// Flags such as `--help`, for which clap prints a response and ignores all other flags.
 const QUESTIONS: [&str; 4] = ["h", "help", "V", "version"];
 
 /// Variables that other programs use. They are not reported as unknown.
@@ -108,7 +108,7 @@ impl DefinedFlags<'_> {
         (is_integer || name == "auto-compaction-retention").then_some(number)
     }
 
-    /// Returns the flag that `name` is probably a typo of. Short names allow only one edit, to avoid false matches.
+    /// Returns the flag for which `name` is probably a typo. Short names may differ by only one edit, to avoid false matches.
     fn meant_by(&self, name: &str) -> Option<&str> {
         let edits_max = if name.len() < 6 { 1 } else { 2 };
         self.0
@@ -188,8 +188,8 @@ fn why_needless(values: &Values, name: &str, text: &str) -> Option<&'static str>
     }
 }
 
-/// Parses flags as Go does: the value follows `=` or is the next argument, and the last occurrence wins. Returns the
-/// first argument that it cannot handle as the error.
+/// Parses flags as Go does: the value follows `=` or is the next argument, and the last occurrence wins. On failure, the error is the
+/// first argument that could not be parsed.
 fn on_the_line(defined: &DefinedFlags<'_>, mut words: impl Iterator<Item = String>) -> Result<Values, String> {
     let mut values = Values::new();
     while let Some(word) = words.next() {

@@ -217,7 +217,7 @@ const HEARTBEATS_MIN: u64 = 3;
 const SNAPSHOT_COUNT_DEFAULT: u64 = 100_000;
 /// The upper limit of --max-batch-delay. Longer delays would be noticeable to clients.
 const BATCH_DELAY_MAX: Duration = Duration::from_secs(1);
-/// The minimum interval between progress notifications. Below it, idle watchers would cost more than busy watchers.
+/// The minimum interval between progress notifications. With a shorter interval, idle watchers would cost more than busy watchers.
 const PROGRESS_NOTIFY_MIN: Duration = Duration::from_millis(100);
 
 /// Derives URLs to advertise from listen URLs. A wildcard address cannot be dialed and the external address is unknown,

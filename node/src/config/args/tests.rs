@@ -51,12 +51,12 @@ fn the_command_line_accepts_go_flag_syntax() {
 }
 
 #[test]
-fn flags_override_variables_and_empty_variables_are_ignored() {
+fn flags_override_environment_variables_and_empty_variables_are_ignored() {
     let args = by_variables(&[("ETCD_NAME", "a"), ("ETCD_CLIENT_CERT_AUTH", "1"), ("ETCD_MAX_TXN_OPS", "5")]);
     assert_eq!((args.name.as_str(), args.tls.client_cert_auth, args.max_txn_ops), ("a", true, 5));
     assert_eq!(by_variables(&[("ETCD_NAME", "a"), ("QUORATE_NAME", "b")]).name, "b");
     assert_eq!(read(&["--name=c"], &[("QUORATE_NAME", "b")], "").expect("valid").name, "c");
-    // A Service named `etcd`, and variables that a template left empty.
+    // The environment has variables that Kubernetes sets for a Service named `etcd`, and variables that a template left empty.
     let empty = by_variables(&[
         ("ETCD_PORT", "tcp://10.0.0.1:2379"),
         ("ETCD_SERVICE_HOST", "10.0.0.1"),
@@ -130,7 +130,7 @@ fn flags_from_common_installers_are_accepted() {
 }
 
 #[test]
-fn a_config_file_replaces_flags_and_variables() {
+fn a_config_file_replaces_flags_and_environment_variables() {
     let file = "
 name: a
 wal-dir:
@@ -171,7 +171,7 @@ peer-transport-security: {peer-client-cert-auth: true, trusted-ca-file: ca.pem}
 }
 
 #[test]
-fn nonessential_unsupported_values_only_cause_warnings() {
+fn unsupported_values_of_nonessential_flags_cause_only_warnings() {
     let args = by_words(&[
         "--max-request-bytes=104857600",
         "--listen-client-urls=https://10.0.0.1:2379,unixs://10.0.0.1:0",
@@ -217,7 +217,7 @@ fn errors_name_the_flag_the_value_and_a_remedy() {
 }
 
 #[test]
-fn the_etcd_flag_reference_is_current() {
+fn the_etcd_flag_reference_is_up_to_date() {
     let command = Args::command();
     let defined: BTreeSet<&str> = command.get_arguments().filter_map(clap::Arg::get_long).collect();
     let mut page = String::from(
@@ -264,7 +264,7 @@ fn max_cluster_version_is_read_from_every_source_and_must_be_a_known_version() {
 }
 
 #[test]
-fn a_file_may_use_yaml_1_1_and_empty_documents() {
+fn a_config_file_may_use_yaml_1_1_syntax_and_contain_empty_documents() {
     let from = |file: &str| read(&["--config-file=etcd.yaml"], &[], file);
     for number in ["8e+07", "80_000_000", "80000000.0", "'80000000'", "0x4C4B400"] {
         let args = from(&format!("---\n# empty\n---\nquota-backend-bytes: {number}\r\n---\n")).expect(number);

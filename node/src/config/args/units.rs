@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn level_aliases_are_accepted_and_unknown_levels_are_rejected() {
+    fn log_level_aliases_are_accepted_and_unknown_levels_are_rejected() {
         for (text, filter) in [
             ("INFO", "info"),
             ("warning", "warn"),

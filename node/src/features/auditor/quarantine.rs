@@ -69,12 +69,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_majority_of_voters_quarantines_or_releases_a_member() {
+    fn a_member_is_quarantined_or_released_only_if_a_majority_of_voters_agree() {
         let mut config = Membership::default();
         config.voters.extend([1, 2, 3].map(MemberId));
         config.members.extend([1, 2, 3, 4].map(|id| (MemberId(id), Default::default())));
         let ids = |ids: &[u64]| ids.iter().copied().map(MemberId).collect::<BTreeSet<_>>();
-        // The hashes of three voters and a learner; 0 is no answer.
+        // Each case has the state hashes of three voters and a learner. 0 means that the member did not answer.
         for (hashes, before, after) in [
             ([7, 5, 5, 8], &[][..], &[1, 4][..]),
             ([7, 5, 0, 5], &[], &[]),

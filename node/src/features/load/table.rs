@@ -1,4 +1,5 @@
-//! Counts load by name in bounded memory, with the Space-Saving algorithm applied in batches and to three measures at once.
+//! Counts load by name in bounded memory. It uses the Space-Saving algorithm, evicts in batches, and ranks by three measures at once:
+//! requests, bytes and keys visited.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -54,8 +55,8 @@ impl LoadTable {
         self.entries.len()
     }
 
-    /// Keeps `count` names, taking them in turn from the top of each measure. The table keeps its capacity, because a stream of distinct
-    /// keys soon fills it again.
+    /// Keeps the `count` busiest names, taking them in turn from the top of each measure's ranking. The table keeps its allocated
+    /// capacity, because a stream of distinct keys would soon fill it again.
     pub fn keep_busiest(&mut self, count: usize) {
         if self.entries.len() <= count {
             return;

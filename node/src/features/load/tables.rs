@@ -30,7 +30,8 @@ pub(crate) struct LoadSample<'a> {
 }
 
 impl LoadSample<'_> {
-    /// The key, or the longest prefix that contains the whole range, and whether the result is a prefix.
+    /// Returns the name under which the request is counted: its key, or the longest prefix that contains its whole range. The flag is
+    /// true for a prefix.
     fn subject(&self) -> (&[u8], bool) {
         let key = &self.key[..self.key.len().min(NAME_BYTES_MAX)];
         if self.range_end.is_empty() {

@@ -85,7 +85,7 @@ fn a_user_sees_only_readable_keys_and_its_own_name_addresses_and_totals() {
 }
 
 #[test]
-fn old_requests_expire_from_the_time_window() {
+fn old_requests_expire_from_the_load_statistics() {
     let window = LoadWindow::new(100 * SECOND);
     window.record(&request("", 1, b"old"), 101 * SECOND);
     window.record(&request("", 1, b"new"), 170 * SECOND);
@@ -100,7 +100,7 @@ fn old_requests_expire_from_the_time_window() {
 }
 
 #[test]
-fn the_busiest_key_by_each_measure_is_found_among_many_long_keys_in_bounded_memory() {
+fn the_busiest_key_per_metric_is_found_in_bounded_memory_among_many_long_keys() {
     let (window, padding) = (LoadWindow::new(0), "x".repeat(10_000));
     for number in 0..20_000_u64 {
         let (key, now_us) = (format!("{number}/a/b/c/{padding}"), number * 500);

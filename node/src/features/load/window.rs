@@ -1,7 +1,7 @@
 //! This member's load over the last few minutes.
 //!
-//! Each thread counts into a shard that it rarely shares. A shard moves its counts to the common history once per period, so a request
-//! takes no lock that all threads need.
+//! Each thread counts into one shard, which it rarely shares with another thread. A shard moves its counts to the common history only
+//! once per period, so other requests take no lock that all threads need.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};

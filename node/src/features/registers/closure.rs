@@ -1,7 +1,8 @@
 //! Closes the registers for a demotion, and reopens them when the cluster is the primary again.
 //!
 //! Register calls bypass the log, so a member that has not applied the demotion could keep serving them. The demotion therefore first
-//! commits a closed epoch and announces it to a set of members that intersects every majority. Every later call learns of that epoch.
+//! commits a closed register epoch, in which calls are refused, and announces it to a set of members that intersects every majority.
+//! Every later call then discovers that epoch.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,8 +39,8 @@ impl ClosureTimer {
 }
 
 impl Registers {
-    /// Whether the latest epoch that this member knows is closed. Directly after a promotion, this call reopens the registers instead
-    /// of waiting for the leader's background task.
+    /// Whether the latest register epoch known to this member is closed. Immediately after a promotion, this call reopens the registers
+    /// itself instead of waiting for the leader's background task.
     pub(crate) async fn are_closed(&self) -> bool {
         if !self.worker().epoch().is_closed {
             return false;
@@ -53,8 +54,8 @@ impl Registers {
         self.worker().epoch().is_closed
     }
 
-    /// Returns the epoch of `overview` if that is closed, and otherwise commits a closed epoch that directly follows it. Returns `None`
-    /// if the proposal failed or another epoch came first.
+    /// Closes the registers and returns the closed epoch. If the epoch in `overview` is still open, this commits a closed epoch as its
+    /// direct successor. Returns `None` if the proposal failed or another epoch was committed first.
     pub(crate) async fn close(&self, overview: &Overview) -> Option<Epoch> {
         let mut epoch = epoch_of(overview);
         if epoch.is_closed {
@@ -76,7 +77,8 @@ impl Registers {
         Ok(matches!(done, Done::Surveyed { keys, .. } if !keys.is_empty()))
     }
 
-    /// Has no effect if a demotion has been committed since `closed`, because a demotion renumbers the epoch.
+    /// Reopens the registers. This has no effect if a demotion has been committed since the epoch `closed`, because a demotion changes
+    /// the epoch number.
     pub(crate) async fn reopen(&self, closed: &Epoch) {
         self.begin_epoch(closed.number, &Epoch { is_closed: false, ..closed.clone() }).await;
     }

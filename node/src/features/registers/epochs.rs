@@ -1,5 +1,6 @@
-//! Keeps the register epoch in line with the voters and the fixed quorums. The leader proposes epochs and runs
-//! handovers. Every member persists the latest epoch, so that it can serve registers without a leader.
+//! Keeps the register epoch consistent with the current voters and the configured fixed quorums. The leader proposes epochs and runs
+//! handovers, which copy the registers to the new members. Every member persists the latest epoch, so that it can serve registers
+//! without a leader.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,7 +34,8 @@ const CHANGE_POLL: Duration = Duration::from_millis(20);
 pub(super) fn epoch_of(overview: &Overview) -> Epoch {
     let Some((number, bytes)) = overview.catalog().register_epoch() else { return Epoch::default() };
     epoch::decode_whole(number, bytes).unwrap_or_else(|error| {
-        // Only a newer release could write another format, and its cluster version would stop this binary.
+        // This should not happen: only a newer release could write another format, and this binary would stop at that release's cluster
+        // version.
         tracing::error!(number, "the epoch of the registers cannot be read: {error}");
         Epoch::default()
     })
@@ -44,7 +46,8 @@ fn fixed_quorums(overview: &Overview) -> impl Iterator<Item = FixedQuorum> {
     fixed.filter_map(|(name, text)| FixedQuorum::parse(name.strip_prefix(REGISTER_QUORUM)?, text).ok())
 }
 
-/// Returns the fixed quorums beyond the limit, which are ignored. Concurrent changes through different members can exceed it.
+/// Returns the fixed quorum settings that exceed the limit on their number and are therefore ignored. Concurrent changes through
+/// different members can exceed the limit.
 pub(crate) fn surplus_quorums(overview: &Overview) -> impl Iterator<Item = FixedQuorum> {
     fixed_quorums(overview).skip(FIXED_MAX)
 }
@@ -131,8 +134,8 @@ impl Registers {
     }
 }
 
-/// Performs a membership change once the registers can survive it. During a handover, enough of the old members must
-/// remain to complete it.
+/// Performs a membership change once it is safe for the registers. While registers are being handed over to new members, enough of the
+/// old members must remain to complete the handover.
 pub(crate) async fn change_members(
     handle: &Handle,
     expect: Option<ConfigId>,

@@ -40,7 +40,7 @@ const CALLS_MIN: u64 = 8;
 pub(crate) enum RegisterCallError {
     #[error("{0}")]
     Unreached(#[from] Unreached),
-    #[error("there are no registers yet: they begin with the cluster's first leader")]
+    #[error("there are no registers yet: they become available once the cluster has elected its first leader")]
     NotBegun,
     #[error(
         "the registers on this member use {used_bytes} of {bytes_max} bytes: free space by writing shorter or empty \
@@ -102,7 +102,7 @@ impl Registers {
         self.0.calls_max
     }
 
-    /// Records a write as in progress until the first result is dropped, and returns the other writes in progress.
+    /// Records a write as in progress until the returned `Arc` is dropped. Also returns the other writes in progress.
     pub(crate) fn begin_write(&self, write: AdmittedWrite) -> (Arc<AdmittedWrite>, Vec<AdmittedWrite>) {
         let (own, mut admitted) = (Arc::new(write), self.0.admitted.lock().unwrap_or_else(PoisonError::into_inner));
         admitted.retain(|other| other.strong_count() > 0);

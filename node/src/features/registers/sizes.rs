@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_register::{Asked, RegisterQuestion, Replica};
 use quorate_state::KeyRange;
 
-/// The maximum number of cached sums. Every write visits every sum, so all sums are dropped when this limit is exceeded.
+/// The maximum number of cached range sums. Every write must check every sum, so all sums are dropped when this limit is exceeded.
 const SUMS_MAX: usize = 4_096;
 
 #[derive(Debug, Default)]

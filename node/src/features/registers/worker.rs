@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_new_key_needs_space_even_without_a_value() {
+    async fn a_new_register_key_needs_space_even_if_its_value_is_empty() {
         let dir = tempfile::tempdir().expect("a directory");
         let owner = RegisterOwner { cluster_id: 1, member_id: 1, salt: 1 };
         let worker = RegisterWorker::start(RegisterPaths::of(dir.path()), owner, 4_000 * MEMORY_PART)

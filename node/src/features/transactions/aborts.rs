@@ -30,7 +30,7 @@ pub(super) fn of_vote(message: &str, cause: Option<pb::AbortCause>) -> AbortReas
         participant: String::new(),
         statement: shortened(&statement),
         sqlstate: shortened(&sqlstate),
-        // A truncated key would name a different key.
+        // Omit a key that is too long, because a truncated key would name a different key.
         key: Some(key).filter(|key| key.len() <= KEY_BYTES_MAX).unwrap_or_default(),
     };
     AbortReason { message: shortened(message), cause: Some(cause.into()) }
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn abort_causes_of_other_releases_are_unspecified_and_long_keys_are_dropped() {
+    fn unknown_abort_causes_decode_as_unspecified_and_long_keys_are_dropped() {
         let unspecified = AbortReason::new(AbortKind::Unspecified, "why");
         assert_eq!(of_vote("why", None), unspecified);
         let later = pb::AbortCause { kind: 99, key: vec![0; KEY_BYTES_MAX + 1].into(), ..Default::default() };

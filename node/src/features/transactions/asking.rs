@@ -141,7 +141,7 @@ impl Transactions {
     async fn ask_to_give_way(&self, id: TransactionId, reason: String) -> Result<(), Status> {
         let name = self.links.name_of(id.coordinator.cluster).await;
         let name =
-            name.ok_or_else(|| Status::failed_precondition("no participant setting refers to its coordinator"))?;
+            name.ok_or_else(|| Status::failed_precondition("no participant setting refers to the coordinator"))?;
         let request = pb::GiveWayRequest { id: id.to_string(), reason };
         let ask = |mut client: links::Client| {
             let request = request.clone();

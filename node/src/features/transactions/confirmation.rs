@@ -1,7 +1,7 @@
 //! Keeps a restored copy of a cluster from writing to the participants of the original.
 //!
-//! A restore into a new cluster stores each `participant/NAME` of the backup as `unconfirmed-participant/NAME`. Members may ask
-//! such a participant how a transaction ended, but may not change it until an administrator sets `participant/NAME` again.
+//! A restore into a new cluster stores each `participant/NAME` setting of the backup as `unconfirmed-participant/NAME`. Members may ask
+//! such a participant for a transaction's outcome, but may not modify its data until an administrator sets `participant/NAME` again.
 
 use std::collections::BTreeSet;
 
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_reads_reach_an_unconfirmed_participant() {
+    fn only_read_requests_are_sent_to_an_unconfirmed_participant() {
         let mut machine = Machine::new();
         let settings =
             ["participant/a", "unconfirmed-participant/b"].map(|name| SettingChange::new(name, Some("http://x:1")));

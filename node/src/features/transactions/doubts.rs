@@ -46,12 +46,14 @@ impl Transactions {
         }
     }
 
-    /// Aborts transactions that are still waiting for locks after their coordinator must have timed out. They have not voted yet.
+    /// Aborts transactions that are still waiting for locks although their coordinator's timeout must have expired. This is safe
+    /// because this participant has not voted on them yet.
     async fn forget_waiting(&self, overview: &Overview) {
         let is_old = |since_ms: u64| Duration::from_millis(unix_ms().saturating_sub(since_ms)) > 2 * PREPARE_TIMEOUT;
         let waiting = overview.catalog().waiting_for_locks(TransactionId::default());
         for (id, _) in waiting.filter(|(_, waiting)| is_old(waiting.since_ms)) {
-            // The abort is addressed to the default cluster history, so it has no effect if the transaction has voted in the meantime.
+            // The abort is addressed to the zero value of `ClusterHistory`, which makes it a no-op if this participant has voted in the
+            // meantime.
             let message = Addressed { id, to: ClusterHistory::default(), own: self.own() };
             if self.transact(TransactionCommand::Abort(message)).await.is_none() {
                 return;
@@ -111,7 +113,7 @@ impl Transactions {
         asked.unwrap_or_else(|_| Err(Status::unavailable("the transaction's coordinator does not respond")))
     }
 
-    /// Asks the coordinator for the outcome of a transaction that `history` of this cluster prepared.
+    /// Asks the coordinator for the outcome of a transaction that this cluster prepared while it had the identity `history`.
     async fn ask_coordinator(&self, id: TransactionId, history: ClusterHistory) -> Result<Fate, Status> {
         let cluster = id.coordinator.cluster;
         let name = self.links.name_of(cluster).await.ok_or_else(|| {
@@ -130,8 +132,8 @@ impl Transactions {
             self.links.forget_history(&name);
         }
         Ok(match fate_of(answered?.fate()) {
-            // A coordinator also answers "abort" for a finished transaction that it has evicted. This cluster was restored, so
-            // its lost history may have committed it.
+            // A coordinator also answers "abort" for a finished transaction whose record it has evicted. This cluster has been restored
+            // since it prepared the transaction, so it may have committed the transaction before the restore.
             Fate::Abort if history != self.own() => Fate::Unknowable,
             fate => fate,
         })

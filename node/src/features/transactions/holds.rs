@@ -1,5 +1,5 @@
-//! Tracks the reads that delay this member's votes on transactions ([`VoteHolds`]), and announces its own such reads to the other
-//! members.
+//! Tracks the reads that delay this member's votes on transactions ([`VoteHolds`]). When a read on this member needs to delay votes, it
+//! is announced to the other members.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,7 +25,8 @@ pub struct VoteHoldService {
     next_read: AtomicU64,
 }
 
-/// One read's hold, which delays votes on transactions that write its keys. It is released when dropped, even if the call is cancelled.
+/// A vote hold, with which one read delays the votes on transactions that write its keys. It is released when dropped, even if the call
+/// is cancelled.
 pub(super) struct ReadHold<'a> {
     service: &'a VoteHoldService,
     read: u64,
@@ -47,7 +48,7 @@ impl VoteHoldService {
         Ok(VoteHoldService { handle, table, peers: HoldLinks::new(local), next_read: crate::random()?.into() })
     }
 
-    /// Waits for the end of the earlier reads that hold any key which `share` writes.
+    /// Waits until all earlier reads that delay votes on any key written by `share` have ended.
     pub(crate) async fn await_earlier_reads(&self, id: TransactionId, share: &Txn) {
         let mut table = self.table.subscribe();
         let vote = table.borrow().enqueue(self.handle.overview().catalog(), id, share, now_ms());

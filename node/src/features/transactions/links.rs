@@ -35,7 +35,7 @@ const PING_EVERY: Duration = Duration::from_secs(2);
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for asking a cluster for its identity.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The longer timeout of an identity request, used if a cluster that does not respond will be considered gone.
+/// A longer timeout for an identity request, used when a cluster that does not respond would be considered destroyed.
 const LAST_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum interval between identity checks of a link while searching for an unknown cluster ID.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -43,12 +43,14 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// restored. The check is best effort: a stale identity only aborts the transaction.
 const IDENTITY_FRESH_FOR: Duration = Duration::from_millis(500);
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(250);
-/// The error message with which a learner refuses a call. The status code does not distinguish it from a refusal by the whole cluster.
+/// The error message with which a learner refuses a call. The message is matched because the status code does not distinguish this
+/// error from a refusal by the whole cluster.
 const NOT_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
 
 pub(super) type Client = ParticipantClient<InterceptedService<Channel, SendSecret>>;
 
-/// Adds the current secret of one participant to each call, and stops calls that would change an unconfirmed participant.
+/// An interceptor that adds one participant's current secret to each call, and rejects calls that would modify an unconfirmed
+/// participant.
 #[derive(Clone, Debug)]
 pub(crate) struct SendSecret {
     handle: Handle,
@@ -82,7 +84,7 @@ struct ClusterLink {
     history: Option<ClusterHistory>,
     /// When this link was last checked in a search for a cluster ID.
     checked_at: Instant,
-    /// When `history` was last checked.
+    /// When the cached cluster identity in `history` was last checked.
     refreshed: Instant,
 }
 
@@ -249,7 +251,7 @@ impl Links {
         join_all(asked).await
     }
 
-    /// The latest history that any member behind this name reports. `None` if all are unreachable.
+    /// Returns the latest cluster identity that any member of the named participant reports, or `None` if all members are unreachable.
     pub(super) async fn identify_all(&self, name: &str) -> Option<ClusterHistory> {
         let members = self.members(name).into_iter().map(|mut client| async move {
             let answer = timeout(LAST_CALL_TIMEOUT, client.identify(pb::IdentifyRequest {})).await.ok()?.ok()?;
@@ -267,7 +269,7 @@ impl Links {
         known.unwrap_or_else(|| self.names())
     }
 
-    /// The current history of the named cluster. The cached value is not used if the last call failed, so that no transaction
+    /// Returns the current identity of the named cluster. The cached value is not used if the last call failed, so that no transaction
     /// starts with an unreachable participant.
     pub(crate) async fn history(&self, name: &str) -> Result<ClusterHistory, Status> {
         confirmation::require(self.handle.overview().catalog(), name)?;

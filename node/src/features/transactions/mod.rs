@@ -1,8 +1,8 @@
 //! Drives transactions across clusters. The rules are in [`quorate_patterns`] and the records are in the state machine. This
 //! module adds connections, clocks and timeouts.
 //!
-//! Each open transaction has a task on the coordinating cluster's leader, which passes the record to a [`Drive`] and executes
-//! the result. A new leader starts the same tasks from the same records.
+//! Each open transaction has a task on the coordinating cluster's leader. The task passes the transaction record to a [`Drive`] and
+//! executes the resulting actions. A new leader starts the same tasks from the same records.
 
 pub(crate) mod aborts;
 mod asking;
@@ -87,7 +87,7 @@ impl Transactions {
         })
     }
 
-    /// This cluster's current history.
+    /// Returns this cluster's current ID and incarnation.
     pub(crate) fn own(&self) -> ClusterHistory {
         self.handle.overview().catalog().own_history(self.cluster())
     }
@@ -96,7 +96,7 @@ impl Transactions {
         self.handle.identity().cluster_id
     }
 
-    /// The command for a step of a record, in a form that every member can decode.
+    /// Builds the command that advances a transaction record by one coordinator step, in a form that every member can decode.
     pub(crate) fn step(&self, incarnation: u64, number: u64, step: CoordinatorStep) -> TransactionCommand {
         TransactionCommand::step_for(self.handle.overview().cluster_version(), incarnation, number, step)
     }
@@ -184,7 +184,8 @@ impl Transactions {
         drive.end(&mut self.waits());
     }
 
-    /// An orphaned record waits until another cluster or an administrator supplies its outcome.
+    /// Waits until the transaction can be advanced. An orphaned transaction cannot be advanced until another cluster or an
+    /// administrator supplies its outcome.
     async fn await_drivable(&self, id: TransactionId, tenure: CoordinatorTenure) -> Option<TransactionRecord> {
         loop {
             let record = self.driven_record(id, tenure)?;

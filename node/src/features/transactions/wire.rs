@@ -12,8 +12,8 @@ use quorate_proto::quorate::v1::inspect_response::ShareState;
 /// The header that carries the setting `participant-secret/NAME`. Older members would refuse a header name that begins with `quorate-`.
 pub(crate) const SECRET_HEADER: &str = "participant-secret";
 
-/// The caller's roles, stored after the encoded share in the coordinator's record under a field number that `Share` reserves. Without
-/// roles, the encoding is empty.
+/// The caller's roles. The coordinator's transaction record stores them after the encoded `Share`, under a field number that `Share`
+/// reserves. Without roles, the encoding is empty.
 #[derive(Clone, Message)]
 pub(crate) struct ShareCaller {
     #[prost(bytes = "bytes", repeated, tag = "15")]

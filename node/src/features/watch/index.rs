@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_matching_watcher_is_a_candidate() {
+    fn the_watcher_index_returns_every_matching_watcher_as_a_candidate() {
         let mut rng = fastrand::Rng::with_seed(1);
         let mut key = |min| (0..rng.usize(min..4)).map(|_| rng.choice([0, 1, 2, 255]).unwrap()).collect::<Vec<u8>>();
         let ranges: Vec<_> = (0..1_000).map(|watcher| (KeyRange::new(key(1), key(0)), watcher)).collect();
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn watchers_of_other_prefixes_are_not_candidates() {
+    fn the_watcher_index_does_not_return_watchers_of_other_prefixes() {
         let mut index = WatcherIndex::default();
         (0..10_000).for_each(|n| index.insert(&KeyRange::prefix(format!("/pods/{n}/")), n));
         assert_eq!(index.candidates(b"/pods/77/a").flatten().collect::<Vec<_>>(), [&77]);

@@ -9,11 +9,11 @@ use tokio::sync::Notify;
 use super::WatcherKey;
 use crate::replica::handle::EventBatch;
 
-/// The number of items that every stream may queue, in addition to the allowance of its watchers.
+/// The base number of items that every stream may queue. Each of its watchers adds an allowance to this capacity.
 pub(super) const QUEUED_MAX: usize = 1024;
 /// Maximum size of the values queued for one stream. Queued batches keep even compacted values in memory.
 pub(super) const QUEUED_BYTES_MAX: usize = 8 << 20;
-/// The sum of the allowances of all watchers of the member. This many items take about 10 MiB.
+/// The limit on the total queue allowance of all watchers on the member. This many items take about 10 MiB.
 const ALLOWANCES_MAX: usize = 1 << 18;
 const ALLOWANCE_MAX: usize = 64;
 
@@ -34,7 +34,7 @@ pub enum QueuedItem {
 }
 
 impl QueuedItem {
-    /// The bytes of values that this item keeps in memory in addition to those of the item before it.
+    /// The size of the values that this item keeps in memory, not counting those that it shares with the previous item.
     fn weight(&self, previous: Option<&QueuedItem>) -> usize {
         match (self, previous) {
             (QueuedItem::Events { batch, .. }, Some(QueuedItem::Events { batch: other, .. }))
@@ -64,12 +64,14 @@ struct EventQueue {
     watchers: usize,
     /// The number of items at the front that belong to the current round. They are grouped by watcher.
     round: usize,
-    /// The weight of the current round. Its items share their batches, so it is released with the last item.
+    /// The memory that the items of the current round keep alive. The items share their event batches, so it is released with the last
+    /// item.
     round_bytes: usize,
 }
 
 impl EventQueue {
-    /// Groups the events before the next marker by watcher, so that a stream can join them into fewer responses.
+    /// Begins a round: groups the queued events up to the next marker by watcher, so that the stream can combine them into fewer
+    /// responses.
     fn begin_round(&mut self) {
         let watcher = |item: &QueuedItem| match item {
             QueuedItem::Events { watcher, .. } => Some(*watcher),
@@ -177,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_is_grouped_by_watcher_and_charges_each_batch_once_until_it_ends() {
+    fn a_delivery_round_is_grouped_by_watcher_and_counts_each_batch_once_until_the_round_ends() {
         let (sink, batches) = (Sink::default(), [1, 2].map(batch));
         for (watcher, at) in [(7, 0), (8, 0), (7, 1), (8, 1)] {
             assert!(sink.offer(watcher, &batches[at], 0..0, 0));
@@ -195,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn the_allowances_of_all_watchers_are_bounded() {
+    fn the_total_queue_allowance_of_all_watchers_is_bounded() {
         assert_eq!([0, 1_000, 100_000, 1_000_000].map(allowance), [64, 64, 2, 0]);
     }
 }

@@ -30,7 +30,7 @@ use status::Counts;
 
 /// Maximum number of inputs that are handled before their effects are submitted. This bounds latency under load.
 const BATCH_INPUTS_MAX: usize = 4096;
-/// Maximum number of deferred requests that are handled before a peer's response. It is small enough not to delay that response.
+/// The maximum number of deferred requests that are handled ahead of a peer's response. It is small enough not to delay that response.
 const UNSEEN_MAX: usize = 256;
 /// Interval for closing connections to removed members and collecting the versions of connected members.
 const SWEEP_EVERY_US: u64 = 500_000;
@@ -122,7 +122,7 @@ impl Driver {
                 _ => {}
             }
         }
-        // The remaining requests never reached the member, so they were not executed.
+        // The remaining requests were never passed to the `Member`, so they were not executed.
         self.out.shared.waiters.end();
         self.out.shared.replicas.end();
         result

@@ -1,8 +1,8 @@
 //! Memory budgets for the work that a member does for clients. `docs/reference/limits.md` documents the policy.
 //!
-//! Each connection has an account. The last quarter of every budget is available only to connections that hold little of it, so
-//! a client that reaches a limit does not lock out the others. A user's calls are also charged to the user, whose share is the same
-//! however many connections it opens.
+//! Each connection has an account. The last quarter of every budget is available only to connections that hold little of that budget,
+//! so a client that reaches a limit does not lock out other clients. Calls are also charged to their user, whose share of the budget
+//! does not depend on the number of connections.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -78,7 +78,7 @@ fn permits(memory: usize, kind: BudgetKind, demand: BudgetDemand) -> bool {
     demand.budget <= memory / 16 * budget && demand.all_budgets <= memory / 16 * all_budgets
 }
 
-/// Whether a user that would hold `held` bytes of one budget and `held_in_all` bytes of all budgets leaves enough for the others.
+/// Whether enough memory remains for other users if one user holds `held` bytes of one budget and `held_in_all` bytes of all budgets.
 fn permits_user(memory: usize, held: usize, held_in_all: usize, demand: BudgetDemand) -> bool {
     let is_within = |held: usize, used: usize, sixteenths: usize| {
         held <= memory / 256 || is_within_share(held as u64, (memory / 16 * sixteenths).saturating_sub(used) as u64)

@@ -163,7 +163,7 @@ fn tls_1_2_is_accepted_unless_flags_exclude_it() {
 }
 
 #[test]
-fn edited_pem_files_load_the_same_certificates() {
+fn reformatted_pem_files_load_the_same_certificates() {
     let (ours, other) = (new_ca("ours"), new_ca("other"));
     let paths = Paths { prefix: "peer-", cert: "c".into(), key: "k".into(), trusted: Some("t".into()) };
     let rule = Rule { role: Role::Peer, cluster: None, common_names: Vec::new(), participants: None };

@@ -30,7 +30,7 @@ pub enum ConnectionPurpose {
     Registers,
     /// Carries the auditor's probe reads and writes, which a member performs as it would for a client.
     Audit,
-    /// Places and releases the vote holds of reads.
+    /// Places and releases vote holds, with which reads delay the votes on cross-cluster transactions.
     VoteHolds,
     /// Requests the counts of the member's recent client requests.
     Load,
@@ -45,7 +45,7 @@ pub struct Hello {
     pub member: MemberId,
     pub generation: u64,
     pub boot_nonce: u64,
-    /// The earlier starts of the sender's data directory.
+    /// The earlier process starts that are recorded in the sender's data directory.
     pub before: Lineage,
     /// The member that the sender intends to reach, or 0 if it is unknown.
     pub to: MemberId,

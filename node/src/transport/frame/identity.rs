@@ -1,4 +1,5 @@
-//! What a member and its caller exchange about data directories, between the hello and the welcome.
+//! Messages with which a member verifies the identity of a caller's data directory. They are exchanged between the hello and the
+//! welcome frame.
 //!
 //! These are sent only to callers whose hello announces version 0.4 or later, on control and bulk connections.
 
@@ -12,9 +13,9 @@ use crate::transport::identities::KnownStart;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum IdentityMessage {
-    /// The sender's record of the other members.
+    /// The latest process start of each other member, as recorded by the sender.
     KnownStarts(Vec<KnownStart>),
-    /// Asks the caller for the nonce of one of its own starts.
+    /// Asks the caller for the nonce of the caller's process start with this generation.
     NonceRequest { generation: u64 },
     /// `None` if the caller has no record of that start.
     NonceResponse { nonce: Option<u64> },

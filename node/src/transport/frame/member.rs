@@ -1,6 +1,6 @@
 //! [`PeerMessage`]: forwarded requests, disk space reports and replication progress.
 //!
-//! Each message is a frame kind. The numbers are shared with the kinds in [`super::Frame::decode`].
+//! Each message has its own frame kind. The kind numbers share one number space with the kinds in [`super::Frame::decode`].
 
 use std::sync::Arc;
 

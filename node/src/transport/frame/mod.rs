@@ -98,7 +98,8 @@ pub enum Frame {
         meta: SnapshotMeta,
         runs: Vec<RunFile>,
     },
-    /// Sent by the receiver: it has this many complete, verified chunks, counted across all runs. The sender resumes from that chunk.
+    /// Sent by the receiver of a snapshot: the number of complete, verified chunks that it has, counted across all checkpoint files.
+    /// The sender resumes from that chunk.
     SnapshotFrom {
         chunk: u64,
     },
@@ -401,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn another_protocol_version_is_refused_with_its_number() {
+    fn an_unsupported_protocol_version_is_rejected_and_named_in_the_error() {
         let mut out = BytesMut::new();
         samples()[0].encode(&mut out);
         let mut body = out.split_off(FRAME_HEADER_BYTES);

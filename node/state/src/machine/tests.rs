@@ -146,7 +146,7 @@ fn backup() -> (Bytes, [TransactionId; 3]) {
 }
 
 #[test]
-fn decisions_locks_and_ids_survive_two_restores() {
+fn transaction_decisions_locks_and_ids_survive_two_restores() {
     let (exported, ids @ [committed, _, undecided]) = backup();
     let lines = describe_transactions(&exported).unwrap();
     assert_eq!(lines[2], "1.1.5 PREPARING as coordinator of a; PREPARED and in doubt, keys locked: z");
@@ -187,7 +187,7 @@ fn commands_proposed_before_a_restore_are_refused() {
 }
 
 #[test]
-fn a_cluster_that_awaits_its_restore_does_not_presume_an_abort() {
+fn a_cluster_awaiting_a_restore_does_not_presume_that_unknown_transactions_aborted() {
     let (_, [id, ..]) = backup();
     let empty = View::of(State { applied_index: 1_000, ..TestCoordinator::new(2).0 });
     assert_eq!(empty.fate(OLD.cluster, id, ClusterHistory { cluster: 2, ..OLD }), Fate::Unknowable);
@@ -257,7 +257,7 @@ fn abort_causes_are_stored_from_version_0_4_and_left_out_of_backups() {
 }
 
 #[test]
-fn a_fence_is_checked_at_the_start_and_at_the_decision() {
+fn a_lock_fence_is_checked_when_the_transaction_starts_and_when_it_is_decided() {
     let mut cluster = TestCoordinator::new(2);
     let fence = Fence { lock_key: "lock/1".into(), token: cluster.run(put("lock/1")).unwrap().revision() };
     let fenced = TransactionCommand::BeginFenced { begin: begin(None), fence, incarnation: OLD.incarnation };
@@ -270,7 +270,7 @@ fn a_fence_is_checked_at_the_start_and_at_the_decision() {
 }
 
 #[test]
-fn an_abandoned_commit_is_never_presumed_aborted() {
+fn a_commit_with_an_abandoned_participant_is_never_presumed_aborted() {
     let mut cluster = TestCoordinator::new(2);
     let id = cluster.start(TransactionCommand::Begin(begin(None)));
     for step in [decide(), CoordinatorStep::Commit, CoordinatorStep::Abandon { names: vec!["a".into()] }] {

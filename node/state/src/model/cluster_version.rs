@@ -1,8 +1,8 @@
 //! The cluster version, and the features that it gates.
 //!
 //! A command may enter the log only when every member can apply it. [`crate::Command::ClusterVersion`] raises the agreed version at one
-//! log index, and the machine rejects newer commands before that. The version never decreases, because the log keeps the newer entries,
-//! which a program that supports only a lower version must not apply.
+//! log index, and the state machine rejects newer commands before that index. The version never decreases, because the log then
+//! contains entries that a program of a lower version must not apply.
 
 use std::fmt;
 
@@ -65,11 +65,11 @@ pub enum Feature {
     Authentication,
     /// The CORRUPT alarm.
     CorruptAlarm,
-    /// A small write frees only a few compacted versions, and leaves the rest to entries that the leader proposes.
+    /// A small write frees only a few compacted versions. The rest are freed by compaction entries that the leader proposes.
     PacedCompaction,
-    /// A read can ask the other members to delay votes on its keys.
+    /// A read can ask the other members to delay their votes on cross-cluster transactions that write its keys.
     VoteHolds,
-    /// A fence is refused while a prepared transaction deletes a key that it depends on.
+    /// A lock fence is refused while a prepared transaction deletes a queue key that the fence depends on.
     SettledFences,
     /// The record of an aborted transaction stores a structured cause.
     AbortCauses,

@@ -3,9 +3,9 @@
 //! Session tokens, fences and transaction IDs include their incarnation, so members recognize the values that were issued before a
 //! restore.
 //!
-//! A restore cannot know how far the lost cluster advanced, or how often the same backup was restored before. Only the
-//! wall clock orders these histories, so the new incarnation and revision both derive from the time. The incarnation counts
-//! microseconds. The revision advances by 100,000 per second, which stays ahead of a cluster's average write rate.
+//! A restore cannot know how far the original cluster advanced after the backup, or how often the same backup was restored before. Only
+//! the wall clock orders these restores, so both the new incarnation and the new revision are derived from the time. The incarnation
+//! counts microseconds. The revision advances by 100,000 per second, which stays ahead of a cluster's average write rate.
 
 /// The incarnation of a cluster that was never restored.
 pub const FIRST_INCARNATION: u64 = 1;
@@ -14,14 +14,15 @@ pub const FIRST_INCARNATION: u64 = 1;
 const EPOCH_US: u64 = 1_767_225_600_000_000;
 /// The range of the random jitter that distinguishes restores that read the same time from a coarse clock.
 const JITTER_US: u64 = 1_000;
-/// The minimum amount by which a restore increases the old incarnation or revision if the clock is not ahead of that value.
+/// The minimum amount by which a restore increases the old incarnation or revision, if the value derived from the clock is not higher
+/// than the old value.
 const FALLBACK_DISTANCE: u64 = 1_000_000_000;
 
-/// Microseconds per restored revision. Lua's JSON encoder rounds numbers from 10^14 on, and at this rate restored revisions stay below
-/// that until 2043.
+/// The number of clock microseconds per revision when a restore derives its revision from the time. Lua's JSON encoder rounds numbers
+/// of 10^14 and above, and at this rate restored revisions stay below that limit until 2043.
 const US_PER_REVISION: u64 = 10;
-/// The restored revision at [`EPOCH_US`]. Below cluster version 0.4, restored revisions count microseconds from 0, and this
-/// offset keeps the slower count ahead of them until August 2027.
+/// The revision that a restore derives at [`EPOCH_US`]. Below cluster version 0.4, restored revisions count microseconds from 0. This
+/// offset keeps the newer, slower count ahead of those revisions until August 2027.
 const REVISION_AT_EPOCH: u64 = 45_000_000_000_000;
 
 /// The time and the random number from which a restore derives its incarnation and revision.

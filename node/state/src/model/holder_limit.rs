@@ -1,8 +1,8 @@
 //! Decides which keys in a lock's wait queue hold the lock.
 //!
-//! Each key's name encodes the maximum number of holders that it allows, itself included. A key holds the lock if the number of keys up
-//! to and including it, in order of creation, does not exceed the limit of any of those keys. Keys join only at the end of the queue,
-//! so a holder remains a holder until its own key is deleted.
+//! The name of each key encodes the maximum number of concurrent holders that the key allows, including itself. To decide whether a key
+//! holds the lock, take that key and all older keys in the queue. It holds the lock if their number does not exceed the limit of any of
+//! them. Keys join only at the end of the queue, so a holder remains a holder until its own key is deleted.
 //!
 //! Granting a lock and checking a fence both use this rule.
 
@@ -65,7 +65,7 @@ impl HolderLimit {
     /// Returns a few of the `older` keys, at least one of which must be deleted before a key with this limit can hold the lock. The
     /// result is empty if the key already holds the lock. `older` is sorted from newest to oldest.
     ///
-    /// Waiting for only these keys keeps a release from waking every waiter.
+    /// Each waiter watches only these keys, so that releasing the lock does not wake every waiter.
     pub fn blockers(self, older: &[KeyValue]) -> Vec<KeyValue> {
         if self.holds_behind(older) {
             return Vec::new();

@@ -1,8 +1,8 @@
 //! The remaining time of leases, recorded so that the next leader continues their countdowns instead of restarting them.
 //!
-//! A leader records a lease's remaining time, and clears the record before it acknowledges a renewal. These commands can reach the log
-//! out of order, so they are numbered: a record is ignored if a command with a higher number has already cleared a record. Clearing is
-//! always safe. Both operations are valid only in the term of the leader that issued them.
+//! A leader records a lease's remaining time, and clears that record before it acknowledges a renewal. These commands can reach the log
+//! out of order, so they are numbered. A command that records a time is ignored if a command with a higher number has already cleared a
+//! time. Clearing is always safe. Both operations are valid only in the term of the leader that issued them.
 
 use bytes::{Bytes, BytesMut};
 

@@ -1,4 +1,4 @@
-//! Finds the transaction decisions that may be uncommitted in the log of a single surviving member.
+//! Finds the transaction decisions in a single surviving member's log that Raft may not have committed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,8 +10,8 @@ use super::transaction::TransactionCommand;
 /// The indexes of the entries to skip when a log is applied without knowing how much of it was committed.
 ///
 /// If a decision to commit never reached a majority, the next leader aborted the transaction. A decision therefore counts only if the
-/// log has a later step that can be proposed only after the decision was applied. Otherwise the record is restored as undecided, and
-/// the participants or an administrator supply the outcome.
+/// log has a later step that can be proposed only after the decision was applied. Otherwise the transaction is restored as undecided,
+/// and the participants or an administrator supply the outcome.
 pub fn unconfirmed_decisions(entries: impl IntoIterator<Item = (u64, Command)>) -> BTreeSet<u64> {
     let mut unconfirmed = BTreeMap::<u64, Vec<u64>>::new();
     for (index, command) in entries {

@@ -19,8 +19,8 @@ use super::setting::SETTING_BYTES_MAX;
 pub const QUOTA_SETTING: &str = "quota/";
 /// The maximum number of quotas. Every checkpoint contains all of them.
 pub const QUOTAS_MAX: usize = 4_096;
-/// The maximum length of the name of a caller from another cluster. The name is built from roles that the other cluster chooses, so it
-/// is truncated.
+/// The maximum length of the name of a caller from another cluster. The name is built from role names that the other cluster chooses,
+/// so longer names are truncated.
 pub(crate) const DELEGATED_NAME_BYTES_MAX: usize = 256;
 const REPORT_ONLY: &str = "report-only";
 
@@ -167,8 +167,9 @@ fn unescape(text: &str) -> Result<Bytes, String> {
 
 /// Returns the tenant name under which a user's resources are counted.
 ///
-/// The operator gives a `ConsistentUser` a new login `k8s_NAME_XXXXXXXX` at each rotation of its credentials. All these logins are the
-/// tenant `k8s_NAME`, so that a rotation neither resets its usage nor ends its leases. Every other user is a tenant of its own.
+/// The operator gives a `ConsistentUser` a new login `k8s_NAME_XXXXXXXX` each time it rotates the credentials. All of these logins
+/// belong to the tenant `k8s_NAME`, so that a rotation neither resets the tenant's usage nor ends its leases. Every other user is its
+/// own tenant.
 pub fn tenant_name(user: &Bytes) -> Bytes {
     let name = match user.strip_prefix(b"k8s_").and_then(|rest| rest.split_last_chunk::<9>()) {
         Some((name, [b'_', nonce @ ..])) if nonce.iter().all(u8::is_ascii_hexdigit) => name,
@@ -177,7 +178,7 @@ pub fn tenant_name(user: &Bytes) -> Bytes {
     if name.is_empty() || name.contains(&b'_') { user.clone() } else { user.slice(..b"k8s_".len() + name.len()) }
 }
 
-/// An upper bound on the bytes that the state needs to record the caller as the holder of one entry.
+/// An upper bound on the bytes needed to record the caller as the owner of one shared-table entry, such as a lease.
 pub(crate) fn holding_bytes(caller: &Caller) -> u64 {
     /// The catalog's overhead, the key and the size field.
     const ENTRY_BYTES: usize = 192;
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_logins_of_a_consistent_user_share_a_tenant() {
+    fn only_logins_of_the_same_consistentuser_resource_share_a_quota_tenant() {
         let tenant = |user: &'static str| tenant_name(&user.into());
         assert_eq!(tenant("k8s_shop_0123abcd"), "k8s_shop");
         for user in ["shop_0123abcd", "k8s_shop", "k8s_shop_0123abcx", "k8s_a_b_0123abcd", "k8s__0123abcd", "k8s_"] {

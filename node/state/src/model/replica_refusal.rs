@@ -2,12 +2,12 @@
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ReplicaRefusal {
-    // Reasons for rejecting client requests.
+    // The variants from here on are reasons for rejecting client requests.
     IsReplica,
     IsFenced,
     AwaitsSeed,
     IsCutOff,
-    // Reasons for rejecting follower requests and role changes.
+    // The variants from here on are reasons for rejecting follower requests and role changes.
     NotReplica,
     NotPrimary,
     NotSeeded,
@@ -62,7 +62,9 @@ impl ReplicaRefusal {
             ReplicaRefusal::OtherSource => {
                 "replica: the cluster follows another source, or the source was restored or replaced: check the source, or discard the replica's data explicitly"
             }
-            ReplicaRefusal::OtherPosition => "replica: the replica is at another position: continue from its status",
+            ReplicaRefusal::OtherPosition => {
+                "replica: the replica is at a different position: read its status and continue from that position"
+            }
             ReplicaRefusal::Diverged => "replica: the replica's data differs from its source's: seed it again",
             ReplicaRefusal::AwaitsPromotion => {
                 "replica: this cluster is fenced, and the source was not promoted with its token: promote the successor, resume this cluster, or discard its data explicitly"
@@ -70,9 +72,11 @@ impl ReplicaRefusal {
             ReplicaRefusal::RevisionDiffers => {
                 "replica: the cluster is not at the given revision: read its status again before retrying"
             }
-            ReplicaRefusal::AlreadySeeded => "replica: the replica already has a copy: ask for a reseed to replace it",
+            ReplicaRefusal::AlreadySeeded => {
+                "replica: the replica already has a copy of its source: request a reseed to replace it"
+            }
             ReplicaRefusal::SeedIncomplete => {
-                "replica: the upload is incomplete, or another follower has begun one: upload the seed again"
+                "replica: the upload is incomplete, or another follower has started a new upload: upload the seed again"
             }
             ReplicaRefusal::SeedInvalid => {
                 "replica: the seed is damaged or is not a copy of this source: take a new snapshot"
@@ -85,7 +89,7 @@ impl ReplicaRefusal {
                 "replica: this cluster has authentication enabled and its source does not, and a replica copies the source's users: enable it on the source, or disable it here"
             }
             ReplicaRefusal::SourceTooOld => {
-                "replica: the source is below cluster version 0.4: upgrade it, and for a repository wait for a new base"
+                "replica: the source is below cluster version 0.4: upgrade it; if following a repository, also wait for a new base snapshot"
             }
             ReplicaRefusal::SourceNewer => {
                 "replica: the source has a higher cluster version: upgrade this cluster first"

@@ -128,7 +128,7 @@ mod tests {
 
     /// The encoded session is part of the state hash, so it must match the encoding of release 0.1.
     #[test]
-    fn splicing_a_request_matches_encoding_the_whole_session() {
+    fn splicing_a_request_into_an_encoded_session_equals_encoding_the_whole_session() {
         let (outcome, version) = (Err(StateError::LockLost), ClusterVersion::SUPPORTED);
         let (mut session, mut kept, mut forgotten) = (ClientSession::default(), BTreeSet::new(), 0);
         for number in (8..400).map(|n: u64| n ^ 5) {

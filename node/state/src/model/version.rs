@@ -284,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_field_is_returned_unchanged_in_both_layouts() {
+    fn every_field_of_a_key_version_is_returned_unchanged_in_both_memory_layouts() {
         let numbers = [0, 1, 127, 128, 1 << 40, i64::MAX, -1, i64::MIN];
         let bytes: Vec<u8> = (0..=u8::MAX).cycle().take(20_000).collect();
         for (key_len, value_len) in [(0, 0), (1, 0), (127, 384), (128, 384), (3, 5_000), (16_384, 0)] {
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_version_is_one_allocation_with_30_bytes_of_overhead() {
+    fn a_small_key_version_uses_one_allocation_with_30_bytes_of_overhead() {
         let revision = 1 << 50;
         let fields = KeyValueFields { create_revision: revision, mod_revision: revision, ..KeyValueFields::default() };
         let kv = KeyValue::new(KeyValueFields { key: &[b'k'; 27], value: &[0; 256], version: 1, ..fields });

@@ -1,7 +1,8 @@
 //! Admits calls while authentication may be enabled.
 //!
 //! A member's state can lag behind a login or a grant that the caller has just made. A call may therefore be admitted on the local
-//! state, but it is rejected only on the latest state. Calls that are not checked again later need a fresh state in both cases.
+//! state, but it is rejected only on the latest state. If a call is not checked again later, both admitting and rejecting it require a
+//! fresh state.
 
 use bytes::Bytes;
 
@@ -52,8 +53,8 @@ pub enum TokenRefusal {
     Ahead,
 }
 
-/// Returns the caller for a token whose signature and expiry are valid. That the user and password are still current is verified with
-/// each permission check.
+/// Returns the caller for a token whose signature and expiry are valid. Each later permission check verifies that the user still exists
+/// and that its password is unchanged.
 ///
 /// # Errors
 /// Returns [`TokenRefusal::Ahead`] if the token refers to a state that this member has not reached.

@@ -1,7 +1,7 @@
 //! Permissions in transactions across clusters.
 //!
 //! The coordinator checks its caller's permissions for every participant's operations, and sends the caller's role names with each
-//! `Prepare`. A participant maps each name to its own role `ROLE@CLUSTER`. Nothing after the vote depends on permissions.
+//! `Prepare`. A participant maps each name to its own role `ROLE@CLUSTER`. No step after the vote depends on permissions.
 
 use bytes::Bytes;
 use quorate_patterns::{ParticipantState, TransactionId};

@@ -1,9 +1,10 @@
-//! Holds: a read that keeps failing [validation](super::validation) can delay the votes of new transactions on its keys.
+//! Vote holds, with which a read that keeps failing [validation](super::validation) can delay this cluster's votes on new transactions
+//! that write its keys.
 //!
-//! No transaction commits without this cluster's vote, so the prepared writes in a held range eventually finish and no new writes take
-//! their place. A vote waits only for the holds that existed when it was requested, so readers cannot starve it. Every member keeps its
-//! own table in memory, because a coordinator may ask any member to vote. Losing a hold costs the read another round and never affects
-//! its result.
+//! No transaction commits without this cluster's vote, so the prepared writes in a held key range eventually finish, and no new writes
+//! take their place. A vote waits only for the holds that existed when it was requested, so readers cannot starve it. Every member
+//! keeps its own table of holds in memory, because a coordinator may ask any member to vote. If a hold is lost, the read needs another
+//! validation round, but its result is not affected.
 
 use std::collections::BTreeMap;
 
@@ -59,8 +60,8 @@ impl VoteHolds {
         }
     }
 
-    /// Registers a vote that may be delayed. Call it once, when a request to prepare `share` arrives. A repeated vote is not delayed,
-    /// because reads wait for its transaction's outcome.
+    /// Registers a vote that may be delayed. Call this once, when a request to prepare `share` arrives. The vote is not delayed if the
+    /// transaction is already prepared, because reads are waiting for that transaction's outcome.
     pub fn enqueue(&self, catalog: &Catalog, id: TransactionId, share: &Txn, now_ms: u64) -> DelayedVote {
         let covers_write =
             |hold: &HoldUpdate| written_keys(share).any(|key| hold.ranges.iter().any(|range| range.contains(key)));

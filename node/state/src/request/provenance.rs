@@ -68,8 +68,9 @@ pub struct TimeMark {
     pub complete_us: u64,
 }
 
-/// Returns the last revision that is known to be committed at `time_us`, and how many microseconds before `time_us` the next
-/// revision may have been acknowledged. Returns `None` if the marks, which must be in log order, begin after `time_us`.
+/// Returns the last revision that is known to be committed at `time_us`. The second value is the uncertainty: how many microseconds
+/// before `time_us` the next revision may have been acknowledged. `marks` must be in log order. Returns `None` if they begin after
+/// `time_us`.
 pub fn revision_at(marks: impl IntoIterator<Item = TimeMark>, time_us: u64) -> Option<(i64, u64)> {
     let mut marks = marks.into_iter();
     let mut last = marks.next().filter(|first| first.applied_us <= time_us)?;

@@ -25,11 +25,13 @@ use crate::storage::catalog::tenants::{HoldingKind, Tenant};
 use crate::storage::store::Store;
 use crate::view::{Overview, View};
 
-/// For this long after a refusal by the state machine, similar writes are tried on a copy of the state first.
+/// For this long after the state machine refuses a write because of a quota, similar writes are tried on a copy of the state before
+/// they are proposed.
 const REHEARSE_US: u64 = 2_000_000;
 /// A measurement of a quota's prefixes is reused for this long, unless the writes since then could have reached a limit.
 const MEASUREMENT_US: u64 = 100_000;
-/// The meter's tables are pruned when they exceed this size, which only entries of deleted quotas and users can cause.
+/// The meter's tables are pruned when they exceed this size. Only leftover entries of deleted quotas and users can make them this
+/// large.
 const ENTRIES_MAX: usize = 16 * QUOTAS_MAX;
 
 /// Identifies a counter of limit violations. The quota is `None` if the limit is a user's share of a table.
@@ -72,8 +74,8 @@ pub struct SizeVerdict {
 pub struct QuotaMeter {
     rates: RateLimiter,
     headroom: BTreeMap<QuotaName, Headroom>,
-    /// The time until which writes are first tried on a copy of the state. The key is the quota name for bytes, and the tenant for
-    /// other resources.
+    /// The time until which writes are first tried on a copy of the state. The map key has the quota name if the resource is bytes, and
+    /// the tenant name otherwise.
     refused: BTreeMap<(Resource, Bytes), u64>,
     breaches: BTreeMap<BreachKey, u64>,
 }
@@ -224,8 +226,8 @@ fn quotas_of<'a>(state: &'a Overview, tenant: Option<&Tenant>) -> &'a [Arc<Quota
     tenant.map_or(&[], |tenant| state.catalog().quotas().of_user(&tenant.name))
 }
 
-/// The size limits that a member measures before proposing. The state machine enforces the limit on live bytes, but does not count
-/// report-only violations of it.
+/// Returns the size limits that a member measures before proposing a write. The state machine enforces the limit on live bytes itself,
+/// but does not count violations of a report-only quota.
 fn measured_limits(quota: &Quota) -> impl Iterator<Item = (Resource, u64)> {
     let resources = [Some(Resource::HistoryBytes), quota.is_report_only.then_some(Resource::Bytes)];
     resources.into_iter().flatten().filter_map(|resource| Some((resource, quota.limit(resource)?)))
@@ -249,8 +251,8 @@ impl SizeCheck {
             if quota.is_report_only {
                 verdict.reported.extend(breach);
             } else {
-                // If a quota limits only live bytes, also apply the share of the store, so that old versions under its prefixes cannot
-                // fill the store.
+                // If a quota limits only live bytes, also apply the per-user share of the store, so that old versions under the quota's
+                // prefixes cannot fill the store.
                 let share = || quota.limit(Resource::Bytes).and_then(|_| self.store_share(view, usage.history_bytes));
                 verdict.refusal = verdict.refusal.or(breach).or_else(share);
             }
@@ -265,8 +267,9 @@ impl SizeCheck {
         verdict
     }
 
-    /// Checks a user's share of the store: a user with `held` bytes must leave a ninth of that amount free. The check applies only to
-    /// users with at least a quarter of the store, so a store that many small users fill still raises the NOSPACE alarm.
+    /// Checks a user's share of the store: a user who holds `held` bytes must leave at least `held / 9` bytes free. The check applies
+    /// only to users who hold at least a quarter of the store, so that a store filled by many small users still raises the NOSPACE
+    /// alarm.
     fn store_share(&self, view: &View, held: u64) -> Option<QuotaRefusal> {
         let (limit, wanted) = (self.store_bytes?, held + self.growth);
         let free = limit.saturating_sub(view.size_bytes() + self.growth);

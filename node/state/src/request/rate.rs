@@ -1,8 +1,8 @@
 //! Rate limits. Each member limits the writes that it receives, and knows nothing of the writes that other members receive.
 //!
-//! A limit allows a burst of one second's worth. Further writes are delayed, and are rejected if the delay would exceed [`QUEUE_US`].
-//! Puts, lease grants and deletes have separate allowances, so that a flood of puts delays neither a delete nor the lease that a client
-//! library needs for the delete's request ID. A delete is never rejected.
+//! A rate limit allows a burst of one second's worth of writes. Further writes are delayed, and are rejected if the delay would exceed
+//! [`QUEUE_US`]. Puts, lease grants and deletes have separate allowances, so that a flood of puts delays neither a delete nor the lease
+//! that a client library needs for the delete's request ID. A delete is never rejected.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::model::quota::{QUOTAS_MAX, Quota, QuotaName, QuotaRefusal, Resource};
 /// The longest time for which a write waits. A refused write is answered after the same time, which slows a caller that retries at once.
 pub const QUEUE_US: u64 = 250_000;
 const SECOND_NS: u64 = 1_000_000_000;
-/// If there are more rate allowances than this, some belong to deleted quotas, so the fully refilled allowances are dropped.
+/// If there are more rate allowances than this, some must belong to deleted quotas, so the fully refilled allowances are dropped.
 const ALLOWANCES_MAX: usize = 8 * QUOTAS_MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -1,8 +1,8 @@
 //! Finds a view that can answer a read while cross-cluster transactions write to its keys.
 //!
 //! A view is *valid* if none of the prepared transactions that write to the read's keys had committed when the view was current. Each
-//! round takes a view and only then asks about those transactions. If all are uncommitted, the read is answered from that view, because
-//! a later view could show a write that depends on one of them. If any has committed, another round follows.
+//! round first takes a view and then queries the status of those transactions. If all are uncommitted, the read is answered from that
+//! same view, because a later view could show a write that depends on one of them. If any has committed, another round follows.
 //!
 //! Validation alone is linearizable, but on busy keys every round can fail. From the second round on, the read therefore [holds back
 //! new votes](super::holds). It never waits for a transaction that lacks a vote, so holds cannot deadlock.
@@ -21,7 +21,8 @@ use crate::model::error::AuthError;
 use crate::model::kv::KeyRange;
 use crate::view::{Overview, View};
 
-/// Most transactions end within this time. A read waits this long before its first request, and before it applies a decision.
+/// Most transactions finish within this time. A read therefore waits this long before it first queries a transaction's status, and
+/// before it applies a decision itself.
 const GRACE_MS: u64 = 50;
 const RETRY_MS: u64 = 500;
 /// The polling interval for the local state is an eighth of the round's age, clamped to these bounds.
@@ -47,7 +48,8 @@ pub struct WriterTicket {
 /// An action that a read needs. Any action may fail or be lost, and the read then repeats the actions that it still needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReadEffect {
-    /// Ask for the outcome of the transaction that `participant`, a history of this cluster, has prepared.
+    /// Ask the coordinator for the outcome of a prepared transaction. `participant` is the identity that this cluster had when it
+    /// prepared the transaction.
     AskCoordinator {
         ticket: WriterTicket,
         participant: ClusterHistory,
@@ -62,7 +64,7 @@ pub enum ReadEffect {
         participant: ClusterHistory,
         commits: bool,
     },
-    /// Place or renew this read's hold on every member. Release it when the read ends.
+    /// Place or renew this read's vote hold on every member. Release the hold when the read ends.
     HoldVotes(Vec<KeyRange>),
 }
 
@@ -143,8 +145,8 @@ impl ReadValidation {
         ReadProgress::Wait { pause_ms: (age_ms / 8).clamp(POLL_MS.0, POLL_MS.1) }
     }
 
-    /// A failed round still waits for all of its prepared transactions, so a read that is blocked by an unreachable coordinator delays
-    /// no votes.
+    /// Stops tracking the prepared transactions that are settled. A failed round still waits for all of its prepared transactions
+    /// before the next round begins, so a read that is blocked by an unreachable coordinator delays no votes.
     fn forget_settled(&mut self, latest: &Overview) {
         let catalog = latest.catalog();
         let mut is_valid = self.view.as_ref().is_some_and(|view| view.catalog().incarnation() == catalog.incarnation());
@@ -174,7 +176,8 @@ impl ReadValidation {
             return Some(ReadProgress::Deny(denied));
         }
         let (ranges, writers) = (query.ranges(), query.writers(view.catalog()));
-        // The key's lock was released during this read, so its value was current at some point during the read.
+        // A single key needs no further validation. Its lock was released during this read, so its value was current at some point
+        // during the read.
         let is_one_key = matches!(&ranges[..], [range] if range.is_one());
         if is_one_key || writers.is_empty() {
             return Some(ReadProgress::Answer(view));

@@ -6,8 +6,8 @@ use crate::model::hash;
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
-/// Maximum number of compacted changes removed per applied entry. This limits the delay to a few hundred microseconds. It is
-/// twice what the largest ordinary transaction adds, so a backlog always shrinks.
+/// The maximum number of compacted changes that are removed per applied entry. This limits the added latency to a few hundred
+/// microseconds. It is twice the number of changes that the largest ordinary transaction adds, so a backlog always shrinks.
 pub const COMPACTION_STEP: usize = 256;
 /// With [`Feature::PacedCompaction`], an entry other than a compaction removes twice as many changes as it made, and at least
 /// this many.

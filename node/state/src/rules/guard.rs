@@ -35,8 +35,9 @@ impl<S: Store> State<S> {
         self.check_fence_ignoring(fence, |_| false)
     }
 
-    /// Checks a fence. A prepared transaction may already be committed, so if it deletes the lock key or an earlier contender's key,
-    /// the holder is unknown. `is_own` identifies the transaction that carries the fence, which may release its own lock.
+    /// Checks a lock fence. If a prepared transaction deletes the lock key or an earlier contender's key, the lock holder is unknown,
+    /// because that transaction may already be committed. `is_own` identifies the transaction that carries the fence, which may release
+    /// its own lock.
     pub(crate) fn check_fence_ignoring(
         &self,
         fence: &Fence,
@@ -73,7 +74,7 @@ impl<S: Store> State<S> {
         }
     }
 
-    /// The session of a lease, if it is open or the caller may open another session.
+    /// Returns the session of a lease. Fails if the session is not open yet and the caller may not open another session.
     pub(crate) fn session_for(&self, caller: &Caller, lease: i64) -> Result<ClientSession, StateError> {
         let session = self.session(lease)?;
         if session.count == 0

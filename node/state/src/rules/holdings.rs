@@ -1,7 +1,7 @@
 //! Records which user holds each entry of the shared tables, and rejects entries that exceed a quota or the user's share.
 //!
-//! An entry has no holder if it was created without authentication, before cluster version 0.4, or by a restore. Such entries fill their
-//! table, but count against no user.
+//! An entry has no holder if it was created without authentication, before cluster version 0.4, or by a restore. Such entries count
+//! toward the table's capacity, but not toward any user's limits.
 
 use bytes::Bytes;
 
@@ -110,7 +110,7 @@ impl<S: Store> State<S> {
         [Session, Transaction, Prepared, Waiting, Reservation].into_iter().for_each(|kind| self.release(kind, b""));
     }
 
-    /// Frees the sessions and leases of a deleted user, unless another login of its tenant remains.
+    /// Frees the sessions and leases of a deleted user, unless another user belongs to the same tenant.
     ///
     /// A lease with keys is kept until it expires or is revoked, because ending it would delete the keys, and detaching them would make
     /// locks permanent. A lease with another user's session is also kept. In both cases the lease no longer has a holder.

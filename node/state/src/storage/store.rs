@@ -52,7 +52,8 @@ pub trait Store: Clone + Default + Send + Sync {
     /// The number of retained changes.
     fn change_count(&self) -> usize;
 
-    /// The number of oldest retained changes that are pruned, which means that the versions they replaced have been removed.
+    /// The number of pruned changes at the start of the change log. A change is pruned once the version that it replaced has been
+    /// removed.
     fn pruned_changes(&self) -> usize;
 
     /// Appends a version that is newer than all others. A tombstone must follow a live version.

@@ -1,4 +1,4 @@
-//! A persistent B+ tree that maps keys to their versions, and sums their number and size.
+//! A persistent B+ tree that maps keys to their versions, and tracks the key count and size of each subtree.
 //!
 //! A clone shares every node, and a change copies only the shared nodes on its path. It differs from a standard ordered map in
 //! two ways:
@@ -165,7 +165,7 @@ struct Branch {
     sums: Vec<KeyUsage>,
 }
 
-/// The lower bounds of a branch's children. Copies of the branch share them, because most changes do not move them.
+/// The lower bounds of a branch's children. Copies of the branch share this list, because most changes do not modify the bounds.
 #[derive(Clone, Default, Debug)]
 struct Lowest {
     heads: Heads,
@@ -257,7 +257,8 @@ impl Heads {
         Err(low)
     }
 
-    /// Inserts the head of `key` at `at`. Returns false and changes nothing if the key lacks the common prefix.
+    /// Inserts the head of `key` (the eight bytes after the node's common prefix) at `at`. Returns false and changes nothing if the key
+    /// lacks that prefix.
     fn insert(&mut self, at: usize, key: &[u8], other: &[u8]) -> bool {
         let fits = key.len() >= self.shared && key[..self.shared] == other[..self.shared];
         if fits {

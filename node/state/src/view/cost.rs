@@ -39,7 +39,7 @@ impl View {
         self.add_txn_cost(txn, ReadCost::default(), &mut 0, scanned_max)
     }
 
-    /// Adds the cost of `txn` to `before`. `puts` counts the keys that earlier operations may have added.
+    /// Adds the cost of `txn` to `before`. `puts` is the number of keys that earlier operations may have added.
     fn add_txn_cost(&self, txn: &Txn, mut before: ReadCost, puts: &mut usize, scanned_max: usize) -> ReadCost {
         let count = |range: &KeyRange, revision, added| {
             if range.is_one() { 1 } else { self.count(range, revision).map_or(0, |count| count + added) }

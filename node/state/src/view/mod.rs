@@ -152,7 +152,7 @@ impl<S: Store> View<S> {
     /// The number of keys in `range` at `revision` (0 for the current one). Logarithmic for the current revision, linear for older ones.
     ///
     /// # Errors
-    /// [`StateError::Compacted`], [`StateError::FutureRevision`].
+    /// Returns [`StateError::Compacted`] or [`StateError::FutureRevision`] if the revision cannot be read.
     pub fn count(&self, range: &KeyRange, revision: i64) -> Result<usize, StateError> {
         self.state.check_revision(revision)?;
         Ok(self.state.store.count(range, if revision > 0 { revision } else { self.state.revision }))
@@ -166,7 +166,7 @@ impl<S: Store> View<S> {
     /// The version of a key at `revision` (0 for the current one), or `None` if the key did not exist.
     ///
     /// # Errors
-    /// [`StateError::Compacted`], [`StateError::FutureRevision`].
+    /// Returns [`StateError::Compacted`] or [`StateError::FutureRevision`] if the revision cannot be read.
     pub fn get_at(&self, key: &[u8], revision: i64) -> Result<Option<KeyValue>, StateError> {
         self.state.check_revision(revision)?;
         let revision = if revision > 0 { revision } else { self.state.revision };
@@ -223,7 +223,8 @@ impl<S: Store> View<S> {
         Ok(Events { events, next_revision: from_revision.max(self.state.revision + 1) })
     }
 
-    /// [`View::events`] from the key index. `None` if the range has so many versions that the log of changes is cheaper.
+    /// Computes [`View::events`] from the key index. Returns `None` if the range has so many versions that scanning the change log is
+    /// cheaper.
     fn events_by_key(&self, range: &KeyRange, from_revision: i64, limit: usize) -> Option<Events> {
         let revisions = usize::try_from(self.state.revision.saturating_sub(from_revision)).ok()?;
         let first = self.state.store.first_change()?.max((from_revision, 0));
@@ -245,7 +246,7 @@ impl<S: Store> View<S> {
     /// Hashes every version that is visible from the compact revision up to `revision` (0 for the current one). Visits all versions.
     ///
     /// # Errors
-    /// [`StateError::Compacted`], [`StateError::FutureRevision`].
+    /// Returns [`StateError::Compacted`] or [`StateError::FutureRevision`] if the revision cannot be read.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, StateError> {
         self.state.check_revision(revision)?;
         let hash_revision = if revision > 0 { revision } else { self.state.revision };
@@ -289,9 +290,9 @@ impl<S> View<S> {
         if record.is_none() && id.number <= catalog.highest_abandoned() {
             return Fate::Unknowable;
         }
-        // A cluster that was bootstrapped again with the same flags has the same ID and incarnation as its predecessor until it is
-        // restored. For another cluster's query, a missing record therefore proves an abort only if a later finished record shows that
-        // this cluster could have issued the number itself.
+        // A cluster that is bootstrapped again with the same flags has the same ID and incarnation as before, until it is restored.
+        // When another cluster asks, a missing transaction record therefore proves an abort only if this cluster has a later finished
+        // record. That record shows that this cluster could have issued the number itself.
         let own = catalog.own_history(cluster);
         let may_have_issued = asker == own || catalog.transactions(true, id.number).next().is_some();
         let newest = if may_have_issued { catalog.transaction_number_at(self.applied_index()) } else { 0 };

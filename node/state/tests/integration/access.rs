@@ -137,7 +137,7 @@ fn calls_that_are_not_checked_again_need_a_fresh_state() {
 }
 
 #[test]
-fn a_write_carries_its_caller_once_the_member_knows_of_users() {
+fn a_write_includes_its_caller_once_the_member_knows_that_users_exist() {
     let (unused, mut state, root) = (machine([]).overview(), enabled([]), certificate("root"));
     let bare = Command::Put(Put { key: "k".into(), ..Put::default() });
     let carrying = bare.clone().on_behalf_of(root.clone());
@@ -157,7 +157,7 @@ fn a_write_carries_its_caller_once_the_member_knows_of_users() {
 }
 
 #[test]
-fn remote_roles_are_qualified_by_their_cluster() {
+fn roles_from_another_cluster_are_qualified_by_that_clusters_name() {
     let names = |names: &[&'static str]| names.iter().copied().map(Bytes::from).collect::<Vec<_>>();
     assert_eq!(exported_roles(&certificate("root"), &enabled([]).overview()), names(&["root"]));
     assert_eq!(exported_roles(&Caller::System, &enabled([]).overview()), names(&["root"]));

@@ -76,7 +76,7 @@ fn unused_authentication_adds_no_state_and_requires_version_0_3() {
 }
 
 #[test]
-fn a_range_is_permitted_exactly_if_each_of_its_keys_is() {
+fn a_range_is_permitted_if_and_only_if_each_of_its_keys_is_permitted() {
     let (starts, ends) = (["a", "a\0", "b", "c"], ["", "\0", "a\0", "b", "c", "d"]);
     let ranges =
         starts.iter().flat_map(|key| ends.map(|end| KeyRange::new(*key, end))).filter(|range| !range.is_empty());

@@ -45,13 +45,13 @@ fn mutated_input_is_rejected_or_round_trips_without_panicking() {
 }
 
 #[test]
-fn a_small_put_costs_few_bytes() {
+fn a_small_put_is_encoded_in_few_bytes() {
     let put = Put { key: "key".into(), value: "value".into(), ..Put::default() };
     assert_eq!(encoded(&put.into()).len(), 2 + 4 + 6 + 1 + 1);
 }
 
 #[test]
-fn keys_and_values_are_slices_of_the_input() {
+fn decoded_keys_and_values_share_the_input_buffer() {
     let put = Put { key: "key".into(), value: "v".repeat(100).into(), ..Put::default() };
     let bytes = encoded(&put.into());
     let Ok(Command::Put(put)) = Command::decode(bytes.clone()) else { panic!("it is a put") };
@@ -59,7 +59,7 @@ fn keys_and_values_are_slices_of_the_input() {
 }
 
 #[test]
-fn nesting_and_counts_are_bounded() {
+fn decoding_limits_nesting_depth_and_element_counts() {
     let nested = |depth: usize| {
         let inner = (1..depth).fold(Txn::default(), |txn, _| Txn { success: vec![TxnOp::Txn(txn)], ..Txn::default() });
         encoded(&inner.into())

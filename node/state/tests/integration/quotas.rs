@@ -89,7 +89,7 @@ fn by(user: &'static str, command: impl Into<Command>) -> Command {
     command.into().on_behalf_of(Caller::Certificate { user: user.into() })
 }
 
-/// A put whose version takes exactly `bytes`.
+/// Builds a put whose stored version has a size of exactly `bytes`.
 fn put(key: &str, bytes: u64) -> Put {
     let value = vec![0; usize::try_from(bytes - VERSION_OVERHEAD_BYTES).unwrap() - key.len()];
     Put { key: key.to_owned().into(), value: value.into(), ..Put::default() }
@@ -152,7 +152,7 @@ fn begin(bytes: usize) -> Command {
 }
 
 #[test]
-fn a_write_is_refused_exactly_if_it_grows_a_prefix_beyond_its_limit() {
+fn a_write_is_refused_if_and_only_if_it_grows_a_prefix_beyond_its_limit() {
     const KEYS: [&str; 7] = ["a", "a/1", "a/2", "a/x/1", "a/x/2", "a0", "b/1"];
     for seed in 1..=20 {
         let (mut rng, mut machine, mut refusals) = (Rng::new(seed), open_cluster(ClusterVersion::SUPPORTED), 0);
@@ -229,7 +229,7 @@ fn guarded_and_pending_writes_obey_the_limit_on_bytes() {
 }
 
 #[test]
-fn a_prepared_transaction_reserves_its_bytes_and_always_commits() {
+fn a_prepared_transaction_reserves_quota_bytes_so_that_its_commit_cannot_fail() {
     let mut machine = cluster(ClusterVersion::SUPPORTED);
     set_quota(&mut machine, "q", "prefix=a/ bytes=1000");
     for (number, key) in [(1, "a/1"), (1, "a/1"), (2, "a/2")] {
@@ -316,7 +316,7 @@ fn deleting_a_user_keeps_its_leased_keys_and_prevents_duplicate_requests() {
 }
 
 #[test]
-fn rotated_logins_of_a_consistent_user_share_their_quota_and_leases() {
+fn rotated_logins_of_one_consistentuser_resource_share_their_quota_and_leases() {
     let (mut machine, old, new) = (cluster(ClusterVersion::SUPPORTED), "k8s_shop_00000001", "k8s_shop_00000002");
     [old, new, "k8s_shop-2_00000001"].into_iter().for_each(|login| add_user(&mut machine, login, "shop"));
     set_quota(&mut machine, "k8s_shop", "user=k8s_shop leases=1");
@@ -328,7 +328,7 @@ fn rotated_logins_of_a_consistent_user_share_their_quota_and_leases() {
 }
 
 #[test]
-fn leases_granted_at_version_0_3_count_against_no_user() {
+fn leases_granted_at_cluster_version_0_3_count_toward_no_users_quota() {
     let mut machine = cluster(ClusterVersion::new(0, 3));
     let entries = machine.catalog().len();
     apply(&mut machine, by("a", grant(1))).unwrap();

@@ -149,7 +149,7 @@ fn a_read_that_ignores_an_undecided_write_does_not_see_later_writes() {
 }
 
 #[test]
-fn from_version_0_4_a_read_that_restarts_after_a_commit_delays_votes() {
+fn a_read_restarted_by_a_commit_delays_transaction_votes_from_version_0_4() {
     for (version, holds_votes) in [(ClusterVersion::new(0, 3), false), (ClusterVersion::V0_4, true)] {
         let (mut cluster, keys) = (Participant::new(version), a_to_c());
         cluster.prepare(id(1), writes("a"));
@@ -244,7 +244,7 @@ fn a_vote_is_delayed_only_by_earlier_reads_of_keys_that_it_writes() {
 }
 
 #[test]
-fn vote_holds_above_the_memory_limit_are_ignored() {
+fn requests_to_delay_votes_are_ignored_above_the_memory_limit() {
     let state = Participant::new(ClusterVersion::V0_4).state.reader().overview();
     let mut holds = VoteHolds::default();
     for (read, key) in [(1, "a"), (2, "b")] {
@@ -260,7 +260,7 @@ fn lock(cluster: &mut Participant, key: &'static str) -> Fence {
 }
 
 #[test]
-fn a_prepared_deletion_in_the_lock_queue_blocks_a_fence_from_version_0_4() {
+fn a_prepared_deletion_in_the_lock_queue_blocks_fenced_writes_from_version_0_4() {
     let (locked, waiting) = (Some(StateError::KeyLocked(id(1))), Some(StateError::LockNotHeld));
     for (version, share, expected) in [
         (ClusterVersion::V0_4, deletes("lock/1"), [locked, locked]),

@@ -228,7 +228,7 @@ fn a_switchover_preserves_fences_and_request_ids_and_restarts_lease_timers() {
 }
 
 #[test]
-fn a_switchover_keeps_only_leases_from_before_a_restore_unrenewable() {
+fn after_a_switchover_only_leases_that_predate_a_restore_remain_unrenewable() {
     let image = RestoreImage { leases: [(6, 60)].into(), ..RestoreImage::default() };
     let mut plan = RestorePlan { stamp: STAMP, ..RestorePlan::default() };
     (plan.source.revision, plan.source.dataset_id) = (1, 5);
@@ -302,7 +302,7 @@ fn a_late_duplicate_of_a_demotion_fences_neither_the_resumed_primary_nor_its_rep
 }
 
 #[test]
-fn of_a_demotion_and_a_concurrent_change_of_the_register_epoch_only_the_first_takes_effect() {
+fn if_a_demotion_races_with_a_register_epoch_change_only_the_first_takes_effect() {
     let mut primary = TestSite::primary(1);
     let mut replica = TestSite::replica_of(2, &primary);
     let reopen = |site: &TestSite| Command::RegisterEpoch { follows: site.register_epoch(), epoch: "open".into() };
@@ -321,10 +321,10 @@ fn of_a_demotion_and_a_concurrent_change_of_the_register_epoch_only_the_first_ta
 }
 
 #[test]
-fn the_token_keys_of_a_replica_do_not_count_toward_the_size_limit_of_users() {
+fn token_signing_keys_of_a_replica_do_not_count_toward_the_auth_store_size_limit() {
     let mut primary = TestSite::primary(1);
     let mut replica = TestSite::replica_of(2, &primary);
-    // This key alone would fill the limit. It is applied directly, because `run` would copy it.
+    // This token key alone would fill the size limit for users and roles. It is applied directly, because `run` would copy its 16 MiB.
     let key = Command::Auth(AuthCommand::AddTokenKey { public_key: vec![0; 16 << 20].into() });
     let machine = &mut replica.machine;
     machine.apply(machine.applied_index() + 1, 2, Some(&key)).outcome.unwrap();
@@ -337,7 +337,7 @@ fn the_token_keys_of_a_replica_do_not_count_toward_the_size_limit_of_users() {
 }
 
 #[test]
-fn a_cluster_that_loses_its_source_before_the_new_copy_fails_over_to_its_earlier_data() {
+fn a_replica_that_loses_its_source_before_being_seeded_fails_over_to_its_earlier_data() {
     let (mut old, source) = (TestSite::primary(1), TestSite::primary(2));
     old.must(put("own", 0));
     old.follow(&source, Some(3)).unwrap();
@@ -379,7 +379,7 @@ fn begin_transaction(site: &mut TestSite) -> u64 {
 }
 
 #[test]
-fn a_switchover_keeps_transaction_numbers_increasing_and_needs_no_open_transactions() {
+fn a_switchover_keeps_transaction_numbers_increasing_and_is_refused_while_any_are_open() {
     let mut old = TestSite::primary(9);
     let mut new = TestSite::replica_of(1, &old);
     old.hand_over_to(&mut new);

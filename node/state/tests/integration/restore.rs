@@ -137,7 +137,7 @@ fn restore_commands_need_cluster_version_0_2() {
 }
 
 #[test]
-fn restored_revisions_fit_14_digits_and_exceed_those_of_release_0_3() {
+fn revisions_after_a_restore_fit_in_14_digits_and_exceed_those_of_release_0_3() {
     const DAY_US: u64 = 86_400_000_000;
     let restore = |version, source: &Machine, unix_us| {
         Machine::restored_at(version, source.view().image(1), &plan(source, unix_us, 7), 1).unwrap()

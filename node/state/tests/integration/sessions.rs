@@ -54,7 +54,7 @@ fn recent_requests_are_deduplicated_and_older_ones_are_rejected() {
 }
 
 #[test]
-fn a_retry_of_a_large_response_returns_only_its_revision() {
+fn retrying_a_request_with_a_large_response_returns_only_its_revision() {
     let (mut store, value) = (Store::new(), Bytes::from(vec![b'v'; 1_000]));
     store.grant(1);
     let Ok(Response::Put(first)) = store.put(1, 1, &value) else { panic!("it is a put") };

@@ -239,7 +239,7 @@ fn wide_key(rng: &mut Rng) -> Bytes {
 
 /// Compares multi-level trees with a map of live keys while they grow, shrink and split.
 #[test]
-fn scans_and_counts_are_right_in_deep_trees() {
+fn scans_and_counts_are_correct_in_deep_trees() {
     let mut rng = Rng::new(11);
     let (mut store, mut living) = (TreeStore::default(), BTreeMap::new());
     let mut pictures = Vec::new();

@@ -315,7 +315,7 @@ fn transaction_commands_round_trip_and_truncated_ones_are_rejected() {
 }
 
 #[test]
-fn finished_records_are_evicted_and_their_client_ids_rejected() {
+fn finished_transaction_records_are_evicted_and_their_client_ids_are_then_rejected() {
     let mut clusters = Clusters::new();
     let begin = |ms: u64| {
         TransactionCommand::Begin(BeginTransaction {
@@ -346,7 +346,7 @@ fn finished_records_are_evicted_and_their_client_ids_rejected() {
 #[test]
 fn a_client_clock_that_is_ahead_neither_blocks_other_clients_nor_allows_a_duplicate() {
     let mut clusters = Clusters::new();
-    // The results are so large that only one record fits.
+    // The transaction results are so large that the coordinator can keep only one finished record.
     let mut execute = |id_ms: u64, now_ms: u64| {
         let begin = TransactionCommand::Begin(BeginTransaction {
             client_id: Some(u128::from(id_ms) << 80),
@@ -404,7 +404,7 @@ fn a_waiting_transaction_is_reported_as_waiting_until_the_lock_is_free() {
 }
 
 #[test]
-fn a_restored_cluster_reports_its_earlier_commit() {
+fn a_restored_cluster_reports_a_transaction_that_it_committed_before_the_restore() {
     let mut clusters = Clusters::new();
     let message = to_first(9, 1);
     clusters.transact(0, prepare(message, 1)).unwrap();

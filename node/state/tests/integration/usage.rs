@@ -160,7 +160,7 @@ fn a_usage_report_finds_large_children_among_very_many_small_children() {
 }
 
 #[test]
-fn pages_in_name_order_list_each_child_once() {
+fn a_usage_report_paged_in_name_order_lists_each_child_once() {
     let mut machine = new_machine();
     ["/a", "/a/", "/a//b", "/a/1", "/a/2/x", "/a/2/y", "/a/3", "/b/1"]
         .iter()

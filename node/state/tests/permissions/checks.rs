@@ -232,13 +232,13 @@ fn internal_member_commands_need_no_caller() {
 }
 
 #[test]
-fn each_kind_of_caller_gets_its_own_roles() {
+fn each_kind_of_caller_is_assigned_the_appropriate_roles() {
     let mut machine = secured();
     let before = machine.catalog().auth().revision();
     manage(&mut machine, &[add_user("new"), add_role("other")]);
     let token = |user: &'static str, revision| Caller::Token { user: user.into(), revision };
     let delegated = |role: &'static str| Caller::Delegated { roles: [role.into()].into() };
-    // Whether the caller is root, has the role `app`, and may write `w/k`.
+    // Each triple states whether the caller is root, has the role `app`, and may write `w/k`.
     let (root, app, nothing) = (Ok([true; 3]), Ok([false, true, true]), Ok([false; 3]));
     let callers = [
         (Caller::System, root),
@@ -280,7 +280,7 @@ fn a_token_from_a_later_auth_revision_is_reported_as_ahead_of_the_member() {
 }
 
 #[test]
-fn a_lease_needs_access_to_every_attached_key() {
+fn a_lease_operation_needs_access_to_every_attached_key() {
     let mut machine = with_leases();
     manage(&mut machine, &[add_role("from"), grant("from", ReadWrite, KeyRange::new("rw/", "\0"))]);
     let (overview, app) = (machine.overview(), certificate("app"));
@@ -358,8 +358,8 @@ fn decide(machine: &mut Machine, index: u64, is_executed: bool) -> Result<Respon
     }
 }
 
-/// Two requests with equal digests share a stored response. The test constructs such a collision by flipping bits, which cancel out in
-/// the digest only at some alignments, so it tries several keys and positions.
+/// Two requests with equal request hashes share a stored response. The test constructs such a collision by flipping bits. The flips
+/// cancel out in the hash only at some alignments, so the test tries several keys and positions.
 #[test]
 fn a_request_hash_collision_does_not_disclose_unreadable_keys() {
     let (base, mut collisions) = (with_leases(), 0);

@@ -57,7 +57,7 @@ fn password_of(machine: &Machine, user: &str) -> Option<Bytes> {
 }
 
 #[test]
-fn invalid_changes_are_refused() {
+fn invalid_changes_to_users_and_roles_are_refused() {
     let machine = secured();
     for (command, expected) in [
         (add_user(""), Err(UserEmpty)),
@@ -184,7 +184,7 @@ fn the_auth_store_counts_as_in_use_after_its_first_change() {
 }
 
 #[test]
-fn only_the_newest_64_token_keys_are_kept() {
+fn only_the_newest_64_token_signing_keys_are_kept() {
     let mut machine = secured();
     let (first, key) = (machine.applied_index() + 1, |number: u64| Bytes::from(number.to_string()));
     manage(

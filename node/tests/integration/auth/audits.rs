@@ -1,4 +1,4 @@
-//! The auditor keeps working under authentication, although it has no user.
+//! The consistency auditor keeps working when authentication is enabled, although it has no user account.
 
 use quorate_testbed::wait_for;
 

@@ -34,7 +34,7 @@ async fn assert_protected(bed: &Testbed, old: &RpcCaller) {
 }
 
 #[tokio::test]
-async fn a_restored_cluster_has_the_users_but_not_their_tokens() {
+async fn a_restored_cluster_keeps_the_users_but_rejects_their_old_tokens() {
     let Secured { mut bed, admin, app, .. } = secured(1, &[]).await;
     admin.ok("KV/Put", key("ro/k")).await;
     let file = bed.dir().join("backup.db").display().to_string();
@@ -101,7 +101,7 @@ async fn an_overwriting_restore_keeps_users_and_settings_and_reports_its_effects
     assert_eq!(RpcCaller::to(other_url).ok("KV/Range", key("equal")).await["count"], "1");
 }
 
-/// The file is an `etcdctl snapshot save` of etcd with the key `ro/k` and a user `app` who may read `ro/`.
+/// The file was saved from etcd with `etcdctl snapshot save`. It contains the key `ro/k` and a user `app` who may read `ro/`.
 #[tokio::test]
 async fn a_snapshot_of_etcd_keeps_its_users_and_passwords() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/auth/etcd-3.7.3.db");
@@ -124,7 +124,7 @@ async fn only_an_administrator_can_back_up_a_member_that_has_no_quorum() {
     let (url, user) = (&bed.members[survivor].client_url, format!("--user=root:{PASSWORD}"));
     backup_tool(url, &[&user, "--command-timeout=60s", "save", "--consistency=eventual", &file]);
     bed.members[survivor].kill();
-    // The survivor has no checkpoint, so its applied state predates authentication.
+    // The surviving member has no checkpoint, so its applied state is from before authentication was enabled.
     bed.members[0].start();
     quorate_testbed::wait_for("the survivor", || bed.members[0].get("/metrics"));
     let anonymous = RpcCaller::to(&bed.members[0].client_url).with("quorate-consistency", "eventual");

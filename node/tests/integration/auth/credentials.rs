@@ -149,7 +149,7 @@ async fn an_admin_port_that_is_more_exposed_than_the_client_port_serves_no_data(
 }
 
 #[tokio::test]
-async fn a_sec1_key_signs_tokens() {
+async fn an_ec_private_key_in_sec1_format_can_sign_tokens() {
     use base64::Engine;
     for (method, kind) in [("ES256", &rcgen::PKCS_ECDSA_P256_SHA256), ("ES384", &rcgen::PKCS_ECDSA_P384_SHA384)] {
         let pair = rcgen::KeyPair::generate_for(kind).unwrap();

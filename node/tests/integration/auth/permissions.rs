@@ -74,7 +74,7 @@ fn requests(prefix: &str, lease: i64) -> Vec<(&'static str, Value, bool, bool)> 
 }
 
 #[tokio::test]
-async fn each_request_needs_exactly_its_permissions() {
+async fn each_request_type_needs_exactly_the_expected_permissions() {
     let Secured { bed: _bed, admin, app, .. } = secured(1, &[]).await;
     for (lease, prefix, may_read, may_write) in
         [(1, "app", true, true), (2, "ro", true, false), (3, "wo", false, true), (4, "no", false, false)]
@@ -146,7 +146,7 @@ async fn a_lock_waiter_whose_permission_is_revoked_leaves_the_queue() {
 }
 
 #[tokio::test]
-async fn clients_can_be_forbidden_to_weaken_replication() {
+async fn an_enforced_replication_policy_cannot_be_weakened_by_clients() {
     let Secured { bed: _bed, admin, app, .. } = secured(3, &[]).await;
     admin.set("synchronous", "ANY 2 (*)").await;
     admin.set("on-timeout", "rollback").await;
@@ -171,7 +171,7 @@ async fn lock_and_election_calls_do_not_bypass_an_enforced_policy() {
     let Secured { mut bed, admin, app, .. } = secured(3, &[]).await;
     let created = app.ok("KV/Put", key("app/k")).await["header"]["revision"].clone();
     let before = app.ok("KV/Range", key("app/k")).await["kvs"].clone();
-    // The leader may have changed since the callers connected, and the member that they use must stay up.
+    // The leader may have changed since the callers connected. The member to which they are connected must stay up.
     let at = bed.leader();
     let (admin, app) = (admin.at(&bed.members[at].admin_url), app.at(&bed.members[at].client_url));
     bed.members[(at + 1) % 3].kill();

@@ -1,4 +1,4 @@
-//! Members whose state predates `AuthEnable` after a restart.
+//! Tests members that restart from a state in which `AuthEnable` has not been applied yet.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ async fn connect(url: &str) -> RpcCaller {
     caller
 }
 
-/// Repeats a call while it is unavailable. It must never succeed.
+/// Repeats a call while it fails as unavailable, and returns the final error. The call must never succeed.
 async fn final_error(caller: &RpcCaller, name: &str, request: &Value) -> String {
     until(name, || async {
         Some(caller.error(name, request.clone()).await).filter(|error| !error.starts_with("Unavailable"))

@@ -109,7 +109,7 @@ impl Member {
         Ok(self.kv().put(request).await?.into_inner().header.map_or(0, |h| h.revision))
     }
 
-    /// Retries a put until it is acknowledged. Tests do not depend on whether it is applied twice.
+    /// Retries a put until it is acknowledged. The put may be applied twice, which does not matter to the tests.
     pub async fn put_surely(&self, key: &str, value: &str) {
         until("a put is acknowledged", || async { self.put(key, value).await.ok() }).await;
     }
@@ -119,7 +119,7 @@ impl Member {
         std::net::TcpStream::connect(("127.0.0.1", self.ports.client)).is_err()
     }
 
-    /// The member's local keys with the prefix "k", from a serializable read.
+    /// Counts the member's local keys with the prefix "k", using a serializable read.
     pub async fn count_here(&self) -> Option<i64> {
         let request = RangeRequest {
             key: "k".into(),
@@ -146,7 +146,7 @@ impl Member {
         self.signal(Signal::TERM).expect("the member is running");
     }
 
-    /// Returns the exit status once, if the member has exited.
+    /// Returns the exit status if the member has exited. The status is returned only once.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.try_ended().expect("the status of the process")
     }
@@ -233,7 +233,7 @@ impl Cluster {
         member.spawn(adjust).expect("the member starts");
     }
 
-    /// Waits for a leader that reports that it is ready, and returns its position.
+    /// Waits for a leader that reports that it is ready, and returns its index in `members`.
     pub async fn leader(&self) -> usize {
         until("there is a leader", || async {
             for (at, member) in self.members.iter().enumerate().filter(|(_, m)| m.is_started()) {

@@ -42,7 +42,7 @@ fn resolves(page: &Path, link: &str) -> bool {
 }
 
 #[test]
-fn relative_links_resolve() {
+fn relative_links_in_the_manual_resolve() {
     let (mut checked, mut broken) = (0, Vec::new());
     for page in files(root(), &[".md"]) {
         let text = read(&page);
@@ -59,7 +59,7 @@ fn relative_links_resolve() {
 }
 
 #[test]
-fn pages_named_in_source_exist() {
+fn manual_pages_cited_in_source_code_exist() {
     let (mut checked, mut broken) = (0, Vec::new());
     let readme = root().join("README.md");
     for file in files(root(), &[".rs", ".proto", ".yaml", ".tpl", ".txt", ".sh", ".py", ".go", ".md"]) {
@@ -80,7 +80,7 @@ fn pages_named_in_source_exist() {
 }
 
 #[test]
-fn the_index_lists_every_page() {
+fn the_manual_index_lists_every_page() {
     let manual = root().join("docs");
     let index = read(&manual.join("README.md"));
     for page in files(&manual, &[".md"]) {

@@ -1,4 +1,4 @@
-//! Generates the references for the member's programs and gRPC services. `UPDATE=1` rewrites the pages.
+//! Generates the reference pages for the member's programs and gRPC services. `UPDATE=1` rewrites the pages.
 
 use std::process::Command;
 
@@ -56,7 +56,7 @@ fn comment(file: &FileDescriptor, path: &[i32]) -> String {
 }
 
 #[test]
-fn the_grpc_reference_is_current() {
+fn the_grpc_reference_is_up_to_date() {
     let pool = DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("valid descriptors");
     let mut body = String::from(
         "Members serve these services in addition to [etcd's](etcd-compatibility.md): `quorate.admin.v1` on the admin port, and \

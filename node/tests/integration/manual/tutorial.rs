@@ -1,7 +1,7 @@
 //! Runs the tutorial's `sh` blocks in one shell. A `text` block is the exact output of the block before it.
 //!
-//! The built programs replace the installation step, and free ports replace the fixed ones. `quoratectl` is in another
-//! package, so run this test with `--workspace` or build it first.
+//! The test uses the built programs instead of the tutorial's installation step, and free ports instead of its fixed ports.
+//! `quoratectl` is in another package, so run this test with `--workspace` or build `quoratectl` first.
 
 use std::collections::BTreeMap;
 use std::path::Path;

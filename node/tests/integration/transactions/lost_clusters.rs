@@ -9,7 +9,7 @@ const A: usize = 1;
 const B: usize = 2;
 const CLUSTERS: [&str; 3] = ["c", "a", "b"];
 const CLIENT_ID: &str = "00000000-0001-7000-8000-000000000001";
-/// A transaction of an unknown coordinator. Its lock delays the vote of cluster `a`.
+/// The ID of a transaction whose coordinator is unknown. Its key lock delays the vote of cluster `a` on the transaction under test.
 const BLOCKER: &str = "1.1.1";
 
 /// A transaction that writes `x=new` in `a` and in `b`.
@@ -79,7 +79,7 @@ impl StalledTransaction {
         output
     }
 
-    /// Restores a cluster at its old address. A `token` gives it another cluster ID.
+    /// Restores a cluster at its old address. If `token` is given, the restored cluster has a different cluster ID.
     async fn restore(&mut self, at: usize, token: Option<&str>) {
         let cluster = &mut self.clusters[at];
         if cluster.members[0].is_running() {
@@ -89,7 +89,7 @@ impl StalledTransaction {
         cluster.flags = token.iter().map(|token| format!("--initial-cluster-token={token}")).collect();
         cluster.run(0, "new");
         cluster.leader().await;
-        // A participant only reads from other clusters, so it needs no confirmation.
+        // A restored participant only reads from other clusters, so it does not need `--confirm-participants`.
         self.backup(at, if at == COORDINATOR { "restore --confirm-participants" } else { "restore" });
     }
 
@@ -134,7 +134,7 @@ async fn a_commit_completes_after_a_restore_even_if_the_backup_lacks_the_decisio
 }
 
 #[tokio::test]
-async fn an_outcome_that_no_cluster_knows_waits_for_an_administrator() {
+async fn a_transaction_whose_outcome_no_cluster_knows_waits_for_an_administrator() {
     for (resolver, token) in [(COORDINATOR, None), (B, Some("other"))] {
         let mut stalled = StalledTransaction::start().await;
         assert_eq!(stalled.member(B).get("x").await.unwrap(), None, "an undecided write does not block reads");
@@ -155,7 +155,7 @@ async fn an_outcome_that_no_cluster_knows_waits_for_an_administrator() {
 }
 
 #[tokio::test]
-async fn a_destroyed_participant_can_be_abandoned_and_still_commits_if_it_returns() {
+async fn an_unreachable_participant_can_be_abandoned_and_still_commits_if_it_returns() {
     let mut stalled = StalledTransaction::start().await;
     stalled.commit_without_b().await;
     stalled.expect(COORDINATOR, "--gone a resolve ID", 2, "is reachable");
@@ -169,7 +169,7 @@ async fn a_destroyed_participant_can_be_abandoned_and_still_commits_if_it_return
 }
 
 #[tokio::test]
-async fn a_restored_copy_does_not_write_to_participants_until_they_are_confirmed() {
+async fn a_restored_cluster_does_not_write_to_participants_until_they_are_confirmed() {
     let (source, dir) = ([Cluster::start(1, &[])], tempfile::tempdir().expect("a directory"));
     introduce(&source, &["a"], "http").await;
     let file = dir.path().join("backup").display().to_string();

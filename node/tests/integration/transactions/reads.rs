@@ -51,7 +51,8 @@ async fn count(member: &Member, limit: Duration) -> Result<i64, Status> {
     Ok(member.kv().range(within(limit, range)).await?.get_ref().count)
 }
 
-/// Returns `None` after an unrelated error, such as a deadline that a slow member missed.
+/// Whether a read was blocked by a prepared write. Returns `None` after an unrelated error, such as a deadline that a slow member
+/// missed.
 fn is_blocked<T>(result: Result<T, Status>) -> Option<bool> {
     result.map_or_else(|error| error.message().contains("key is locked").then_some(true), |_| Some(false))
 }
@@ -67,8 +68,8 @@ async fn a_read_skips_a_prepared_three_phase_write_only_while_a_vote_is_missing(
     for member in [b, c] {
         prepare(member, 1, "k/1", &acceptors).await;
     }
-    // The coordinator may have checked its fence by now, so the read must wait. Only a takeover, which aborts the transaction, could
-    // end the wait.
+    // The coordinator may have checked the transaction's fence by now, so the read must wait. Only a takeover by the participants,
+    // which aborts the transaction, could end the wait.
     let result = count(a, BRIEF).await;
     let inspected = ParticipantClient::new(channel(a)).inspect(pb::InspectRequest { id: id(1) }).await;
     assert!(result.is_err() || inspected.expect("it serves").get_ref().commit == Some(false), "{result:?}");
@@ -88,11 +89,12 @@ async fn reading_an_election_leader_waits_for_a_prepared_write_to_a_candidate() 
 }
 
 #[tokio::test]
-async fn a_restarted_read_delays_votes_on_other_members() {
+async fn a_restarted_read_delays_transaction_votes_on_other_members() {
     let cluster = Cluster::start(3, &[]);
     let (reader, voter) = (&cluster.members[0], &cluster.members[1]);
     let mut rounds = 0;
-    // A slow member may take its first view so late that the read never restarts. The test then repeats with new transactions.
+    // A slow member may obtain its first view of the state so late that the read never has to restart. The test then repeats with new
+    // transactions.
     until("a vote waits for a read", || {
         rounds += 1;
         let [first, second, third] = [1, 2, 3].map(|step| 3 * (rounds - 1) + step);

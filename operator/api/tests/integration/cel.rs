@@ -95,7 +95,7 @@ fn anti_affinity_requires_the_hostname_failure_domain() {
 }
 
 #[test]
-fn custom_timing_must_be_complete_and_allow_three_heartbeats() {
+fn custom_timing_needs_both_fields_and_an_election_timeout_of_at_least_three_heartbeats() {
     accepted(&cluster("orders", custom(Some("50ms"), Some("150ms"))));
     accepted(&cluster("orders", custom(Some("500ms"), Some("2s"))));
     refused(&cluster("orders", custom(Some("50ms"), Some("149ms"))), &["election", "3 heartbeats", "raise"]);
@@ -173,7 +173,7 @@ fn retention_format_must_match_the_compaction_mode() {
 }
 
 #[test]
-fn pausing_and_scaling_are_always_editable() {
+fn the_paused_and_replicas_fields_can_always_be_edited() {
     let old = cluster("orders", |_| {});
     let new = cluster("orders", |spec| {
         spec.paused = true;

@@ -1,6 +1,6 @@
 //! Checks that the committed CRDs match the Rust types, and that their schemas are well formed.
 //!
-//! `UPDATE=1 cargo test -p quorate-api` regenerates them.
+//! `UPDATE=1 cargo test -p quorate-api` regenerates the committed CRDs.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -174,8 +174,8 @@ fn scale_subresource_and_printer_columns_refer_to_existing_fields() {
     }
 }
 
-/// kustomize updates only the name references in its configuration. A missing reference leaves pods waiting for a Secret that does not
-/// exist.
+/// kustomize updates only the name references that are listed in its configuration. If one is not listed, pods wait for a Secret that
+/// does not exist.
 #[test]
 fn kustomize_configuration_lists_every_name_reference() {
     const ENDS: [&str; 9] = [

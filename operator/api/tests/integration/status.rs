@@ -33,7 +33,7 @@ fn status() -> ConsistentClusterStatus {
 }
 
 #[test]
-fn volatile_values_alone_do_not_trigger_a_write() {
+fn changes_to_volatile_values_alone_do_not_trigger_a_status_write() {
     let changes: [fn(&mut ConsistentClusterStatus); 7] = [
         |s| s.last_observed_time = None,
         |s| s.raft.as_mut().unwrap().commit_index += 1,
@@ -51,7 +51,7 @@ fn volatile_values_alone_do_not_trigger_a_write() {
 }
 
 #[test]
-fn every_significant_change_triggers_a_write() {
+fn every_significant_change_triggers_a_status_write() {
     let changes: [fn(&mut ConsistentClusterStatus); 8] = [
         |s| s.observed_generation = Some(4),
         |s| s.replicas = 5,

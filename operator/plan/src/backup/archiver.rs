@@ -1,4 +1,4 @@
-//! Keeps one archiver pod for a schedule, and reports the restorable window.
+//! Keeps one log archiver pod running for a backup schedule, and reports the point-in-time restore window.
 
 use quorate_api::backup::{ARCHIVING, PointInTimeWindow, ScheduledBackupStatus};
 use quorate_api::units;
@@ -10,8 +10,8 @@ use crate::model::backup::BackupProblem;
 
 /// The archiver's default for `--max-lag`.
 const DEFAULT_MAX_LAG_MS: u64 = 10_000;
-/// Minimum age at which an archiver pod counts as working. A younger pod may report its predecessor's window before it has tried an
-/// upload.
+/// Minimum age at which an archiver pod counts as working. A younger pod may report the previous pod's restore window before it has
+/// tried an upload itself.
 const PROVEN_AFTER_MS: u64 = 20_000;
 /// Age at which a pod whose credentials are rejected is replaced, because a pod reads its credentials only at startup.
 const RELOAD_AFTER_MS: u64 = 300_000;
@@ -20,11 +20,11 @@ const RELOAD_AFTER_MS: u64 = 300_000;
 #[derive(Deserialize, Debug, Clone, PartialEq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct ArchiverReport {
-    /// The history that is being archived. It is set once the archiver has listed the repository.
+    /// The backup history to which the log is being archived. It is set once the archiver has listed the repository.
     pub history: Option<String>,
     pub window: Option<PointInTimeWindow>,
     pub lag_seconds: Option<f64>,
-    /// How often this process had to begin a new window, because entries were missing or damaged.
+    /// How many times this process had to begin a new restore window because log entries were missing or damaged.
     #[serde(default)]
     pub gaps: u64,
     pub error: Option<BackupProblem>,
@@ -122,13 +122,16 @@ fn health(report: ArchiverReport, lag_max: f64) -> Result<(&'static str, String)
         }
         ArchiverReport { gaps: gaps @ 1.., .. } => Ok((
             BackupProblem::RESUMED_AFTER_GAP,
-            format!("status.window can be restored, but a period before it is missing or damaged (gap {gaps})"),
+            format!(
+                "status.window can be restored, but an earlier period of the archive is missing or damaged (gap {gaps})"
+            ),
         )),
         ArchiverReport { .. } => Ok(("UpToDate", "any revision or time in status.window can be restored".to_owned())),
     }
 }
 
-/// Adds the window and the condition Archiving. While the archiver is down, the window is that of the last scan.
+/// Adds the point-in-time restore window and the condition Archiving to the status. While the archiver is down, the window comes from
+/// the last repository scan.
 pub fn report_archiver(input: &ScheduleInput<'_>, plan: ArchiverPlan, status: &mut ScheduledBackupStatus) {
     let Some(report) = plan.report else {
         status.window = None;

@@ -31,7 +31,7 @@ pub fn suffixed(name: &str, suffix: &str) -> String {
     format!("{}-{suffix}", stem.trim_end_matches('-'))
 }
 
-/// Eight hexadecimal digits that are stable across releases.
+/// Hashes `text` to eight hexadecimal digits. The result is stable across releases.
 pub fn short_hash(text: &str) -> String {
     format!("{:08x}", quorate_api::names::seed(text) & 0xffff_ffff)
 }

@@ -1,4 +1,4 @@
-//! The lifecycle of one ConsistentBackup. It always reaches `Completed` or `Failed` by its deadline.
+//! The lifecycle of one ConsistentBackup. A backup always reaches `Completed` or `Failed` by its deadline.
 
 use quorate_api::backup::{
     BackedUpCluster, BackupPhase, ConsistentBackup, ConsistentBackupStatus, LABEL_SCHEDULE_UID, READY,
@@ -38,7 +38,7 @@ pub fn remaining_ms(backup: &ConsistentBackup, now_ms: u64) -> u64 {
     created_ms(backup).saturating_add(deadline_ms(&backup.spec.settings)).saturating_sub(now_ms)
 }
 
-/// Returns why a backup has failed or is blocked. The later loss of a completed backup does not count.
+/// Returns why a backup has failed or is blocked. A backup that completed and was lost later has no such problem.
 pub(super) fn reported_problem(backup: &ConsistentBackup) -> Option<BackupProblem> {
     let status = backup.status.as_ref().filter(|status| status.phase != BackupPhase::Completed)?;
     BackupProblem::of(status.conditions.first()?)
@@ -55,7 +55,8 @@ pub fn start_refusal(backup: &ConsistentBackup, now_ms: u64) -> Option<BackupPro
     if backup.phase() == BackupPhase::Running {
         Some(BackupProblem::new("JobDeleted", format!("Job {} was deleted before it finished", backup_name(backup))))
     } else if schedule.is_some_and(|uid| meta.owner_references.iter().flatten().all(|owner| owner.uid != *uid)) {
-        // Tools that restore a namespace drop owners and status. If each copied backup ran again, retention would delete the real backups.
+        // Tools that restore a namespace drop owner references and statuses. If each restored ConsistentBackup ran again, the retention
+        // policy would delete the original backups.
         Some(BackupProblem::new(
             "Orphaned",
             "this resource is a copy of an earlier scheduled backup, so the backup is not run again",

@@ -1,8 +1,8 @@
 //! Checks that the backups listed in resource statuses still exist in the repository.
 //!
-//! The operator has no access to the storage. An archiver already scans the backups of its history. For all other backups, a
-//! short-lived pod runs `quorate-backup scan`. One resource is responsible for each folder: a schedule if there is one, and otherwise
-//! the newest completed backup.
+//! The operator has no access to the storage. An archiver already scans the backups of the backup history that it writes to. For all
+//! other backups, a short-lived pod runs `quorate-backup scan`. One resource is responsible for each repository folder: a schedule if
+//! there is one, and otherwise the newest completed backup.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ const SCHEDULED_INTERVAL_MS: u64 = 5 * MINUTE_MS;
 const INTERVAL_MAX_MS: u64 = 60 * MINUTE_MS;
 /// The longest interval between scans of a backup that is not in any schedule's status, after its last check has failed.
 const RETRY_INTERVAL_MS: u64 = 10 * MINUTE_MS;
-/// Maximum number of backups per scan. Their results must fit in the 2,000 bytes of a termination message that remain if the pod has
+/// Maximum number of backups per scan. The results must fit in the pod's termination message, which has 2,000 bytes if the pod has
 /// sidecars.
 const PATHS_MAX: usize = 120;
 
@@ -49,7 +49,7 @@ pub struct ScanRequest {
     pub repository_hash: String,
     /// The backups to check, each as `CLUSTER/HISTORY/NAME`.
     pub backups: Vec<String>,
-    /// `CLUSTER/HISTORY` of an archive whose archiver does not report.
+    /// The log archive to check, as `CLUSTER/HISTORY`. It is set if that archive's archiver does not report its status.
     pub log: Option<String>,
 }
 
@@ -70,7 +70,7 @@ pub struct ScanInput<'a> {
     pub backups: &'a [ConsistentBackup],
     pub archiver: Option<&'a ArchiverScan>,
     pub pod: Option<&'a ScanPod>,
-    /// The time before the archiver was queried, so that the age of its scan is never understated.
+    /// The current time, taken before the archiver was queried, so that the age of the archiver's scan is never understated.
     pub now_ms: u64,
 }
 
@@ -128,7 +128,7 @@ pub fn plan_scan(input: &ScanInput<'_>) -> ScanPlan {
     for resource in &folder {
         let Some(before) = CheckedBackup::of_resource(resource) else { continue };
         let after = input.rechecked(before.clone(), &folder);
-        // An archiver confirms its backups every minute. Avoid a status write for each confirmation.
+        // An archiver confirms every minute that its backups still exist. Avoid a status write for each confirmation.
         let is_routine = input.is_covered(&after) && after.checked_ms() < before.checked_ms() + SCHEDULED_INTERVAL_MS;
         if after.check.reason != before.check.reason || (after.check != before.check && !is_routine) {
             let mut changed = resource.clone();
@@ -166,7 +166,7 @@ impl ScanInput<'_> {
         (age_ms < SCHEDULED_INTERVAL_MS).then(|| (scan, self.now_ms.saturating_sub(age_ms)))
     }
 
-    /// Whether the archiver scans this backup, so that no pod has to.
+    /// Whether the archiver scans this backup, so that no scan pod is needed for it.
     fn is_covered(&self, known: &CheckedBackup) -> bool {
         self.found_by_archiver(&known.backup).is_some()
     }
@@ -195,7 +195,8 @@ impl ScanInput<'_> {
         Some((request.time_ms, result.as_ref().map_err(Clone::clone).and_then(|output| worst(output))))
     }
 
-    /// Applies the latest scan, unless it began before the last check or before the backup was complete.
+    /// Updates a backup's last check from the latest scan. A scan that began before the last check, or before the backup was complete,
+    /// is ignored.
     fn rechecked(&self, known: CheckedBackup, folder: &[ConsistentBackup]) -> CheckedBackup {
         let findings = self.found_by_archiver(&known.backup).into_iter().chain(self.found_by_pod(&known.backup));
         // Times in a status are rounded down to seconds.
@@ -204,7 +205,7 @@ impl ScanInput<'_> {
         let (name, location) = (&known.backup.backup_name, self.settings.repository.location());
         let (reason, message) = match state {
             Ok(ScannedState::Intact) => (BackupCheck::INTACT.to_owned(), None),
-            // A lost backup keeps its reason until a scan finds the backup again.
+            // A backup that is known to be lost keeps the reason of its last check until a scan finds the backup again.
             Ok(ScannedState::Missing) if known.check.reason != BackupCheck::DAMAGED && known.check.is_lost() => {
                 (known.check.reason, known.check.message)
             }
@@ -237,8 +238,8 @@ impl ScanInput<'_> {
         named.flatten().any(|backup| backup.backup_name == known.backup.backup_name)
     }
 
-    /// Whether a backup is due for a scan. The interval starts at one minute and doubles, so that storage that drops new objects is
-    /// noticed early.
+    /// Whether a backup is due for a scan. The interval starts at one minute and then doubles, so that the operator notices early if
+    /// the storage loses new objects.
     fn is_due(&self, known: &CheckedBackup) -> bool {
         let longest_ms = if self.is_in_schedule_status(known) {
             SCHEDULED_INTERVAL_MS

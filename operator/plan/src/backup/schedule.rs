@@ -20,14 +20,15 @@ use super::validate::{check_archive, check_settings, deadline_ms, invalid_spec};
 use super::{short_hash, suffixed};
 use crate::model::backup::BackupProblem;
 
-/// The number of finished ConsistentBackups that are kept. It also limits the retry delay, which doubles with each failure.
+/// The number of finished ConsistentBackups that are kept. It also limits how many times the retry delay doubles after consecutive
+/// failures.
 const HISTORY_MAX: usize = 7;
 const FIRST_RETRY_MS: u64 = 30_000;
 
 #[derive(Debug)]
 pub struct ScheduleInput<'a> {
     pub schedule: &'a ConsistentScheduledBackup,
-    /// The clusters, or why no backup can start.
+    /// The clusters to back up, or the reason why no backup can start.
     pub sources: Result<&'a [BackupSource], BackupProblem>,
     /// The backups that the schedule owns, oldest first.
     pub backups: &'a [ConsistentBackup],
@@ -37,7 +38,7 @@ pub struct ScheduleInput<'a> {
 #[derive(Debug)]
 pub struct SchedulePlan {
     pub start: Option<ScheduledRun>,
-    /// ConsistentBackups to delete first. Their stored data is not affected.
+    /// The ConsistentBackup resources to delete first. Their backups in the repository are not affected.
     pub delete: Vec<String>,
     /// The new status. Its only condition is Ready; [`crate::backup::archiver::report_archiver`] adds Archiving.
     pub status: ScheduledBackupStatus,
@@ -52,8 +53,8 @@ pub struct ScheduledRun {
 /// Validates a schedule's spec, and checks it for conflicts with the `others` that the operator knows.
 ///
 /// # Errors
-/// Fails if the spec is invalid, or if an older schedule writes to the same folder, because this schedule's retention would delete its
-/// backups.
+/// Fails if the spec is invalid. Also fails if an older schedule writes to the same folder, because this schedule's retention policy
+/// would delete the older schedule's backups.
 pub fn check_schedule<'a>(
     schedule: &ConsistentScheduledBackup,
     mut others: impl Iterator<Item = &'a ConsistentScheduledBackup>,
@@ -84,8 +85,8 @@ pub fn check_schedule<'a>(
 /// Validates a backup against the `schedules` that the operator knows.
 ///
 /// # Errors
-/// Fails if a schedule uses the folder for another set of clusters. A restore of the newest state would then mix a consistent cut with
-/// a later state.
+/// Fails if a schedule uses the same folder for a different set of clusters. Restoring the newest state would then combine one
+/// cluster's backup from a consistent cut with a later backup of another cluster.
 pub fn check_backup<'a>(
     backup: &ConsistentBackup,
     mut schedules: impl Iterator<Item = &'a ConsistentScheduledBackup>,
@@ -171,17 +172,18 @@ impl ScheduleInput<'_> {
         reported_problem(backup).is_some() && backup.spec.settings != self.schedule.spec.settings
     }
 
-    /// Whether a backup belongs to the clusters' current histories and is in the current repository.
+    /// Whether a backup is in the current repository and belongs to each cluster's current backup history, which changes with every
+    /// restore.
     fn is_current(&self, backup: &VerifiedBackup) -> bool {
         Some(&backup.source_hash) == self.source_hash().as_ref()
     }
 
-    /// The newest backup, if it is current and not lost.
+    /// Returns the schedule's newest backup, unless it is lost, is in a previous repository, or predates a restore.
     fn current_backup<'s>(&self, status: &'s ScheduledBackupStatus) -> Option<&'s VerifiedBackup> {
         status.last_verified_backup.as_ref().filter(|backup| self.is_current(backup) && status.lost_backup.is_none())
     }
 
-    /// Counts how many of the newest backups in a row were each started to replace a lost backup.
+    /// Returns the number of consecutive most recent backups that were started to replace a lost backup.
     fn replacements(&self) -> usize {
         let replaces = |pair: &&[ConsistentBackup]| {
             let lost =
@@ -203,7 +205,7 @@ impl ScheduleInput<'_> {
                 let failed_ms = newest.status.as_ref().and_then(|status| unix_ms(status.completion_time.as_ref()?));
                 Some(failed_ms.unwrap_or(last_ms) + (FIRST_RETRY_MS << (failures.min(HISTORY_MAX) - 1)))
             }
-            // Back off, so that storage that loses every backup does not keep the cluster busy with new ones.
+            // Back off, so that the cluster is not kept busy with new backups if the storage loses every one of them.
             _ if status.lost_backup.as_ref().is_some_and(|lost| self.is_current(lost)) => match self.replacements() {
                 0 => Some(immediately),
                 count => Some(last_ms + (FIRST_RETRY_MS << count.min(HISTORY_MAX - 1))),
@@ -224,7 +226,7 @@ impl ScheduleInput<'_> {
         due_ms.checked_add(deadline_ms(&self.schedule.spec.settings))
     }
 
-    /// Why no backup can start, or why the latest has failed. A failure remains visible while its retry runs.
+    /// Returns why no backup can start, or why the latest backup has failed. A failure is still reported while its retry runs.
     fn obstacle(&self, status: &ScheduledBackupStatus) -> Option<BackupProblem> {
         let completed_ms = CheckedBackup::of_schedule(status).map(|newest| newest.started_ms());
         let later = self.backups.iter().rev().take_while(|backup| Some(created_ms(backup)) > completed_ms);
@@ -232,13 +234,14 @@ impl ScheduleInput<'_> {
         self.sources.clone().err().or_else(failure)
     }
 
-    /// The loss of the newest backup, which is reported until another is verified.
+    /// Returns the problem to report if the schedule's newest backup is lost. It is reported until another backup is verified.
     fn loss(&self, status: &ScheduledBackupStatus) -> Option<BackupProblem> {
         status.lost_backup.as_ref().filter(|lost| self.sources.is_err() || self.is_current(lost))?;
         let BackupProblem { reason, message } = check_problem(status.last_check.as_ref()?)?;
         let next = match self.obstacle(status) {
             Some(obstacle) => format!("the replacement backup is blocked by {obstacle}"),
-            // The Job of the next backup has applied its retention, and is about to end.
+            // The next backup's Job has already deleted this backup under the retention policy and is about to finish, so report
+            // progress instead of a loss.
             None if reason == BackupCheck::EXPIRED && !self.backups.iter().all(ConsistentBackup::is_finished) => {
                 return Some(BackupProblem::in_progress(message));
             }
@@ -253,7 +256,9 @@ impl ScheduleInput<'_> {
             return Err(problem);
         }
         let waiting = || {
-            BackupProblem::in_progress("waiting for the first verified backup with this repository and cluster history")
+            BackupProblem::in_progress(
+                "waiting for the first verified backup of the cluster's current history in this repository",
+            )
         };
         let backup = self.current_backup(status).ok_or_else(waiting)?;
         let resource = self.backups.iter().find(|resource| backup_name(resource) == backup.backup_name);

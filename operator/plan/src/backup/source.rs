@@ -7,7 +7,7 @@ use crate::model::defaults::Defaults;
 use crate::model::intent::{Intent, RefusedSpec, ValidatedCluster};
 use crate::model::observation::{Observation, SharedObjects};
 
-/// A cluster that serves requests.
+/// A serving cluster from which a backup can be taken.
 #[derive(Debug, Clone)]
 pub struct BackupSource {
     pub cluster: ValidatedCluster,
@@ -40,7 +40,7 @@ impl BackupSource {
         Ok(BackupSource { cluster: with_defaults(cluster, defaults), status })
     }
 
-    /// From cluster version 0.3, every member streams its log, and serves backups on the admin port, which needs no login.
+    /// Whether members stream their log and serve backups on the admin port, which needs no login. They do from cluster version 0.3.
     pub fn has_backup_api(&self) -> bool {
         !matches!(self.status.cluster_version.as_deref(), None | Some("0.1" | "0.2"))
     }

@@ -1,4 +1,4 @@
-//! A completed backup, and what the last check of the repository found.
+//! A completed backup, and the result of the last check that it is still in the repository.
 
 use quorate_api::ConditionStatus;
 use quorate_api::backup::{
@@ -48,7 +48,8 @@ impl CheckedBackup {
 
     /// Whether the retention policy of a later backup in `folder` allows this backup to be deleted.
     pub fn is_expired(&self, folder: &[ConsistentBackup], now_ms: u64) -> bool {
-        // A Job applies its retention policy before it exits, so the history of a running backup is not known yet.
+        // A Job applies its retention policy before it exits, so running backups count too. Their status lists no backup history yet,
+        // so they match any history.
         let has_same_history = |status: &ConsistentBackupStatus| {
             status.clusters.iter().all(|theirs| self.backup.clusters.iter().any(|own| own.history == theirs.history))
         };
@@ -82,7 +83,7 @@ impl CheckedBackup {
     }
 }
 
-/// Whether two different histories have the same dataset ID, which is the first field of a history's name.
+/// Whether two different backup histories have the same dataset ID, which is the first field of a history's name.
 fn is_related(history: &str, other: &str) -> bool {
     history != other && history.split_once('-').map(|(id, _)| id) == other.split_once('-').map(|(id, _)| id)
 }
@@ -91,13 +92,13 @@ fn intact(time: &str) -> BackupCheck {
     BackupCheck { time: time.to_owned(), reason: BackupCheck::INTACT.to_owned(), message: None }
 }
 
-/// Why a check did not confirm its backup. None if the backup is intact.
+/// Returns why a repository check did not find the backup intact, or `None` if it did.
 pub(super) fn check_problem(check: &BackupCheck) -> Option<BackupProblem> {
     (check.reason != BackupCheck::INTACT)
         .then(|| BackupProblem::new(&check.reason, check.message.clone().unwrap_or_default()))
 }
 
-/// Stores a check in a completed backup, and derives its condition Ready from it.
+/// Stores the result of a repository check in a completed backup's status, and derives the condition Ready from that result.
 pub(super) fn record_check(resource: &mut ConsistentBackup, check: BackupCheck, now_ms: u64) {
     let (name, generation) = (backup_name(resource), resource.metadata.generation);
     let status = resource.status.get_or_insert_default();

@@ -48,7 +48,7 @@ pub(crate) fn set_authentication(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_
         let corrected = pass.record_of(leader.id()).and_then(|seed| fix_template(pass, seed));
         return corrected.or(Some(Decision::Wait(waiting)));
     }
-    // The wait does not block other concerns, because an upgrade of the members may be the remedy.
+    // Do not block the other planner rules while waiting, because an upgrade of the members may be the remedy.
     pass.aside.push(waiting);
     None
 }

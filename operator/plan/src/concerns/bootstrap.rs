@@ -1,6 +1,7 @@
-//! Bootstraps a cluster exactly once. The seed serves no client until the cluster's existence is recorded durably.
+//! Bootstraps a cluster exactly once. The first member (the seed) serves no clients until the operator has durably recorded that the
+//! cluster exists.
 //!
-//! After that, an empty disk means a lost member and never starts a new cluster.
+//! Once that is recorded, a member with an empty disk counts as lost and never bootstraps a new cluster.
 
 use quorate_api::{DataOrigin, names};
 
@@ -32,17 +33,18 @@ pub(crate) fn bootstrap(pass: &mut Pass<'_>) -> Next {
     }
     if pass.cluster.identity.origin == DataOrigin::Volumes {
         pass.operate(Operation::Recover, None);
-        // Recreate all records before any member starts, because a restarted member may report an outdated configuration.
+        // Recreate all member records (StatefulSets) before any member starts, because a restarted member may report an outdated
+        // configuration.
         return remember(pass);
     }
-    // A record gets a member ID or `StartAs::Member` only after the bootstrap marker is written. So the cluster exists, and only the
-    // marker was lost.
+    // A member record (StatefulSet) gets a member ID or `StartAs::Member` only after the bootstrap marker is written. If a record has
+    // either, the cluster exists and only the marker was lost.
     if pass.view.records.values().any(|r| r.member_id.is_some() || r.start == Some(StartAs::Member)) {
         return None;
     }
     let mut records = pass.records();
     records.sort_by_key(|r| (r.deletion == Deletion::Requested, r.created_ms, r.name.as_str()));
-    // These members have never acknowledged a write, so deleting them loses nothing.
+    // Remove surplus and deleted bootstrap members. They have never acknowledged a write, so no data is lost.
     for extra in records.iter().filter(|r| r.deletion == Deletion::Requested).chain(records.iter().skip(1)) {
         let done = abort_restore(pass).or_else(|| clean_up(pass, extra));
         if done.is_some() {

@@ -1,8 +1,8 @@
-//! Resolves the competition between voters and a new member for nodes and pod quota.
+//! Decides which member gets a node or pod quota when existing voters and a new member compete for it.
 //!
-//! An existing voter has priority: no learner starts while the voter is unscheduled, and a learner that may have taken its node or
-//! quota is removed. A voter that is being replaced releases its node if there is no spare node, and restarts if the learner still
-//! cannot run.
+//! An existing voter has priority: no learner starts while a voter's pod is unscheduled, and a learner that may have taken the voter's
+//! node or quota is removed. If there is no spare node, a voter that is being replaced is stopped to free its node for the learner. It
+//! is restarted if the learner still cannot run.
 
 use quorate_api::PodAntiAffinity;
 
@@ -19,10 +19,10 @@ use crate::view::{ClusterView, ConfirmedLeader, DiskState};
 
 /// How long the scheduler may search for a spare node before another member must release its node.
 const SPARE_NODE_WAIT_MS: u64 = 15_000;
-/// Maximum age of a learner's pod for which a voter is stopped. This leaves time for the voter to terminate before the pod counts as
-/// failed, at `RESTART_MS_MAX`.
+/// A voter is stopped to free its node for a learner only while the learner's pod is at most this old. This leaves the voter time to
+/// terminate before the learner's pod reaches `RESTART_MS_MAX` and counts as failed.
 const VACATE_UNTIL_MS: u64 = 75_000;
-/// Maximum time between a member releasing its node and the creation of its next pod, which is one termination grace period.
+/// Maximum time from when a member releases its node until its next pod is created. It equals one termination grace period.
 const HANDOVER_MS: u64 = 30_000;
 
 fn age_ms(pass: &Pass<'_>, pod: &Pod) -> u64 {
@@ -37,7 +37,7 @@ fn exceeds_quota(record: &MemberRecord) -> bool {
     record.pod.is_none() && record.refused.as_ref().is_some_and(|why| why.contains("exceeded quota"))
 }
 
-/// The voters that have their data and should run, but lack a node or quota.
+/// Returns the voters that have their data and should be running, but whose pods lack a node or resource quota.
 fn unscheduled_voters<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>) -> Vec<&'a MemberRecord> {
     let should_run = |r: &MemberRecord| r.running == Running::Started && pass.view.disk(r) == DiskState::Sound;
     pass.voter_records(leader).into_iter().filter(|r| should_run(r) && (is_unplaced(r) || exceeds_quota(r))).collect()
@@ -47,8 +47,8 @@ fn stays(pass: &Pass<'_>, voter: &MemberRecord) -> bool {
     voter.retirement.is_none() && pass.replaced.is_none_or(|replaced| replaced.record.name != voter.name)
 }
 
-/// Whether an unscheduled voter still has priority over learners. The priority expires, or a voter whose node is gone would block the
-/// repair of all other members.
+/// Whether an unscheduled voter still has priority over learners. The priority must expire, because a voter whose node is gone would
+/// otherwise block the replacement of all other members.
 fn has_priority(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, voter: &MemberRecord) -> bool {
     let limit_ms = pass.cluster.replace_after_ms.map_or(LEARNER_DEADLINE_MS, |ms| ms.min(LEARNER_DEADLINE_MS));
     silence_ms(leader, voter) < limit_ms
@@ -80,7 +80,8 @@ fn may_displace(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, learner: &MemberRe
     !is_unplaced(learner) && pod.scheduled_ms.is_some_and(came_later) && may_share_domain(pass, leader, learner, voter)
 }
 
-/// Removes a learner that may occupy the node or quota that a voter needs. The learner is not promoted until this is decided.
+/// Removes a learner that may occupy the node or quota that a voter needs. The learner is not promoted until it is clear whether it
+/// must be removed.
 pub(crate) fn yield_to_voter(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, learner: &MemberRecord) -> Next {
     let outranks = |voter: &MemberRecord| stays(pass, voter) || (was_resumed(pass, voter) && has_failed(pass, learner));
     let voter = unscheduled_voters(pass, leader).into_iter().find(|voter| {
@@ -92,8 +93,8 @@ pub(crate) fn yield_to_voter(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, l
     Some(abandon(pass, leader, learner, displacement(voter)))
 }
 
-/// Returns a reason to remove a learner early. This applies if the learner's failure domain prevents its promotion, and a voter is
-/// still unscheduled after its priority has expired.
+/// Returns a reason to remove a learner before its deadline. That happens if the learner's failure domain prevents its promotion, and a
+/// voter is still unscheduled after that voter's priority over learners has expired.
 pub(crate) fn lasting_displacement(
     pass: &Pass<'_>,
     leader: ConfirmedLeader<'_>,
@@ -104,10 +105,10 @@ pub(crate) fn lasting_displacement(
 }
 
 fn displacement(voter: &MemberRecord) -> String {
-    format!("the learner may occupy the node or the quota that voter {} needs", voter.name)
+    format!("the learner may be using the node or resource quota that voter {} needs", voter.name)
 }
 
-/// Whether the learner's pod is past its startup time, and still cannot be scheduled or cannot start.
+/// Whether the time allowed for starting the learner's pod has passed, and the pod still cannot be scheduled or cannot start.
 fn has_failed(pass: &Pass<'_>, learner: &MemberRecord) -> bool {
     ClusterView::refusal(learner).is_some()
         && learner.pod.as_ref().is_some_and(|pod| age_ms(pass, pod) > RESTART_MS_MAX)
@@ -122,8 +123,8 @@ fn can_resume(pass: &Pass<'_>, voter: &MemberRecord) -> bool {
         && !pass.is_fenced(voter)
 }
 
-/// Whether the outgoing voter was recently restarted after being stopped for a learner. This is inferred from a pod created long enough
-/// after the voter was marked for removal.
+/// Whether the voter that is being replaced was recently restarted after it had been stopped to free its node for a learner. This is
+/// assumed if its pod was created long enough after the voter was marked for removal.
 fn was_resumed(pass: &Pass<'_>, voter: &MemberRecord) -> bool {
     let Some(pod) = &voter.pod else { return false };
     can_resume(pass, voter)
@@ -148,8 +149,8 @@ fn requires_own_node(pass: &Pass<'_>) -> bool {
         || own_rules.is_some_and(|rules| !rules.required_during_scheduling_ignored_during_execution.is_empty())
 }
 
-/// With required anti-affinity and no spare node, the outgoing member's pod keeps its successor from being scheduled. It is stopped first,
-/// provided that all other voters are caught up and form a quorum.
+/// Stops the member that is being replaced, to free its node. With required anti-affinity and no spare node, its pod would keep the
+/// replacement from being scheduled. The member is stopped only if all other voters are caught up and form a quorum.
 pub(crate) fn vacate_node(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, successor: &MemberRecord) -> Next {
     let pending = successor.pod.as_ref().filter(|pod| pod.termination == Termination::No)?;
     if !requires_own_node(pass) || !is_unplaced(successor) || age_ms(pass, pending) < SPARE_NODE_WAIT_MS {
@@ -160,7 +161,8 @@ pub(crate) fn vacate_node(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, succ
     let pod = outgoing.pod.as_ref().filter(|pod| pod.termination == Termination::No && pod.node.is_some())?;
     let has_run = successor.member_id.is_some_and(|id| leader.matched(id) > 0 || recorded_domain(leader, id).is_some());
     if is_tied(successor) && has_run {
-        // The learner ran at the same time as the outgoing member, so that member's node probably cannot mount the learner's volume.
+        // The learner has already run alongside the member that it replaces, so its volume is probably bound to another node. Freeing
+        // the old member's node would not help.
         return Some(abandon(
             pass,
             leader,
@@ -183,8 +185,8 @@ pub(crate) fn vacate_node(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, succ
     match (outgoing.deletion, outgoing.running) {
         (Deletion::Requested, _) => act(ObjectStep::DeletePod { record, pod_uid: pod.uid.clone() }),
         (Deletion::No, Running::Stopped) => None,
-        // The deadline of the attempt counts from the creation of the successor's pod, so recreate an old pod before stopping the
-        // voter.
+        // The deadline for the replacement to start counts from the creation of its pod. If that pod is old, recreate it before
+        // stopping the voter.
         (Deletion::No, Running::Started) if can_resume(pass, outgoing) && age_ms(pass, pending) > VACATE_UNTIL_MS => {
             let (record, pod_uid) = (record_ref(successor), pending.uid.clone());
             act(ObjectStep::RestartMember { record, pod_uid, evict: Eviction::Delete })

@@ -18,12 +18,13 @@ use crate::view::ClusterView;
 /// How long deletion waits for processes to exit. Longer than a pod's grace period.
 pub const STOP_WAIT_MS: u64 = 60_000;
 
-/// How long a stopping cluster waits for cross-cluster transactions. Transactions that are still open then stay in doubt in the other
-/// clusters.
+/// How long a stopping cluster waits for cross-cluster transactions. Transactions that are still open after that time remain in doubt
+/// in the other clusters.
 pub(crate) const TRANSACTIONS_WAIT_MS: u64 = 600_000;
 
 impl DeletionPolicy {
-    /// Whether the deletion uses `--cascade=orphan`. The garbage collector removes its finalizer as soon as it has removed the owner references.
+    /// Whether the deletion uses `--cascade=orphan`. The finalizer alone does not show this, because the garbage collector removes it
+    /// as soon as it has removed the owner references.
     pub fn orphans(&self, observed: &Observation) -> bool {
         let group = self.identity.group();
         let mut records = observed.inventory.iter().flat_map(|inventory| &inventory.records);
@@ -45,8 +46,8 @@ pub(crate) fn plan_deletion(policy: &DeletionPolicy, observed: &Observation, now
     Plan { next, upcoming, report }
 }
 
-/// Removes the finalizers at once when the namespace is being deleted, because the operator may lose its permissions first. An
-/// orderly shutdown would save nothing, since the volumes are deleted too.
+/// Removes the finalizers immediately when the namespace is being deleted, because the operator may soon lose its permissions there. An
+/// orderly shutdown would preserve nothing, since the volumes are deleted too.
 pub(crate) fn let_go(observed: &Observation) -> Plan {
     let next = match observed.records.iter().min_by_key(|r| r.name.as_str()) {
         Some(record) => Decision::act(ObjectStep::DeleteRecord { record: record_ref(record) }),
@@ -98,8 +99,8 @@ fn decide(
     Decision::act(ObjectStep::RemoveFinalizer)
 }
 
-/// Waits for open cross-cluster transactions. New transactions are disabled first, or they could delay the deletion indefinitely.
-/// Without a leader no transaction can finish.
+/// Waits for open cross-cluster transactions. New transactions are disabled first, because they could delay the deletion indefinitely.
+/// Does not wait if there is no leader, because no transaction can finish then.
 fn unfinished_transactions(policy: &DeletionPolicy, observed: &Observation, now_ms: u64) -> Option<Decision> {
     let leader = ClusterView::new(observed).leader?;
     let left_ms = (policy.since_ms + TRANSACTIONS_WAIT_MS).checked_sub(now_ms).filter(|left| *left > 0)?;

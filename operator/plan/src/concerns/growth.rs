@@ -1,7 +1,7 @@
-//! Adds and replaces members. The stages are: create the record and volume, add a learner, start it, wait until it catches up, and
-//! promote it. The operator observes again after each stage.
+//! Adds and replaces members. The stages are: create the member record (StatefulSet) and volume, add a learner, start it, wait until it
+//! catches up, and promote it. The operator observes the cluster again after each stage.
 //!
-//! A replacement catches up as a learner, and one joint change then exchanges it for the old member.
+//! A replacement member catches up as a learner. One joint-consensus change then makes it a voter and removes the old member.
 
 use super::capacity::{await_unscheduled_voter, lasting_displacement, vacate_node, yield_to_voter};
 use super::health::{LEARNER_DEADLINE_MS, is_tied, is_unplaced, is_up, runs};
@@ -48,7 +48,7 @@ pub(crate) fn grow(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     }
     let replacing = replaced.is_some() || pass.voter_records(leader).iter().any(|r| r.retirement.is_some());
     let operation = if replacing { Operation::ReplaceMember } else { Operation::ScaleOut };
-    // Until the new member exists, the operation names the member that is being replaced.
+    // Until the new member exists, the status reports the operation under the name of the member that is being replaced.
     let about = coming.first().copied().or(replaced.map(|r| r.record));
     pass.operate(operation, about.map(|r| r.name.as_str()));
     pass.replaced = replaced;
@@ -58,15 +58,15 @@ pub(crate) fn grow(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     if coming.first().is_none_or(|record| record.start.is_none())
         && let Some(waiting) = await_unscheduled_voter(pass, leader)
     {
-        // Later concerns still run, because a corrected template may be what the voter needs.
+        // Do not block later planner rules, because the voter may need a corrected pod template from them.
         pass.aside.push(waiting);
         return None;
     }
     match coming.first() {
         Some(record) => bring_in(pass, leader, record),
         None => {
-            // A member that is marked for removal no longer counts for topology spreading. The replacement of an unmarked member needs
-            // an affinity for that member's failure domain.
+            // A member that is marked for removal no longer counts for topology spreading. A member that is not marked yet still
+            // counts, so its replacement needs an explicit affinity for the same failure domain.
             let purpose = replaced.and_then(|r| r.record.member_id).map_or(RecordFor::Joiner, RecordFor::Successor);
             act(ObjectStep::CreateMember {
                 name: pass.fresh_name(),
@@ -104,11 +104,11 @@ fn bring_in(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRec
     }
     match still_behind(pass, leader, record, id) {
         Some(waiting) => await_learner(pass, leader, record, waiting),
-        // Do not promote yet: with one more voter, drains could break the quorum. The `budget` concern has failed to raise the
-        // disruption budget and reports the error.
+        // Do not promote the learner yet: with one more voter and the current disruption budget, node drains could break the quorum.
+        // The `budget` module has failed to raise the budget and reports that error.
         None if is_about_to_promote(pass, leader) && has_low_budget(pass, leader) => None,
         None => Some(match make_voter(pass, leader, record, id) {
-            // The learner's failure domain prevents its promotion. A new learner may be scheduled in a better one.
+            // The learner's failure domain prevents its promotion. A new learner may be scheduled in a more suitable domain.
             Decision::Wait(waiting @ (Waiting::DomainMajority { .. } | Waiting::PlacementUnknown { .. })) => {
                 let misplaced = || {
                     is_old(pass, record)
@@ -130,7 +130,7 @@ fn has_low_budget(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
     pass.view.observed.objects.budget_min_available.is_some_and(|current| current < needed)
 }
 
-/// Handles a learner that has not caught up: corrects its template, frees a node for it, or removes it.
+/// Handles a learner that has not caught up: corrects its pod template, frees a node for it, or removes it.
 fn await_learner(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord, waiting: Waiting) -> Next {
     // No quorum depends on a learner, so apply a corrected spec to it immediately.
     if let Some(decision) = fix_template(pass, record) {
@@ -148,7 +148,7 @@ fn await_learner(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &Memb
             "the learner's unbound claim no longer matches spec.storage".to_owned(),
         ));
     }
-    // A learner that may never run must not block later concerns. `await_members` reports it.
+    // A learner that may never run must not block later planner rules. `await_members` reports it in the status.
     vacate_node(pass, leader, record)
         .or_else(|| (!may_never_run(pass, leader, record)).then_some(Decision::Wait(waiting)))
 }
@@ -169,11 +169,11 @@ fn still_behind(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRec
     }
 }
 
-/// Whether the learner is blocked by something that a rolling update need not wait for, such as a missing node or quota. Other
-/// failures may be due to the template, which the learner tests as a canary until a voter runs it.
+/// Whether the learner is blocked by something that a rolling update need not wait for, such as a missing node or quota. Any other
+/// failure may be caused by the pod template: until a voter runs that template, the learner is its canary.
 fn may_never_run(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
-    // A rolling update must wait for the learner in a cluster of one or two voters, which tolerates no failure. It must also wait while
-    // a voter is retiring, because that voter is no longer protected against drains.
+    // A rolling update must wait for the learner if the cluster has one or two voters, because it then tolerates no failure. It must
+    // also wait while a voter is marked for removal, because that voter is no longer protected against node drains.
     let can_spare_one =
         leader.voters().count() > 2 && pass.voter_records(leader).iter().all(|r| r.retirement.is_none());
     // A node or a volume may still be provisioning.
@@ -184,8 +184,9 @@ fn may_never_run(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRe
     can_spare_one && lasts && pass.view.is_idle(record) && (is_refused || is_unplaced(record) || is_proven())
 }
 
-/// Whether a running learner has stopped making progress. Its total catch-up time is unlimited. Replacing a pod that cannot be
-/// scheduled or pulled would not help, unless its volume restricts it to certain nodes.
+/// Whether a running learner has made no progress for too long. Its total catch-up time is unlimited. A learner whose pod cannot be
+/// scheduled or cannot pull its image does not count, because a new learner would fail in the same way. The exception is a learner
+/// whose volume restricts it to certain nodes.
 fn learner_is_late(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
     let runs = is_tied(record) || (record.pod.is_some() && !pass.view.is_proven_down(record));
     let idle_ms = match (pass.view.report(record), record.member_id) {
@@ -199,7 +200,8 @@ fn is_old(pass: &Pass<'_>, record: &MemberRecord) -> bool {
     pass.now_ms.saturating_sub(record.created_ms) > LEARNER_DEADLINE_MS
 }
 
-/// Whether the leader is being removed and no voter can take over. Its replacement is then promoted first instead of swapped in.
+/// Whether the leader is being removed and no other voter can take over. In that case its replacement is first promoted as an
+/// additional voter, instead of being swapped for the leader.
 fn leads_alone_and_leaves(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
     let leaving: Vec<_> = pass.voter_records(leader).into_iter().filter(|r| r.retirement.is_some()).collect();
     let wanted = pass.kept_voters(leader).len() < pass.cluster.replicas;
@@ -209,16 +211,16 @@ fn leads_alone_and_leaves(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool 
         && successor(pass, leader).is_none()
 }
 
-/// Promotes the learner, or swaps it for a retiring voter so that the number of voters does not change.
+/// Promotes the learner, or swaps it for a voter that is marked for removal so that the number of voters does not change.
 fn make_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord, id: MemberId) -> Decision {
     let mut leaving: Vec<_> = pass.voter_records(leader).into_iter().filter(|r| r.retirement.is_some()).collect();
     leaving.sort_by_key(|r| (r.member_id == Some(leader.id()), r.member_id.is_some_and(|id| leader.is_caught_up(id))));
-    // If several voters are to be replaced, choose one whose failure domain the learner can take over.
+    // If several voters are to be replaced, choose one whose replacement by this learner gives no failure domain a majority.
     let suits = |r: &Replaced<'_>| r.record.member_id.is_some_and(|old| crowds_domain(pass, leader, id, old).is_none());
     let replaced = pass.replaced.filter(|_| leaving.is_empty());
     let replaced = replaced.and_then(|first| replaceable(pass, leader).into_iter().find(suits).or(Some(first)));
-    // Two operators may each have marked a voter for removal, and the learner may be in the failure domain of either. Choose the leader
-    // last, because it must transfer leadership first, which can fail.
+    // Two operator processes may each have marked a voter for removal, and the learner may be in the failure domain of either voter.
+    // Choose the leader last, because it must transfer leadership first, which can fail.
     let fits = |r: &&&MemberRecord| {
         r.member_id.is_some_and(|old| old != leader.id() && crowds_domain(pass, leader, id, old).is_none())
     };

@@ -20,7 +20,8 @@ pub(crate) fn is_unplaced(record: &MemberRecord) -> bool {
     reason == Some(UNSCHEDULABLE) || is_tied(record)
 }
 
-/// Whether the pod's volume excludes some nodes. A new member with a new volume might be scheduled there.
+/// Whether the pod is unschedulable and its volume's node affinity excludes some nodes. A new member with a new volume might be
+/// scheduled on those nodes.
 pub(crate) fn is_tied(record: &MemberRecord) -> bool {
     record.pod.as_ref().is_some_and(|pod| pod.waiting_reason.as_deref() == Some(VOLUME_ELSEWHERE))
 }

@@ -1,7 +1,7 @@
 //! Executes the user's requests to transfer leadership, fence a member or restart a pod.
 //!
-//! The usual safety rules apply: a quorum must remain, one voter is down at a time, and leadership moves first. A request that has to
-//! wait does not block repairs.
+//! The usual safety rules apply: a quorum must remain, at most one voter is down at a time, and a leader transfers leadership before it
+//! stops. A request that has to wait does not block repairs.
 
 use super::health::{is_up, runs};
 use super::repair::pending_loss;
@@ -12,7 +12,7 @@ use crate::model::step::{MemberStep, ObjectStep};
 use crate::pass::{Next, Pass, act};
 use crate::view::{ConfirmedLeader, DiskState, quorum};
 
-/// Transfers leadership to the requested member, if the term is still the one in the request.
+/// Transfers leadership to the requested member, if the current Raft term is still the term named in the request.
 pub(crate) fn transfer_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let asked = pass.cluster.asked.transfer.as_ref()?;
     if asked.term != leader.report.term {
@@ -28,11 +28,11 @@ pub(crate) fn transfer_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
     act(MemberStep::TransferLeader { leader: leader.id(), to, expect_term: leader.report.term })
 }
 
-/// Stops a voter that the user asked to keep stopped (fenced), if a quorum remains without it. Unlike a restart, this can last
-/// indefinitely, so small clusters are not exempt.
+/// Stops a voter that the user asked to keep stopped (fenced), if a quorum remains without it. A restart may briefly break the quorum
+/// of a cluster with one or two voters. Fencing may not, because it can last indefinitely.
 pub(crate) fn fence_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for record in pass.kept_voters(leader) {
-        // Stopping a member whose volume or record was deleted would destroy it. It is replaced instead.
+        // Stopping a member whose volume or StatefulSet was deleted would destroy its data, so such a member is replaced instead.
         if !pass.is_fenced(record) || record.running == Running::Stopped || pending_loss(pass, leader, record).is_some()
         {
             continue;
@@ -62,7 +62,7 @@ fn fence_must_wait(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &Member
 /// Restarts the requested pods, the leader last.
 pub(crate) fn restart_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let rank = |r: &&MemberRecord| (r.member_id == Some(leader.id()), is_up(pass, leader, r), r.name.clone());
-    // A member whose volume or record was deleted would lose its data before its replacement has a copy.
+    // Do not restart a member whose volume or StatefulSet was deleted. It would lose its data before its replacement has a copy.
     let may_restart = |r: &&MemberRecord| restart_is_asked(pass, r) && pending_loss(pass, leader, r).is_none();
     let record = pass.kept_voters(leader).into_iter().filter(may_restart).min_by_key(rank)?;
     let decision = match other_down(pass, leader, record) {
@@ -78,8 +78,8 @@ pub(crate) fn restart_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) ->
     }
 }
 
-/// Whether the pod named in the request still runs, or `kubectl rollout restart` has changed the template. A newer pod fulfils the
-/// request.
+/// Whether a restart of the member is pending: the pod named in the request still runs, or `kubectl rollout restart` has changed the
+/// template. The request is fulfilled once there is a newer pod.
 pub(crate) fn restart_is_asked(pass: &Pass<'_>, record: &MemberRecord) -> bool {
     let Some(pod) = &record.pod else { return false };
     let is_named = pass.cluster.asked.restarts.get(&record.name) == Some(&pod.uid);

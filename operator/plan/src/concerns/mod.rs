@@ -1,4 +1,5 @@
-//! The rules that choose the next step. Each concern returns nothing, a step, or a reason to wait. `planner` sets their order.
+//! The rule sets that choose the next step, called concerns. Each returns nothing, a step, or a reason to wait. `planner` sets their
+//! order.
 
 pub(crate) mod authentication;
 pub(crate) mod bootstrap;

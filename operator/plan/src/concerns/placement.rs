@@ -1,4 +1,4 @@
-//! Keeps a replacement from giving one failure domain a majority of the voters.
+//! Prevents a member replacement from giving one failure domain a majority of the voters.
 
 use super::health::{LEARNER_DEADLINE_MS, is_unplaced};
 use super::settings::FAILURE_DOMAIN;
@@ -8,7 +8,8 @@ use crate::pass::Pass;
 use crate::topology::{VoterPlace, builds_majority, domain_of};
 use crate::view::{ConfirmedLeader, quorum};
 
-/// The widest failure domain in which the member last ran. The cluster's settings keep it while the member has no node.
+/// Returns the widest failure domain in which the member last ran. It is stored in the cluster settings, so it is known even while the
+/// member has no node.
 pub(crate) fn recorded_domain<'a>(leader: ConfirmedLeader<'a>, id: MemberId) -> Option<&'a str> {
     leader.report.settings.as_ref()?.get(&format!("{FAILURE_DOMAIN}{id}")).map(String::as_str)
 }
@@ -25,7 +26,8 @@ pub(crate) fn may_share_domain(
     current.zip(recorded).is_none_or(|(current, recorded)| current == recorded)
 }
 
-/// Reports a domain that would gain a majority of the voters if `new` replaced `old`, now or after all retiring voters have left.
+/// Reports a failure domain that would gain a majority of the voters if `new` replaced `old`, either now or after all voters that are
+/// marked for removal have left.
 pub(crate) fn crowds_domain(
     pass: &Pass<'_>,
     leader: ConfirmedLeader<'_>,
@@ -36,7 +38,7 @@ pub(crate) fn crowds_domain(
     let swapped: Vec<MemberId> = voters().filter(|id| *id != old).chain([new]).collect();
     let leaves = |id: &MemberId| pass.record_of(*id).is_some_and(|r| r.retirement.is_some());
     let stay: Vec<MemberId> = voters().filter(|id| *id != old && !leaves(id)).chain([new]).collect();
-    // The final placement is unknown while another new member is still to come.
+    // Check the final placement only for the last new member, because it is unknown while more members remain to be added.
     let kept_voters = pass.kept_voters(leader).into_iter().filter(|r| r.member_id != Some(old));
     let is_last = kept_voters.count() + 1 >= pass.cluster.replicas;
     crowded_after(pass, leader, new, &swapped)

@@ -1,4 +1,4 @@
-//! Starts stopped members, and keeps the members' records consistent with the Raft configuration.
+//! Starts stopped members, and keeps the member records (StatefulSets) consistent with the Raft configuration.
 
 use quorate_api::{DataOrigin, names};
 
@@ -9,12 +9,14 @@ use crate::model::step::{ObjectStep, RecordFor};
 use crate::pass::{Next, Pass, act};
 use crate::view::{ConfirmedLeader, DiskState};
 
-/// Starts members that were stopped manually or by scaling to zero, or whose record was recreated. Each has its identity on its disk.
+/// Starts members that were stopped manually or by scaling to zero, or whose StatefulSet was recreated. Each such member reads its
+/// identity from its own disk.
 pub(crate) fn start_stopped(pass: &mut Pass<'_>) -> Next {
     for record in pass.view.records.values() {
         let stays = record.deletion == Deletion::No && (record.retirement.is_none() || is_needed_to_wake(pass, record));
         if record.start == Some(StartAs::Seed) && record.running == Running::Stopped && stays {
-            // A bootstrap member that is not sealed yet was never activated and has acknowledged no writes, so it may bootstrap again.
+            // A bootstrap member that still has permission to bootstrap has never served clients or acknowledged a write, so it may
+            // bootstrap again.
             if pass.view.disk(record) == DiskState::Sound {
                 return act(start_as(record, pass, StartAs::Seed));
             }
@@ -31,7 +33,7 @@ pub(crate) fn start_stopped(pass: &mut Pass<'_>) -> Next {
     None
 }
 
-/// A retiring member votes until its removal is committed, so a cluster without a leader may need it for a quorum.
+/// A member that is marked for removal votes until its removal is committed, so a cluster without a leader may need it for a quorum.
 pub(crate) fn is_needed_to_wake(pass: &Pass<'_>, record: &MemberRecord) -> bool {
     let votes_still =
         |report: &MemberReport| report.members.iter().any(|m| Some(m.id) == record.member_id && !m.is_learner);
@@ -55,7 +57,7 @@ fn start_as(record: &MemberRecord, pass: &Pass<'_>, start: StartAs) -> ObjectSte
     }
 }
 
-/// Stores each member's ID on its record once the committed configuration contains it.
+/// Stores each member's ID on its member record (StatefulSet) once the member is in the committed configuration.
 pub(crate) fn record_ids(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for record in pass.records().into_iter().filter(|r| r.member_id.is_none()) {
         let mut named = leader.report.members.iter().filter(|m| m.name == record.name && !m.is_outgoing);
@@ -74,7 +76,7 @@ pub(crate) fn record_ids(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Ne
     None
 }
 
-/// Recreates the missing record of a managed member. An unmanaged member is only reported.
+/// Recreates the missing member record (StatefulSet) of a member that the operator added. Any other member is only reported.
 pub(crate) fn restore_records(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for member in leader.report.members.iter().filter(|m| !m.is_outgoing) {
         if pass.record_of(member.id).is_some() {
@@ -93,8 +95,8 @@ pub(crate) fn restore_records(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) 
     None
 }
 
-/// While there is no leader, recreates the record of each member of which only the volume remains, because a quorum may need it. This
-/// is safe: such a member cannot bootstrap a cluster, and it votes with the log on its volume.
+/// While there is no leader, recreates the member record (StatefulSet) for each volume that has none, because a quorum may need that
+/// member. This is safe: such a member cannot bootstrap a cluster, and it votes with the log on its volume.
 pub(crate) fn remember(pass: &mut Pass<'_>) -> Next {
     if pass.view.observed.objects.bootstrapped.is_none() && pass.cluster.identity.origin != DataOrigin::Volumes {
         return None;

@@ -1,8 +1,9 @@
-//! Removes members. The stages are: mark the member, transfer leadership, remove it from the configuration, stop it, wait for its pod
-//! to go, delete its volume, and delete its record. The operator observes again after each stage.
+//! Removes members. The stages are: mark the member for removal, transfer leadership, remove the member from the configuration, stop
+//! it, wait until its pod is gone, delete its volume, and delete its member record (StatefulSet). The operator observes the cluster
+//! again after each stage.
 //!
-//! The operator never removes a member merely because there are too many. A removal requires a durable mark on the member's record that
-//! names its member ID.
+//! The operator never removes a member merely because there are too many. A removal requires a durable mark on the member's
+//! StatefulSet, and the mark names the member ID.
 
 use quorate_api::{ChangePolicy, ReclaimPolicy};
 
@@ -16,8 +17,9 @@ use crate::model::step::{MemberStep, ObjectStep};
 use crate::pass::{Next, Pass, act};
 use crate::view::{ClusterView, ConfirmedLeader, DiskState, quorum};
 
-/// Marks the members that must leave regardless of the spec: lost, deleted or removed manually. A mark takes a voter out of the
-/// disruption budget, so a voter that still serves is marked only when its replacement has caught up. See `repair`.
+/// Marks for removal the members that must leave regardless of the spec, because they are lost, were deleted or were removed manually.
+/// Marking a voter takes it out of the disruption budget, so a voter that still serves is marked only when its replacement has caught
+/// up. See `repair`.
 pub(crate) fn mark_leavers(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for record in pass.records().into_iter().filter(|r| r.retirement.is_none()) {
         let in_configuration = record.member_id.map(|id| leader.report.members.iter().any(|m| m.id == id));
@@ -37,7 +39,8 @@ pub(crate) fn mark_leavers(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> 
     replace_asked(pass, leader)
 }
 
-/// Marks a member whose replacement the user requested. One at a time, because each may need a leadership transfer.
+/// Marks a member for removal if the user requested its replacement. Only one member is marked at a time, because each may need a
+/// leadership transfer.
 fn replace_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     if is_any_leaving(pass, leader) {
         return None;
@@ -51,14 +54,16 @@ fn replace_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     act(mark(record, leader, RetireReason::Requested))
 }
 
-/// Whether a marked member is still in the configuration or terminating. A removed member with a stuck pod or volume does not count.
+/// Whether a member that is marked for removal is still in the configuration or is terminating. A removed member with a stuck pod or
+/// volume does not count.
 fn is_any_leaving(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
     let is_inside = |r: &MemberRecord| r.member_id.is_some_and(|id| leader.report.members.iter().any(|m| m.id == id));
     let ends = |r: &MemberRecord| r.pod.is_some() && !ClusterView::hangs(r, pass.now_ms);
     pass.view.records.values().any(|r| r.retirement.is_some() && (is_inside(r) || ends(r)))
 }
 
-/// Replaces members whose volume is too large or has another class, one at a time and the leader last.
+/// Replaces members whose volume is larger than the spec requests or has a different storage class. Members are replaced one at a time,
+/// the leader last.
 pub(crate) fn move_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let storage = &pass.cluster.storage;
     if storage.change != ChangePolicy::Replace {
@@ -126,7 +131,8 @@ pub(crate) fn clean_up_removed(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>)
     None
 }
 
-/// Stops the member, waits for its pod, then deletes its volume and its record. The waits do not block other concerns.
+/// Stops the member, waits until its pod is gone, and then deletes its volume and its member record (StatefulSet). Waiting does not
+/// block other planner rules.
 pub(crate) fn clean_up(pass: &mut Pass<'_>, record: &MemberRecord) -> Next {
     let member = || record.name.clone();
     if record.running == Running::Started && record.deletion == Deletion::No {
@@ -138,7 +144,8 @@ pub(crate) fn clean_up(pass: &mut Pass<'_>, record: &MemberRecord) -> Next {
             return act(ObjectStep::DeletePod { record: record_ref(record), pod_uid: pod.uid.clone() });
         }
         let waiting = Waiting::PodStopping { member: member() };
-        // Report a stuck pod as a note instead of waiting for it, or the cluster would be unready for as long as the dead node exists.
+        // Mention a stuck pod in the status instead of waiting for it. Otherwise the cluster would be unready for as long as the dead
+        // node exists.
         if ClusterView::hangs(record, pass.now_ms) {
             pass.report.notes.push(format!("{waiting}: the pod's node is not responding"));
         } else {
@@ -165,7 +172,7 @@ fn was_never_voter(record: &MemberRecord) -> bool {
     record.start.is_none() || record.retirement.as_ref().is_some_and(is_abandoned)
 }
 
-/// Removes marked members from the configuration. A voter stays while its replacement is pending.
+/// Removes the members that are marked for removal from the Raft configuration. A voter stays while its replacement is pending.
 pub(crate) fn remove_retiring(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let enough = pass.kept_voters(leader).len() >= pass.cluster.replicas;
     for record in pass.records().into_iter().filter(|r| r.retirement.is_some()) {
@@ -197,7 +204,8 @@ fn remove_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRec
     }
 }
 
-/// A membership change needs a live, caught-up majority of the old configuration to commit, and of the new one to continue.
+/// Returns a reason to wait unless both configurations have a live, caught-up majority. A membership change needs the old
+/// configuration's majority to commit, and the new configuration's majority to keep serving.
 pub(crate) fn at_risk(leader: ConfirmedLeader<'_>, after: &[MemberId], member: &str) -> Option<Waiting> {
     let caught_up_after = after.iter().filter(|id| leader.is_caught_up(**id)).count();
     let now = leader.caught_up_count() >= quorum(leader.voters().count());
@@ -208,8 +216,8 @@ pub(crate) fn at_risk(leader: ConfirmedLeader<'_>, after: &[MemberId], member: &
     })
 }
 
-/// When scaling in, removes a voter that is down or deleted before any rolling update, which it may be blocking. A voter that
-/// the rolling update itself is restarting does not count as down.
+/// When scaling in, removes a voter that is down or deleted. This runs before any rolling update, because that voter may be blocking
+/// the update. A voter that the rolling update itself is restarting does not count as down.
 pub(crate) fn shrink_down(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let is_lost = |r: &MemberRecord| is_down(leader, r) && !is_coming_back(pass, leader, r);
     let victim = victim(pass, leader, |r| is_lost(r) || pending_loss(pass, leader, r).is_some())?;
@@ -219,8 +227,8 @@ pub(crate) fn shrink_down(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> N
 /// Marks one voter for removal if there are more voters than the spec requires.
 pub(crate) fn shrink(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let victim = victim(pass, leader, |_| true)?;
-    // Wait for a member that is only restarting, because it is briefly the preferred member to remove. If a later pass chose another
-    // member and this pass's mark arrived late, both would be removed.
+    // Wait for a member that is only restarting, because being down makes it the preferred member to remove for a short time. If this
+    // pass marked it and that write arrived late, a later pass could mark another member, and both would be removed.
     if is_down(leader, victim) && is_coming_back(pass, leader, victim) {
         pass.operate(Operation::ScaleIn, Some(&victim.name));
         return Some(Decision::Wait(awaited(pass, leader, victim)));
@@ -237,8 +245,8 @@ fn is_down(leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
     record.member_id.is_some_and(|id| !leader.is_caught_up(id))
 }
 
-/// Chooses the voter to remove. Prefers voters that are down, then deleted, then in the most crowded zone, then the newest. The leader
-/// is chosen last.
+/// Chooses the voter to remove. The order of preference is: a voter that is down, a deleted voter, a voter in the zone with the most
+/// voters, and the newest voter. The leader is chosen last.
 fn victim<'a>(
     pass: &Pass<'a>,
     leader: ConfirmedLeader<'_>,

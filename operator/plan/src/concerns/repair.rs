@@ -1,8 +1,8 @@
-//! Selects voters to replace: those that are unreachable, and those whose volume or record was deleted.
+//! Selects voters to replace: those that are unreachable, and those whose volume or member record (StatefulSet) was deleted.
 //!
-//! `removal::mark_leavers` handles a proven loss immediately. Unreachability does not prove a loss, so an unreachable voter is marked
-//! and swapped out only when a new learner has caught up. If the voter returns or the spec changes before that, the learner is removed
-//! instead. A deleted voter is replaced in the same way, and counts for the disruption budget until then.
+//! `removal::mark_leavers` immediately handles a voter that is known to be lost. An unreachable voter may not be lost, so it is marked
+//! for removal and swapped out only when a new learner has caught up. If the voter returns or the spec changes before that, the learner
+//! is removed instead. A deleted voter is replaced in the same way, and counts toward the disruption budget until then.
 
 use super::health::{is_up, runs};
 use crate::model::member::{Deletion, MemberRecord, Pod, RetireReason, Running};
@@ -10,7 +10,7 @@ use crate::model::report::Waiting;
 use crate::pass::{Pass, Replaced};
 use crate::view::{ClusterView, ConfirmedLeader, DiskState, quorum};
 
-/// A member counts as down, and is reported as unreachable, after this time, which is longer than a pod restart.
+/// A member counts as down, and is reported as unreachable, after it has not responded for this long. A pod restart takes less time.
 const DOWN_AFTER_MS_MIN: u64 = 30_000;
 /// A pod older than this is no longer considered to be starting.
 pub(crate) const RESTART_MS_MAX: u64 = 120_000;
@@ -37,7 +37,8 @@ pub(crate) fn replaceable<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>) -> V
     pending_loss
 }
 
-/// If a serving voter's record or volume was deleted, returns that as the reason why the voter will be lost when its pod exits.
+/// Returns the reason for replacing a serving voter whose StatefulSet or volume was deleted. Such a voter is lost as soon as its pod
+/// exits.
 pub(crate) fn pending_loss(
     pass: &Pass<'_>,
     leader: ConfirmedLeader<'_>,
@@ -59,7 +60,7 @@ pub(crate) fn pending_loss(
 /// The voter that has been unreachable for longer than `spec.repair.replaceUnhealthyAfter`.
 ///
 /// The timeout alone is not enough. A confirmed leader must have lost contact with the voter, the other voters must form a caught-up
-/// quorum, and one of them must run the template that the replacement will get.
+/// quorum, and one of them must already run the pod template that the replacement will get.
 fn overdue<'a>(
     pass: &Pass<'a>,
     leader: ConfirmedLeader<'_>,
@@ -87,7 +88,7 @@ fn silence_ms(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecor
 /// Whether the member is restarting with the current template, and nothing prevents its return.
 ///
 /// Only contact with the leader counts, because a member that responds only to the operator cannot replicate. The wait is limited by
-/// the pod's age, or a member that never catches up would block other work indefinitely.
+/// the pod's age, because a member that never catches up would otherwise block other work indefinitely.
 pub(crate) fn is_coming_back(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
     let is_young = |pod: &Pod| pass.now_ms.saturating_sub(pod.created_ms) < RESTART_MS_MAX;
     record.template_hash == pass.template_hash

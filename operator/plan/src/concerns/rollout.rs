@@ -12,11 +12,12 @@ use crate::model::step::{Eviction, ObjectStep};
 use crate::pass::{Next, Pass, act};
 use crate::view::{ClusterView, ConfirmedLeader, quorum};
 
-/// With at most this many voters, a restart interrupts service. Editing the spec accepts that interruption.
+/// With at most this many voters, restarting a member interrupts service. A user who edits the spec is assumed to accept that
+/// interruption.
 const SIZE_WITHOUT_MARGIN: usize = 2;
 
 pub(crate) fn roll(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
-    // A restart would destroy a member whose volume or record was deleted, so it is replaced instead.
+    // Skip members whose volume or StatefulSet was deleted. A restart would destroy their data, so they are replaced instead.
     let members: Vec<_> =
         pass.kept_voters(leader).into_iter().filter(|r| pending_loss(pass, leader, r).is_none()).collect();
     let works = members.iter().any(|r| runs(r, &pass.template_hash) && is_up(pass, leader, r));
@@ -99,7 +100,8 @@ fn may_go_down(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberReco
     (leads && voters > 1).then(|| pass.transfer_away(leader))
 }
 
-/// Updates a member on which no quorum depends, such as a learner or a seed before bootstrap, to the current template.
+/// Updates a member to the current pod template. Used for members on which no quorum depends, such as a learner, or the first member
+/// before it has bootstrapped the cluster.
 pub(crate) fn fix_template(pass: &Pass<'_>, record: &MemberRecord) -> Next {
     if record.template_hash != pass.template_hash {
         return act(ObjectStep::ApplyTemplate {
@@ -112,8 +114,8 @@ pub(crate) fn fix_template(pass: &Pass<'_>, record: &MemberRecord) -> Next {
     act(ObjectStep::RestartMember { record: record_ref(record), pod_uid: pod.uid.clone(), evict: Eviction::Delete })
 }
 
-/// Applies the updates that interrupt no running member: it reverts a template that no pod has used yet and, if the current template
-/// `works`, updates every member that is not running.
+/// Applies the pod template updates that interrupt no running member. It reverts a template that no pod has used yet. If `works` is
+/// true, the current template is known to start, and every member that is not running is updated to it.
 fn heal(pass: &mut Pass<'_>, members: &[&MemberRecord], works: bool) -> Next {
     let is_taken_back = |r: &MemberRecord| r.template_hash != pass.template_hash && runs(r, &pass.template_hash);
     let may = |r: &&&MemberRecord| is_taken_back(r) || (works && r.running == Running::Started && pass.view.is_idle(r));
@@ -124,8 +126,8 @@ fn heal(pass: &mut Pass<'_>, members: &[&MemberRecord], works: bool) -> Next {
     })
 }
 
-/// Updates the template while there is no leader, only on members that are not running. An untested template is tried on one member
-/// first. It counts as working once any member has started with it, even if that member is unreachable now.
+/// Updates the pod template while there is no leader, but only on members that are not running. An untested template is tried on one
+/// member first. The template counts as working once any member has started with it, even if that member is unreachable now.
 pub(crate) fn heal_without_leader(pass: &mut Pass<'_>) -> Next {
     let stays = |r: &&MemberRecord| r.retirement.is_none() || is_needed_to_wake(pass, r);
     let members: Vec<_> = pass.records().into_iter().filter(stays).collect();

@@ -1,6 +1,6 @@
 //! Scales to zero by stopping every member, the leader last. Volumes, IDs and the configuration are kept.
 //!
-//! The `start_stopped` concern starts the members again.
+//! The planner rule `start_stopped` starts the members again.
 
 use super::bootstrap::seal_and_activate;
 use super::delete::TRANSACTIONS_WAIT_MS;
@@ -18,7 +18,8 @@ pub(crate) fn scale_to_zero(pass: &mut Pass<'_>) -> Next {
         return None;
     }
     pass.operate(Operation::ScaleToZero, None);
-    // A membership change or a bootstrap finishes first. Both are quick, and an unfinished one is harder to resume.
+    // Finish any membership change or bootstrap before stopping members. Both are quick, and both are harder to resume if they are
+    // interrupted.
     if let Some(leader) = pass.view.leader {
         let first = record_ids(pass, leader).or_else(|| finish_bootstrap(pass));
         if first.is_some() {
@@ -44,7 +45,8 @@ pub(crate) fn scale_to_zero(pass: &mut Pass<'_>) -> Next {
 }
 
 /// Waits for open transactions, because a stopped cluster can neither send nor receive their outcomes. The deadline counts from the
-/// newest transaction: an old one is waiting for an unavailable cluster and can resume later.
+/// start of the newest transaction. A transaction that is still open after that is waiting for an unavailable cluster, and can resume
+/// later.
 fn open_transactions(leader: ConfirmedLeader<'_>, now_ms: u64) -> Option<Waiting> {
     let TransactionsReport { in_doubt, in_doubt_since_ms, open, open_since_ms, newest_ms, .. } =
         leader.report.transactions.as_ref()?;

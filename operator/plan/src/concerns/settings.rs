@@ -15,16 +15,17 @@ use crate::pass::{Next, Pass};
 use crate::topology::domain_of;
 use crate::view::ConfirmedLeader;
 
-/// The prefix of a setting name, followed by a member ID. The value is the zone or node by which replication policies refer to that
-/// member.
+/// The name prefix of the failure domain settings. A member ID follows the prefix. The setting's value is the zone or node by which
+/// replication policies refer to that member.
 pub(crate) const FAILURE_DOMAIN: &str = "failure-domain/";
 /// The setting that controls whether members accept new cross-cluster transactions. By default they do.
 const TRANSACTIONS: &str = "transactions";
 
 const REFUSED: &str = "refused";
 
-/// Applies changed settings. This precedes membership changes, because a policy that names a lost zone may be blocking all writes.
-/// Each participant has its own step, so that a refused one does not block the others.
+/// Applies changed cluster settings. This precedes membership changes, because a replication policy that names a lost zone may be
+/// blocking all writes. Each transaction participant's settings are applied in a separate step, so that one rejected step does not
+/// block the others.
 pub(crate) fn configure(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let applied = leader.report.settings.as_ref()?;
     let of_spec = pass.cluster.settings.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
@@ -73,8 +74,8 @@ pub(crate) fn refuses_transactions(leader: ConfirmedLeader<'_>) -> bool {
         .is_some_and(|applied| applied == REFUSED)
 }
 
-/// Returns the step that disables new transactions on a stopping cluster, because other clusters would wait for them with keys locked.
-/// Returns `None` if the cluster has no participants or transactions are already disabled.
+/// Returns the step that disables new transactions on a stopping cluster. Other clusters would otherwise keep keys locked while they
+/// wait for those transactions. Returns `None` if the cluster has no participants or transactions are already disabled.
 pub(crate) fn refuse_transactions(leader: ConfirmedLeader<'_>) -> Option<Step> {
     let applied = leader.report.settings.as_ref()?;
     let has_participants = applied.keys().any(|name| participant_of(name).is_some());

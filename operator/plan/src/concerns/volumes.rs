@@ -1,4 +1,4 @@
-//! Expands volumes. Expansion waits for neither a new member nor a leader, because a full disk may be why they are missing.
+//! Expands volumes. Expansion does not wait for a new member or for a leader, because a full disk may be the reason why there is none.
 
 use quorate_api::{Approval, ChangePolicy};
 
@@ -16,8 +16,8 @@ use crate::view::ConfirmedLeader;
 /// A file system that supports online expansion finishes growing within this time. After that, the volume is assumed to need a remount.
 const REMOUNT_AFTER_MS: u64 = 300_000;
 
-/// Requests the expansion of volumes that are too small. With manual approval, `finish_volumes` does this last instead, so that an
-/// operation in progress is not blocked.
+/// Requests the expansion of volumes that are too small. With manual approval, `finish_volumes` does this at the end of the pass
+/// instead, so that waiting for approval does not block an operation in progress.
 pub(crate) fn grow_volumes(pass: &mut Pass<'_>) -> Next {
     if pass.cluster.approval == Approval::Manual { None } else { ask_for_more(pass) }
 }
@@ -43,8 +43,8 @@ fn ask_for_more(pass: &mut Pass<'_>) -> Next {
     None
 }
 
-/// Returns the lower storage request that cancels an unfinished expansion beyond `wanted`. Kubernetes requires it to stay above the
-/// current capacity.
+/// Returns a lower storage request that cancels an unfinished expansion to more than `wanted`. Kubernetes requires the request to stay
+/// above the current capacity.
 fn lowered_request(volume: &Volume, wanted: u64) -> Option<u64> {
     let capacity = volume.capacity_bytes.filter(|capacity| *capacity <= wanted)?;
     let lowered = if wanted > capacity { wanted } else { capacity.saturating_add(1 << 20) };
@@ -60,7 +60,7 @@ fn quantity(bytes: u64) -> String {
 pub(crate) fn expanding_from(intent: &Intent, observed: &Observation) -> Option<u64> {
     let Intent::Run(cluster) = intent else { return None };
     let largest = observed.volumes.iter().filter_map(|volume| volume.capacity_bytes).max().unwrap_or_default();
-    // Local mode has no inventory and no capacities.
+    // Local mode has no object inventory and does not report volume capacities.
     (observed.inventory.is_some() && observed.unread.is_empty() && largest < cluster.storage.size_bytes)
         .then_some(largest)
 }
@@ -79,12 +79,12 @@ pub(crate) fn finish_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
         since_ms.filter(is_older).is_some_and(|ms| pass.now_ms.saturating_sub(ms) > REMOUNT_AFTER_MS)
     };
     let rank = |r: &&MemberRecord| (r.member_id == Some(leader.id()), r.name.clone());
-    // A restart would destroy a member whose volume or record was deleted.
+    // Do not restart a member whose volume or StatefulSet was deleted, because the restart would destroy its data.
     let stays = |r: &&MemberRecord| pending_loss(pass, leader, r).is_none();
     let record = pass.kept_voters(leader).into_iter().filter(waits).filter(stays).min_by_key(rank)?;
     if pass.cluster.approval != Approval::Automatic {
         let note = format!(
-            "the volume of {0} has grown, and its file system only grows when it is mounted again: kubectl quorate restart {0}",
+            "the volume of {0} was expanded, but its file system grows only when remounted; run: kubectl quorate restart {0}",
             record.name
         );
         pass.report.notes.push(note);

@@ -53,7 +53,7 @@ pub enum ScannedState {
     Damaged,
 }
 
-/// The result of `create`, `cut`, `scan` or `fetch`.
+/// The result of the `quorate-backup` command `create`, `cut`, `scan` or `fetch`.
 #[derive(Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(default)]
 pub struct BackupOutput {
@@ -64,7 +64,7 @@ pub struct BackupOutput {
     /// The state of each backup that was scanned.
     pub states: Vec<ScannedState>,
     pub window: Option<PointInTimeWindow>,
-    /// This field and the following ones describe a fetched state.
+    /// The backup history from which `fetch` read. This field and the following ones describe the fetched data.
     pub history: Option<String>,
     pub revision: i64,
     pub time: Option<String>,

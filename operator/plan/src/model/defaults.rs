@@ -25,14 +25,15 @@ pub(crate) const CPU_REQUEST: &str = "100m";
 
 /// The default memory request, which is enough for a small cluster. Pods without a request are evicted first.
 const MEMORY_REQUEST: &str = "256Mi";
-/// The default history retention, which is how long a disconnected watcher can resume. After that, it must read the keys again.
+/// The default retention of old key revisions. It determines for how long a disconnected watcher can resume; after that, the watcher
+/// must read the keys again.
 const RETENTION: &str = "30m";
 
 impl Defaults {
     /// The defaults of new clusters.
     pub const NEWEST: Defaults = Defaults::V4;
 
-    /// The value of the annotation. None for the first version, which had no annotation.
+    /// Returns this version's number as it is written in the annotation. Returns `None` for the first version, which had no annotation.
     pub fn number(self) -> Option<&'static str> {
         match self {
             Defaults::V1 => None,

@@ -20,7 +20,7 @@ use super::replica::ReplicaIntent;
 
 /// What the operator should do with one ConsistentCluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[allow(clippy::large_enum_variant, reason = "only one value exists per pass, and it is passed by reference")]
+#[allow(clippy::large_enum_variant, reason = "only one value exists per reconcile pass, and it is passed by reference")]
 pub enum Intent {
     Run(ValidatedCluster),
     /// A deletion timestamp is set. Deletion proceeds without a quorum, while paused, and with an invalid spec.
@@ -179,7 +179,7 @@ pub struct ValidatedCluster {
     pub last_known: LastKnown,
 }
 
-/// Facts from the status that a recovery needs when no member is left to report them.
+/// Facts from the previous status. A recovery needs them when no member is left to report them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LastKnown {
     pub dataset_id: Option<String>,
@@ -205,7 +205,7 @@ pub struct StorageIntent {
     pub size_bytes: u64,
     /// `spec.storage.size`, as the user wrote it.
     pub size: String,
-    /// The size of new claims. If volumes can only grow, defaults raise it to that of the largest existing volume.
+    /// The size of new claims. If volumes can only grow, applying the defaults raises this to the size of the largest existing volume.
     pub new_size: String,
     pub class: Option<String>,
     pub change: ChangePolicy,
@@ -233,7 +233,8 @@ impl Intent {
 }
 
 impl ValidatedCluster {
-    /// Describes a memory limit that is too low for the quota, in a spec that was accepted before validation covered this.
+    /// Returns a warning if the memory limit is too low for the storage quota. That is possible in a spec that was accepted before
+    /// validation checked for it.
     pub(crate) fn memory_shortfall(&self) -> Option<String> {
         let limit = self.limits.memory.as_deref()?;
         let (bytes, quota) = (units::size_bytes(limit)?, self.quota_bytes?);
@@ -269,7 +270,7 @@ pub struct ListenerIntent {
     pub source: CertificateSource,
     /// The key algorithm that the operator requests from cert-manager.
     pub key_algorithm: PrivateKeyAlgorithm,
-    /// Further names in the members' certificates.
+    /// Additional DNS names and IP addresses for the members' certificates.
     pub extra_names: Vec<String>,
     /// The name of the Secret that holds the certificate revocation lists.
     pub revocation_list: Option<String>,
@@ -347,7 +348,7 @@ pub struct TransactionsIntent {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ParticipantSettings {
     pub(crate) urls: String,
-    /// The participant's cluster name and CA certificates as `CLUSTER PEM`, or `None` without TLS.
+    /// The participant's cluster name followed by its CA certificates in PEM, or `None` without TLS.
     pub(crate) certificates: Option<String>,
 }
 

@@ -1,4 +1,5 @@
-//! Facts about all objects that carry a cluster's name, including those of earlier resources and incarnations.
+//! Describes all objects that are labeled with a cluster's name, including those of deleted ConsistentClusters with that name and those
+//! of earlier incarnations.
 
 use quorate_api::{ConsistentRecovery, RestoredData, units};
 use serde::{Deserialize, Deserializer};
@@ -20,7 +21,8 @@ pub struct NamespaceInventory {
     pub seed_admission: SeedAdmission,
 }
 
-/// Whether the API server would admit the objects of a rebuilt cluster's first member. It is checked while a request is pending.
+/// Whether the API server would admit the objects of a rebuilt cluster's first member. This is checked while a recovery request is
+/// pending.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum SeedAdmission {
     #[default]
@@ -30,7 +32,7 @@ pub enum SeedAdmission {
     Refused(String),
 }
 
-/// The lineage and incarnation in an object's labels.
+/// The lineage (the UID of the ConsistentCluster that first created the cluster) and the incarnation in an object's labels.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObjectGroup {
     pub lineage: String,
@@ -39,11 +41,11 @@ pub struct ObjectGroup {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ObjectOwner {
-    /// The ConsistentCluster being reconciled.
+    /// The owner is the ConsistentCluster that is being reconciled.
     Current,
-    /// A deleted ConsistentCluster, so the object is about to be garbage collected.
+    /// The owner is a deleted ConsistentCluster, so the object is about to be garbage collected.
     Previous,
-    /// The object was orphaned, or restored by a backup tool.
+    /// The object has no owner, because it was orphaned or was restored by a backup tool.
     Absent,
 }
 
@@ -82,7 +84,7 @@ pub struct FoundClaim {
 pub enum ClaimProvenance {
     Original,
     Copy,
-    /// The claim has no annotation, because it is new or was last managed by 0.1.
+    /// The claim has no annotation, because it is new or was last managed by release 0.1 of the operator.
     Unknown,
     /// The claim has no annotation, was never bound, and has no data source.
     Blank,
@@ -105,7 +107,7 @@ pub struct FoundTask {
     pub termination: Termination,
     pub created_ms: u64,
     pub state: VolumeTaskState,
-    /// The state that a restore has downloaded from a repository.
+    /// The data that a restore pod has downloaded from a backup repository.
     pub download: Option<Box<BackupOutput>>,
 }
 
@@ -116,7 +118,7 @@ pub enum VolumeTaskState {
     /// The pod has succeeded, with this termination message.
     Succeeded(String),
     Failed(String),
-    /// The result of reading a repository. A restore task has this state only if the repository has nothing to install.
+    /// The result of reading a backup repository. A restore task is in this state only if the repository has no data to restore.
     Fetched(Result<Box<BackupOutput>, BackupProblem>),
 }
 
@@ -145,7 +147,7 @@ pub struct CopyContents {
     pub log_damage: Option<String>,
     /// The file that was selected from a directory of backups.
     pub path: Option<String>,
-    /// The history that was selected from a repository.
+    /// The backup history that was selected from a repository.
     #[serde(skip)]
     pub history: Option<String>,
     /// The backup that was selected from a repository. None for a point in the log archive.
@@ -198,7 +200,7 @@ impl CopyContents {
     }
 }
 
-/// The dataset ID and the cluster ID in the name of a history, which is `DATASET-CLUSTER-INCARNATION`.
+/// Extracts the dataset ID and the cluster ID from the name of a backup history, which has the form `DATASET-CLUSTER-INCARNATION`.
 pub(crate) fn ids_of_history(history: &str) -> Option<(&str, &str)> {
     history.rsplit_once('-')?.0.split_once('-')
 }

@@ -1,4 +1,4 @@
-//! Identifiers, and a member as its platform sees it: record, pod and volume.
+//! Identifiers, and the platform objects that make up a member: its member record (StatefulSet), pod and volume.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use quorate_api::TlsMode;
 
 /// The scheduler's reason for a pod that fits no node.
 pub const UNSCHEDULABLE: &str = "Unschedulable";
-/// The reason that replaces `Unschedulable` if the pod's volume excludes some nodes.
+/// The waiting reason that is reported instead of `Unschedulable` if the pod's volume excludes some nodes.
 pub const VOLUME_ELSEWHERE: &str = "VolumeNodeAffinityConflict";
 
 /// The ID of a member in the cluster's configuration. Never reused, and never 0.
@@ -55,18 +55,18 @@ pub struct MemberRecord {
     pub member_id: Option<MemberId>,
     /// How the member's pod starts. `None` before the `StartMember` step, which means that the member has never run.
     pub start: Option<StartAs>,
-    /// Hash of the template from which the *next* pod of this record will be created.
+    /// The hash of the pod template from which the member's *next* pod will be created.
     pub template_hash: String,
     pub running: Running,
     /// The durable mark for removal. It is written before the member or any of its objects is removed.
     pub retirement: Option<Retirement>,
     /// When `retirement` was written, in milliseconds since the Unix epoch; 0 if that is not recorded.
     pub marked_ms: u64,
-    /// Deleting a record requests the replacement of its member.
+    /// Whether the member record (StatefulSet) is being deleted. Deleting it requests the replacement of its member.
     pub deletion: Deletion,
     /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: u64,
-    /// The TLS modes of the record's next pod.
+    /// The TLS modes with which the member's next pod will start.
     pub tls_modes: TlsModes,
     /// The API server's reason for rejecting the member's pod, or the scheduler's or kubelet's reason for not starting it.
     pub refused: Option<String>,
@@ -81,7 +81,7 @@ pub struct TlsModes {
 }
 
 impl TlsModes {
-    /// The mode of the admin listener: the stricter of the two.
+    /// Returns the TLS mode of the admin listener, which is the stricter of the client and peer modes.
     pub fn admin(self) -> TlsMode {
         self.client.max(self.peer)
     }
@@ -103,16 +103,17 @@ pub enum Deletion {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StartAs {
-    /// May bootstrap a one-member cluster on an empty disk. It refuses clients until it is activated.
+    /// The member may bootstrap a one-member cluster on an empty disk. It refuses clients until it is activated.
     Seed,
-    /// Joins or rejoins under a known member ID. An empty disk is rejected, unless the member is a learner that has never run.
+    /// The member joins or rejoins under a known member ID. An empty disk is rejected, unless the member is a learner that has never
+    /// run.
     Member,
 }
 
 /// The mark on a member that is being removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Retirement {
-    /// The ID of the member to remove, or `None` if the record never had a member.
+    /// The ID of the member to remove, or `None` if the member was never added to the Raft configuration.
     pub member_id: Option<MemberId>,
     /// The configuration on which the decision to remove the member was based.
     pub config_at: ConfigId,
@@ -123,11 +124,11 @@ pub struct Retirement {
 pub enum RetireReason {
     /// The spec asks for fewer voters.
     ScaleIn,
-    /// A learner is no longer needed, makes no progress, or is badly placed.
+    /// A learner is no longer needed, makes no progress, or is in an unsuitable failure domain.
     Abandoned,
     /// The member's volume or identity is permanently lost.
     Lost,
-    /// The member's record was deleted.
+    /// The member's StatefulSet was deleted.
     RecordDeleted,
     /// The member was removed from the configuration manually.
     RemovedByHand,
@@ -170,7 +171,7 @@ impl RetireReason {
     }
 }
 
-/// The pod (or process) of a record.
+/// A member's pod, or its process in local mode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pod {
     pub uid: String,
@@ -185,7 +186,7 @@ pub struct Pod {
     pub has_started: bool,
     /// How often the member's process was restarted.
     pub restarts: u32,
-    /// The reason for its last exit, such as "OOMKilled".
+    /// The reason for the last exit of the member's process, such as "OOMKilled".
     pub last_exit: Option<String>,
     /// Why the member's admin port did not answer the operator. None if it answered or is not listening yet.
     pub out_of_reach: Option<String>,
@@ -241,7 +242,8 @@ pub struct Volume {
     pub name: String,
     pub uid: String,
     pub resource_version: String,
-    /// The UID of the record that the volume was created for. A record with another UID must adopt the volume first.
+    /// The UID of the member record (StatefulSet) that the volume was created for. A record with another UID must adopt the volume
+    /// before using it.
     pub record_uid: String,
     /// The claim's requested size. A platform without sizes reports the size in the spec.
     pub size_bytes: u64,
@@ -249,16 +251,17 @@ pub struct Volume {
     pub asked_bytes: Option<u64>,
     /// The provisioned capacity, if known.
     pub capacity_bytes: Option<u64>,
-    /// Since when the file system has waited to be mounted again after an expansion, in milliseconds since the Unix epoch.
+    /// The time since which the file system has needed a remount to complete an expansion, in milliseconds since the Unix epoch.
     pub remount_since_ms: Option<u64>,
     /// Storage class of the claim; absent where there is none.
     pub class: Option<String>,
-    /// The spec named the class when the claim was created.
+    /// Whether the spec named the storage class when the claim was created.
     pub is_class_explicit: bool,
     pub deletion: Deletion,
 }
 
-/// Identifies the version of a record that was read. A write succeeds only if the UID and resource version still match.
+/// Identifies the version of a member record (StatefulSet) that was read. A write succeeds only if the UID and resource version still
+/// match.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordRef {
     pub name: String,

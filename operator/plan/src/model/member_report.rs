@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::member::{ClusterId, ConfigId, MemberId};
 use super::replica::ReplicaReport;
 
-/// A member's response to the status request of this pass.
+/// A member's response to the status request of the current reconciliation pass.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberReport {
     /// The name of the member record whose pod answered.
@@ -33,7 +33,7 @@ pub struct MemberReport {
     pub commit_index: u64,
     pub applied_index: u64,
     pub last_index: u64,
-    /// How long the member has received neither a log entry nor a snapshot chunk, as observed by the operator.
+    /// How long ago the member last received a log entry or a snapshot chunk, as observed by the operator.
     pub idle_ms: u64,
     /// How long log entries have waited for the disk without any becoming durable, as observed by the operator.
     pub flush_wait_ms: u64,
@@ -70,7 +70,7 @@ pub struct MemberReport {
     pub disk_low: bool,
     /// The number of damaged parts of the member's log that are not repaired.
     pub rot_open: u64,
-    /// Leader: whether the replication policy can be met.
+    /// Leader only: whether the replication policy can be met.
     pub replication: Option<ReplicationHealth>,
     /// The latest violation that the member's audits found while it was the leader. Empty if they found none.
     pub consistency_violation: String,
@@ -85,8 +85,8 @@ pub struct MemberReport {
 }
 
 impl MemberReport {
-    /// Whether the data is still that of the incarnation in which the log was created. A restore through the client API begins a new
-    /// incarnation of the data in the same log.
+    /// Whether the data still has the incarnation in which the Raft log was created. A restore through the client API starts a new
+    /// incarnation of the data without replacing the log.
     pub(crate) fn has_initial_data(&self) -> bool {
         self.incarnation == self.config_at.incarnation
     }
@@ -97,7 +97,7 @@ impl MemberReport {
 pub struct RestoreReport {
     /// The incarnation that the restore began.
     pub incarnation: u64,
-    /// The backup, as the restoring program named it. It may be empty.
+    /// The name that the restoring program gave for the backup. It may be empty.
     pub source: String,
     pub revision: i64,
     pub keys: u64,
@@ -113,7 +113,8 @@ pub struct AlarmReport {
     pub no_space: Vec<MemberId>,
     /// The members that CORRUPT alarms name.
     pub corrupt: Vec<MemberId>,
-    /// An administrator raised a CORRUPT alarm, which stops all writes. The auditor's alarm only quarantines the named member.
+    /// Whether an administrator raised a CORRUPT alarm, which stops all writes. A CORRUPT alarm from the auditor only quarantines the
+    /// member that it names.
     pub is_write_protected: bool,
     pub size_bytes: u64,
     pub quota_bytes: u64,
@@ -125,7 +126,7 @@ pub struct AlarmReport {
 pub struct PrefixSize {
     /// The prefix, escaped and shortened for display.
     pub name: String,
-    /// The total size of the prefix, including `history_bytes`.
+    /// The total size of the keys under the prefix, including `history_bytes`.
     pub bytes: u64,
     pub history_bytes: u64,
 }
@@ -195,7 +196,7 @@ pub struct ConfigMember {
     pub id: MemberId,
     pub name: String,
     pub is_learner: bool,
-    /// The member is only in the old half of a joint configuration.
+    /// Whether the member is only in the old voter set of a joint configuration.
     pub is_outgoing: bool,
 }
 

@@ -1,7 +1,8 @@
-//! The planner's input: facts that a shell has read, each with its identity and, where it matters, its age.
+//! The planner's input: the facts that the caller has read about a cluster. Each fact includes the identity of its object and, where it
+//! matters, its age.
 //!
-//! A shell fills in these types and decides nothing. `view` derives the leader, lost members and failure tolerance from them. The
-//! same types describe StatefulSets and claims, or processes and directories.
+//! The caller fills in these types and makes no decisions. `view` derives the leader, lost members and failure tolerance from them. The
+//! same types describe StatefulSets and claims on Kubernetes, and processes and directories in local mode.
 
 use super::defaults::Defaults;
 use super::intent::{ClusterKey, TransactionsIntent};
@@ -11,19 +12,21 @@ use super::member_report::{AuthenticationReport, MemberReport, Probe};
 use super::replica::ObservedFollowers;
 use super::step::Step;
 
-/// One observation of a cluster. Objects are read before members' reports, so that a report is never older than its record.
+/// One observation of a cluster. Objects are read before the members' reports, so that a member's report is never older than the
+/// objects that describe the member.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Observation {
     /// The objects that could not be read, such as "member records: timeout". Unless this is empty, a missing object proves nothing.
     pub unread: Vec<String>,
     pub objects: SharedObjects,
-    /// Every record that carries this cluster's UID and incarnation, in any order. The planner sorts them by name.
+    /// Every member record (StatefulSet) that is labeled with this cluster's UID and incarnation, in any order. The planner sorts them
+    /// by name.
     pub records: Vec<MemberRecord>,
-    /// Every volume carrying this cluster's UID and incarnation, whether or not its record exists.
+    /// Every volume that is labeled with this cluster's UID and incarnation, whether or not its member record (StatefulSet) exists.
     pub volumes: Vec<Volume>,
     /// The report of each member that answered in this pass.
     pub reports: Vec<MemberReport>,
-    /// The linearizable read of this pass. None if no member answered.
+    /// The result of the linearizable read with which this pass probed the cluster. `None` if no member answered.
     pub probe: Option<Probe>,
     /// The members' authentication status. `None` if no member responded, or below cluster version 0.3.
     pub authentication: Option<AuthenticationReport>,
@@ -66,7 +69,7 @@ pub struct TlsReport {
 pub struct SharedObjects {
     /// The hash annotation of the shared objects, if all of them exist as last applied. See `Intent::objects_hash`.
     pub applied_hash: Option<String>,
-    /// The names of the records that lack the Service through which peers reach their member.
+    /// The names of the members that lack the Service through which their peers reach them.
     pub unserved: Vec<String>,
     /// The hash annotation of the NetworkPolicy. None if the cluster owns no policy.
     pub policy_hash: Option<String>,
@@ -78,7 +81,8 @@ pub struct SharedObjects {
     pub operator_image: String,
     /// The image of the operator that created the cluster, as recorded on the peer Service.
     pub founding_image: Option<String>,
-    /// The cluster ID from the bootstrap marker, which is stored on an owned object because the status can be lost.
+    /// The cluster ID from the bootstrap marker, an annotation that shows that the cluster was bootstrapped. It is stored on an owned
+    /// object because the status can be lost.
     pub bootstrapped: Option<ClusterId>,
     /// `minAvailable` of the existing PodDisruptionBudget; absent when there is none.
     pub budget_min_available: Option<u32>,

@@ -1,4 +1,5 @@
-//! The plain types of replica clusters: the validated `spec.replica`, the role that members report, the follower pods, and the steps.
+//! The data types for replica clusters: the validated `spec.replica`, the role that members report, the follower pods, and the role
+//! changes.
 
 use quorate_api::replica::{ObservedRole, RemoteCluster, ReplicaRole};
 use quorate_api::repository::BackupRepository;
@@ -56,11 +57,11 @@ impl SourceIntent {
 pub struct ReplicaReport {
     pub role: ObservedRole,
     pub revision: i64,
-    /// Whether a primary can become a replica without discarding data.
+    /// Whether the cluster is an unused primary, which can become a replica without discarding any data.
     pub is_empty: bool,
     /// Whether a replica has installed its first copy of the source.
     pub is_seeded: bool,
-    /// Whether a replica without a copy still has the data that the copy will replace.
+    /// Whether a replica that has not copied its source yet still has its own earlier data, which the copy will replace.
     pub has_earlier_data: bool,
     /// The log index at which the cluster last became the primary, or 0.
     pub primary_since: u64,
@@ -74,14 +75,14 @@ pub struct ReplicaReport {
     /// The time from which `lag_ms` counts, in microseconds since the Unix epoch, or 0. It advances only while the source responds.
     pub complete_us: u64,
     pub halt: Option<HaltCause>,
-    /// Explains `halt`, or is the follower's latest error. Empty while following works.
+    /// The explanation of `halt`, or the follower pod's latest error. Empty while replication works.
     pub problem: String,
     /// On a demoted cluster, the token of its demotion. On a replica, the token of a demotion that names this cluster as the successor.
     pub token: Option<String>,
 }
 
 impl ReplicaReport {
-    /// The lag beyond the intended delay.
+    /// Returns the part of the lag that exceeds the configured replication delay.
     pub fn excess_lag_ms(&self) -> Option<u64> {
         self.lag_ms.map(|lag_ms| lag_ms.saturating_sub(self.delay_ms))
     }
@@ -95,7 +96,7 @@ impl ReplicaReport {
         !self.awaits_copy() || self.has_earlier_data
     }
 
-    /// The time before which the replica has every write of its source.
+    /// Returns the time up to which the replica has every write of its source.
     pub(crate) fn complete_time(&self) -> Option<String> {
         (self.complete_us > 0).then(|| units::rfc3339(self.complete_us / 1_000))
     }
@@ -156,13 +157,13 @@ pub struct FollowerError {
     pub message: String,
 }
 
-/// The role of the source, as the follower has last read it.
+/// The role of the source cluster, as the follower pod last read it.
 #[derive(Deserialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct SourceReport {
     pub role: SourceRole,
     pub cluster_id: u64,
-    /// The ID by which a demotion names the source as its successor.
+    /// The source's replica ID. A demotion of this cluster uses it to name the source as the successor.
     pub replica_id: u64,
     pub incarnation: u64,
     /// The cluster that the source follows, or 0.
@@ -184,7 +185,8 @@ pub enum SourceRole {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FollowerTemplate {
     pub name: String,
-    /// `SETTINGS-ENDPOINTS`: a hash of the pod's settings, and a hash of the members that it connects to and of `discard_revision`.
+    /// Two hashes in the form `SETTINGS-ENDPOINTS`. The first covers the pod's settings. The second covers `discard_revision` and the
+    /// members that the pod connects to.
     pub hash: String,
     pub image: String,
     pub own: AdminEndpoints,
@@ -196,15 +198,16 @@ pub struct FollowerTemplate {
 /// One call of the members' `Replica` service. The members check each precondition when they apply the change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RoleChange {
-    /// Makes the cluster a replica that awaits a copy. The cluster must be empty, or still be at `discard_revision`.
+    /// Makes the cluster a replica that waits for a copy of its source. The cluster must be empty, or still be at `discard_revision`.
     BecomeReplica { discard_revision: Option<i64> },
-    /// Stops writes, and names the only replica that may take over. The cluster must still report `primary_since`.
+    /// Stops writes, and names the only replica that may take over. It is rejected unless the cluster's `primary_since` still has the
+    /// given value.
     Demote { successor: u64, leave_registers: bool, primary_since: u64 },
     /// Completes a switchover.
     Promote { token: String },
-    /// Promotes a replica without a handover from its primary, provided that the replica is still at this revision.
+    /// Promotes a replica without a prior demotion of its primary, provided that the replica is still at this revision.
     Failover { revision: i64 },
-    /// Makes a cluster writable again: either a demoted cluster, without the consent of its successor, or a replica that has no copy
-    /// yet.
+    /// Makes a cluster writable again. It applies to a demoted cluster, without the consent of its successor, and to a replica that has
+    /// not copied its source yet.
     Resume { token: Option<String> },
 }

@@ -88,12 +88,12 @@ pub struct Report {
     pub foreign: Vec<MemberId>,
     /// Identifies the change that waits for approval, or that was approved.
     pub plan_hash: Option<String>,
-    /// The value with which a user can request a failover, while the cluster waits for a source that does not respond.
+    /// The token with which a user can request a failover. It is set while the cluster waits for a source that does not respond.
     pub failover_token: Option<String>,
-    /// The value with which a user can request a new copy, while the cluster cannot follow its source.
+    /// The token with which a user can request a new copy of the source's data. It is set while the cluster cannot follow its source.
     pub reseed_token: Option<String>,
-    /// The leader of a replica that is promoted as soon as the demotion of its source arrives. Writes pause until then, so the
-    /// platform should poll this member between passes.
+    /// The leader of this cluster, if the cluster is a replica that will be promoted as soon as it receives its source's demotion.
+    /// Writes pause until the promotion, so the platform should poll this member between passes.
     pub awaits_handover_at: Option<MemberId>,
     /// The first step that was skipped because it failed recently, with the error.
     pub refused: Option<String>,
@@ -128,7 +128,7 @@ pub enum Waiting {
     QuorumAtRisk { member: String, caught_up_after: usize, quorum_after: usize },
     /// The new member would give one failure domain a majority.
     DomainMajority { member: String, domain: String, inside: usize, inside_max: usize },
-    /// A voter has no node, and may return to the failure domain of the new member.
+    /// A voter's pod is unscheduled, and may be scheduled in the same failure domain as the new member.
     PlacementUnknown { member: String, other: String },
     /// A voter waits for a node or for quota, which a new member could take from it.
     VoterUnscheduled { voter: String, reason: String },
@@ -144,7 +144,7 @@ pub enum Waiting {
     VolumeDeleting { member: String },
     /// The volume has not reached its requested size.
     VolumeGrowing { member: String, have: u64, need: u64 },
-    /// The record is still being deleted.
+    /// The member record (StatefulSet) is still being deleted.
     RecordDeleting { member: String },
     /// A step failed or was undone, and will be retried.
     StepRefused { step: StepName, why: String },
@@ -303,9 +303,9 @@ pub enum Blocked {
     BootstrapRefused { volumes: usize },
     /// Too few voters still have a disk, so no leader can ever be elected.
     QuorumLost { with_disk: usize, quorum: usize },
-    /// Two members of the configuration have the same name as one record.
+    /// Two members of the Raft configuration have the name of the same member record (StatefulSet).
     AmbiguousMember { name: String },
-    /// An unmanaged learner exists, and a cluster can have only one learner.
+    /// A learner that the operator did not add exists, and a cluster can have only one learner.
     ForeignLearner { id: MemberId },
     /// The member did not start with the new template, so the rolling update stopped.
     CanaryFailed { member: String, reason: String },
@@ -315,7 +315,7 @@ pub enum Blocked {
     MemberFenced { members: Vec<String> },
     /// A request in an annotation cannot be read.
     RequestRefused { problems: Vec<String> },
-    /// Several earlier clusters with this name left volumes, or the selected cluster left none.
+    /// Several earlier clusters with this name left volumes behind, or the cluster selected for adoption left none.
     AdoptionAmbiguous { choices: Vec<String> },
     /// A recovery cannot be planned, for the given reason.
     RecoveryBlocked { why: String },

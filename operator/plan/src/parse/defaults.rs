@@ -45,8 +45,8 @@ impl ValidatedCluster {
         self
     }
 
-    /// Chooses the image if the spec has none. The image recorded at bootstrap takes precedence, then that of the oldest pod, so that an
-    /// operator upgrade never changes a cluster's image.
+    /// Chooses the image if the spec has none. The image recorded at bootstrap takes precedence, followed by the oldest pod's image, so
+    /// that an operator upgrade never changes a cluster's image.
     fn fill_image(&mut self, observed: &Observation) {
         let objects = &observed.objects;
         let own = Some(&objects.operator_image).filter(|image| !image.is_empty());
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn unset_fields_keep_the_defaults_from_bootstrap() {
+    fn unset_fields_keep_the_defaults_recorded_at_bootstrap() {
         for (defaults, member_modes, mode, has_policy) in [
             // A new cluster, before and after its objects are created.
             (None, &[][..], TlsMode::Required, true),
@@ -182,7 +182,8 @@ mod tests {
     fn hashes_computed_by_earlier_operators_are_unchanged() {
         let old = with_defaults(None, Some(Defaults::V1), &[PLAIN]);
         let old = ValidatedCluster { image: "registry.example/node:1".to_owned(), is_image_open: false, ..old };
-        // An earlier operator computed these values. If they change, an upgrade restarts members or rewrites objects.
+        // An earlier operator release computed these hashes. If they change, upgrading the operator restarts members or rewrites
+        // objects.
         assert_eq!(old.template_hash(), "c3fb928ec21eb37a");
         assert_eq!(old.objects_hash(), "79b0edd67d2d4e4a");
         assert_eq!(old.policy_hash("quorate-system"), None);

@@ -1,8 +1,8 @@
 //! Hashes of the inputs from which objects are rendered. They are stored on the objects of running clusters, and a changed hash restarts
 //! members. They must therefore not depend on Rust type names or on the number of fields.
 //!
-//! The fields that existed in the first release keep their original text form, which the module `first` defines. A newer field is
-//! hashed under its name in the spec, and only if it is set; see `Text::field`.
+//! The fields that existed in the first release are hashed in their original text form, which the module `first` defines. A newer field
+//! is hashed under its name in the spec, and only if it is set; see `Text::field`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -13,10 +13,11 @@ use serde_json::{Value, json};
 use crate::model::intent::ValidatedCluster;
 
 impl ValidatedCluster {
-    /// Hash of everything that changes a member's pod: image, timing, resources. Labels, budgets and sizes restart nothing.
+    /// Returns a hash of everything that affects a member's pod, such as the image, timing and resources. Labels, disruption budgets
+    /// and volume sizes are excluded, so changing them restarts nothing.
     pub fn template_hash(&self) -> String {
         let apart = match self.apart {
-            // The default value keeps the hash input from before this field existed, so that existing members do not restart.
+            // The default value produces the same hash input as before this field existed, so that existing members do not restart.
             PodAntiAffinity::Preferred => "template/1",
             PodAntiAffinity::Required => "template/1/apart",
         };
@@ -63,7 +64,8 @@ impl ValidatedCluster {
             text.part(number);
         }
         text.field("network.clientService", &json!(self.network.client_service));
-        // Include the default image once it is in use, so that a changed hash causes it to be recorded on the Service.
+        // If the spec names no image, hash the default image too. The changed hash then causes that image to be recorded on the peer
+        // Service.
         if self.is_image_open {
             text.field("foundingImage", &json!(self.founding_image));
         }
@@ -153,7 +155,8 @@ fn canonical(value: &Value) -> String {
     }
 }
 
-/// The text form of the original fields. It must never change, because running members carry its hash.
+/// The text form in which the first release's fields are hashed. It must never change, because the objects of running members store the
+/// resulting hash.
 mod first {
     use std::collections::BTreeMap;
 
@@ -307,10 +310,10 @@ mod tests {
         })
     }
 
-    /// Running clusters carry these values, and a change would restart all their members after an operator upgrade. If this test fails,
-    /// restore the hashed text. Never update the expected values.
+    /// Running clusters store these hashes, and a change would restart all their members after an operator upgrade. If this test fails,
+    /// restore the text that is hashed. Never update the expected values.
     #[test]
-    fn the_hashes_of_running_clusters_never_change() {
+    fn the_template_object_and_policy_hashes_of_running_clusters_never_change() {
         let plain = json!({"image": "registry.example/node:1"});
         for (spec, defaults, known) in [
             (&plain, Some(Defaults::V1), ["c3fb928ec21eb37a", "79b0edd67d2d4e4a", ""]),

@@ -50,7 +50,7 @@ impl Intent {
         let (meta, identity) = (&cluster.metadata, ClusterIdentity::of(cluster));
         if let Some(since) = &meta.deletion_timestamp {
             let since_ms = u64::try_from(since.0.as_millisecond()).unwrap_or_default();
-            // Never delete volumes that this resource found but did not use.
+            // Never delete volume copies that this ConsistentCluster found but has not adopted.
             let volumes = if identity.origin == DataOrigin::Copies {
                 ReclaimPolicy::Retain
             } else {
@@ -233,7 +233,7 @@ fn certified(identity: &ClusterIdentity, spec: &ConsistentClusterSpec) -> Option
     validate(identity.clone(), &tls).ok()
 }
 
-/// Parses MAJOR.MINOR, from 0.1 on.
+/// Parses a cluster version of the form MAJOR.MINOR. The lowest valid version is 0.1.
 pub(crate) fn parse_cluster_version(text: &str) -> Option<(u16, u16)> {
     let (major, minor) = text.split_once('.')?;
     let (major, minor) = (major.parse().ok()?, minor.parse().ok()?);
@@ -494,7 +494,7 @@ mod tests {
             ..SharedObjects::default()
         };
         let is = |image: &str, founding: Option<&str>| (image.to_owned(), founding.map(str::to_owned));
-        // A new cluster uses the operator's own image, which is recorded with the first object.
+        // A new cluster uses the operator's own image, which is recorded when the cluster's first object is created.
         assert_eq!(image("", &[], by("q:1", None)), is("q:1", Some("q:1")));
         assert_eq!(image("", &["q:1"], by("q:2", Some("q:1"))), is("q:1", Some("q:1")), "a newer operator");
         assert_eq!(

@@ -39,7 +39,7 @@ fn check_peer(field: &str, peer: &NetworkPeer, problems: &mut Vec<String>) {
     let by_pods = namespace_selector.is_some() || pod_selector.is_some();
     if by_pods == cidr.is_some() {
         problems.push(format!(
-            "spec.network.{field} has an entry with {}; name pods by selectors or addresses by cidr",
+            "spec.network.{field} has an entry with {}; use either selectors or a cidr",
             if by_pods { "both selectors and a cidr" } else { "neither selectors nor a cidr" }
         ));
     }
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn empty_ambiguous_and_malformed_peers_are_rejected() {
+    fn empty_ambiguous_and_malformed_network_policy_peers_are_rejected() {
         let problems = |peer: NetworkPeer| {
             let mut problems = Vec::new();
             NetworkIntent::of(&Network { allow_from: vec![peer], ..Network::default() }, &mut problems);

@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_invalid_replica_spec_has_one_problem_that_names_the_field() {
+    fn each_invalid_replica_spec_reports_one_error_that_names_the_field() {
         let remote = json!({"endpoints": ["https://a:2379"]});
         let plain = json!({"endpoints": ["http://a:2379"], "tlsSecretRef": {"name": "a"}});
         for (source, delay, expected) in [

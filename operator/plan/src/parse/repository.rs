@@ -48,7 +48,7 @@ pub(crate) fn check_repository(field: &str, repository: &BackupRepository, probl
     let account =
         repository.workload_identity.as_ref().map(|identity| ("workloadIdentity", &*identity.service_account_name));
     for (key, name) in repository.secrets().chain(claim).chain(account).filter(|(_, name)| !is_name(name)) {
-        problems.push(format!("{field}.{key} names {name:?}; name an object in this namespace"));
+        problems.push(format!("{field}.{key} is {name:?}; use the name of an object in this namespace"));
     }
     let remote = [
         ("endpoint", repository.endpoint.is_some()),

@@ -1,7 +1,7 @@
 //! Decides which steps need approval under `spec.approval`.
 //!
-//! Only the first step of a change needs approval, so that no change is left half done. An approval covers one change of one
-//! generation, and lapses when the spec is edited.
+//! Only the first step of a change needs approval, so that no change is left half done. An approval covers one change under one
+//! generation of the spec, and expires when the spec is edited.
 
 use quorate_api::Approval;
 
@@ -83,7 +83,7 @@ fn object_disrupts(pass: &Pass<'_>, step: &ObjectStep) -> bool {
 /// Whether the step is the first of a change.
 fn begins(pass: &Pass<'_>, step: &Step) -> bool {
     match step {
-        // These steps continue a change that began by creating a record or marking a member for removal.
+        // These steps continue a change that began by creating a member record (StatefulSet) or marking a member for removal.
         Step::Member(
             MemberStep::AddLearner { .. }
             | MemberStep::Promote { .. }
@@ -101,9 +101,9 @@ fn begins(pass: &Pass<'_>, step: &Step) -> bool {
 
 fn object_begins(pass: &Pass<'_>, step: &ObjectStep) -> bool {
     match step {
-        // Recreating a record does not start a change, because its member is already in the configuration.
+        // Recreating a member record (StatefulSet) does not start a change, because its member is already in the configuration.
         ObjectStep::CreateMember { purpose, .. } => !matches!(purpose, RecordFor::Returning(_) | RecordFor::Remembered),
-        // Marking a voter begins a change, unless the change began earlier with the creation of the voter's replacement.
+        // Marking a voter for removal begins a change, unless the change began earlier with the creation of the voter's replacement.
         ObjectStep::MarkRetiring { reason, .. } => *reason != RetireReason::Abandoned && pass.replaced.is_none(),
         ObjectStep::GrowVolume { .. } => true,
         ObjectStep::AddFinalizer

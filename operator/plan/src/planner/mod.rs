@@ -1,8 +1,8 @@
 //! Runs one planning pass. The rule sets (concerns) run in order of precedence, and the first that has something to do makes the
 //! decision.
 //!
-//! A concern returns nothing, a step, or a reason to wait. A wait that need not block the others, such as for a slowly terminating
-//! pod, is set aside and becomes the decision only if no concern has one.
+//! Each rule set returns nothing, a step, or a reason to wait. Some waits, such as for a slowly terminating pod, need not block the
+//! other rule sets. Such a wait becomes the decision only if no rule set returns a decision.
 
 mod approval;
 mod preview;
@@ -164,8 +164,8 @@ fn without_leader(pass: &mut Pass<'_>) -> Decision {
     let records = pass.records();
     let answering = records.iter().filter(|r| pass.view.report(r).is_some()).count();
     let Some(report) = pass.view.configuration() else {
-        // Estimate the voters from the records, because no leader reports them. At most one member is a learner, and it may be among
-        // the lost members.
+        // Estimate the voters from the member records (StatefulSets), because no leader reports them. At most one member is a learner,
+        // and it may be among the lost members.
         let may_vote = |r: &&MemberRecord| r.start.is_some() && !(r.retirement.is_some() && lost(r));
         let started: Vec<_> = records.iter().copied().filter(may_vote).collect();
         let with_disk = started.iter().filter(|r| !lost(r)).count();

@@ -93,7 +93,8 @@ fn rest_of_operation(pass: &Pass<'_>, lines: &mut Vec<PlannedStep>) {
         Some(Operation::ScaleOut | Operation::ScaleIn | Operation::Upgrade | Operation::Delete) => {
             &[&ADD, &REMOVE, &ROLL]
         }
-        // These operations have a single step, such as stopping a fenced member or recreating a record, so there is nothing to preview.
+        // These operations have a single step, such as stopping a fenced member or recreating a StatefulSet, so there is nothing to
+        // preview.
         Some(Operation::Recover | Operation::ExpandVolume | Operation::ChangeRole) | None => return,
     };
     for chain in chains {

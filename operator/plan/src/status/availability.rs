@@ -7,7 +7,7 @@ use crate::model::member::MemberRecord;
 use crate::model::member_report::Role;
 use crate::model::report::{Blocked, Decision, Operation};
 
-/// Maximum age of the probe read. An older result says nothing about the cluster's current state.
+/// Maximum age of the linearizable read that probes the cluster. An older result says nothing about the cluster's current state.
 const PROBE_AGE_MS_MAX: u64 = 10_000;
 
 pub(super) fn available(facts: &StatusFacts<'_>) -> ConditionText {

@@ -80,7 +80,7 @@ fn tls_ready(report: &TlsReport) -> ConditionText {
         (None, Some(waits)) => yes(Reason::Rotating, waits.clone()),
         (None, None) => yes(
             Reason::CertificatesValid,
-            until.map_or_else(String::new, |until| format!("the first certificate expires at {until}")),
+            until.map_or_else(String::new, |until| format!("the earliest certificate expiry is {until}")),
         ),
     }
 }
@@ -128,7 +128,7 @@ fn ready_when_steady(facts: &StatusFacts<'_>, (writable, _, why): &ConditionText
     if let Some(of_replica) = replica::ready(facts) {
         return of_replica;
     }
-    // Members report alarms on the admin port only from the release that added authentication. Clusters with older members must still
+    // Members report alarms on the admin port only in releases that support authentication. Clusters with older members must still
     // become Ready.
     let has_alarms = facts.leader.is_some_and(|leader| supports_authentication(&leader.report.cluster_version));
     match writable {
@@ -142,7 +142,7 @@ fn ready_when_steady(facts: &StatusFacts<'_>, (writable, _, why): &ConditionText
     }
 }
 
-/// Whether writes fail while the cluster serves reads, in which case no other condition explains the failure.
+/// Whether writes fail while the cluster serves reads. In that case only the condition `Writable` explains the failure.
 fn refuses_only_writes(available: &ConditionText, (status, reason, _): &ConditionText) -> bool {
     let is_cause = matches!(
         *reason,
@@ -315,7 +315,7 @@ fn participants_ready(facts: &StatusFacts<'_>) -> Option<ConditionText> {
     }
 }
 
-/// Names the participants that came with restored data, except those that the operator is about to confirm.
+/// Lists the unconfirmed transaction participants that came with restored data, except those that the operator is about to confirm.
 fn unconfirmed_participants(facts: &StatusFacts<'_>) -> Option<String> {
     let identity = facts.input.intent.identity();
     // A cluster with participants in its spec is also its own participant.
@@ -372,8 +372,8 @@ fn data_consistent(facts: &StatusFacts<'_>) -> ConditionText {
     }
 }
 
-/// Whether the cluster counts as recently audited. The previous leader's audit stays valid for a while, and members of earlier releases
-/// audit without reporting the time.
+/// Whether the cluster counts as recently audited. The previous leader's audit stays valid for a while. Members of earlier releases run
+/// audits but do not report when they last did.
 fn is_audited(facts: &StatusFacts<'_>, leader: &MemberReport) -> bool {
     let before = facts.input.previous.and_then(|p| p.condition(ConditionType::DataConsistent.as_str()));
     let was_audited = before.is_some_and(|c| c.status == ConditionStatus::True);

@@ -1,7 +1,7 @@
 //! Builds the status from the observation on which the plan was made.
 //!
-//! Members are joined by ID. A state that could not be observed is `Unknown`, never healthy. A field keeps its old value only if
-//! it states a committed fact, such as the number of voters.
+//! Data about a member from different sources is matched by member ID. A state that could not be observed is `Unknown`, never healthy.
+//! A field keeps its old value only if it states a committed fact, such as the number of voters.
 
 mod availability;
 mod conditions;
@@ -133,7 +133,7 @@ impl<'a> StatusFacts<'a> {
         zero && self.input.plan.next == Decision::Steady
     }
 
-    /// The names of the members whose reports match, in order. None if there is no such member.
+    /// Returns the names of the members whose reports satisfy `matches`, in order. Returns `None` if there is no such member.
     fn members_that(&self, matches: impl Fn(&MemberReport) -> bool) -> Option<String> {
         let mut names: Vec<_> = self.fresh_reports().filter(|w| matches(w)).map(|w| w.record.as_str()).collect();
         names.sort_unstable();
@@ -278,7 +278,8 @@ fn planned(step: &crate::model::report::PlannedStep) -> PlannedStepStatus {
     }
 }
 
-/// The members of the configuration and the records that are not in it, sorted by name.
+/// Returns the status of each member of the Raft configuration, and of each member record (StatefulSet) that is not in the
+/// configuration, sorted by name.
 fn members(facts: &StatusFacts<'_>) -> Vec<MemberStatus> {
     let inside = facts.config_report.map_or(&[][..], |w| w.members.as_slice()).iter().filter(|m| !m.is_outgoing);
     let mut all: Vec<MemberStatus> = inside.map(|m| member(facts, m)).collect();

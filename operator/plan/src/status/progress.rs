@@ -26,8 +26,8 @@ pub(super) fn operation(facts: &StatusFacts<'_>) -> Option<OperationStatus> {
     Some(OperationStatus { kind, step, member, since: Some(since) })
 }
 
-/// Tracks how long a scale-out or repair has waited for a new voter. Only a change of the voters resets the time, because a new learner
-/// is just another attempt.
+/// Tracks how long a scale-out or repair has waited for a new voter. The timer is reset only when the set of voters changes. Adding a
+/// new learner does not reset it, because that is only another attempt.
 pub(super) fn awaited_voter(facts: &StatusFacts<'_>) -> Option<AwaitedVoterStatus> {
     let plan = facts.input.plan;
     let Intent::Run(cluster) = facts.input.intent else { return None };

@@ -23,7 +23,7 @@ const ARCHIVE_LAG_MS_MAX: u64 = 180_000;
 const STARTUP_MS: u64 = 60_000;
 
 impl<'a> StatusFacts<'a> {
-    /// The leader's report of a cluster that is not a primary.
+    /// Returns the replica state that the leader reports, unless the cluster is a primary.
     pub(super) fn replica(&self) -> Option<&'a ReplicaReport> {
         self.leader?.report.replica.as_ref().filter(|state| state.role != ObservedRole::Primary)
     }
@@ -82,9 +82,10 @@ pub(super) fn following(facts: &StatusFacts<'_>) -> Option<ConditionText> {
     };
     match facts.replica() {
         None => Some(of_primary(facts, facts.with_replica_spec()?, leader.report)),
-        Some(state) if state.role == ObservedRole::Demoted => {
-            Some(no(Reason::Demoted, "the cluster has handed over, and does not follow its successor yet"))
-        }
+        Some(state) if state.role == ObservedRole::Demoted => Some(no(
+            Reason::Demoted,
+            "the cluster has handed over the primary role, but does not follow its successor yet",
+        )),
         Some(state) => Some(of_replica(facts, state)),
     }
 }
@@ -103,7 +104,7 @@ fn of_primary(facts: &StatusFacts<'_>, cluster: &ValidatedCluster, leader: &Memb
             ),
         );
     }
-    // The report of the source can predate this cluster's own promotion by a few seconds.
+    // For a few seconds after this cluster's own promotion, the source's reported role can still be from before the switchover.
     let before = facts.input.previous.and_then(|status| status.condition(ConditionType::Following.as_str()));
     let since_ms = before
         .filter(|before| before.status == ConditionStatus::False)
@@ -162,7 +163,8 @@ fn of_replica(facts: &StatusFacts<'_>, state: &ReplicaReport) -> ConditionText {
     }
 }
 
-/// Returns the follower's error. The members also store that error, so it is known even for a follower that the operator does not run.
+/// Returns the follower process's error. The members also store that error, so it is known even if the follower process is not run by
+/// the operator.
 fn failure(facts: &StatusFacts<'_>, state: &ReplicaReport) -> Option<(Reason, String)> {
     let observed = facts.input.observed;
     let stored = || (!state.problem.is_empty()).then(|| (Reason::FollowerFailing, state.problem.clone()));

@@ -9,7 +9,7 @@ use crate::model::intent::Intent;
 use crate::model::inventory::{ids_of_history, parse_id};
 use crate::model::member_report::MemberReport;
 
-/// Records a restore when the leader first reports a new incarnation, and keeps the record until the next restore.
+/// Builds `status.lastRestore` when the leader first reports a new incarnation. The value is kept until the next restore.
 pub(super) fn last_restore(facts: &StatusFacts<'_>) -> Option<RestoreStatus> {
     let previous = facts.input.previous;
     let Some(report) = in_new_incarnation(facts) else { return previous?.last_restore.clone() };
@@ -19,7 +19,7 @@ pub(super) fn last_restore(facts: &StatusFacts<'_>) -> Option<RestoreStatus> {
     }
     let recorded = report.last_restore.as_ref().filter(|recorded| recorded.incarnation == report.incarnation);
     let mut data = restored_by_operator(facts, report).or_else(|| failed_over(previous?)).or_else(|| {
-        // Without an earlier incarnation in the status, the cluster was adopted, and its restore may be long past.
+        // If the previous status has no incarnation, the cluster was adopted, and the restore may have happened long ago.
         previous?.incarnation?;
         let name = recorded.map(|recorded| recorded.source.as_str()).filter(|name| !name.is_empty());
         let source = format!("{}, uploaded by a client", name.unwrap_or("a backup"));
@@ -34,7 +34,7 @@ pub(super) fn last_restore(facts: &StatusFacts<'_>) -> Option<RestoreStatus> {
     Some(RestoreStatus { data, completion_time, incarnation: number(report.incarnation) })
 }
 
-/// A replica cannot be restored into, so a new incarnation on a former replica comes from a failover.
+/// A backup cannot be restored into a replica, so a new incarnation on a former replica must come from a failover.
 fn failed_over(previous: &ConsistentClusterStatus) -> Option<RestoredData> {
     let replica = previous.replica.as_ref().filter(|replica| replica.role == ObservedRole::Replica)?;
     let after = replica.complete_time.as_ref().map_or_else(String::new, |time| format!(" after {time}"));
@@ -47,7 +47,7 @@ fn failed_over(previous: &ConsistentClusterStatus) -> Option<RestoredData> {
     })
 }
 
-/// The leader's report, if the previous status describes another incarnation or none.
+/// Returns the leader's report if the previous status has a different incarnation than the report, or no incarnation.
 fn in_new_incarnation<'a>(facts: &StatusFacts<'a>) -> Option<&'a MemberReport> {
     let known = facts.input.previous.and_then(|previous| previous.incarnation);
     facts.leader.map(|leader| leader.report).filter(|report| known != Some(number(report.incarnation)))
@@ -55,13 +55,14 @@ fn in_new_incarnation<'a>(facts: &StatusFacts<'a>) -> Option<&'a MemberReport> {
 
 fn restored_by_operator(facts: &StatusFacts<'_>, report: &MemberReport) -> Option<RestoredData> {
     let Intent::Run(cluster) = facts.input.intent else { return None };
-    // Local mode does not record that a restore has finished, so there the restore counts as recent only while the first member awaits
-    // activation.
+    // Local mode does not record that a restore has finished. In that mode, the restore counts as recent only while the first member
+    // awaits activation.
     let is_recent = facts.input.observed.inventory.is_some() || !report.activated;
     restored_data(cluster, facts.input.observed).filter(|_| is_recent && report.has_initial_data())
 }
 
-/// Members before 0.4 do not report the dataset ID. After a restore from a repository, the history's name supplies it.
+/// Returns the dataset ID. Members before 0.4 do not report it, so after a restore from a repository it is taken from the name of the
+/// backup history.
 pub(super) fn dataset_id(facts: &StatusFacts<'_>, last_restore: Option<&RestoreStatus>) -> Option<String> {
     let reported = facts.leader.map(|leader| leader.report.dataset_id).filter(|id| *id != 0);
     let of_history = || parse_id(ids_of_history(last_restore?.data.history.as_deref()?)?.0);

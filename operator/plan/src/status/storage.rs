@@ -60,7 +60,8 @@ pub(super) fn no_space(facts: &StatusFacts<'_>) -> Option<String> {
     let fullest = alarmed().max_by_key(|alarms| alarms.size_bytes)?;
     let names = facts.names_of(alarmed().flat_map(|alarms| alarms.no_space.iter().copied()));
     let (size, quota) = (fullest.size_bytes, fullest.quota_bytes);
-    // A single request reserves at most half of the quota, so below that size the quota cannot be the cause of the alarm.
+    // A single request reserves at most half of the quota. If the data is smaller than half of the quota, the quota therefore cannot be
+    // the cause of the alarm.
     let remedy = if size >= quota / 2 {
         "delete keys and compact, or raise spec.options.quotaBackendBytes and the memory limit"
     } else {

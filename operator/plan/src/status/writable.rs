@@ -1,8 +1,9 @@
 //! The condition `Writable`: whether a put that a client sends to the cluster's Service would succeed now.
 //!
-//! A successful read does not prove that writes succeed. This module covers every state in which members reject or delay all writes: no
-//! leader, no activation, a replica, an alarm, a log that does not commit, and a replication policy that cannot be met. Each message
-//! begins with the effect on clients, followed by a colon. The plugin shows that part in its first line.
+//! A successful read does not prove that writes succeed. This module covers every state in which members reject or delay all writes:
+//! there is no leader, the cluster is not activated yet, it is a replica, an alarm is active, the log does not commit, or the
+//! replication policy cannot be met. Each message begins with the effect on clients, followed by a colon. The kubectl plugin shows that
+//! part in the first line of its output.
 
 use quorate_api::replica::ObservedRole;
 use quorate_api::{ConditionReason as Reason, ConditionStatus, ConditionType, names, units};
@@ -37,7 +38,8 @@ fn refused(reason: Reason, why: impl std::fmt::Display) -> ConditionText {
     no(reason, format!("writes are refused: {why}"))
 }
 
-/// Reports a refusal that is usually brief as `Interrupted`, and with `reason` only after `INTERRUPTION_MS_MAX`.
+/// Builds the condition for a write failure that is usually brief. Its reason is `Interrupted` at first, and becomes `reason` after
+/// `INTERRUPTION_MS_MAX`.
 fn interrupted(facts: &StatusFacts<'_>, reason: Reason, why: impl std::fmt::Display) -> ConditionText {
     let before = facts.input.previous.and_then(|status| status.condition(ConditionType::Writable.as_str()));
     let has_lasted = before.filter(|before| before.status == ConditionStatus::False).is_some_and(|before| {
@@ -129,7 +131,8 @@ fn delay(facts: &StatusFacts<'_>, leader: &MemberReport) -> Option<ConditionText
         ));
     }
     let ReplicationHealth { policy, is_satisfied, is_degraded, missing } = leader.replication.as_ref()?;
-    // A degraded policy skips unreachable members, but still waits for one that responds while its disk is stalled.
+    // While the replication policy is degraded, writes skip unreachable members, but still wait for a member that responds while its
+    // disk is stalled.
     let is_delayed = !is_satisfied
         && (!is_degraded || facts.fresh_reports().any(|w| w.role != Role::Learner && w.flush_wait_ms >= STALL_MS_MIN));
     is_delayed.then(|| {

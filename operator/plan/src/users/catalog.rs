@@ -10,11 +10,12 @@ pub(super) use super::names::role_name;
 use super::quota::ObservedQuota;
 use super::spec::{RoleGrants, ValidatedUser, combined, grants};
 
-/// Prefix of the marker role: an empty role that ends in a namespace UID and records which namespace declared a login.
+/// The name prefix of a marker role. A marker role has no permissions. Its name ends in a namespace UID, and it records which namespace
+/// declared the logins that hold it.
 const MARKER: &str = "k8s_namespace_";
 const ANY_CALLER: &str = "*";
 
-/// The operator's logins and roles in a cluster.
+/// The logins (etcd users) and roles that the operator manages in a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct UserCatalog {
     /// UID of the cluster's namespace.
@@ -39,12 +40,14 @@ pub enum CatalogChange {
     RevokeRole { login: String, role: String },
 }
 
-/// Builds a login name. `nonce` is random, so that a certificate of a deleted user is not valid for a later user of the same name.
+/// Builds the name of a login (an etcd user). `nonce` is random, so that a certificate of a deleted user is not valid for a later user
+/// of the same name.
 pub fn login_name(user: &str, nonce: u32) -> String {
     format!("{PREFIX}{user}_{nonce:08x}")
 }
 
-/// The ConsistentUser that a login belongs to. Members parse logins in the same way, to count them against one quota.
+/// Returns the ConsistentUser that a login belongs to. Members parse login names in the same way, so that all logins of a user count
+/// against one quota.
 pub fn user_of(login: &str) -> Option<&str> {
     let (user, nonce) = login.strip_prefix(PREFIX)?.split_once('_')?;
     (nonce.len() == 8 && nonce.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(user)
@@ -63,7 +66,7 @@ impl UserCatalog {
         self.logins.keys().filter(move |login| user_of(login) == Some(user))
     }
 
-    /// The logins that were created for a resource of this name in this namespace.
+    /// Returns the logins that were created for a ConsistentUser of this name in this namespace.
     pub fn own_logins_of<'a>(&'a self, user: &'a str) -> impl Iterator<Item = &'a String> {
         self.logins_of(user).filter(|login| !self.is_inherited(login))
     }
@@ -73,7 +76,8 @@ impl UserCatalog {
         self.logins.get(login).is_some_and(|roles| !roles.is_empty() && !roles.contains(&self.marker()))
     }
 
-    /// Grants new permissions before it revokes old ones, so that access which both allow is never interrupted.
+    /// Updates a role's permissions. New permissions are granted before old ones are revoked, so that access which both allow is never
+    /// interrupted.
     fn set_role(&self, role: &str, wanted: &RoleGrants) -> Vec<CatalogChange> {
         let current = self.roles.get(role);
         let mut widen = Vec::from_iter(current.is_none().then(|| CatalogChange::AddRole(role.to_owned())));
@@ -91,7 +95,8 @@ impl UserCatalog {
     }
 
     pub(crate) fn set_login_roles(&self, user: &ValidatedUser, login: &str) -> Vec<CatalogChange> {
-        // Grant the marker role first, so that an interrupted creation is not mistaken for a login from restored data.
+        // Grant the namespace's marker role first. If the creation is interrupted, the login is then not mistaken for one that came
+        // with restored data.
         let mut wanted = vec![self.marker(), role_name(&user.name)];
         wanted.extend(user.superuser.then(|| "root".to_owned()));
         let current = self.logins.get(login).cloned().unwrap_or_default();
@@ -101,7 +106,7 @@ impl UserCatalog {
         granted.chain(current.iter().filter(|role| !wanted.contains(role)).map(revoke)).collect()
     }
 
-    /// Applies the permissions to the user's existing logins. This does not depend on the Secret.
+    /// Applies the permissions to the user's existing logins. This does not depend on the user's Secret.
     pub fn authorize(&self, user: &ValidatedUser) -> Vec<CatalogChange> {
         let mut changes = self.set_role(&self.marker(), &RoleGrants::new());
         changes.extend(self.set_role(&role_name(&user.name), &user.grants));
@@ -109,7 +114,7 @@ impl UserCatalog {
         changes
     }
 
-    /// Creates the login if the cluster lacks it. This precedes the write of the Secret.
+    /// Creates the login if the cluster lacks it. This must be done before the user's Secret is written.
     pub fn admit(&self, user: &ValidatedUser, login: &str) -> Vec<CatalogChange> {
         if self.logins.contains_key(login) {
             return Vec::new();
@@ -117,12 +122,12 @@ impl UserCatalog {
         [vec![CatalogChange::AddLogin(login.to_owned())], self.set_login_roles(user, login)].concat()
     }
 
-    /// Revokes users whose resource was deleted. Also returns the restored logins that have no resource. They are kept, because their
-    /// resources may not have been restored yet.
+    /// Revokes the logins whose ConsistentUser was deleted. Also returns the logins from restored data that have no ConsistentUser.
+    /// Those are kept, because their ConsistentUsers may not have been restored yet.
     ///
     /// A role can have the operator's prefix by chance, for example in an etcd snapshot. Such a role is kept if another user holds it,
-    /// or if the cluster has no marker role, which means that the operator never created a role. Markers are deleted last, so that the
-    /// next pass completes an interrupted one.
+    /// or if the cluster has no marker role, which means that the operator never created a role. Marker roles are deleted last, so that
+    /// the next pass can complete an interrupted cleanup.
     pub fn prune(&self, declared: &BTreeSet<String>) -> (Vec<CatalogChange>, Vec<String>) {
         let orphans = self.logins.keys().filter(|login| user_of(login).is_some_and(|user| !declared.contains(user)));
         let (inherited, deleted): (Vec<String>, Vec<String>) =
@@ -143,7 +148,8 @@ impl UserCatalog {
         (logins.chain(unused.into_iter().map(CatalogChange::DeleteRole)).collect(), inherited)
     }
 
-    /// The quotas whose resource was deleted. A quota that came with restored data stays for as long as its logins do.
+    /// Returns the quotas whose ConsistentUser was deleted. A quota that came with restored data is kept for as long as its logins
+    /// exist.
     pub fn orphaned_quotas(
         &self,
         quotas: &BTreeMap<String, ObservedQuota>,

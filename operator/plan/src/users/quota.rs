@@ -7,7 +7,8 @@ use quorate_api::user::{DeclaredAccess, DeclaredPermission, UserQuota, UserQuota
 
 use super::names::role_name;
 
-/// Usage is written to the status at most this often. Each write triggers another pass, which would otherwise find new usage and repeat.
+/// Usage is written to the status at most this often. Each write triggers another pass, so without this limit the passes would keep
+/// finding new usage and writing it.
 const USAGE_INTERVAL_MS: u64 = 10_000;
 
 /// A quota in the form in which members report it.
@@ -30,7 +31,7 @@ pub fn quota_name(user: &str) -> String {
     role_name(user)
 }
 
-/// The name of a resource in the spec and the status.
+/// Converts the members' name for a quota resource to its field name in the spec and the status.
 fn field_name(resource: &str) -> String {
     let capitalized = |word: &str| word.get(..1).map(|first| first.to_ascii_uppercase() + &word[1..]);
     let mut words = resource.split('-');
@@ -63,7 +64,7 @@ impl QuotaLimits {
                 None => "write a size such as 100Mi",
                 Some(0) if !needs_prefix => "use at least 1",
                 Some(_) if needs_prefix && prefixes.is_empty() => {
-                    "the user may not write any prefix, so set spec.quota.prefixes"
+                    "the user has no writable prefix to use as a default; set spec.quota.prefixes"
                 }
                 Some(bytes) => {
                     limits.insert(resource.to_owned(), bytes);

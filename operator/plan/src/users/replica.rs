@@ -1,7 +1,8 @@
 //! The credentials of a ConsistentUser whose cluster is a replica.
 //!
-//! A replica has the logins of its source and cannot create any. The operator issues a certificate of the replica's own CA for the login
-//! that the ConsistentUser of the same name has on the primary, so the Secret works before and after a promotion.
+//! A replica has the logins of its source and cannot create any. The operator therefore uses the login that the ConsistentUser of the
+//! same name has on the primary, and issues a certificate for it from the replica's own CA. The Secret then works both before and after
+//! a promotion.
 
 use quorate_api::user::LoginMethod;
 
@@ -37,7 +38,8 @@ impl CredentialRecord {
         let Some(mut record) = stored.filter(|record| record.method == method) else {
             return Ok(CredentialRecord::first(user, (any.clone(), method), &UserCatalog::default(), None, now_ms));
         };
-        // Login names do not show their age, so treat a login that is not in the record as the result of a rotation on the primary.
+        // Login names do not show their age, so assume that a login that the Secret does not list yet comes from a rotation on the
+        // primary.
         let is_unseen =
             |login: &&String| **login != record.login && record.retired.iter().all(|old| old.login != **login);
         let successor = catalog.logins_of(&user.name).find(is_unseen).or(Some(any).filter(|_| !exists(&record.login)));
@@ -61,7 +63,8 @@ impl UserCatalog {
             return Ok(());
         }
         Err(UserProblem::OnReplica(
-            "this user has other permissions on the primary; they apply until a promotion".to_owned(),
+            "this user has different permissions on the primary, and those apply until this replica is promoted"
+                .to_owned(),
         ))
     }
 }

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use super::catalog::{CatalogChange, UserCatalog, user_of};
 use super::spec::ValidatedUser;
 
-/// The state of a user's credentials. It is an annotation of the Secret, so both change atomically and are backed up together.
+/// The state of a user's credentials. It is stored in an annotation of the Secret, so the state and the credentials change atomically
+/// and are backed up together.
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct CredentialRecord {
@@ -36,8 +37,8 @@ pub enum RotationCause {
 }
 
 impl CredentialRecord {
-    /// Creates the record for a new Secret. Applications may still use the login in the status (`published`) or a restored login, so
-    /// both get the grace period. Any other login is a leftover of a deleted resource with the same name.
+    /// Creates the credential state for a new Secret. Applications may still use the login in the status (`published`) or a login from
+    /// restored data, so both stay valid for the grace period. Any other login was left by a deleted ConsistentUser with the same name.
     pub fn first(
         user: &ValidatedUser,
         (login, method): (String, LoginMethod),
@@ -79,15 +80,16 @@ impl CredentialRecord {
         CredentialRecord { login, method, created_ms: now_ms, request: user.rotate.clone().or(self.request), ..self }
     }
 
-    /// Drops old credentials whose grace period has ended. It uses the current grace period, so that shortening it also affects a
-    /// rotation in progress.
+    /// Drops old credentials whose grace period has ended. The grace period in the current spec applies, so shortening it also affects
+    /// a rotation in progress.
     pub fn expire(&mut self, user: &ValidatedUser, now_ms: u64) {
         self.retired.retain(|old| now_ms.saturating_sub(old.since_ms) < user.grace_ms);
     }
 }
 
 impl UserCatalog {
-    /// Deletes the user's logins that the record does not list, and adopts the inherited ones that it lists. This follows the write of the Secret.
+    /// Deletes the user's logins that `record` does not list, and adopts the listed logins that came with restored data. This must be
+    /// done after the Secret is written.
     pub fn retire(&self, user: &ValidatedUser, record: &CredentialRecord) -> Vec<CatalogChange> {
         let is_valid = |login: &str| record.login == login || record.retired.iter().any(|old| old.login == login);
         let (valid, expired): (Vec<&String>, Vec<&String>) =

@@ -79,7 +79,7 @@ impl ValidatedUser {
         })
     }
 
-    /// The method to use now. A password that was chosen by default stays when TLS is enabled later.
+    /// Returns the authentication method to use. If the method defaulted to a password, that does not change when TLS is enabled later.
     ///
     /// # Errors
     /// Fails if the spec requires a certificate that the operator cannot issue.

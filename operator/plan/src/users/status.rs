@@ -7,8 +7,8 @@ use super::quota::ObservedQuota;
 use super::rotation::CredentialRecord;
 use super::spec::{UserProblem, ValidatedUser};
 
-/// `quota` is the result of applying the user's quota, or `None` if that was not attempted. `is_enforced` is whether the cluster has
-/// authentication enabled.
+/// Builds the status of a ConsistentUser. `quota` is the result of applying the user's quota, or `None` if that was not attempted.
+/// `is_enforced` is whether the cluster has authentication enabled.
 pub fn user_status(
     resource: &ConsistentUser,
     outcome: &Result<(ValidatedUser, CredentialRecord), UserProblem>,

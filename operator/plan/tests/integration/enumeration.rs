@@ -1,8 +1,8 @@
 //! Runs every scenario without faults, and again with a fault injected at a sample of its steps. `ALL_FAULTS=1` tries every
 //! fault at every step.
 //!
-//! In every run, no invariant is violated, the final state equals that of the run without faults, and no step follows for ten
-//! minutes.
+//! In every run, no invariant may be violated, the final state must equal that of the run without faults, and the planner must then
+//! take no step for ten minutes.
 
 use std::num::NonZero;
 use std::sync::Mutex;
@@ -72,7 +72,7 @@ fn flip(replicas: i32, first: fn(&mut World), steps: usize, second: fn(&mut Worl
 }
 
 #[test]
-fn a_second_edit_after_any_step_converges_to_that_edit() {
+fn the_cluster_converges_to_a_second_edit_made_after_any_step() {
     let three = |w: &mut World| w.edit(|s| s.replicas = 3);
     let five = |w: &mut World| w.edit(|s| s.replicas = 5);
     let new = |w: &mut World| w.edit(|s| s.image = "quorate:2".to_owned());

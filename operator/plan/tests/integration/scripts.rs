@@ -17,7 +17,7 @@ fn every_script_matches_its_stored_results() {
 
 /// Every `Waiting` and `Blocked` reason must appear in at least one script.
 #[test]
-fn every_reason_appears_in_a_script() {
+fn every_condition_reason_appears_in_a_planner_script() {
     const REASONS: [&str; 26] = [
         "ObservationIncomplete",
         "NoLeader",

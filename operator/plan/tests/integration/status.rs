@@ -210,7 +210,7 @@ fn status_shows_each_members_lag_as_reported_by_the_leader() {
     }
 }
 
-/// Takes one step, and returns the status that follows from `previous`.
+/// Builds the current status from `previous`, and then executes one planner step. Returns the status from before that step.
 fn advance(world: &mut World, previous: &ConsistentClusterStatus) -> ConsistentClusterStatus {
     let status = status_of(world, Some(previous), None);
     if let quorate_plan::Decision::Act(step) =
@@ -223,7 +223,7 @@ fn advance(world: &mut World, previous: &ConsistentClusterStatus) -> ConsistentC
 }
 
 #[test]
-fn scale_out_stays_stalled_despite_new_learners_until_a_voter_joins() {
+fn a_scale_out_is_reported_as_stalled_until_a_voter_joins_even_if_learners_are_added() {
     let mut world = settled();
     world.learners_starve = true;
     world.edit(|spec| (spec.replicas, spec.progress_deadline) = (4, "11m".to_owned()));

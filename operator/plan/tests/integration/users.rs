@@ -105,7 +105,7 @@ fn users_in_a_recreated_namespace_are_kept_until_their_resources_are_restored() 
 }
 
 #[test]
-fn old_login_gets_a_grace_period_after_secret_loss_but_not_after_recreation() {
+fn an_old_login_gets_a_grace_period_if_its_secret_is_lost_but_not_if_the_user_is_recreated() {
     let shop = user(json!({}));
     let catalog = created(&shop);
     let revoked = |published: Option<&str>| {
@@ -166,7 +166,7 @@ fn interrupted_user_deletion_is_completed() {
 }
 
 #[test]
-fn participant_grants_follow_the_spec() {
+fn permissions_granted_to_participant_clusters_match_the_spec() {
     let with = |catalog: &UserCatalog, participants: Value| {
         let spec = serde_json::from_value(json!({"enabled": true, "participants": participants})).unwrap();
         applied(catalog, &catalog.authorize_participants(&spec))

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_completed_backup_is_verified_only_while_the_repository_has_it() {
+    fn a_completed_backup_is_shown_as_verified_only_while_it_exists_in_the_repository() {
         let checks = [BackupCheck::INTACT, BackupCheck::MISSING, BackupCheck::UNREADABLE, BackupCheck::EXPIRED];
         let mut all = checks.map(|check| backup("orders", check)).to_vec();
         all.push(backup("other", BackupCheck::INTACT));

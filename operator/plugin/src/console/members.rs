@@ -1,4 +1,4 @@
-//! Reaches the members of one cluster through port-forwards, with the port and certificate that `kubectl quorate ctl` would use.
+//! Connects to the members of one cluster through port-forwards, with the port and certificate that `kubectl quorate ctl` would use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -60,7 +60,7 @@ impl ClusterMembers {
         let PortAccess { port, scheme, config } = self.access().await?;
         let (address, failure) = self.forward_to(member, port).await.map_err(|error| format!("{error:#}"))?;
         let sent = self.connections.send(&format!("{scheme}://{address}"), &config, request).await;
-        // A refused port-forward explains a failure better than the closed connection that it causes.
+        // If the port-forward was refused, report that error. It is more informative than the resulting closed connection.
         let refusal = failure.take();
         sent.map_err(|error| refusal.unwrap_or(error))
     }

@@ -16,7 +16,7 @@ use crate::connect::{Connection, explain};
 use crate::transactions::reach;
 
 const POLL: Duration = Duration::from_millis(500);
-/// The plan is shown without the current contents if they cannot be read in this time.
+/// The timeout for reading a summary of the cluster's current data. If it expires, the recovery plan is shown without the summary.
 const CONTENTS_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn follow(
@@ -45,7 +45,10 @@ pub(super) async fn follow(
             RecoveryPhase::Completed => return Ok(print(&format!("{}\n", status.message))?),
             RecoveryPhase::Failed => bail!("{}", status.message),
             RecoveryPhase::Blocked => {
-                bail!("{}. The request remains until a new one replaces it, or --cancel withdraws it", status.message)
+                bail!(
+                    "{}. The request remains until a new request replaces it, or --cancel withdraws it",
+                    status.message
+                )
             }
             RecoveryPhase::AwaitingApproval if request.spec.approve != status.plan_hash => {
                 review(connection, request.spec.replace_data, status, args).await?;
@@ -67,8 +70,8 @@ pub(super) async fn follow(
 
 /// Prints the plan, and fails unless the user approves it.
 async fn review(connection: &Connection, is_serving: bool, status: &RecoveryStatus, args: &RecoverArgs) -> Result<()> {
-    // Read the cluster's current contents here. The operator cannot include them in the plan, because every write would then invalidate
-    // the approval.
+    // Read the summary of the cluster's current data here. The operator cannot include it in the recovery plan, because every write
+    // would then change the plan and invalidate the approval.
     let current = if is_serving { Some(current_contents(connection, &args.cluster).await) } else { None };
     print(&plan_text(status, (&connection.namespace, &args.cluster), current))?;
     let (question, meanwhile) = if is_serving {

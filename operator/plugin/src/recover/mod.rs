@@ -110,7 +110,7 @@ async fn cancel(
 ) -> Result<()> {
     if let (true, Some(request)) = (pending.is_empty(), committed) {
         let progress = request.status.as_ref().map_or("", |status| &status.message);
-        bail!("the recovery of {cluster} has begun to restore and cannot be cancelled; {progress}");
+        bail!("the recovery of {cluster} has started restoring data and cannot be cancelled; {progress}");
     }
     ensure!(!pending.is_empty(), "{cluster} has no recovery that can be cancelled");
     for request in pending {
@@ -175,7 +175,7 @@ mod tests {
     use crate::args::Cli;
 
     #[test]
-    fn selecting_a_new_backup_clears_all_fields_of_the_previous_one() {
+    fn selecting_a_new_backup_clears_all_fields_of_the_previous_selection() {
         let old =
             json!({"backup": {"toRevision": 7, "repository": {"url": "s3://a", "region": "north"}}, "approve": "1"});
         let new = json!({"backup": {"repository": {"claimName": "b"}}, "approve": "1"});

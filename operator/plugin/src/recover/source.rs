@@ -109,8 +109,8 @@ async fn known_repositories(connection: &Connection) -> Result<Vec<KnownReposito
     Ok(singles.chain(schedules.into_iter().map(KnownRepository::of_schedule)).collect())
 }
 
-/// Returns the repository to recover from if no volume survives. A recovery from a volume must not depend on it, so an error is only a
-/// warning.
+/// Returns the repository to recover from if no volume survives. A recovery from a volume must not depend on the repository, so an
+/// error is reported only as a warning.
 pub(super) async fn fallback(connection: &Connection, cluster: &str) -> Option<BackupLocation> {
     let known = known_repositories(connection).await;
     let known =
@@ -151,7 +151,8 @@ impl SourceArgs {
         self.from_backup || self.to_time.is_some() || self.to_revision.is_some() || self.backup_name.is_some()
     }
 
-    /// Applies the flags to a location in a repository. `--history` alone keeps the location's target.
+    /// Applies the flags to a location in a repository. If only `--history` is given, the location keeps its backup name, revision or
+    /// time.
     fn narrowed(&self, mut location: BackupLocation) -> BackupLocation {
         if self.selects_state() {
             (location.to_time, location.to_revision) = (self.to_time.clone(), self.to_revision);
@@ -161,8 +162,8 @@ impl SourceArgs {
         location
     }
 
-    /// Prefers a repository that is known to have the target, and then the latest data. A schedule without a status counts too, because
-    /// it may have been applied again after a loss.
+    /// Chooses a repository. It prefers one that is known to have the requested backup, revision or time, and then the one with the
+    /// latest data. A schedule without a status counts too, because the user may have recreated it after losing the original.
     fn choose<'a>(&self, known: &'a [KnownRepository], cluster: &str) -> Option<&'a KnownRepository> {
         let is_candidate = |known: &&KnownRepository| {
             known.settings.cluster_names().any(|name| name == cluster)
@@ -196,14 +197,14 @@ mod tests {
         )
     }
 
-    /// The status of a schedule whose window spans these revisions, and these days of March 2026.
+    /// Builds the status of a schedule whose restore window spans revisions `from` to `to`, and the days `from` to `to` of March 2026.
     fn window(from: i64, to: i64) -> Value {
         let day = |day: i64| format!("2026-03-{day:02}T00:00:00Z");
         json!({"observedGeneration": 1, "window": {"fromRevision": from, "fromTime": day(from), "toRevision": to, "toTime": day(to)}})
     }
 
     #[test]
-    fn the_schedule_with_the_target_or_the_latest_data_is_chosen() {
+    fn recovery_chooses_the_schedule_that_covers_the_restore_target_or_has_the_latest_data() {
         let known = [
             schedule("long", ["orders", "stock"], window(1, 20)),
             schedule("recent", ["orders", "stock"], window(10, 21)),
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn new_restore_target_replaces_the_old_one_but_selecting_a_history_keeps_it() {
+    fn a_new_restore_target_replaces_the_old_target_but_selecting_a_history_does_not() {
         let old = BackupLocation { to_revision: Some(7), ..BackupLocation::default() };
         let latest = SourceArgs { from_backup: true, ..SourceArgs::default() }.narrowed(old.clone());
         assert_eq!(latest, BackupLocation::default());

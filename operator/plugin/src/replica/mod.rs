@@ -184,7 +184,8 @@ impl FailoverCommand {
             bail!("not confirmed, so nothing was changed; repeat with --yes");
         }
         site.set_role(ReplicaRole::Primary).await?;
-        // The token changes while the replica still applies what it has received, so the request is renewed until it takes effect.
+        // The failover token changes while the replica is still applying the changes that it has received, so the request is renewed
+        // until it takes effect.
         let request = async || {
             let cluster = site.read().await?;
             let token = progress::failover_token(&cluster);

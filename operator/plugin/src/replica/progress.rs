@@ -1,5 +1,5 @@
-//! Determines from the clusters' statuses whether they can change roles, and whether they have. Each error says what is missing. No
-//! I/O.
+//! Determines from the statuses of two clusters whether they can switch roles, and whether they have done so. Each error says what is
+//! missing. No I/O.
 
 use kube::ResourceExt;
 use quorate_api::replica::{ClusterReplicaStatus, ObservedRole, ReplicaRole};
@@ -21,7 +21,7 @@ pub(super) fn has_role(cluster: &ConsistentCluster, role: ObservedRole) -> Resul
     if is_reached { Ok(()) } else { Err(explanation(cluster, ConditionType::Ready)) }
 }
 
-/// Succeeds if `old` is ready to hand over to `new`, or has already been asked to.
+/// Succeeds if the primary `old` is ready to switch over to the replica `new`, or if that switchover has already been requested.
 pub(super) fn may_switch_over(old: &ConsistentCluster, new: &ConsistentCluster) -> Result<(), String> {
     for cluster in [old, new] {
         let name = cluster.name_any();
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn failover_describes_the_possible_data_loss() {
+    fn the_failover_prompt_describes_the_possible_data_loss() {
         let loss = |replica| possible_loss(&cluster("east", "Replica", replica));
         let behind =
             json!({"role": "Replica", "revision": 40, "sourceRevision": 47, "completeTime": "2027-01-31T12:00:00Z"});

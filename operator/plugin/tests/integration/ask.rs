@@ -78,7 +78,7 @@ fn fence(member: &str) -> UserRequest {
 }
 
 #[test]
-fn transfer_targets_the_most_up_to_date_follower_in_the_current_term() {
+fn a_leadership_transfer_targets_the_most_up_to_date_follower_in_the_current_term() {
     let mut world = World::of("healthy");
     let goal = world.asked(&UserRequest::Transfer { to: None });
     assert_eq!(goal, Goal::Leads { member: D.to_owned(), term: 4 });
@@ -156,7 +156,7 @@ fn restart_completes_when_the_replacement_pods_are_ready() {
 }
 
 #[test]
-fn replacement_completes_when_the_id_and_statefulset_are_gone() {
+fn a_replacement_completes_when_the_old_member_id_and_statefulset_are_gone() {
     let mut world = World::of("healthy");
     let goal = world.asked(&UserRequest::Replace { member: C.to_owned() });
     assert_eq!(world.requests().replaced[C], "a2");

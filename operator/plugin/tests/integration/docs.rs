@@ -34,7 +34,7 @@ fn pages() -> Vec<(String, String)> {
 }
 
 #[test]
-fn alerts_and_runbook_sections_match() {
+fn every_alert_has_a_runbook_section_and_vice_versa() {
     let page = read("docs/alerts.md");
     let sections: Vec<(&str, &str)> =
         page.split("\n## ").skip(1).map(|section| section.split_once('\n').unwrap()).collect();

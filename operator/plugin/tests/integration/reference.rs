@@ -7,7 +7,7 @@ use quorate_api::{ConditionReason, ConditionType, EventReason};
 use serde_json::Value;
 
 const REGENERATE: &str = "UPDATE=1 cargo test -p quorate-kubectl reference";
-/// Fields with the same structure as in a pod. The Kubernetes manual describes their contents.
+/// The CRD fields that have the same structure as in a pod spec. The Kubernetes manual describes their contents.
 const POD_FIELDS: [&str; 5] = ["affinity", "env", "securityContext", "tolerations", "topologySpreadConstraints"];
 
 fn root() -> PathBuf {
@@ -64,7 +64,7 @@ fn field_rows(prefix: &str, schema: &Value, body: &mut String) {
 }
 
 #[test]
-fn the_crd_reference_is_current() {
+fn the_crd_reference_is_up_to_date() {
     let entries = std::fs::read_dir(root().join("crds")).expect("crds is readable");
     let mut files: Vec<PathBuf> = entries.map(|entry| entry.expect("a readable entry").path()).collect();
     files.sort();
@@ -85,7 +85,7 @@ fn the_crd_reference_is_current() {
 }
 
 #[test]
-fn the_condition_reference_is_current() {
+fn the_condition_reference_is_up_to_date() {
     let mut body = String::from(
         "This page covers the ConsistentCluster. A condition is Unknown if the operator cannot observe it. \
          [Troubleshooting](../operate/troubleshooting.md) gives the remedies.\n",
@@ -145,7 +145,7 @@ fn documented_constants(prefix: &str) -> std::collections::BTreeMap<String, Stri
 }
 
 #[test]
-fn the_label_reference_is_current() {
+fn the_label_reference_is_up_to_date() {
     let mut body = String::from("The operator writes these keys, unless the description tells you to set one.\n");
     for (title, prefix) in [("Labels", "LABEL_"), ("Annotations", "ANNOTATION_"), ("Finalizers", "FINALIZER_")] {
         body.push_str(&format!("\n## {title}\n\n| Key | Description |\n|---|---|\n"));
@@ -157,7 +157,7 @@ fn the_label_reference_is_current() {
 }
 
 #[test]
-fn the_helm_reference_is_current() {
+fn the_helm_reference_is_up_to_date() {
     let mut body = String::from("See [Install](../operate/install.md) for how to use the chart.\n\n");
     body.push_str("| Value | Default | Description |\n|---|---|---|\n");
     let values = read(&root().join("charts/quorate/values.yaml"));

@@ -26,7 +26,7 @@ fn cluster() -> Value {
     object
 }
 
-/// An API server with one cluster that refuses the first `conflicts` changes.
+/// Returns a mock API server with one ConsistentCluster. It rejects the first `conflicts` patches with a conflict.
 fn server(conflicts: usize) -> (Connection, Changes) {
     let changes = Changes::default();
     let seen = changes.clone();

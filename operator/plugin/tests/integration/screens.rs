@@ -114,7 +114,7 @@ fn first_line(text: &str) -> &str {
 }
 
 #[test]
-fn pods_that_contradict_a_recent_status_make_it_out_of_date() {
+fn a_recent_status_is_marked_out_of_date_if_the_pods_contradict_it() {
     let mut details = details("healthy");
     details.get_mut("orders-c4mzq").unwrap().is_running = Some(false);
     let text = screen::screen(&named("healthy"), &details, &RelatedResources::default(), NOW_MS, Colors::NONE);
@@ -126,7 +126,7 @@ fn pods_that_contradict_a_recent_status_make_it_out_of_date() {
 }
 
 #[test]
-fn refused_writes_always_appear_in_the_first_line() {
+fn the_first_line_of_the_status_screen_always_shows_that_writes_are_refused() {
     for name in ["healthy", "paused", "one_member_down", "bad_spec"] {
         let mut cluster = named(name);
         let conditions = &mut cluster.status.as_mut().unwrap().conditions;

@@ -1,7 +1,7 @@
 //! Asks the API server whether it would admit new objects, before a running member is stopped for them.
 //!
-//! A mistyped priority class, an exhausted quota or an admission policy then causes no outage, and is reported with the API server's
-//! message.
+//! A mistyped priority class, an exhausted quota or a rejection by an admission policy then causes no outage, and is reported with the
+//! API server's message.
 
 use std::fmt::Debug;
 
@@ -23,12 +23,12 @@ use crate::kubernetes::render::objects::{self, RecordFacts};
 use crate::kubernetes::render::volume_task;
 use crate::platform::ActError;
 
-/// Parts of error messages that concern the dry run and not the object: the operator lacks the permission, or a webhook has side
-/// effects.
+/// Error message fragments that mean that the dry run itself failed, not that the object is invalid: the operator lacks the permission,
+/// or a webhook has side effects.
 const INCONCLUSIVE: [&str; 2] = ["cannot create resource", "does not support dry run"];
 
-/// Returns the API server's reason to reject the object, if any, assuming that `freed` thousandths of each quota resource are released
-/// first.
+/// Returns the API server's reason to reject the object, if any. `freed` returns how much of each quota resource, in thousandths, will
+/// be released before the object is created.
 async fn refusal_of<K>(client: &Client, object: &K, freed: impl Fn(&str) -> u128) -> Result<Option<String>, kube::Error>
 where
     K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + Serialize + DeserializeOwned,
@@ -103,7 +103,8 @@ async fn seed_refusal(
     if let Some(why) = refusal_of(client, &objects::claim(cluster, &name, ""), |_| 0).await? {
         return Ok(Some(why));
     }
-    // A quota's usage lags behind deleted pods, so the remaining checks would fail spuriously once the recovery stops members.
+    // Skip the remaining checks once the recovery has stopped members. A quota's reported usage still includes recently deleted pods,
+    // so the checks would fail spuriously.
     let mut stopped =
         observed.records.iter().filter(|record| record.running == Running::Stopped && record.start.is_some());
     if stopped.any(|record| !cluster.asked.fenced.contains(&record.name)) {
@@ -165,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rejections_of_the_object_count_but_unsupported_dry_runs_do_not() {
+    fn a_dry_run_fails_if_the_object_is_rejected_but_not_if_dry_runs_are_unsupported() {
         let one_pod = |resource: &str| if resource == "pods" { 1_000 } else { 0 };
         for (code, words) in [
             (403, "pods \"orders-x-0\" is forbidden: no PriorityClass with name hihg was found"),

@@ -1,7 +1,8 @@
 //! Executes one step against the API server, with the preconditions on which the step was decided.
 //!
-//! Records are changed by reading them live, comparing UID and resource version with the step's, and writing the whole object
-//! back under that version. Objects that only the operator writes (Services, the budget) are applied server-side.
+//! To change a member record (StatefulSet), the operator reads it from the API server, compares its UID and resource version with those
+//! in the step, and writes the whole object back under that version. Objects that only the operator writes, such as Services and the
+//! disruption budget, use server-side apply.
 
 pub(super) mod dry_run;
 pub(super) mod orphans;
@@ -35,7 +36,8 @@ use super::render::placement::Predecessor;
 use super::render::{follower, network, objects, pod};
 use crate::platform::{ActError, ObservedCluster};
 
-/// The bootstrap marker has its own field manager, so that applying the Services again does not remove it.
+/// The field manager of the annotation that marks the cluster as bootstrapped. It is separate, so that applying the Services again does
+/// not remove the annotation.
 const MANAGER_BOOTSTRAP: &str = "quorate-operator-bootstrap";
 /// After this many refused evictions, the pod is deleted instead. The disruption budget's controller may lag, and the planner has
 /// checked the quorum for every attempt.
@@ -87,8 +89,8 @@ impl KubernetesPlatform {
                     "spec": {"resources": {"requests": {"storage": size}}},
                 });
                 act.patch_volume(volume, grown).await.map_err(|error| match error {
-                    // Match on the message, because the API server has no specific code for this error. Reword it, because it names the
-                    // claim whereas the user edited the spec.
+                    // Match on the message, because the API server has no specific code for this error. Reword the message, because it
+                    // refers to the claim, whereas the user edited the cluster's spec.
                     ActError::Failed(why) if why.contains("support resize") => ActError::NotExpandable(format!(
                         "spec.storage.size is {size}, but the storage class cannot expand volumes; with \
                          spec.storage.changePolicy Replace, members move to new volumes"
@@ -304,7 +306,7 @@ impl Act<'_> {
         create(&self.api(), &set).await.map_err(|e| verdict(&format!("StatefulSet {name}"), &e))
     }
 
-    /// Updates a record unless it has changed since it was read.
+    /// Updates a member record (StatefulSet) unless it has changed since it was read.
     async fn edit_record(&self, expect: &RecordRef, edit: impl FnOnce(&mut StatefulSet)) -> ActResult {
         let api = self.api::<StatefulSet>();
         let what = format!("StatefulSet {}", expect.name);
@@ -353,7 +355,7 @@ impl Act<'_> {
         self.edit_record(record, |set| self.render(set, cluster, start, template_hash)).await
     }
 
-    /// Renders the record's pod template. The pods of a retiring member stay out of the disruption budget.
+    /// Renders the StatefulSet's pod template. The pods of a member that is marked for removal stay out of the disruption budget.
     fn render(&self, set: &mut StatefulSet, cluster: &ValidatedCluster, start: Option<StartAs>, template_hash: &str) {
         let name = set.name_any();
         let is_voter = !set.annotations().contains_key(names::ANNOTATION_RETIRING);
@@ -368,7 +370,7 @@ impl Act<'_> {
         }
     }
 
-    /// The location of the member that this one will replace, while that member has a pod.
+    /// Returns the zone or node of the member that this member will replace, if the old member has a pod.
     fn predecessor(&self, set: &StatefulSet, cluster: &ValidatedCluster) -> Option<Predecessor> {
         let name = set.annotations().get(names::ANNOTATION_SUCCEEDS)?;
         let record = self.seen.observation.records.iter().find(|r| r.name == *name)?;
@@ -380,8 +382,8 @@ impl Act<'_> {
         self.seen.observation.reports.iter().any(|report| report.record == record.name)
     }
 
-    /// Marks a member for removal. The pod's voter label is removed first, so that a crash between the two writes leaves the budget too
-    /// strict rather than too lax.
+    /// Marks a member for removal. The pod's voter label is removed before the StatefulSet is updated, so that a crash between the two
+    /// writes leaves the disruption budget too strict rather than too lax.
     async fn mark_retiring(
         &self,
         record: &RecordRef,
@@ -389,7 +391,8 @@ impl Act<'_> {
         config_at: ConfigId,
         reason: RetireReason,
     ) -> ActResult {
-        // Check the record first. If it has changed, the second write would fail and leave the pod without its label.
+        // Check the StatefulSet's preconditions first. If it has changed, updating it would fail after the pod had already lost its
+        // voter label.
         self.live_record(&self.api::<StatefulSet>(), record).await?;
         let pods = self.api::<Pod>();
         let known = self.seen.observation.records.iter().find(|r| r.uid == record.uid);
@@ -476,8 +479,8 @@ impl Act<'_> {
         }
     }
 
-    /// Whether the cluster's own disruption budget refused an eviction. Rate limiting and a user's budget also return 429, and must not
-    /// be overruled.
+    /// Whether the cluster's own disruption budget refused an eviction. Rate limiting and a user's disruption budget also return 429,
+    /// and the operator must not bypass those.
     fn is_own_budget(&self, status: &Status) -> bool {
         let mut causes = status.details.iter().flat_map(|details| &details.causes);
         self.seen.observation.objects.budget_min_available.is_some()

@@ -1,5 +1,6 @@
-//! Releases member StatefulSets whose cluster no longer exists. This happens if the ConsistentCluster's finalizer was removed manually, or
-//! if it was deleted while no operator was running. The StatefulSets' own finalizer would then keep their pods running indefinitely.
+//! Removes the finalizer from member StatefulSets whose ConsistentCluster no longer exists. That happens if the ConsistentCluster's
+//! finalizer was removed manually, or if the ConsistentCluster was deleted while no operator was running. The StatefulSets' own
+//! finalizer would then keep their pods running indefinitely.
 //!
 //! Removing that finalizer lets Kubernetes delete the pods. Volumes are kept, because their retention policy was lost with the cluster.
 
@@ -37,7 +38,8 @@ pub(crate) fn remedy(foreign: &ObjectMeta, usual: &'static str) -> &'static str 
     }
 }
 
-/// Releases every StatefulSet whose cluster is gone. Both objects are reread from the API server, because the cache may be stale.
+/// Removes the finalizer from every StatefulSet whose ConsistentCluster is gone. The StatefulSet and the ConsistentCluster are reread
+/// from the API server, because the cache may be stale.
 pub(crate) async fn sweep(client: &Client, cache: &Cache) {
     for set in cache.orphans() {
         let of = format!("{}/{}", set.namespace().unwrap_or_default(), set.name_any());

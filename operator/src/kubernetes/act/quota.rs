@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use quorate_api::units;
 
-/// Parses a quantity, in the format that the API server writes, into thousandths.
+/// Parses a Kubernetes quantity, in the format that the API server writes, into thousandths of its unit.
 fn millis(quantity: &str) -> Option<u128> {
     match quantity.strip_suffix('m') {
         Some(millis) => millis.parse().ok(),
@@ -19,7 +19,8 @@ fn amounts(list: &str) -> Option<BTreeMap<&str, u128>> {
     pairs.map(|pair| Some((pair?.0, millis(pair?.1)?))).collect()
 }
 
-/// Whether `message` is a quota refusal that no longer applies after `freed` thousandths of each resource are released.
+/// Whether `message` is a ResourceQuota rejection that would no longer apply after resources are released. `freed` returns the released
+/// amount of each resource, in thousandths.
 pub(super) fn fits_after(message: &str, freed: impl Fn(&str) -> u128) -> bool {
     let fits = || {
         let (_, rest) = message.split_once("exceeded quota: ")?.1.split_once(", requested: ")?;

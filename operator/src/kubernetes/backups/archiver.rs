@@ -30,7 +30,8 @@ pub(in crate::kubernetes) const STARTUP_MS: u64 = 60_000;
 pub(super) struct ObservedArchivers {
     pods: Vec<ArchiverPod>,
     wanted: Option<Pod>,
-    /// The last scan of the current archiver pod. A predecessor's scan is ignored, because it may be of another repository.
+    /// The last repository scan by the current archiver pod. A scan by a previous pod is ignored, because it may be of another
+    /// repository.
     pub scan: Option<ArchiverScan>,
 }
 

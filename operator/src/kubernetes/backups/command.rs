@@ -95,7 +95,8 @@ pub(in crate::kubernetes) fn repository_flags(repository: &BackupRepository) -> 
     valued.chain(repository.workload_identity.as_ref().map(|_| "--workload-identity".to_owned()))
 }
 
-/// The cluster's folder in the repository. It includes the namespace, to separate two environments that apply the same manifest.
+/// Returns the cluster's folder in the repository. It includes the namespace, so that two environments that apply the same manifest use
+/// different folders.
 fn folder(identity: &ClusterIdentity) -> String {
     format!("{}/{}", identity.namespace, identity.name)
 }
@@ -105,7 +106,8 @@ fn of_cluster(verb: &str, source: &BackupSource, connection: Vec<String>) -> Vec
     start.into_iter().chain(connection.iter().map(|option| format!("--{option}"))).collect()
 }
 
-/// Options of the form `key=value`. A long-running pod gets all members in a stable order; a Job tries ready followers first.
+/// Returns the options, as `key=value`, for connecting to a cluster's members. A long-running pod gets all members in a stable order; a
+/// Job tries ready followers first.
 fn connection(source: &BackupSource, prefers_followers: bool) -> Vec<String> {
     let (identity, secret) = (&source.cluster.identity, source.tls_secret());
     let mut members: Vec<_> =

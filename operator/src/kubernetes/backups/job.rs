@@ -17,7 +17,8 @@ use quorate_plan::backup::schedule::check_backup;
 use super::{BUSY, BackupContext, BackupScope, IDLE, command, diagnose, resources, workload};
 use crate::clock::now_ms;
 
-/// The Job retries once, so that a backup survives an eviction or an election. A schedule adds its own retries.
+/// The number of times that a backup Job retries. One retry lets a backup survive an eviction or an election. A schedule adds its own
+/// retries.
 const RETRIES: i32 = 1;
 /// How often a completed backup checks whether it is responsible for scanning its repository folder.
 const COMPLETED: Duration = Duration::from_secs(30);
@@ -79,7 +80,8 @@ impl BackupScope<'_> {
                 resources,
             ),
             backoff_limit: Some(RETRIES),
-            // The Job expires later than the resource, so that the status can still report what the pod was waiting for.
+            // The Job's deadline is later than the ConsistentBackup's, so that the status can still report what the pod was waiting
+            // for.
             active_deadline_seconds: Some((remaining_ms(backup, now_ms()) / 1_000 + IDLE.as_secs()).cast_signed()),
             ..JobSpec::default()
         };

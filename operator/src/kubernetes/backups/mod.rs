@@ -35,7 +35,7 @@ use super::observe::cache;
 use crate::args::RunArgs;
 use crate::metrics::Metrics;
 
-/// Jobs and pods are polled rather than watched. This is the interval while a backup or a scan is in progress.
+/// The polling interval while a backup or a scan is in progress. Jobs and pods are polled rather than watched.
 const BUSY: Duration = Duration::from_secs(2);
 /// The polling interval while nothing is in progress.
 const IDLE: Duration = Duration::from_secs(10);

@@ -1,7 +1,7 @@
 //! NetworkPolicies that admit backup and follower pods to the members, and the operator to the status port of those pods.
 //!
-//! A NetworkPolicy isolates the pods that it selects, so these policies must exist only while the cluster's own policy does. That
-//! policy is therefore their owner.
+//! A NetworkPolicy isolates the pods that it selects, so these policies must exist only while the cluster's own NetworkPolicy does. The
+//! cluster's NetworkPolicy is therefore their owner.
 
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyIngressRule, NetworkPolicySpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
     use crate::kubernetes::testing;
 
-    /// This is a unit test because the kind suite enforces no NetworkPolicies and has no cloud identity.
+    /// This is a unit test because the end-to-end tests on kind enforce no NetworkPolicies and have no cloud identity.
     #[test]
     fn network_policy_admits_a_backup_pod_to_the_port_that_it_uses() {
         let repository = json!({"url": "az://backups", "workloadIdentity": {"serviceAccountName": "backup"}});

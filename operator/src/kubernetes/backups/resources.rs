@@ -1,18 +1,18 @@
 //! The resource requests and limits of the pods that run `quorate-backup`. Pure.
 //!
 //! A LimitRange fills in any amount that a pod leaves unset. Its default limit may be below the pod's request, or too small for a
-//! backup, so a pod that stores a backup on its node always sets both the request and the limit of ephemeral storage.
+//! backup. A pod that stores a backup on its node therefore always sets both the request and the limit of ephemeral storage.
 
 use quorate_api::{Resources, units};
 use quorate_plan::ValidatedCluster;
 
-/// Without an explicit quota, a pod requests at most this much. A large memory limit does not imply much data, and a larger request
-/// could leave the pod unschedulable.
+/// The most ephemeral storage that a backup pod requests by default for a cluster without an explicit storage quota. A large memory
+/// limit does not imply much data, and a larger request could leave the pod unschedulable.
 const DEFAULT_REQUEST_BYTES_MAX: u64 = 2 << 30;
-/// A default quota is at most this fraction of the memory limit and of the volume.
+/// The memory limit and the volume size are each divided by this number to estimate the default storage quota.
 const CAPACITY_PER_QUOTA: u64 = 3;
-/// Scratch space as a multiple of the quota. A backup and its verification need three times the size of the data, and the rest is for
-/// format overhead and logs.
+/// A backup pod's scratch space as a multiple of the cluster's storage quota. A backup and its verification need three times the size
+/// of the data, and the rest is for format overhead and logs.
 const SCRATCH_PER_QUOTA: u64 = 4;
 const SMALL_CPU_MILLIS: u64 = 50;
 const SMALL_MEMORY_BYTES: u64 = 64 << 20;
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn an_archiver_requests_little_unless_its_requests_are_explicit() {
+    fn an_archiver_has_small_resource_requests_unless_they_are_set_explicitly() {
         let large = cluster(json!({"requests": {"cpu": "2", "memory": "4Gi"}, "limits": {"memory": "8Gi"}}));
         let small = json!({"requests": {"cpu": "50m", "memory": "67108864"}, "limits": {"memory": "8Gi"}});
         assert_eq!(for_streaming(&large, None), resources(small));

@@ -1,4 +1,5 @@
-//! Runs the pod that scans a repository, and records the results of that pod and of the archiver in the ConsistentBackups.
+//! Runs the pod that scans a backup repository. Records the scan results from that pod and from the archiver in the status of the
+//! ConsistentBackups.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -24,7 +25,7 @@ pub(super) struct FolderScan {
 }
 
 impl BackupScope<'_> {
-    /// The cached backups of the namespace, with `live` in place of their cached copies.
+    /// Returns the namespace's ConsistentBackups from the cache, with the freshly read objects in `live` replacing their cached copies.
     pub(super) fn backups_with(&self, live: &[ConsistentBackup]) -> Vec<ConsistentBackup> {
         let mut cached = self.context.backups.state();
         cached.retain(|backup| {

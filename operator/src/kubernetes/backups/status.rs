@@ -1,7 +1,7 @@
 //! Writes the status of backup resources, even if the installed CRDs are from an earlier release.
 //!
-//! Server-side apply rejects fields that the CRD lacks, so such fields are kept in memory instead. Without the time of the last check,
-//! every pass would start another scan.
+//! Server-side apply rejects fields that the CRD lacks, so such fields are kept in memory instead. If the time of the last repository
+//! check were lost, every pass would start another scan.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -25,7 +25,7 @@ impl UndeclaredFields {
         self.0.lock().expect("the lock is not poisoned")
     }
 
-    /// Returns the resource with the status fields that the CRD could not store added back.
+    /// Returns the resource after restoring the status fields that the installed CRD could not store.
     pub fn restore<K: NamespacedKind + Serialize>(&self, resource: K) -> K {
         let Some(fields) = self.lock().get(&resource.uid().unwrap_or_default()).cloned() else { return resource };
         let mut whole = json!(resource);
@@ -34,7 +34,7 @@ impl UndeclaredFields {
     }
 }
 
-/// Removes and returns the fields that a refusal names as undeclared.
+/// Removes and returns the status fields that the API server's error message lists as undeclared in the CRD.
 fn take_undeclared(status: &mut Value, refusal: &str) -> StatusFields {
     let Some(fields) = status.as_object_mut() else { return Map::new() };
     let is_named = |(name, _): &(String, Value)| refusal.contains(&format!(".status.{name}: field not declared"));
@@ -71,7 +71,8 @@ impl BackupScope<'_> {
         Ok(())
     }
 
-    /// Stores a resource's undeclared fields, and drops those of resources that have been deleted.
+    /// Keeps a resource's status fields in memory if the CRD does not declare them. Also drops the remembered fields of deleted
+    /// resources.
     fn remember(&self, uid: String, undeclared: StatusFields) {
         let mut all = self.context.undeclared.lock();
         if undeclared.is_empty() {
@@ -92,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn last_check_is_kept_in_memory_if_an_older_crd_rejects_it() {
+    fn the_last_check_field_is_kept_in_memory_if_an_older_crd_rejects_it() {
         let mut stored = json!({
             "metadata": {"name": "once", "uid": "b1"},
             "spec": {"clusterName": "orders", "repository": {"claimName": "backups"}},

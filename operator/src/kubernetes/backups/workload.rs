@@ -61,7 +61,7 @@ impl RepositoryPod<'_> {
         self.spec_running(CONTAINER, "quorate-backup", repository_flags(self.repository).chain([result_file]).collect())
     }
 
-    /// The pod with one container `name`, which runs `program` with the pod's arguments followed by `flags`.
+    /// Renders a pod spec with one container called `name`, which runs `program` with this pod's arguments followed by `flags`.
     pub fn spec_running(&self, name: &str, program: &str, flags: Vec<String>) -> PodSpec {
         let facts =
             RecordFacts { name: "", start: None, template_hash: "", is_voter: false, others: &[], succeeds: None };
@@ -144,7 +144,8 @@ pub(in crate::kubernetes) fn scratch_mount() -> VolumeMount {
     mount("scratch", SCRATCH)
 }
 
-/// A ReadWriteOnce volume attaches to one node, so the pods that use it run together. The first of them may run anywhere.
+/// Returns an affinity that schedules all pods that use `claim` on the same node, because a ReadWriteOnce volume attaches to only one
+/// node. The first such pod may run anywhere.
 fn same_node(claim: &str) -> PodAffinity {
     let term = PodAffinityTerm {
         topology_key: "kubernetes.io/hostname".to_owned(),

@@ -65,7 +65,7 @@ fn resource() -> ApiResource {
 pub struct RequestedCertificate {
     /// The name of both the Certificate and its Secret.
     pub name: String,
-    /// The record of the member that uses the certificate. `None` for the client certificate.
+    /// The name of the member that uses the certificate. `None` for the client certificate.
     pub record: Option<String>,
     pub spec: CertificateSpec,
 }
@@ -275,7 +275,7 @@ mod tests {
         }
     }
 
-    /// The lists come from cert-manager's published CRD. The API server would prune or reject any other name.
+    /// The lists of allowed names come from cert-manager's published CRD. The API server would prune or reject any other name.
     #[test]
     fn rendered_certificate_matches_the_cert_manager_crd() {
         const FIELDS: [&str; 8] =

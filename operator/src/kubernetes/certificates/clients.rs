@@ -24,7 +24,7 @@ pub(super) fn endpoints(identity: &ClusterIdentity, uses_tls: bool) -> ByteStrin
 
 pub(in crate::kubernetes) struct ConnectionEntries<'a> {
     issuer: CertificateIssuer<'a>,
-    /// The entries that are the same for all users.
+    /// The Secret entries that are the same for all users.
     shared: SecretData,
     /// The CA, if the operator issues client certificates.
     ca: Option<SecretData>,
@@ -66,7 +66,7 @@ impl<'a> ConnectionEntries<'a> {
         self.ca.is_some()
     }
 
-    /// Brings the entries up to date. A certificate is kept until it is due for renewal.
+    /// Brings the connection entries of a user's Secret up to date. A certificate is kept until it is due for renewal.
     pub fn update(&self, data: &mut SecretData, login: &str) -> Result<(), CertificateFault> {
         match &self.ca {
             Some(ca) if is_current(data, login, ca) == Some(true) => {}

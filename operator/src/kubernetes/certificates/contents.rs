@@ -67,7 +67,7 @@ pub(super) fn certificate(pem: &ByteString) -> Option<CertificateInfo> {
     })
 }
 
-/// Whether the leaf certificates have an Authority Key Identifier. Those issued by 0.1 do not.
+/// Whether the leaf certificates have an Authority Key Identifier. Certificates that release 0.1 issued do not.
 pub(super) fn identifies_ca(secret: &Secret) -> bool {
     let leaves = [LEAF, PEER, SERVER].into_iter().filter_map(|entry| secret.data.as_ref()?.get(&crt(entry)));
     leaves.flat_map(|pem| ders(&pem.0)).all(|der| {
@@ -133,8 +133,8 @@ pub(super) fn merge_metadata(own: ObjectMeta, before: Option<&Secret>) -> Object
     kept
 }
 
-/// Whether `owner` owns the Secret. If a record is recreated under the same name, its old Secret would either leak or be garbage collected
-/// with the old record, so the certificates must be reissued.
+/// Whether `owner` owns the Secret. If a member's StatefulSet is recreated under the same name, its old Secret would either leak or be
+/// garbage collected with the old StatefulSet, so the certificates must be reissued.
 pub(super) fn is_owned_by(secret: &Secret, owner: Option<&OwnerReference>) -> bool {
     owner.is_none_or(|owner| secret.owner_references().iter().any(|known| known.uid == owner.uid))
 }
@@ -147,7 +147,8 @@ pub(super) fn held_in(secret: &Secret, ca: Option<&SecretData>) -> Option<Issued
         entries.iter().map(|entry| data.get(&key(entry)).and_then(|_| certificate(data.get(&crt(entry))?))).collect();
     let leaves = leaves?;
     let claimed = secret.annotations().get(ANNOTATION_ISSUER).cloned();
-    // Verify the signatures: the annotation survives if another writer replaces the Secret's data.
+    // Verify the signatures instead of trusting the issuer annotation, which stays unchanged if another writer replaces the Secret's
+    // data.
     let issuer = ca.and_then(|ca| ca.get(&crt(ISSUER)));
     let is_own = issuer.is_some_and(|by| entries.iter().all(|e| data.get(&crt(e)).is_some_and(|leaf| is_by(leaf, by))));
     Some(IssuedCertificate {

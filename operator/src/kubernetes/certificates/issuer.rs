@@ -89,7 +89,7 @@ impl CertificateIssuer<'_> {
         }
     }
 
-    /// Whether a member's certificates have the extra names that the spec has now, and no others.
+    /// Whether the extra DNS names and IP addresses in a member's certificates are exactly those in the current spec.
     pub fn is_named(&self, holder: &CertificateHolder, secret: &Secret) -> bool {
         let CertificateHolder::Member(record) = holder else { return true };
         let usual = objects::certificate_names(&self.cluster.identity, record);
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn recreated_record_does_not_own_the_old_secret() {
+    fn a_recreated_statefulset_does_not_own_the_old_secret() {
         let (old, new) = (objects::record_owner("a", "uid-1"), objects::record_owner("a", "uid-2"));
         let mut secret = Secret::default();
         secret.metadata.owner_references = Some(vec![old.clone()]);

@@ -34,9 +34,9 @@ pub use secrets::admin_access;
 const SKEW_SECONDS: i64 = 60;
 /// Maximum time that clients get to trust a new CA. The grace period is a tenth of the certificate lifetime, up to this limit.
 const GRACE_SECONDS_MAX: i64 = 3_600;
-/// Limits the read-and-apply rounds of one reconciliation, in case the Secrets never converge.
+/// The maximum number of times that one reconciliation reads and updates the Secrets, in case they never converge.
 const ROUNDS_MAX: usize = 3;
-/// Maximum age of an observation of the CA bundles that a cluster trusts. A reachable cluster is observed more often than this.
+/// Maximum age of a report of which CA bundles a cluster trusts. A reachable cluster is observed more often than this.
 const TRUST_REPORT_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// Certificate lifetimes, in seconds.
@@ -51,7 +51,7 @@ pub(super) struct Lifetimes {
 struct ReportedTrust {
     at: Instant,
     lineage: String,
-    /// For each participant, its lineage and the digest of its CA bundle.
+    /// For each participant, the UID with which that cluster was first created and the digest of its CA bundle.
     digests: Vec<(String, String)>,
 }
 
@@ -59,13 +59,14 @@ struct ReportedTrust {
 #[derive(Debug)]
 pub(super) struct CertificateController {
     lifetimes: Lifetimes,
-    /// The certificates that members reported as in use, by cluster UID and record.
+    /// The certificates that members reported as in use, by cluster UID and member name.
     reported: Mutex<HashMap<String, BTreeMap<String, Vec<TlsPlane>>>>,
     /// The outcome of the last reconciliation, by cluster UID.
     states: Mutex<HashMap<String, CertificateState>>,
     /// The CA bundles that each cluster trusts, by the UID of that cluster.
     trusted: Mutex<HashMap<String, ReportedTrust>>,
-    /// The operator's credentials for clusters without a successful reconciliation since the operator started, by cluster UID.
+    /// The operator's client credentials, by cluster UID, for clusters whose certificates have not been reconciled successfully since
+    /// the operator started.
     loaded: Mutex<HashMap<String, Arc<AdminCredentials>>>,
 }
 
@@ -105,7 +106,7 @@ impl CertificateController {
         if !observe::knows_members(observed) {
             return;
         }
-        // A pod may still use TLS although the spec no longer asks for it, and then needs its certificates.
+        // Continue while any pod still uses TLS, even if the spec has disabled it, because that pod needs its certificates.
         if cluster.tls.admin() == TlsMode::Disabled && !any_pod_uses_tls(observed) {
             self.states.lock().expect("the lock is not poisoned").remove(&uid);
             return;
@@ -222,12 +223,13 @@ impl CertificateController {
         );
     }
 
-    /// Returns the digests of the CA bundles with which transaction participants, including this cluster, verify this cluster's members. A
-    /// cluster that was not observed recently is skipped: it is inactive, and is updated before it participates again.
+    /// Returns the digests of the CA bundles with which transaction participants, including this cluster, verify this cluster's
+    /// members. A participant that was not observed recently is skipped, because it is inactive and its bundle is updated before it
+    /// participates again.
     fn trusted_elsewhere(&self, uid: &str) -> BTreeSet<String> {
         let all = self.trusted.lock().expect("the lock is not poisoned");
         let Some(ReportedTrust { digests: participants, lineage, .. }) = all.get(uid) else { return BTreeSet::new() };
-        // Any cluster can list this one as a participant, so count only those that this cluster lists too.
+        // Any cluster can list this cluster as a participant, so count only the clusters that this cluster also lists.
         let takes_part = |other: &str| participants.iter().any(|(cluster, _)| cluster == other);
         let heard =
             all.iter().filter(|(_, heard)| heard.at.elapsed() < TRUST_REPORT_AGE_MAX && takes_part(&heard.lineage));
@@ -242,16 +244,16 @@ impl CertificateController {
         listeners.filter(|listener| !listener.leaf_sha256.is_empty()).map(|listener| listener.not_after).collect()
     }
 
-    /// Reports a certificate in use that has expired or is about to, from any issuer.
+    /// Returns a fault if a certificate in use has expired or is about to expire, regardless of its issuer.
     fn expiry_problem(&self, uid: &str) -> Option<CertificateFault> {
         let heard = self.reported.lock().expect("the lock is not poisoned");
         expiry_fault(heard.get(uid)?, now_seconds())
     }
 
-    /// Applies certificate changes until none is left. A fault in one holder's Secret does not affect other holders, but pauses CA
-    /// rotation.
+    /// Applies certificate changes until none is left. A fault in one certificate holder's Secret does not affect other holders, but
+    /// pauses CA rotation.
     async fn work(&self, secrets: &Secrets<'_>, rotated: &mut Vec<String>) -> Result<InventoryPass, CertificateFault> {
-        // Skip records that are being deleted: their Secrets would be garbage collected at once.
+        // Skip member StatefulSets that are being deleted, because their Secrets would be garbage collected immediately.
         let staying = secrets.observed.records.iter().filter(|record| record.deletion == Deletion::No);
         let members = staying.map(|record| CertificateHolder::Member(record.name.clone()));
         // Client certificates come from the same issuer as the members' server certificates.
@@ -323,7 +325,7 @@ struct InventoryPass {
     access: AdminCredentials,
     /// The trusted CAs, in PEM.
     cas: String,
-    /// The first fault that affected a single holder.
+    /// The first fault that affected only one certificate holder.
     fault: Option<CertificateFault>,
 }
 
@@ -412,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn overdue_certificate_is_reported_before_it_expires() {
+    fn a_certificate_overdue_for_renewal_is_reported_before_it_expires() {
         let fault_at = |not_before: i64, now: i64| {
             let listener = TlsPlane {
                 role: "client".to_owned(),

@@ -52,7 +52,8 @@ impl Secrets<'_> {
         self.observed.records.iter().find(|known| known.name == record).map(|known| known.uid.as_str())
     }
 
-    /// A member's Secret is owned by its record. Returns `None` for Secrets that the cluster owns.
+    /// Returns the owner reference for a member's Secret, which is owned by the member's StatefulSet. Returns `None` for Secrets that
+    /// the cluster owns.
     fn owner_of(&self, holder: &CertificateHolder) -> Option<OwnerReference> {
         let CertificateHolder::Member(record) = holder else { return None };
         self.record_uid(record).map(|uid| objects::record_owner(record, uid))
@@ -122,8 +123,8 @@ impl Secrets<'_> {
         written.map(drop).map_err(|error| refusal(&error, name))
     }
 
-    /// Sets the owner of the CA Secret. The Secret outlives the resource if the volumes do, so that clients can still reach a cluster
-    /// that adopts those volumes.
+    /// Sets the owner of the CA Secret. If the volumes are retained when the ConsistentCluster is deleted, the Secret is retained too,
+    /// so that clients can still reach a cluster that adopts those volumes.
     fn set_ca_owner(&self, metadata: &mut ObjectMeta, before: Option<&Secret>) {
         let is_retained = match before {
             // Keep the current ownership, because the reclaim policy is unknown while the spec is invalid.
@@ -150,8 +151,8 @@ impl Secrets<'_> {
         self.read(name).await
     }
 
-    /// Reads all certificates. Also returns the CA Secret, so that the resulting changes are written against that resource version. A
-    /// holder whose Secret cannot be read is added to `faults`.
+    /// Reads all certificates. Also returns the CA Secret, so that the resulting changes are conditional on its resource version. A
+    /// certificate holder whose Secret cannot be read is added to `faults`.
     pub async fn inventory(
         &self,
         holders: &[CertificateHolder],
@@ -166,7 +167,7 @@ impl Secrets<'_> {
             None => None,
             Some(data) => Some(cas(data).ok_or_else(|| {
                 format!(
-                    "Secret {name} does not contain a valid certificate authority; restore it, or delete it to get a new one"
+                    "Secret {name} does not contain a valid certificate authority; restore it, or delete it to generate a new CA"
                 )
             })?),
         };

@@ -1,7 +1,8 @@
 //! Detects the moment at which a replica can be promoted.
 //!
-//! No cluster accepts writes between the demotion of the source and the promotion, and no Kubernetes object changes when the demotion
-//! reaches the replica. Polling the replica's leader is much cheaper than running passes at the same rate.
+//! Between the demotion of the source and the promotion of the replica, neither cluster accepts writes. No Kubernetes object changes
+//! when the demotion reaches the replica, so the operator polls the replica's leader. That is much cheaper than running reconciliation
+//! passes at the same rate.
 
 use std::time::Duration;
 
@@ -22,7 +23,8 @@ pub(super) fn channel_to_poll(members: &MemberClients, pass: &PassResult) -> Opt
     members.channel(url, pass.seen.admin_tls.get(url)).ok()
 }
 
-/// Returns when the replica has applied a demotion that names it as the successor. Errors are ignored, because passes report them.
+/// Returns when the replica has applied a demotion that names it as the successor. Errors are ignored, because reconciliation passes
+/// report them.
 pub(super) async fn arrival(channel: Channel) {
     let mut client = ReplicaClient::new(channel);
     loop {

@@ -1,6 +1,6 @@
 //! Schedules a pass for each cluster when one of its objects changes, and every few seconds to keep the status current.
 //!
-//! Steady clusters are checked against the watch cache, so they put almost no load on the API server.
+//! Clusters in a steady state are checked against the watch cache, so they put almost no load on the API server.
 
 mod handover;
 pub(super) mod lease;
@@ -34,9 +34,9 @@ use lease::Lease;
 const MOVING: Duration = Duration::from_secs(1);
 /// The polling interval of a steady cluster. It keeps the status less than ten seconds old.
 const STEADY: Duration = Duration::from_secs(4);
-/// How often a steady cluster is read live, because watches may lag.
+/// How often a steady cluster is read directly from the API server, because watches may lag.
 const LIVE_EVERY: Duration = Duration::from_secs(25);
-/// The delay after a step, for its effects to appear.
+/// The delay between a step and the next pass, which lets the step's effects appear.
 const AFTER_STEP: Duration = Duration::from_millis(50);
 const BACKOFF_FIRST: Duration = Duration::from_millis(500);
 /// The maximum delay after a failed pass. With jitter, it is still below the ten seconds within which the status must be current.
@@ -64,11 +64,11 @@ struct Context {
 struct ClusterMemory {
     /// The number of consecutive passes that failed.
     refusals: u32,
-    /// The last live pass, if it read everything and took no step.
+    /// The last pass that read directly from the API server, if that pass read every object and took no step.
     steady: Option<LastSteady>,
     /// Another operator that claims this cluster.
     other: Option<ownership::Other>,
-    /// A copy of the status field, which the CRD of release 0.3 cannot store.
+    /// A copy of `status.awaitedVoter`, which the CRD of release 0.3 cannot store.
     awaited_voter: Option<AwaitedVoterStatus>,
     /// The task that polls a replica for the demotion of its source. Dropping the set stops the task.
     handover_poll: JoinSet<()>,
@@ -95,7 +95,8 @@ impl RequestedState {
 }
 
 impl ClusterMemory {
-    /// Whether a pass may use the watch cache instead of a live read. It may not after the spec or an annotation has changed.
+    /// Whether a pass may use the watch cache instead of reading from the API server. That is not allowed after the spec or an
+    /// annotation has changed.
     fn may_use_cache(&self, intent: &Intent, cluster: &ConsistentCluster, now: Instant) -> bool {
         let is_steady = |steady: &LastSteady| {
             now.duration_since(steady.at) < LIVE_EVERY && steady.requested == RequestedState::of(cluster)
@@ -162,14 +163,14 @@ async fn reconcile(cached: Arc<ConsistentCluster>, context: Arc<Context>) -> Res
     let started = Instant::now();
     let namespace = cached.namespace().unwrap_or_default();
     let name = cached.name_any();
-    // Read the spec live, so that a stale request is never executed.
+    // Read the spec from the API server instead of the cache, so that a stale request is never executed.
     let api = Api::<ConsistentCluster>::namespaced(context.platform.client.clone(), &namespace);
     let Some(cluster) = timed(api.get_opt(&name)).await? else {
         context.forget(&namespace, &name, cached.metadata.uid.as_deref().unwrap_or_default());
         return Ok(Action::await_change());
     };
     let intent = Intent::of(&cluster);
-    // Any operator may complete a deletion.
+    // Any operator installation may complete a deletion, even if another one manages the cluster.
     if !matches!(intent, Intent::Delete(_))
         && let Some(other) = context.kept_by_another(&cluster)
     {
@@ -186,8 +187,8 @@ async fn reconcile(cached: Arc<ConsistentCluster>, context: Arc<Context>) -> Res
     context.platform.certificates.note_in_use(intent.identity(), &pass.seen);
     context.platform.users.note(&intent, &pass.seen);
     context.note(uid, |known| {
-        // If the cache disagreed with the status, do not rely on it for the next pass. It may stay wrong, for example if a label was
-        // removed.
+        // If the cache disagreed with the status, do not rely on the cache for the next pass. The cache may stay wrong, for example if
+        // a label was removed.
         let is_steady = is_steady(&pass) && !matches!(check_cache, CacheCheck::Outdated);
         known.steady = is_steady.then(|| LastSteady { at: started, requested: RequestedState::of(&cluster) });
     });
@@ -207,12 +208,12 @@ async fn reconcile(cached: Arc<ConsistentCluster>, context: Arc<Context>) -> Res
     Ok(Action::requeue(context.pause(uid, &pass)))
 }
 
-/// The result of a cached pass.
+/// The result of a pass that used the watch cache.
 enum CacheCheck {
     /// The status is current, and no step is due.
     Current(Action),
     Outdated,
-    /// The cache was not used, because a live pass was due.
+    /// The cache was not used, because a direct read from the API server was due.
     Skipped,
 }
 
@@ -248,7 +249,8 @@ impl Context {
         CacheCheck::Current(Action::requeue(self.pause(&identity.uid, &pass)))
     }
 
-    /// Replaces the cluster's polling task. The task schedules a live pass as soon as the replica can be promoted.
+    /// Replaces the task that polls a replica for its source's demotion. The task schedules an uncached pass as soon as the replica can
+    /// be promoted.
     fn poll_for_handover(self: &Arc<Self>, cluster: &ConsistentCluster, pass: &PassResult) {
         let (uid, mut poll) = (cluster.uid().unwrap_or_default(), JoinSet::new());
         if let Some(channel) = handover::channel_to_poll(&self.members, pass) {
@@ -337,7 +339,7 @@ impl Context {
     /// Exponential backoff with jitter, so that a recovering API server does not get all retries at once.
     fn backoff(&self, uid: &str) -> Duration {
         let count = self.note(uid, |known| {
-            // After a failure, the next pass reads live.
+            // After a failure, the next pass reads from the API server instead of the cache.
             known.steady = None;
             known.refusals = known.refusals.saturating_add(1);
             known.refusals

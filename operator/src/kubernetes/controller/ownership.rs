@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use quorate_api::OperatorStatus;
 
-/// An entry that is unchanged for this long is abandoned. An active operator renews its entry at least once a minute.
+/// An operator's entry in the status counts as abandoned if it is unchanged for this long. An active operator renews its entry at least
+/// once a minute.
 const GONE_AFTER: Duration = Duration::from_secs(90);
 
 /// Another operator's status entry, and when it last changed.
@@ -44,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn second_operator_waits_until_the_first_stops_renewing() {
+    fn a_second_operator_waits_until_the_first_stops_renewing_its_ownership() {
         let (mut known, start) = (None, Instant::now());
         let mut asks = |reported: Option<OperatorStatus>, seconds: u64| {
             other_writer(&mut known, reported.as_ref(), "new", start + Duration::from_secs(seconds))

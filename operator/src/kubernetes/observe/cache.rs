@@ -106,7 +106,7 @@ pub(crate) fn watch(client: &Client, args: &RunArgs) -> (Cache, Watches) {
     (Cache { clusters, sets, pods, services, claims, budgets, policies, slices, recoveries }, watches)
 }
 
-/// Watches a custom resource. While its CRD is not installed, the stream is silent and the store is not ready.
+/// Watches a custom resource. While its CRD is not installed, the stream yields nothing and the store is not ready.
 pub(crate) fn custom<K>(client: &Client, args: &RunArgs) -> (Store<K>, Touched<K>)
 where
     K: Resource<DynamicType = (), Scope = k8s_openapi::NamespaceResourceScope>,
@@ -127,7 +127,8 @@ where
     }
 }
 
-/// Watches a kind into a store. `slim` drops unused fields to save memory, since each cluster has about ten objects.
+/// Watches all objects of one kind and caches them in a store. `slim` drops unused fields to save memory, since each cluster has about
+/// ten objects.
 pub(crate) fn reflected<K>(api: Api<K>, config: watcher::Config, slim: fn(&mut K)) -> (Store<K>, Touched<K>)
 where
     K: Resource<DynamicType = ()> + Clone + std::fmt::Debug + serde::de::DeserializeOwned + Send + Sync + 'static,
@@ -299,7 +300,7 @@ mod tests {
     use crate::kubernetes::render::objects;
 
     #[tokio::test]
-    async fn an_unreadable_object_does_not_block_the_others() {
+    async fn an_unreadable_object_does_not_block_caching_of_other_objects() {
         let object = |name: &str, mode: &str| {
             let object = serde_json::json!({
                 "apiVersion": "quorate.dev/v1alpha1", "kind": "ConsistentCluster", "metadata": {"name": name, "namespace": "shop"},
@@ -318,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn slimmed_objects_yield_the_same_observation() {
+    fn objects_trimmed_for_the_cache_yield_the_same_observation() {
         let pod: Pod = serde_json::from_value(serde_json::json!({
             "metadata": {
                 "name": "orders-x-0", "uid": "p1", "ownerReferences": [

@@ -1,6 +1,6 @@
-//! Detects external edits to managed objects from their `managedFields`. A field that the operator no longer owns was overwritten, and a
-//! StatefulSet field that another manager owns was added externally. Cached objects lack `managedFields`, so drift is detected by the
-//! periodic live reads. No I/O.
+//! Detects external edits to managed objects from their `managedFields`. If the operator no longer owns a field, that field was
+//! overwritten. If another field manager owns a StatefulSet field, that field was added externally. Cached objects lack
+//! `managedFields`, so drift is detected by the periodic reads from the API server. No I/O.
 
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectMeta};
@@ -22,14 +22,14 @@ pub(crate) const BUDGET: &[&[&str]] =
 /// Path of a StatefulSet's pod spec. Labels and annotations that others add to the template are harmless.
 pub(crate) const TEMPLATE: &[&str] = &["f:spec", "f:template", "f:spec"];
 
-/// Whether the operator still owns all of these fields. True if the object has no entry for an apply by the operator.
+/// Whether the operator still owns all of these fields. Also true if `managedFields` has no server-side apply entry from the operator.
 pub(crate) fn is_ours(meta: &ObjectMeta, fields: &[&[&str]]) -> bool {
     let applied = entries(meta).find(|entry| entry.operation.as_deref() == Some("Apply") && is_by_us(entry));
     applied.is_none_or(|entry| fields.iter().all(|way| has(entry, way)))
 }
 
-/// The merge patch that undoes edits which server-side apply cannot undo: it merges ports by number, and keeps a selector that it never set.
-/// Ports that a user added are kept.
+/// Returns a merge patch that undoes the Service edits that server-side apply cannot undo. Server-side apply merges ports by number,
+/// and keeps a selector that the operator never set. Ports that a user added are kept.
 pub(crate) fn service_repair(live: &Service, identity: &ClusterIdentity) -> Option<Value> {
     let (name, spec) = (live.metadata.name.as_ref()?, live.spec.as_ref()?);
     let mut ports = spec.ports.clone().unwrap_or_default();
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manually_edited_rule_is_detected() {
+    fn a_manually_edited_network_policy_rule_is_detected_as_drift() {
         let whole = json!({"f:metadata": {}, "f:spec": {"f:ingress": {}, "f:podSelector": {}, "f:policyTypes": {}}});
         let left = json!({"f:metadata": {}, "f:spec": {"f:podSelector": {}, "f:policyTypes": {}}});
         let taken = json!({"f:spec": {"f:ingress": {}}});

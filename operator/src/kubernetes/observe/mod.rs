@@ -1,7 +1,8 @@
 //! Reads one cluster's objects, either live or from the watch cache. The cache may lag, so it is used only for the status and never
 //! for a step.
 //!
-//! Objects are listed by the cluster's name and joined by lineage and UID. Those of other lineages appear only in the inventory.
+//! Objects are listed by the cluster's name. They are matched to the cluster by UID and by lineage, which is the UID of the
+//! ConsistentCluster that first created the cluster. Objects of other lineages appear only in the inventory.
 
 pub(super) mod cache;
 pub(super) mod drift;
@@ -40,7 +41,7 @@ use super::render::{network, objects, pod};
 use crate::platform::{ObservedCluster, PrunableVolume, RenamedRevision, TerminatingPod};
 use cache::Cache;
 
-/// The JSON form of the retirement mark in its annotation.
+/// The JSON form of the annotation that marks a member for removal.
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct RetirementMark {
@@ -57,7 +58,7 @@ pub struct RetirementMark {
 /// How long a node's zone is cached. A node can be re-created with the same name in another zone.
 const ZONE_KEPT: Duration = Duration::from_secs(60);
 
-/// The prefixes of the entries in `Observation::unread` for these objects.
+/// The prefixes of the entries in `Observation::unread` for unreadable member records and pods.
 const RECORDS: &str = "member records";
 const PODS: &str = "pods";
 
@@ -65,7 +66,7 @@ const ANNOTATION_RESTARTED: &str = "kubectl.kubernetes.io/restartedAt";
 /// The label by which Kubernetes counts the pods that have a StatefulSet's newest template.
 pub(super) const LABEL_REVISION: &str = "controller-revision-hash";
 
-/// Whether the records and pods could be read.
+/// Whether the members' StatefulSets and pods could be read.
 pub(super) fn knows_members(observed: &Observation) -> bool {
     !observed.unread.iter().any(|what| [RECORDS, PODS].iter().any(|members| what.starts_with(members)))
 }
@@ -84,7 +85,7 @@ pub struct Objects {
     pub sets: Vec<Arc<StatefulSet>>,
     pub pods: Vec<Arc<core::Pod>>,
     pub claims: Vec<Arc<PersistentVolumeClaim>>,
-    /// Why a record's pod cannot be created or started, by record UID.
+    /// Why a member's pod cannot be created or started, by StatefulSet UID.
     pub refusals: HashMap<String, String>,
     pub namespace_ends: bool,
     pub recoveries: Vec<Arc<ConsistentRecovery>>,
@@ -92,7 +93,8 @@ pub struct Objects {
     pub ca: Option<ObjectMeta>,
 }
 
-/// Reads the objects live. `home` is the operator's namespace. It is None in the plugin, and is then taken from the NetworkPolicy.
+/// Reads the objects directly from the API server. `home` is the operator's namespace. The kubectl plugin passes `None`, and the
+/// namespace is then taken from the NetworkPolicy.
 pub async fn observe(client: &Client, zones: &Zones, intent: &Intent, home: Option<&str>) -> ObservedCluster {
     let identity = intent.identity();
     let (mut unread, mut unread_shared) = (Vec::new(), Vec::new());
@@ -208,7 +210,7 @@ pub(super) fn read(
     let Objects { cluster, mut services, budget, policy, sets, pods, claims, refusals, namespace_ends, .. } = objects;
     services.retain(|service| !is_of_other_lineage(&service.metadata, identity));
     seen.observation.objects.namespace_ends = namespace_ends;
-    // An object that was edited externally counts as missing, whatever its hash annotation says.
+    // An object that was edited externally counts as missing, regardless of its hash annotation.
     let budget = own(budget, identity).filter(|budget| drift::is_ours(&budget.metadata, drift::BUDGET));
     let policy = own(policy, identity).filter(|policy| drift::is_ours(&policy.metadata, drift::POLICY));
     let cluster = cluster.filter(|c| c.metadata.uid.as_deref() == Some(&identity.uid));
@@ -274,7 +276,8 @@ fn own<K: Resource>(object: Option<Arc<K>>, identity: &ClusterIdentity) -> Optio
     object.filter(|object| is_controlled_by(object.meta(), &identity.uid))
 }
 
-/// Reads the Services, the budget and the recorded defaults. A Service that is missing or not owned is applied again.
+/// Reads the Services, the disruption budget and the recorded version of the defaults. A Service that is missing or not owned by the
+/// cluster is applied again.
 fn shared_objects(
     services: &[Arc<Service>],
     budget: Option<&PodDisruptionBudget>,
@@ -286,7 +289,7 @@ fn shared_objects(
         services.iter().find(|s| s.metadata.name.as_deref() == Some(name) && is_controlled_by(&s.metadata, owner))
     };
     let cluster = &identity.name;
-    // An externally edited Service is applied again, but its annotations still count.
+    // An externally edited Service is applied again, but its annotations are still read.
     let as_applied = |service: &&Arc<Service>| {
         let is_leaders = service.metadata.name.as_ref() == Some(&names::leader_service(cluster));
         drift::is_ours(&service.metadata, if is_leaders { drift::LEADER_SERVICE } else { drift::SERVICE })
@@ -310,7 +313,7 @@ fn shared_objects(
     objects.unserved = unserved;
     let founded = |meta: &ObjectMeta| Defaults::parse(annotation(meta, names::ANNOTATION_DEFAULTS));
     let (said, by_policy) = (peer.map(|s| founded(&s.metadata)), policy.map(|p| founded(&p.metadata)));
-    // The NetworkPolicy also records the defaults, so deleting the Service or its annotation does not turn TLS off.
+    // The NetworkPolicy also records the version of the defaults, so deleting the Service or its annotation does not turn TLS off.
     objects.defaults = said.max(by_policy);
     objects.applied_hash = hash.filter(|_| said == objects.defaults);
     objects.founding_image = peer.and_then(|s| annotation(&s.metadata, names::ANNOTATION_IMAGE)).map(str::to_owned);
@@ -359,7 +362,7 @@ pub(super) fn deletion(meta: &ObjectMeta) -> Deletion {
     if meta.deletion_timestamp.is_some() { Deletion::Requested } else { Deletion::No }
 }
 
-/// Reads a record back from its StatefulSet.
+/// Converts a StatefulSet and its pod into the planner's member record.
 pub fn member_record(set: &StatefulSet, pod: Option<Pod>) -> MemberRecord {
     let meta = &set.metadata;
     let text = |key| annotation(meta, key);
@@ -445,8 +448,8 @@ fn scheduled_ms(pod: &core::Pod) -> Option<u64> {
     Some(millis(scheduled.last_transition_time.as_ref()))
 }
 
-/// Returns the pod if it is ready, terminating and still selected by its member's Service. An unready pod is exempt: it may keep
-/// running on an unresponsive node, and its peers must still reach it.
+/// Returns the pod if it is ready, terminating and still selected by its member's Service. An unready pod is not returned, because it
+/// may keep running on an unresponsive node, and its peers must still reach it.
 fn ending(pod: &core::Pod) -> Option<TerminatingPod> {
     let meta = &pod.metadata;
     let is_selected = meta.labels.as_ref().is_some_and(|labels| labels.contains_key(names::LABEL_INCARNATION));
@@ -549,8 +552,8 @@ fn bracketed(ip: &str) -> String {
     if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() }
 }
 
-/// Returns the claim if it has the label by which GitOps tools prune objects. Earlier operator releases set that label on claims, which
-/// have no owner.
+/// Returns the claim if it has the label by which GitOps tools prune objects. Earlier operator releases set that label on claims, and
+/// claims have no owner to protect them from pruning.
 fn prunable(meta: &ObjectMeta) -> Option<PrunableVolume> {
     meta.labels.as_ref()?.get(names::LABEL_INSTANCE)?;
     Some(PrunableVolume { name: meta.name.clone()?, uid: meta.uid.clone()? })
@@ -600,7 +603,8 @@ impl Zones {
         let zone = match timed(Api::<Node>::all(client.clone()).get_opt(node)).await {
             // A missing zone label is not cached, because it may still be added.
             Ok(found) => Some(found.and_then(|n| n.metadata.labels?.remove(FailureDomainKey::Zone.as_str()))?),
-            // A namespaced operator may not read nodes, so this result is cached. Other errors are retried.
+            // An operator that is restricted to one namespace may lack permission to read nodes, so cache this result. Other errors are
+            // retried.
             Err(kube::Error::Api(status)) if status.code == 403 => None,
             Err(_) => return known.and_then(|(_, zone)| zone),
         };
@@ -616,7 +620,8 @@ mod tests {
     use super::*;
     use crate::kubernetes::testing;
 
-    /// Reads back the Services and the NetworkPolicy that were rendered under these defaults.
+    /// Renders the Services and the NetworkPolicy under the given versions of the defaults, and returns what the operator then
+    /// observes.
     fn read(services: Option<Defaults>, policy: Option<Defaults>) -> (Option<Defaults>, Option<String>) {
         let identity = testing::identity();
         let rendered = |of| {
@@ -724,7 +729,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_revision_restarts_a_pod_only_after_rollout_restart() {
+    fn a_new_statefulset_revision_restarts_a_pod_only_after_kubectl_rollout_restart() {
         let read = |template_hash: &str, restarted: Option<&str>, seen_generation: i64| {
             let asked: BTreeMap<_, _> = restarted.map(|at| (ANNOTATION_RESTARTED, at)).into_iter().collect();
             let set: StatefulSet = serde_json::from_value(serde_json::json!({

@@ -1,4 +1,4 @@
-//! A directory of the managed clusters, used to connect them for cross-cluster transactions and replicas. `quorate_plan::participants`
+//! A registry of the managed clusters, used to connect them for cross-cluster transactions and replicas. `quorate_plan::participants`
 //! decides which clusters participate in transactions.
 
 use std::collections::HashMap;
@@ -31,7 +31,8 @@ impl NeighbourDirectory {
         self.accesses.lock().expect("the lock is not poisoned").remove(uid);
     }
 
-    /// The ConsistentCluster that `spec.replica.source.clusterName` names, once it has members and the operator has reconciled it.
+    /// Returns the ConsistentCluster that `spec.replica.source.clusterName` names, once that cluster has members and the operator has
+    /// reconciled it.
     pub fn local_source(&self, cache: &Cache, cluster: &ValidatedCluster) -> Option<(ClusterIdentity, AdminEndpoints)> {
         let SourceIntent::Local(name) = cluster.replica.as_ref()?.source.as_ref()? else { return None };
         let mut clusters = cache.clusters()?.into_iter();

@@ -14,7 +14,7 @@ use quorate_plan::ClusterIdentity;
 use super::is_controlled_by;
 use crate::kubernetes::client::request::{MANAGER, timed};
 
-/// Maximum number of Events read per object. Kubernetes aggregates repeated Events, so more are not needed.
+/// Maximum number of Events read per object. Kubernetes aggregates repeated Events, so this is enough.
 const EVENTS_MAX: u32 = 50;
 
 /// Event reasons that block a scheduled pod: a missing volume or Secret, or a network failure.
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn newest_rejection_since_the_last_update_is_reported() {
+    fn the_newest_pod_rejection_since_the_last_statefulset_update_is_reported() {
         let set: StatefulSet = serde_json::from_value(serde_json::json!({
             "metadata": {"uid": "s1", "managedFields": [
                 {"manager": "quorate-operator", "time": "2026-01-01T10:00:00Z"},

@@ -12,7 +12,7 @@ use crate::kubernetes::render::volume_task::RESTORE;
 /// The exit code for an unknown flag or subcommand.
 const USAGE_ERROR: i32 = 2;
 
-/// Reads the result of a task pod. Returns `None` if the pod is not a task.
+/// Reads the result of an inspection or restore pod. Returns `None` for any other pod.
 pub(super) fn read(pod: &Pod) -> Option<FoundTask> {
     let is_restore = pod.labels().get(names::LABEL_TASK)? == RESTORE;
     Some(FoundTask {
@@ -26,7 +26,8 @@ pub(super) fn read(pod: &Pod) -> Option<FoundTask> {
     })
 }
 
-/// Returns `None` if the pod has no fetch container, or if the fetch succeeded and the restore determines the state.
+/// Returns the task's state according to the container that downloads the backup. Returns `None` if the pod has no such container, or
+/// if the download succeeded and the restore container determines the state.
 fn fetch_state(pod: &Pod, is_restore: bool) -> Option<VolumeTaskState> {
     let spec = pod.spec.as_ref()?;
     spec.init_containers.iter().flatten().chain(&spec.containers).find(|found| found.name == workload::CONTAINER)?;

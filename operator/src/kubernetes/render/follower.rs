@@ -1,6 +1,7 @@
 //! Renders the pod that runs `quoratectl replica follow`. Pure.
 //!
-//! Like an archiver pod, the follower is derived from a member's pod. It uses the admin port, so no change to users can lock it out.
+//! Like an archiver pod, the follower pod is derived from a member's pod. It uses the admin port, so changes to the cluster's users
+//! cannot lock it out.
 
 use k8s_openapi::api::core::v1::{
     KeyToPath, Pod, PodSpec, ProjectedVolumeSource, SecretProjection, Volume, VolumeMount, VolumeProjection,
@@ -18,7 +19,7 @@ use crate::kubernetes::backups::resources;
 use crate::kubernetes::backups::workload::{RepositoryPod, access_label};
 
 pub(crate) const CONTAINER: &str = "follower";
-/// Where the Secrets of a remote source are mounted together.
+/// The directory in which all Secrets of a remote source are mounted.
 const SOURCE_SECRETS: &str = "/source";
 
 /// Renders the follower pod, or returns `None` if the spec names no source.
@@ -78,7 +79,7 @@ pub fn render(cluster: &ValidatedCluster, template: &FollowerTemplate) -> Option
 /// that.
 fn command(replica: &ReplicaIntent, template: &FollowerTemplate) -> impl Iterator<Item = String> {
     let is_etcd = matches!(replica.source, Some(SourceIntent::Etcd(_)));
-    // Reseeding after a gap in the log loses nothing, except on a delayed replica, which keeps older data on purpose.
+    // Copying the source again after a gap in its log loses nothing, except on a delayed replica, which keeps older data on purpose.
     let may_reseed = if is_etcd { template.discard_revision.is_some() } else { replica.delay_ms == 0 };
     let words = ["replica", "follow", "--standby"].into_iter().chain(may_reseed.then_some("--reseed"));
     words.map(str::to_owned).chain(flags([

@@ -73,7 +73,7 @@ fn participants(cluster: &ValidatedCluster) -> Vec<NetworkPolicyPeer> {
     of_clusters.chain(of_namespaces).collect()
 }
 
-/// The operator's namespace that a policy was rendered with.
+/// Returns the operator's namespace as it appears in an existing NetworkPolicy.
 pub fn home(policy: &NetworkPolicy) -> Option<String> {
     let rules = policy.spec.as_ref()?.ingress.as_ref()?;
     let admin = rules

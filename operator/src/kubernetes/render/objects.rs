@@ -1,6 +1,6 @@
 //! Renders a cluster's Kubernetes objects as pure functions of their arguments.
 //!
-//! A member record is a StatefulSet with at most one pod. `observe` parses these objects back.
+//! A member record is a StatefulSet with at most one pod. The `observe` module converts these objects back into the planner's types.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -113,7 +113,7 @@ fn meta(identity: &ClusterIdentity, name: String) -> ObjectMeta {
 
 /// A member's DNS name. It refers to the member's own Service, whose address exists before the pod and outlives it.
 ///
-/// The pod's DNS name is unsuitable, because DNS servers cache missing and outdated records for 30 seconds.
+/// The pod's own DNS name is unsuitable, because DNS servers cache negative and outdated answers for 30 seconds.
 pub fn host(identity: &ClusterIdentity, record: &str) -> String {
     format!("{record}.{}.svc", identity.namespace)
 }
@@ -142,7 +142,8 @@ pub fn urls(cluster: &ValidatedCluster, record: &str) -> MemberUrls {
     }
 }
 
-/// The URL scheme to advertise. While both schemes are accepted, `http` is advertised because every caller supports it.
+/// Returns the URL scheme to advertise. While a listener accepts both `http` and `https`, `http` is advertised because every caller
+/// supports it.
 pub(crate) fn scheme(mode: TlsMode) -> &'static str {
     match mode {
         TlsMode::Disabled | TlsMode::Preferred => "http",
@@ -291,7 +292,7 @@ fn client_service(cluster: &ValidatedCluster, mut metadata: ObjectMeta) -> Servi
     metadata.annotations = Some(beside(annotations, metadata.annotations.unwrap_or_default()));
     let port = ServicePort { node_port: *node_port, ..service_port("client", CLIENT_PORT) };
     let mut selector = pod_selector(&cluster.identity);
-    // Select by incarnation too, so that a member of an earlier incarnation that returns receives no clients.
+    // Select by incarnation too, so that a member of an earlier incarnation receives no clients if it comes back.
     if cluster.identity.incarnation > names::FIRST_INCARNATION {
         selector.insert(names::LABEL_INCARNATION.to_owned(), cluster.identity.incarnation.to_string());
     }
@@ -311,7 +312,8 @@ fn client_service(cluster: &ValidatedCluster, mut metadata: ObjectMeta) -> Servi
 /// Converts a part of the spec into the Kubernetes type that has the same JSON form.
 pub(crate) fn as_written<T: DeserializeOwned>(wanted: &impl Serialize) -> T {
     let value = serde_json::to_value(wanted).expect("the spec always serializes to JSON");
-    serde_json::from_value(value).expect("the spec's fields are a subset of the Kubernetes type's, which a test checks")
+    serde_json::from_value(value)
+        .expect("the spec's fields are a subset of the Kubernetes type's fields (a test checks this)")
 }
 
 /// Merges user-supplied labels or annotations with the operator's, which take precedence.
@@ -417,7 +419,7 @@ fn leader_slice(identity: &ClusterIdentity, name: String, family: &str, endpoint
     }
 }
 
-/// Whether the existing slices include the wanted one. A slice without endpoints may be absent.
+/// Whether the existing EndpointSlices include the wanted slice. A wanted slice without endpoints does not have to exist.
 pub fn is_there(now: &[impl Borrow<EndpointSlice>], wanted: &EndpointSlice) -> bool {
     match now.iter().map(Borrow::borrow).find(|slice| slice.metadata.name == wanted.metadata.name) {
         Some(there) => same_endpoints(there, wanted),

@@ -27,8 +27,8 @@ impl Predecessor {
         })
     }
 
-    /// The affinity for the predecessor's location. It is only a preference, because the old node may be the reason for the
-    /// replacement.
+    /// Returns the node affinity for the zone or node of the member being replaced. It is only a preference, because the old node may
+    /// be the reason for the replacement.
     fn term(&self) -> PreferredSchedulingTerm {
         let among = |key: &str| NodeSelectorRequirement {
             key: key.to_owned(),
@@ -48,7 +48,8 @@ impl Predecessor {
     }
 }
 
-/// Anti-affinity is only preferred by default, so that a cluster can also run on fewer nodes than it has members.
+/// Renders the pod's affinity. By default, anti-affinity is preferred rather than required, so that a cluster can also run on fewer
+/// nodes than it has members.
 pub(crate) fn affinity(cluster: &ValidatedCluster, succeeds: Option<&Predecessor>) -> Option<Affinity> {
     let mut affinity: Affinity = cluster.pods.affinity.as_ref().map(as_written).unwrap_or_default();
     let near = affinity.pod_affinity.iter_mut().flat_map(|rules| {
@@ -99,7 +100,8 @@ fn terms<'a>(
     required.iter_mut().flatten().chain(preferred)
 }
 
-/// A user's constraint on a label replaces the one that `spec.topology` would generate for it.
+/// Renders the topology spread constraints. A user's constraint on a node label replaces the constraint that `spec.topology` would
+/// generate for that label.
 pub(crate) fn spread(cluster: &ValidatedCluster) -> Option<Vec<TopologySpreadConstraint>> {
     let mut constraints: Vec<TopologySpreadConstraint> = as_written(&cluster.pods.topology_spread_constraints);
     let zone = FailureDomainKey::Zone;
@@ -112,7 +114,7 @@ pub(crate) fn spread(cluster: &ValidatedCluster) -> Option<Vec<TopologySpreadCon
         });
     }
     for constraint in &mut constraints {
-        // Count only voters, so that a replacement is drawn to the zone of the member it replaces.
+        // Count only voters, so that a replacement tends to be scheduled in the zone of the member it replaces.
         constraint.label_selector.get_or_insert_with(|| voter_selector(&cluster.identity));
     }
     (!constraints.is_empty()).then_some(constraints)

@@ -285,7 +285,8 @@ fn resources(cluster: &ValidatedCluster) -> Option<ResourceRequirements> {
     })
 }
 
-/// The member's flags. A seed member bootstraps a single-member cluster, and all others fetch the configuration from their peers.
+/// Returns the member's flags. The first member bootstraps a single-member cluster, and all others fetch the configuration from their
+/// peers.
 fn arguments(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> Vec<String> {
     let identity = &cluster.identity;
     let (peer_scheme, client_scheme) = (scheme(cluster.tls.peer.mode), scheme(cluster.tls.client.mode));
@@ -320,7 +321,8 @@ fn arguments(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> Vec<String> 
     if facts.start == Some(StartAs::Seed) {
         arguments.push("--await-activation".to_owned());
     } else {
-        // The members listed above may all have been replaced when this pod restarts. This name resolves to the current members.
+        // The members listed above may all have been replaced by the time this pod restarts. The peer Service's DNS name resolves to
+        // the current members.
         arguments.push(format!("--join-urls={peer_scheme}://{}:{PEER_PORT}", peers_host(identity)));
     }
     arguments.extend(tls_arguments(cluster));

@@ -18,7 +18,8 @@ const SOURCE: &str = "source";
 
 pub(crate) const RESTORE: &str = "restore";
 
-/// The pod is derived from a member's, so that it passes the same admission policies and can read a member's files.
+/// Renders an inspection or restore pod. It is derived from a member's pod, so that it passes the same admission policies and can read
+/// a member's files.
 pub(crate) fn render(cluster: &ValidatedCluster, task: &VolumeTask) -> Pod {
     let is_restore = task.restore_into.is_some();
     let name = task.restore_into.as_ref().unwrap_or(&task.name);
@@ -36,7 +37,8 @@ pub(crate) fn render(cluster: &ValidatedCluster, task: &VolumeTask) -> Pod {
         containers: spec.containers.into_iter().map(|member| container(member, task)).collect(),
         restart_policy: Some(if is_restore { "OnFailure" } else { "Never" }.to_owned()),
         termination_grace_period_seconds: Some(1),
-        // Keep the affinity for a restore, which binds the first member's volume and so must run on a node where that member can run.
+        // Keep the member's affinity for a restore pod. That pod binds the first member's volume, so it must run on a node where that
+        // member can run.
         affinity: spec.affinity.filter(|_| is_restore),
         topology_spread_constraints: None,
         ..spec
@@ -68,7 +70,7 @@ pub(crate) fn render(cluster: &ValidatedCluster, task: &VolumeTask) -> Pod {
     Pod { metadata, spec: Some(spec), status: None }
 }
 
-/// Adds the fetch container: as the only container of an inspection, or as the init container of a restore.
+/// Adds the container that downloads a backup. It is the only container of an inspection pod, and an init container of a restore pod.
 fn with_fetch(mut fetch: PodSpec, restore: Option<PodSpec>) -> PodSpec {
     // Make the Secrets optional, so that the command fails and names the missing file. A failed mount would appear only in Events.
     for secret in fetch.volumes.iter_mut().flatten().filter_map(|volume| volume.secret.as_mut()) {
@@ -134,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_log_is_read_only_if_data_loss_is_accepted() {
+    fn a_damaged_log_is_used_only_if_data_loss_is_accepted() {
         for (is_accepted, is_restore) in [(false, false), (false, true), (true, false), (true, true)] {
             let spec = pod_spec(&json!({"claimName": "data", "acceptDataLoss": is_accepted}), is_restore);
             assert_eq!(spec["containers"][0]["args"].to_string().contains("--accept-data-loss"), is_accepted, "{spec}");

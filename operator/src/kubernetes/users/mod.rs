@@ -1,7 +1,7 @@
 //! The ConsistentUser controller. It reconciles all users of a cluster together, independently of the cluster's reconcile loop.
 //!
-//! Users have no finalizer. Instead, a login without a resource is revoked whenever it is found, which also covers logins that a
-//! restore brought back.
+//! ConsistentUsers have no finalizer. Instead, a login without a ConsistentUser is revoked whenever it is found, which also covers
+//! logins that a restore brought back.
 
 mod publish;
 mod quota;
@@ -97,7 +97,7 @@ struct UserController {
     client: Client,
     lifetimes: Lifetimes,
     members: MemberClients,
-    /// The logins from restored data that already caused a warning, each with its cluster's UID.
+    /// The logins from restored data for which a warning was already emitted, each with its cluster's UID.
     warned: Mutex<BTreeSet<(String, String)>>,
 }
 

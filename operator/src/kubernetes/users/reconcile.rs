@@ -23,7 +23,7 @@ use crate::clock;
 use crate::kubernetes::certificates::ConnectionEntries;
 use crate::kubernetes::client::request::timed;
 
-/// A reachable cluster, and its catalog at the start of the pass.
+/// A connection to a reachable cluster, with the cluster's logins and roles as of the start of the pass.
 struct CatalogSession {
     administrator: AuthAdministrator,
     catalog: UserCatalog,
@@ -64,8 +64,8 @@ impl UserController {
         if target.is_replica {
             return self.reconcile_on_replica(key, target).await;
         }
-        // Read the cluster's users before listing the resources. A login whose resource is missing from the list then really was
-        // deleted.
+        // Read the cluster's logins before listing the ConsistentUsers. If a login's ConsistentUser is then missing from the list, it
+        // really was deleted.
         let mut session = self.open(target).await;
         let (users, declared) = self.list(key, Some(target)).await?;
         let maintained = match &session {
@@ -99,8 +99,8 @@ impl UserController {
         maintained
     }
 
-    /// Reports on the users of a cluster that does not exist. If the cluster exists but has no target, it is not observed yet or
-    /// belongs to another operator.
+    /// Updates the status of the users whose cluster does not exist. A cluster that exists but has no `UserTarget` has not been
+    /// observed yet, or belongs to another operator.
     async fn report_missing_cluster(&self, key: &ClusterKey) -> Result<(), UserProblem> {
         let api = Api::<ConsistentCluster>::namespaced(self.client.clone(), &key.namespace);
         let found = timed(api.get_metadata_opt(&key.name)).await.map_err(|e| api_failure("read the cluster", &e))?;
@@ -122,8 +122,8 @@ impl UserController {
         Ok(CatalogSession { administrator, catalog, quotas: ClusterQuotas::read(channel).await? })
     }
 
-    /// Lists the cluster's users, and the names that must not be revoked. Those names are unknown without the CRD or the permission to
-    /// list it.
+    /// Lists the cluster's ConsistentUsers, and the user names that must not be revoked. Those names are unknown if the CRD is missing
+    /// or the operator may not list ConsistentUsers.
     pub(super) async fn list(
         &self,
         key: &ClusterKey,
@@ -173,8 +173,8 @@ impl UserController {
         }
     }
 
-    /// Revokes the logins of an earlier resource with the same name, if the resource was deleted and recreated between two passes. They
-    /// must neither get the new permissions nor stay valid while the new resource is stuck.
+    /// Revokes the logins of an earlier ConsistentUser with the same name, if it was deleted and recreated between two passes. Those
+    /// logins must not get the new permissions, and must not stay valid while the new ConsistentUser cannot be reconciled.
     async fn revoke_predecessor(
         &self,
         resource: &ConsistentUser,
@@ -219,7 +219,8 @@ impl UserController {
         let session = match session {
             Ok(session) => session,
             Err(problem) => {
-                // Renew the certificate anyway, because it also expires while the cluster is down or scaled to zero.
+                // Renew the certificate even though the cluster is unreachable, because the certificate can expire while the cluster is
+                // down or scaled to zero.
                 if let Some(record) = &stored {
                     secret.render(resource, record, entries)?;
                     secret.write().await?;
@@ -245,8 +246,8 @@ impl UserController {
         secret.render(resource, &record, entries)?;
         if cause.is_some() {
             secret.reset_password(method)?;
-            // Dry-run the write first. A Secret that is always rejected, for example by a quota, would otherwise leave a login behind
-            // on every pass.
+            // Dry-run the write of the Secret first. If that write is always rejected, for example by a quota, every pass would
+            // otherwise leave an unused login behind.
             secret.dry_run().await?;
         }
         session.apply(session.catalog.admit(&user, &record.login), secret.password()).await?;

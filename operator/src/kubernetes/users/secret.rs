@@ -84,7 +84,7 @@ impl UserSecret {
         Ok(())
     }
 
-    /// Updates the draft. Entries, labels and annotations that others added are kept.
+    /// Updates the in-memory draft of the Secret. Entries, labels and annotations that others added are kept.
     pub fn render(
         &mut self,
         resource: &ConsistentUser,
@@ -120,7 +120,7 @@ impl UserSecret {
         Ok(())
     }
 
-    /// Stores the draft if it differs. Fails if the Secret has changed since it was read.
+    /// Writes the draft of the Secret if it differs from the stored Secret. Fails if the stored Secret has changed since it was read.
     pub async fn write(&self) -> Result<(), UserProblem> {
         self.send(false).await
     }

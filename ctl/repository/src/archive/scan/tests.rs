@@ -25,7 +25,7 @@ fn revisions(listing: &ArchiveListing) -> Vec<(i64, i64)> {
 }
 
 #[tokio::test]
-async fn a_summarized_archive_is_scanned_and_pruned_exactly() {
+async fn scanning_and_pruning_stay_correct_when_the_archive_listing_is_summarized() {
     let store = Arc::new(InMemory::new());
     let repository = Repository::new(store.clone(), None, String::new(), Keyring::default(), Duration::from_secs(600));
     let folder = ArchiveFolder { repository, history: HistoryId::default() };

@@ -56,7 +56,7 @@ pub async fn failures(suite: &Cluster) -> Result<String> {
     Ok(writes)
 }
 
-/// Starts a backup with these repository fields. Its retention would delete the earlier backup if it ran.
+/// Starts a backup with these repository fields. Its retention policy would delete the earlier backup if pruning ran.
 async fn start(site: &BackupSite, name: &str, fields: Value) -> Result<String> {
     let [mut backup] = site.example("backups/once.yaml")?;
     backup["metadata"]["name"] = json!(name);
@@ -75,7 +75,7 @@ async fn fails(site: &BackupSite, reason: &str, fields: Value) -> Result<()> {
     site.cluster.mine(&["delete", &backup, "--cascade=foreground"]).await.map(drop)
 }
 
-/// The server is frozen, so the Job runs until it is killed.
+/// Tests a backup Job that is killed. The S3 server is frozen, so the Job cannot finish first.
 async fn killed(site: &BackupSite) -> Result<()> {
     let backup = start(site, "killed", json!({"timeout": "10m"})).await?;
     let job = text(&site.reason(&backup, "Ready", "InProgress").await?, "/backupName");

@@ -23,8 +23,8 @@ pub use undo::prefix_undone_online;
 const ORDERS: &str = "consistentclusters/orders";
 const SCHEDULE: &str = "consistentscheduledbackups/orders";
 
-/// Applies the same manifest twice. The first time it starts an empty cluster; the second time it restores a write that exists only in
-/// the log archive.
+/// Applies the same manifest twice. The first time, it starts an empty cluster. The second time, it restores the cluster, including a
+/// write that exists only in the log archive.
 pub async fn namespace_deleted(suite: &Cluster) -> Result<String> {
     let site = BackupSite::start(suite, "gitops").await?;
     let [mut cluster, schedule] = site.example("backups/gitops.yaml")?;
@@ -101,7 +101,7 @@ pub async fn undo_without_quota(suite: &Cluster) -> Result<String> {
     schedule["spec"]["archive"] = json!({"maxLag": "2s"});
     site.apply(&[&super::common::beside("orders", 1, json!({})), &schedule]).await?;
     site.connect("orders").await?;
-    // A write from before the archiver's first snapshot would be outside the window.
+    // Wait for the archiver's first snapshot, because an earlier write would be outside the recovery window.
     site.reason(SCHEDULE, "Archiving", "UpToDate").await?;
     undo["spec"]["backup"]["toRevision"] = json!(site.archived(SCHEDULE, &["put", "order/1", "kept"]).await?);
     let quota = super::common::limit_claims(&site.cluster).await?;
@@ -127,7 +127,7 @@ pub async fn undo_without_quota(suite: &Cluster) -> Result<String> {
     Ok(message)
 }
 
-/// Two clusters are backed up during transfers, and restored.
+/// Two clusters are backed up while cross-cluster transfers are running, and are then restored.
 pub async fn transfers_restored(suite: &Cluster) -> Result<String> {
     const NAMES: [&str; 2] = ["checking", "savings"];
     let site = BackupSite::start(suite, "cut").await?;
@@ -159,26 +159,32 @@ pub async fn transfers_restored(suite: &Cluster) -> Result<String> {
     for name in NAMES {
         site.connect(name).await?;
     }
-    let transfers = poll::until("open transactions to end with the total unchanged", LIMIT, POLL, async || {
-        let (mut total, mut notes) = (0, Vec::new());
-        for name in NAMES {
-            total +=
-                site.values(name, "money/").await?.iter().map(|value| value.parse::<i64>()).sum::<Result<i64, _>>()?;
-            notes.push(site.etcdctl(name, &["get", "--prefix", crate::transfers::NOTES, "--keys-only"]).await?);
-        }
-        ensure!(
-            expected == total && notes[0] == notes[1],
-            "the total is {total} instead of {expected}, or a transfer is recorded in only one cluster"
-        );
-        Ok(notes[0].split_whitespace().count())
-    })
-    .await?;
+    let transfers =
+        poll::until("the open transactions to finish with the total balance unchanged", LIMIT, POLL, async || {
+            let (mut total, mut notes) = (0, Vec::new());
+            for name in NAMES {
+                total += site
+                    .values(name, "money/")
+                    .await?
+                    .iter()
+                    .map(|value| value.parse::<i64>())
+                    .sum::<Result<i64, _>>()?;
+                notes.push(site.etcdctl(name, &["get", "--prefix", crate::transfers::NOTES, "--keys-only"]).await?);
+            }
+            ensure!(
+                expected == total && notes[0] == notes[1],
+                "the total is {total} instead of {expected}, or a transfer is recorded in only one cluster"
+            );
+            Ok(notes[0].split_whitespace().count())
+        })
+        .await?;
     ensure!(transfers > 0, "the backup contains no transfer");
     site.delete_namespace().await?;
     Ok(format!("{transfers} transfers, total {expected}"))
 }
 
-/// A schedule on a ReadWriteOnce volume runs twice, and another cluster starts from a point in time.
+/// A schedule stores two backups on a ReadWriteOnce volume, and another cluster is then bootstrapped from a point in time in that
+/// repository.
 pub async fn volume_cloned(suite: &Cluster) -> Result<String> {
     const ON_VOLUME: &str = "consistentscheduledbackups/orders-volume";
     let site = BackupSite::start(suite, "volume").await?;

@@ -1,4 +1,4 @@
-//! `kubectl quorate recover` rebuilds a cluster that has lost all volumes from its scheduled backups.
+//! `kubectl quorate recover` uses scheduled backups to rebuild a cluster that has lost all of its volumes.
 
 use std::time::Instant;
 

@@ -1,4 +1,5 @@
-//! Repeatedly restores, on this machine, every backup and recovery window in the bucket that a status reports as restorable.
+//! Repeatedly takes every backup and recovery window in the bucket that a status reports as restorable, and restores it on this
+//! machine.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -15,8 +16,8 @@ use crate::kubernetes::cluster::{condition, text};
 use crate::kubernetes::false_status::RestoreSample;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(10);
-/// Time limits for detecting a lost backup: the scan interval plus a minute for the scan and the reconciliation. Backups without a
-/// schedule are scanned less often only once they are older than any in a scenario.
+/// Time limits for detecting a lost backup: the scan interval plus a minute for the scan and the reconciliation. The scan interval of
+/// unscheduled backups grows with their age, but no backup in a scenario gets old enough for that.
 const ARCHIVER_LIMIT_MS: u64 = 120_000;
 const POD_LIMIT_MS: u64 = 360_000;
 
@@ -28,7 +29,7 @@ pub struct RestoreWatch {
 
 struct Restores {
     program: PathBuf,
-    /// The endpoint and the static credentials of the server.
+    /// The environment variables with the endpoint and the static credentials of the S3 server.
     env: Vec<(&'static str, String)>,
     dir: TempDir,
     namespace: String,

@@ -90,7 +90,7 @@ impl BackupSite {
         self.cluster.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items})).await.map(drop)
     }
 
-    /// Waits until the server answers, and the API server has the Service through which pods reach it.
+    /// Waits until the S3 server responds and the Service through which pods reach it exists.
     pub async fn await_storage(&self) -> Result<()> {
         poll::until("the S3 server", LIMIT, POLL, async || {
             self.cluster.mine(&["get", "service/s3", "endpointslice/s3"]).await?;
@@ -100,7 +100,7 @@ impl BackupSite {
         .await
     }
 
-    /// Deletes every object in the bucket, which must have fewer than a thousand.
+    /// Deletes every object in the bucket. The bucket must contain fewer than a thousand objects.
     pub fn empty_bucket(&self) -> Result<()> {
         let request =
             |method, path: &str| self.s3.request(method, path, "").map_err(|why| anyhow!("{method} {path}: {why}"));
@@ -172,7 +172,7 @@ impl BackupSite {
         Ok(revision)
     }
 
-    /// Waits for a custom resource, given as `PLURAL/NAME`, and returns its status.
+    /// Waits until a custom resource, given as `PLURAL/NAME`, satisfies `holds`. Returns the status of the resource.
     pub async fn until(&self, resource: &str, holds: impl Fn(&Value) -> bool) -> Result<Value> {
         let path = format!("/apis/quorate.dev/v1alpha1/namespaces/{}/{resource}", self.cluster.args.namespace);
         poll::until(resource, 2 * LIMIT, POLL, async || {

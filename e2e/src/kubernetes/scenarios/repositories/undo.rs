@@ -34,7 +34,7 @@ pub async fn prefix_undone_online(suite: &Cluster) -> Result<String> {
     site.admit(site.cluster.writer_pod(WRITER, "https://orders:2379", Some("orders-client-tls"), &writer)).await?;
     site.archived(SCHEDULE, &["put", "archived", "yes"]).await?;
 
-    // `lock` fails if the lock is lost before its command ends. The command ends when the directory is removed.
+    // `lock` fails if the lock is lost before the command that it runs has ended. That command ends when this directory is removed.
     let directory = tempfile::tempdir()?;
     let script = format!("touch {0}/held; while [ -d {0} ]; do sleep 1; done", directory.path().display());
     let lock = ["lock", "shop/lock", "--ttl=15s", "--", "sh", "-c", &script];
@@ -42,7 +42,7 @@ pub async fn prefix_undone_online(suite: &Cluster) -> Result<String> {
         let is_held = async || Ok(std::fs::metadata(directory.path().join("held"))?);
         poll::until("the lock", LIMIT, POLL, is_held).await?;
         let live = delete_and_undo(&site, false).await?;
-        // `history` would combine two deletions within two seconds in one row.
+        // Wait, because `history` would show two deletions that are less than two seconds apart as one row.
         tokio::time::sleep(Duration::from_secs(2)).await;
         let archived = delete_and_undo(&site, true).await?;
         std::fs::remove_dir_all(directory.path())?;
@@ -62,7 +62,7 @@ async fn ctl(site: &BackupSite, words: &[&str]) -> Result<String> {
     site.cluster.plugin(&[&["ctl", "orders", "--"], words].concat()).await
 }
 
-/// Returns the time that `history` and `undo` took together.
+/// Deletes a prefix and undoes the deletion. Returns the combined duration of the `history` and `undo` commands.
 async fn delete_and_undo(site: &BackupSite, compacts: bool) -> Result<Duration> {
     let deletion: Value = serde_json::from_str(&ctl(site, &["del", "shop/orders/", "--prefix", "-w", "json"]).await?)?;
     let deleted_at = deletion["header"]["revision"].to_string();
@@ -72,7 +72,7 @@ async fn delete_and_undo(site: &BackupSite, compacts: bool) -> Result<Duration> 
     let since = Instant::now();
     let history = site.cluster.plugin(&["history", "orders", "shop/", "--prefix"]).await?;
     let revision = history.split_whitespace().last().context("the history is empty")?;
-    ensure!(revision == deleted_at, "the history does not propose revision {deleted_at}:\n{history}");
+    ensure!(revision == deleted_at, "the history command does not suggest revision {deleted_at}:\n{history}");
     let result = site.cluster.plugin(&["undo", "orders", "shop/", "--prefix", "--revision", revision, "--yes"]).await?;
     let elapsed = since.elapsed();
     ensure!(result.contains(&format!("Wrote {KEYS} keys")), "{result}");

@@ -1,4 +1,4 @@
-//! Follows one user through the features that show and limit its use of a cluster, and then revokes its certificate.
+//! Tests the features that report and limit one user's use of a cluster, and then revokes that user's certificate.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -72,7 +72,7 @@ async fn check_plugin(fixture: &UserFixture<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Makes the requests with which the console's page begins.
+/// Sends the requests that the console's web page makes when it loads.
 async fn check_console(fixture: &UserFixture<'_>, member: &str) -> Result<()> {
     let args = &fixture.cluster.args;
     let mut command = Command::new(args.plugin.as_ref().context("needs --plugin")?);
@@ -111,7 +111,8 @@ async fn check_console(fixture: &UserFixture<'_>, member: &str) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the user's quota stops a large put, fills the store through a prefix without a quota, and returns the resulting Event.
+/// Checks that the user's quota rejects a large put. Then fills the store through a prefix without a quota, and returns the resulting
+/// Event.
 async fn fill_store(fixture: &UserFixture<'_>) -> Result<String> {
     let (value, mut count) = ("x".repeat(1_400_000), 0);
     let refusal = etcdctl(fixture, &["put", "shop/large"], Some(&value)).await.err();
@@ -136,9 +137,9 @@ async fn fill_store(fixture: &UserFixture<'_>) -> Result<String> {
     .await
 }
 
-/// The status must follow the usage without an edit of the resource.
+/// The user's status must track its quota usage even though the resource is not edited.
 async fn check_quota(fixture: &UserFixture<'_>) -> Result<()> {
-    poll::until("the usage in the user's status", STEP_LIMIT, POLL, async || {
+    poll::until("the user's status to report quota usage", STEP_LIMIT, POLL, async || {
         let user = fixture.cluster.api.get(&fixture.path("consistentusers", USER)).await?;
         let quota = &user["status"]["quota"];
         ensure!(quota["limits"]["bytes"] == 1_048_576 && quota["used"]["bytes"].as_u64() > Some(0), "{quota}");
@@ -152,13 +153,13 @@ async fn revoke_certificate(fixture: &UserFixture<'_>, member: &str) -> Result<(
     let read = ["get", "shop/counter", "--command-timeout=2s"];
     poll::until("a read", STEP_LIMIT, POLL, async || etcdctl(fixture, &read, None).await).await?;
     let credentials = fixture.secret(&format!("{USER}-credentials")).await?;
-    // Members do not check the signature of a list, so the CA's key is not needed.
+    // Members do not verify the signature of a revocation list, so the CA's key is not needed.
     let issuer = Issuer::from_ca_cert_pem(&credentials["ca.crt"], KeyPair::generate()?)?;
     let list = revocation_list(&issuer, Some(serial_number(&credentials["tls.crt"])?))?;
     fixture.patch("secrets", REVOCATION_SECRET, json!({"stringData": list})).await?;
     let mut attempts = 0;
     poll::until("the member to refuse the certificate", STEP_LIMIT, POLL, async || {
-        // A change to the pod makes the kubelet refresh the volume without its usual delay.
+        // Changing the pod makes the kubelet refresh the volume without its usual delay.
         attempts += 1;
         fixture.patch("pods", &pod, json!({"metadata": {"annotations": {"refresh": attempts.to_string()}}})).await?;
         ensure!(etcdctl(fixture, &read, None).await.is_err(), "the read succeeded");

@@ -33,7 +33,8 @@ pub fn names(module: &str, exports: &str, sources: &str) -> PublicNames {
     found.iter().map(|name| format!("python {module}.{name}")).collect()
 }
 
-/// For a line such as `get = _blocking(Core.read)`: the method `get` with the parameters of `Core.read`, which it keeps.
+/// Parses a line such as `get = _blocking(Core.read)`. Returns the method `get` with the parameters of `Core.read`, which the wrapper
+/// preserves.
 fn wrapped_method(line: &str, paths: &[Vec<&str>]) -> Option<Vec<String>> {
     let (name, value) = line.split_once(" = ")?;
     let mut target = value.split_once('(')?.1.split([',', ')']).next()?.rsplit('.');

@@ -66,7 +66,7 @@ fn member<'a>(owner: &'a str, line: &str) -> Option<(&'a str, String)> {
     Some((declared_type(owner).or_else(|| after_impl(owner).map(type_name))?, format!("::{name}")))
 }
 
-/// A trait implementation for an exported type, or a conversion from one.
+/// Parses a trait implementation for an exported type, or a conversion from an exported type.
 fn implementation<'a>(line: &'a str, exported: &BTreeSet<&str>) -> Option<(&'a str, String)> {
     let (path, target) = after_impl(line)?.split_once(" for ")?;
     let (name, arguments) = path.split_at(path.find('<').unwrap_or(path.len()));
@@ -82,7 +82,7 @@ fn implementation<'a>(line: &'a str, exported: &BTreeSet<&str>) -> Option<(&'a s
 #[cfg(test)]
 mod tests {
     #[test]
-    fn only_members_of_exported_types_are_listed() {
+    fn only_members_of_exported_rust_types_are_listed() {
         let lib = "mod a;\npub use a::{Keys, Mode};\npub use other as proto;\n";
         let sources = "
 #[derive(Clone)]

@@ -129,7 +129,7 @@ fn three(has: &[u64], there: &[u64]) -> Drawn {
 }
 
 #[test]
-fn the_report_names_missing_replicas() {
+fn the_replication_report_names_missing_replicas() {
     let one_down = three(&[1, 2], &[1, 2]);
     assert_eq!(one_down.judge("all", false).to_string(), "2/3 replicas acknowledged; missing: c");
     assert_eq!(one_down.judge("any 2 (b, c)", false).to_string(), "1/2 replicas acknowledged; missing: c");
@@ -157,7 +157,7 @@ fn a_degraded_policy_skips_and_reports_only_unavailable_replicas() {
 }
 
 #[test]
-fn voters_in_the_same_domain_are_named_individually() {
+fn the_report_names_each_voter_even_if_several_share_a_failure_domain() {
     let mut drawn = three(&[1, 2], &[1, 2, 3]);
     drawn.domains = (1..=4).map(MemberId).zip(["a", "b", "b", "c"]).collect();
     assert_eq!(drawn.judge("all", false).missing, ["b/3"]);
@@ -165,7 +165,7 @@ fn voters_in_the_same_domain_are_named_individually() {
     assert!(drawn.judge("any 2 (*)", false).is_met(), "both domains have it");
 }
 
-/// A newly joined member that is elected before it commits anything has a committed configuration without voters.
+/// A newly joined member can be elected before it commits any entry. Its committed configuration then has no voters.
 #[test]
 fn an_empty_configuration_meets_no_policy() {
     let no_voters =

@@ -48,8 +48,8 @@ fn decided(outcome: Result<Response, StateError>, report: &ReplicationReport) ->
     Response::Decided(Box::new(DecidedWrite { revision: REVISION, outcome, report: bytes.freeze() }))
 }
 
-/// Returns the outcome for each way in which a policy can be missed: a timeout, an unresponsive leader, and a retry that is rolled
-/// back.
+/// Returns the write's outcome for each way in which a replication policy can go unmet: a timeout, an unresponsive leader, and a retry
+/// that is rolled back.
 fn unreplicated(txn: Txn, response: &Response) -> [WriteOutcome; 3] {
     let (command, demand) = (guarded(txn), all(false));
     let WriteProgress::AwaitReplicas(write) = after_apply(&command, Some(&demand), Ok(response.clone())) else {
@@ -61,7 +61,7 @@ fn unreplicated(txn: Txn, response: &Response) -> [WriteOutcome; 3] {
 }
 
 #[test]
-fn a_txn_that_wrote_nothing_gets_its_response_when_the_policy_is_missed() {
+fn a_txn_that_wrote_nothing_returns_its_response_even_if_the_replication_policy_is_unmet() {
     let nested = conditional(vec![TxnOp::Txn(conditional(vec![put()], vec![]))], vec![]);
     for (txn, expected) in [
         (conditional(vec![put()], vec![]), txn_response(false, vec![])),
@@ -110,7 +110,7 @@ fn without_a_stored_response_the_write_effect_is_derived_from_the_request() {
 }
 
 #[test]
-fn only_a_read_only_branch_is_repeated_at_its_original_revision() {
+fn a_txn_is_reevaluated_at_its_original_revision_only_if_its_branch_is_read_only() {
     let command = guarded(conditional(vec![get(0), put()], vec![get(0), get(3)]));
     let reads = |succeeded| {
         let effect = WriteEffect::of(&command, &Response::NotKept { revision: REVISION, succeeded });
@@ -121,7 +121,7 @@ fn only_a_read_only_branch_is_repeated_at_its_original_revision() {
 }
 
 #[test]
-fn a_decision_completes_a_pending_write_unless_replicas_must_apply_it() {
+fn an_applied_decision_completes_a_pending_write_unless_the_policy_requires_remote_apply() {
     let command = Command::from(Put::default());
     let after = |outcome, held, needs_applied| {
         after_apply(&command, Some(&all(needs_applied)), Ok(decided(outcome, &report(held))))

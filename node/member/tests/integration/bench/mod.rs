@@ -210,7 +210,7 @@ impl Bench {
         changes.publish();
     }
 
-    /// Delivers uncommitted puts of other members' clients from the leader of `term`.
+    /// Delivers uncommitted put entries from the leader of `term`. The puts come from clients of other members.
     pub fn append_puts(&mut self, from: MemberId, term: Term, count: u64, value_bytes: usize) -> StepOutput {
         let payloads = (0..count).map(|n| Payload::Data(put(from, Token(n), "key", value_bytes))).collect();
         self.append(from, term, payloads, false)
@@ -225,7 +225,8 @@ impl Bench {
         self.step(MemberInput::Msg { from, msg: Msg::Append { term, prev, entries, commit } })
     }
 
-    /// Delivers a snapshot from the leader that is far ahead of the log. Its last entry has the term `last_term`.
+    /// Delivers a snapshot from the leader. The snapshot is far ahead of this member's log, and its last entry has the term
+    /// `last_term`.
     pub fn install(&mut self, from: MemberId, term: Term, last_term: Term) -> StepOutput {
         let index = self.last.index + 100;
         let mut changes = self.state.turn();
@@ -262,7 +263,7 @@ impl Bench {
         self.step(MemberInput::Msg { from, msg: Msg::AppendReply { term, matched } })
     }
 
-    /// Elects this member without acknowledging its first entry.
+    /// Elects this member as the leader. No peer acknowledges its first entry.
     pub fn elect(&mut self) -> Term {
         while !self.member.node().is_leader() {
             self.pass(10_000);

@@ -28,7 +28,7 @@ pub struct Scope {
     pub takeovers: usize,
     pub restores_of_participants: u8,
     pub restores_of_coordinator: u8,
-    /// Whether a client without a transaction writes one of the keys.
+    /// Whether a client writes one of the keys outside any transaction.
     pub writes: bool,
     /// Start the search after all participants have voted yes.
     pub has_voted: bool,
@@ -126,11 +126,11 @@ struct World {
     /// The coordinating cluster's incarnation.
     incarnation: u64,
     record: Option<Rc<TransactionRecord>>,
-    /// The votes received by the leader that started the transaction. It may keep running after it is deposed.
+    /// The votes received by the leader that started the transaction. That leader may keep running after it is deposed.
     votes: BTreeMap<usize, Vote>,
     participants: Vec<Rc<Cluster>>,
     takeovers: Vec<Rc<Takeover>>,
-    /// The steps that were proposed and the messages that were sent. Each may still take effect any number of times.
+    /// The state transitions that were proposed. Like the messages that were sent, each may still take effect any number of times.
     steps: Set,
     messages: Set,
 }
@@ -182,11 +182,11 @@ struct Search<'a> {
     scope: &'a Scope,
     steps: Names<CoordinatorStep>,
     messages: Names<Message>,
-    /// Caches whether a step can still take effect, starting from a given state.
+    /// Caches whether a proposed state transition can still take effect, starting from a given transaction state.
     useful: RefCell<HashMap<(TransactionState, u8), bool>>,
 }
 
-/// With ten million states, the probability of a hash collision is a few in a million.
+/// Hashes a model state. With ten million states, the probability of a collision is a few in a million.
 fn fingerprint(world: &World) -> u64 {
     let mut hasher = DefaultHasher::new();
     world.hash(&mut hasher);
@@ -274,7 +274,7 @@ impl Search<'_> {
         root
     }
 
-    /// Advances to the state in which every participant is prepared and the record shows it.
+    /// Advances the model until every participant is prepared and the coordinator's record shows that.
     fn vote(&self, world: &mut World) {
         for at in 0..self.scope.participants {
             self.deliver(world, Message::Ask(at, Question::Prepare), true).expect("the first prepare succeeds");
@@ -291,7 +291,7 @@ impl Search<'_> {
         TransactionId { coordinator: ClusterHistory { cluster: 100, incarnation: 1 }, number: NUMBER }
     }
 
-    /// Adds every step and message that any party could now produce, including after a timeout.
+    /// Adds every state transition and message that any party could now produce, including after a timeout.
     #[allow(clippy::too_many_lines, reason = "one match, each arm of which is short")]
     fn drive(&self, world: &mut World) {
         for takeover in &mut world.takeovers {
@@ -379,7 +379,8 @@ impl Search<'_> {
         }
     }
 
-    /// Drops messages that have no effect or can only prevent actions. The search already covers their loss.
+    /// Drops messages that have no effect, or whose only effect is to prevent actions. The search already covers the loss of these
+    /// messages.
     fn forget_dead_messages(&self, world: &mut World) {
         let has_value = |ballot: Ballot| {
             let takeover = world.takeovers.iter().find(|takeover| takeover.ballot == ballot);
@@ -396,7 +397,7 @@ impl Search<'_> {
         world.messages = dead.fold(world.messages, |set, message| set & !(1 << message));
     }
 
-    /// Whether the record can take the step now or in any state that may follow.
+    /// Whether the state transition `step` is valid for the transaction record now or in any state that may follow.
     fn may_apply(&self, record: &TransactionRecord, step: u8) -> bool {
         let known = self.useful.borrow().get(&(record.state, step)).copied();
         known.unwrap_or_else(|| {
@@ -612,8 +613,8 @@ impl Search<'_> {
             None => promise(cluster, addressed, ballot),
             Some(commits) => accept(cluster, addressed, ballot, commits),
         };
-        // Omit these responses, because a proposer whose ballot was rejected only does less than it otherwise would, and `drive`
-        // delivers decisions.
+        // Omit ballot rejections and decision responses. A proposer whose ballot is rejected only takes fewer actions, and `drive`
+        // already delivers decisions.
         let is_update =
             |answer: &AcceptorAnswer| !matches!(answer, AcceptorAnswer::Outbid(_) | AcceptorAnswer::Decided(_));
         let answer = answered.ok().filter(is_update);

@@ -1,6 +1,6 @@
-//! Random schedules with lost, duplicated and reordered messages, crashes between any two writes, and changes and
-//! transfers at any time. Half of them use lease reads with drifting clocks. [`Net`] checks safety at every step, and
-//! each schedule ends by healing the group, which must then serve requests.
+//! Random schedules with lost, duplicated and reordered messages, crashes between any two writes, and membership changes and leadership
+//! transfers at any time. Half of the schedules use lease reads with drifting clocks. [`Net`] checks safety at every step. At the end
+//! of each schedule all faults are removed, and the group must then serve requests.
 
 use bytes::Bytes;
 use quorate_raft::Settings;
@@ -42,7 +42,8 @@ fn settings_of(number: u64, dice: &mut Dice) -> Settings {
         uncommitted_bytes_max: dice.pick(&[300, 1 << 20]),
         keep_entries: dice.pick(&[0, 3, 1_000]),
         hold_bytes_max: dice.pick(&[0, 1 << 20]),
-        // The member's number selects these limits, so that they do not shift the random sequence of a seed.
+        // Derive these limits from the member's number instead of drawing them at random, so that the random sequence of each seed is
+        // unaffected.
         retain_bytes_max: if number == 4 { 300 } else { 0 },
         cut_bytes_max: if number.is_multiple_of(2) { 50 } else { 1 << 20 },
         live_lag_max: 20,
@@ -62,7 +63,7 @@ pub struct Chaos {
     proposals: u64,
     /// Duplicated messages that are delivered much later.
     old: Vec<Flight>,
-    /// The configuration that the previous change observed.
+    /// The ID of the configuration that was observed at the previous membership change.
     view: Option<ConfigId>,
 }
 
@@ -187,7 +188,7 @@ impl Chaos {
         }
     }
 
-    /// Requests a change, usually one that is valid in the leader's configuration.
+    /// Requests a membership change, usually one that is valid in the leader's configuration.
     fn reconfigure(&mut self) {
         let leader = self.target();
         let (mut other, mut third) = (self.member(), self.member());

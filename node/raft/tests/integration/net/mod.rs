@@ -1,5 +1,5 @@
 //! A simulated Raft group in which the test triggers every delivery, flush, apply and crash. Raft's safety properties are checked after
-//! each step, against the members' disks and messages instead of their own state.
+//! each step. The checks use the members' disks and messages, and not the state that the members report.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
@@ -160,7 +160,7 @@ pub struct Flight {
     pub packet: Packet,
 }
 
-/// The global history, with which every later step must be consistent.
+/// The global history of the Raft group, with which every later event must be consistent.
 #[derive(Default, Debug)]
 pub struct Truth {
     leaders: BTreeMap<Term, MemberId>,
@@ -189,7 +189,7 @@ pub struct Net {
     pub trace: Vec<(MemberId, Effect)>,
     pub seed: u64,
     tokens: u64,
-    /// The member of each unresolved request. A crash discards that member's requests.
+    /// The member that received each unresolved request. A crash discards that member's requests.
     asked: BTreeMap<Token, MemberId>,
 }
 

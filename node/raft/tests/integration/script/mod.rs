@@ -1,7 +1,7 @@
 //! Runs scripts of commands against a Raft group, and records their effects.
 //!
-//! A script is a list of blocks: commands, then `---`, then their expected output. Nothing happens by itself: time
-//! passes, messages arrive and disks flush only when a command says so (`run` and `settle` do all of it).
+//! A script is a list of blocks. Each block has commands, then `---`, then their expected output. Time passes, messages arrive and
+//! disks flush only when a command requests it. The commands `run` and `settle` perform these steps automatically.
 //!
 //! | Command | Effect |
 //! |---|---|
@@ -49,7 +49,7 @@ use crate::net::{self, Flight, Net, Packet, bootstrap, id};
 struct Script {
     net: Net,
     cuts: Vec<(MemberId, MemberId)>,
-    /// Messages that `hold` has set aside.
+    /// Messages that the script command `hold` has delayed.
     held: Vec<Flight>,
     is_traced: bool,
     text: String,

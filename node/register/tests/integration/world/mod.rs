@@ -1,6 +1,6 @@
 //! A seeded, single-threaded simulation of members, clients and a network, with faults in random order.
 //!
-//! A list of epochs models Raft: entries commit in one sequence, and members learn of them late or never.
+//! A list of epochs stands in for the Raft log: entries commit in one sequence, and members learn of them late or never.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ struct Machine {
     /// The latest epoch that the member's process knows.
     epoch: Arc<Epoch>,
     skew_us: u64,
-    /// The network partition. Only members of the same group can communicate.
+    /// The member's side of the network partition. Only members with the same value can communicate.
     group: u64,
     /// Whether the member was removed and its disk discarded.
     is_gone: bool,
@@ -42,7 +42,7 @@ enum Packet {
 
 enum Purpose {
     Client,
-    /// A task of the handover with this number.
+    /// A task that belongs to the register handover with the given number.
     Handover(u64),
 }
 
@@ -102,7 +102,7 @@ pub struct World {
     pub moves: usize,
     /// The number of writes that a fixed quorum applied to.
     pub fixed_writes: usize,
-    /// Describes a write that was acknowledged with fewer members than its fixed quorum.
+    /// If a write was acknowledged by fewer members than its fixed quorum requires, this describes that write.
     too_few: Option<String>,
     /// Whether fault injection has stopped.
     is_calm: bool,
@@ -258,7 +258,7 @@ impl World {
         number
     }
 
-    /// Starts a client call on a random running member, which may have been removed without knowing it.
+    /// Starts a client call on a random running member. That member may have been removed without having learned of its removal.
     fn begin_call(&mut self) {
         let up = self.up();
         let Some(at) = self.any(&up).filter(|_| self.calls.len() < CALLS_MAX) else { return };
@@ -401,7 +401,7 @@ impl World {
         self.follow();
     }
 
-    /// Changes or clears the fixed quorum, sometimes for one more voter than the cluster has.
+    /// Changes or clears the fixed quorum. Sometimes the new quorum is configured for one more voter than the cluster has.
     fn fix_quorum(&mut self) {
         self.fixed.clear();
         let members = self.voters.len() as u64 + u64::from(self.rng.chance(200));
@@ -444,8 +444,8 @@ impl World {
         self.begin_tasks(number);
     }
 
-    /// Cuts power to all machines, restarts those that still have a disk, heals the network and reads each register.
-    /// Fails if a register cannot be read or an earlier write missed its fixed quorum.
+    /// Cuts power to all machines, restarts those that still have a disk, heals the network and reads each register. Fails if a
+    /// register cannot be read, or if an earlier write was acknowledged without its fixed quorum.
     pub fn heal(&mut self) -> Result<(), String> {
         self.up().into_iter().for_each(|id| self.take_down(id, Survival::Subset));
         self.is_calm = true;

@@ -10,8 +10,8 @@ use crate::auth::significant_part;
 use crate::features::transactions::unix_ms;
 
 impl Api {
-    /// Without a quorum the local state is used, so that an administrator can still take a backup. That is safe: a token for an
-    /// outdated password is invalid wherever the change has been applied.
+    /// Checks a password and issues a token. Without a quorum the member's local state is used, so that an administrator can still take
+    /// a backup. This is safe because a token for an outdated password is invalid on every member that has applied the password change.
     pub(super) async fn log_in(&self, name: &str, password: &str) -> Result<String, Status> {
         let latest = self.latest_overview().await.map(drop);
         if self.has_outdated_users() {
@@ -22,7 +22,7 @@ impl Api {
             return Err(status::authentication_not_enabled());
         }
         self.options().authenticator.require_valid_flags()?;
-        // Without a quorum the signing key cannot be published, and only this member accepts the token.
+        // Without a quorum, the token signing key cannot be published through the log, so only this member accepts the token.
         if latest.is_ok()
             && let Some(public_key) = self.options().authenticator.unpublished_key(overview.catalog().auth())
         {

@@ -1,7 +1,8 @@
 //! Key counts for lists that are read in pages at a fixed revision.
 //!
-//! Every page reports how many keys remain. At an older revision that takes a scan to the end of the range, which makes the list
-//! quadratic. History never changes, so the count of one page follows from the count of an earlier page.
+//! Every page reports how many keys remain. At an older revision, counting them requires a scan to the end of the range, which makes a
+//! paginated list take quadratic time. Past revisions never change, so the count for one page can be derived from the count for an
+//! earlier page.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -56,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn derived_counts_equal_scanned_counts_while_the_store_changes() {
+    fn derived_key_counts_of_pages_equal_scanned_counts_while_the_store_changes() {
         let (mut rng, mut machine, pages) = (fastrand::Rng::with_seed(1), Machine::new(), PageCounts::default());
         for index in 1..3_000 {
             let key = Bytes::from(vec![rng.u8(..40)]);

@@ -12,7 +12,8 @@ use crate::api::Api;
 use crate::api::request::status;
 use crate::api::response::kv::KvResponder;
 
-/// The maximum number of keys that one transaction may visit. Every member applies a writing transaction while later writes wait.
+/// The maximum number of keys that one transaction may visit. The limit exists because every member applies a write transaction, and
+/// later writes wait until it finishes.
 const TXN_SCANNED_KEYS_MAX: usize = 1 << 24;
 /// The maximum number of compares and operations in a transaction that is evaluated on a service thread.
 const BRIEF_OPS_MAX: usize = 8;

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn history_is_truncated_at_revision_boundaries() {
+    fn a_history_read_is_truncated_only_at_revision_boundaries() {
         let read = |revisions: &[i64], bytes_max| {
             let mut read = Events { events: events(revisions), next_revision: 9 };
             keep_bytes(&mut read, bytes_max);

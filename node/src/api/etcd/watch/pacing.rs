@@ -1,7 +1,8 @@
 //! Limits the rate of event responses on one stream, so that a burst to many watchers is joined into fewer responses.
 //!
-//! etcd's Go client spends several times as long on a response as on an event in it. Flow control does not reveal that the client
-//! lags, because the client buffers megabytes. A stream therefore pauses after many responses, and events accumulate meanwhile.
+//! etcd's Go client takes several times longer to process a response than to process one additional event within a response. Flow
+//! control does not reveal that the client lags, because the client buffers megabytes. A stream therefore pauses after many responses,
+//! and events accumulate during the pause.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 #[derive(Default, Debug)]
 pub(super) struct ResponsePace {
-    /// When the responses so far would end if they were sent at intervals of [`RESPONSE_INTERVAL`].
+    /// The time at which all responses so far would have been sent, at a rate of one per [`RESPONSE_INTERVAL`].
     busy_until: Option<Instant>,
 }
 
@@ -36,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_large_burst_pauses_the_stream_and_the_pause_is_bounded() {
+    fn only_a_large_burst_of_responses_pauses_the_watch_stream_and_the_pause_is_bounded() {
         let now = Instant::now();
         for (responses, expected_ms) in [(0, None), (100, None), (1_000, Some(16)), (100_000, Some(20))] {
             let mut pace = ResponsePace::default();

@@ -48,7 +48,8 @@ impl Session {
         Ok(())
     }
 
-    /// Must run before events are sent. The state is published before its events, so no event after a revocation gets through.
+    /// Cancels the watchers whose permission was revoked. This must run before events are sent. A state is published before its events,
+    /// so no event that follows a revocation is delivered.
     pub(super) fn cancel_revoked(&mut self) {
         let overview = self.api.handle().overview();
         let store = overview.catalog().auth();

@@ -1,7 +1,7 @@
 //! Converts JSON text to an encoded protobuf message, with errors that name the field, its value and the expected form.
 //!
-//! Only one scalar is parsed at a time, and unknown fields are skipped, as in etcd. The memory therefore stays within a few times the size
-//! of the text. A parsed document could take a hundred times as much.
+//! Only one scalar is parsed at a time, and unknown fields are skipped, as in etcd. Memory use therefore stays within a few times the
+//! size of the text, whereas a fully parsed document could need a hundred times the size.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 
 use super::tokens::JsonCursor;
 
-/// The most characters of a value that an error quotes.
+/// The maximum number of characters of a value that an error message quotes.
 const QUOTED_CHARS_MAX: usize = 60;
 
 /// Errors have the form `.path.to[0].field: problem`.
@@ -85,7 +85,7 @@ fn encode_item(field: &FieldDescriptor, json: &mut JsonCursor<'_>, out: &mut Vec
 fn message_with(field: &FieldDescriptor, text: &[u8]) -> Option<DynamicMessage> {
     let mut value: Value = serde_json::from_slice(text).ok()?;
     if let Value::String(text) = &mut value {
-        // Some encoders break Base64 into lines. Text, such as a password, must stay as it is.
+        // Remove the line breaks that some encoders insert into Base64. String fields, such as passwords, must not be changed.
         if field.kind() != Kind::String && text.contains(['\r', '\n']) {
             text.retain(|letter| !matches!(letter, '\r' | '\n'));
         }
@@ -126,7 +126,8 @@ fn expected(field: &FieldDescriptor) -> String {
 }
 
 fn invalid(value: &[u8], expected: &str) -> String {
-    // Cut the value before converting it. A character has at most four bytes, so this prefix is long enough for the quoted text.
+    // Truncate the value before converting it to text. A character has at most four bytes, so this prefix is long enough for the quoted
+    // text.
     let mut text = String::from_utf8_lossy(&value[..value.len().min(4 * (QUOTED_CHARS_MAX + 1))]).into_owned();
     if let Some((end, _)) = text.char_indices().nth(QUOTED_CHARS_MAX) {
         text.replace_range(end.., "...");

@@ -129,7 +129,8 @@ impl JsonObjects {
         }
     }
 
-    /// Takes the scanned text if the memory budget allows parsing it. Parsing does not yield, so it needs no reservation.
+    /// Removes and returns the scanned text if the memory budget allows parsing it. No reservation is needed, because parsing does not
+    /// yield to other tasks.
     fn take(&mut self) -> Result<Bytes, Status> {
         self.memory.account().reserve(BudgetKind::Requests, self.scanned * CONVERSION_FACTOR)?;
         self.place = JsonPlace::default();
@@ -158,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn object_boundaries_are_found_byte_by_byte() {
+    fn json_object_boundaries_are_found_when_input_arrives_one_byte_at_a_time() {
         let ends = |text: &str| {
             let mut place = JsonPlace::default();
             text.bytes().enumerate().filter(|(_, byte)| place.ends_at(*byte)).map(|(at, _)| at).collect::<Vec<_>>()
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_fields_are_skipped_and_the_last_occurrence_of_a_field_counts() {
+    fn unknown_json_fields_are_skipped_and_the_last_value_of_a_duplicate_field_wins() {
         let kind = crate::api::middleware::gateway::described("etcdserverpb.KV/Put").unwrap().input();
         let encode = |json: &str| message(&kind, json.as_bytes()).unwrap().slice(PREFIX_BYTES..);
         let odd = r#"{ "lease" : 5 , "x":[{"key":"}\"\\"},-1e3,true], "key":"Yg==", "k\u0065y":"YQ==", "prevKv":true,"prev_kv":null }"#;

@@ -206,7 +206,7 @@ async fn streaming_response(
     // The transaction watch sends no initial response, so only the HTTP status shows that it has begun.
     let is_silent = method.full_name() == "quorate.v1.Transactions.Watch";
     let first = if is_silent { None } else { answers.next().await.transpose()? };
-    // HTTP/1.1 has no equivalent of GOAWAY, so the stream itself reports that the member stops.
+    // HTTP/1.1 has no equivalent of GOAWAY, so the stream itself reports that the member is shutting down.
     let rest = stream::unfold(Some((answers, Box::pin(stopping))), |state| async move {
         let (mut answers, mut stopping) = state?;
         let next = tokio::select! {
@@ -233,7 +233,8 @@ async fn unary_response(
 ) -> Result<Response<Body>, Status> {
     let (mut parts, mut body) = answer.into_parts();
     let (mut metadata, mut message) = (headers::take_ours(&mut parts.headers), BytesMut::new());
-    // Each frame is dropped before the next is read, because a metered body may wait for that.
+    // Drop each frame before reading the next, because a body that is charged to the memory budget may not produce another frame until
+    // then.
     while let Some(frame) = body.frame().await {
         let mut frame = frame?;
         message.extend_from_slice(frame.data_ref().map_or(&[], |data| &data[..]));

@@ -7,7 +7,7 @@ use tonic::Status;
 pub(super) enum OriginTrust {
     /// The caller is not a web page, or is a page that `--cors` names.
     Full,
-    /// A page that only `--cors=*` allows. It must not act with the visitor's cookie.
+    /// A page that is allowed only by `--cors=*`. Its requests must not be authenticated with the visitor's cookie.
     WithoutCookies,
 }
 
@@ -17,8 +17,9 @@ pub(super) fn check(allowed: &[String], headers: &HeaderMap, is_websocket: bool)
     }
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let origin = text(header::ORIGIN);
-    // Some WebSocket libraries send the server's own address as the origin. From a browser, that origin would indicate DNS rebinding,
-    // because a member serves no pages. The user agent identifies browsers, because a page cannot change it in a WebSocket handshake.
+    // Some WebSocket libraries send the server's own address as the origin, which is allowed. From a browser, the same origin would
+    // indicate DNS rebinding, because a member serves no web pages. Browsers are recognized by the user agent, which a page cannot
+    // change in a WebSocket handshake.
     let is_library = is_websocket
         && origin.split_once("://").is_some_and(|(_, host)| host.trim_end_matches('/') == text(header::HOST))
         && !text(header::USER_AGENT).starts_with("Mozilla/");

@@ -15,7 +15,7 @@ use crate::api::KEEPALIVE_EVERY;
 use crate::api::response::wire::PREFIX_BYTES;
 use crate::system::memory::budget::{BudgetKind, ClientAccount, Reservation};
 
-/// Shorter messages are converted on the service thread, without a reservation.
+/// Messages shorter than this are converted on the service thread, without a memory reservation.
 const BRIEF_BYTES: usize = 64 << 10;
 /// Memory per byte of a message while it is converted.
 const CONVERSION_FACTOR: usize = 5;

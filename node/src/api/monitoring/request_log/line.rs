@@ -15,7 +15,7 @@ use crate::api::middleware::calls::code_name;
 use crate::api::request::record::{KeyUse, RequestClass, RequestRecord};
 use crate::system::clock::{push_digits, push_utc};
 
-/// Longer keys and names are cut, so that a single request cannot fill a queue.
+/// Keys and names longer than this are truncated, so that a single request cannot fill a queue.
 pub(super) const TEXT_BYTES_MAX: usize = 1_024;
 /// Once a log line reaches this size, no further keys of a transaction are listed. Denials have a lower limit, because any client can
 /// repeat them.

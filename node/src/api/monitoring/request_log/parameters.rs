@@ -20,14 +20,15 @@ const SAFE_LISTS: &[&str] = &["limits"];
 const ITEMS_MAX: usize = 64;
 const DEPTH_MAX: usize = 2;
 
-/// Returns a JSON object, or `None` if the request has no such field.
+/// Returns the loggable fields of the request as a JSON object, or `None` if it has none.
 pub(super) fn of(record: &RequestRecord) -> Option<Value> {
     // Do not log the fields of a login, because the user name may be a password entered in the wrong field. The handler records the
     // name if such a user exists.
     let kind = record.method.input.as_ref().filter(|_| record.method.class != RequestClass::Login)?;
     // Keys are not repeated here, because the log line has separate fields for them.
     let has_keys = record.method.keys != KeyLayout::None;
-    // Most writes consist only of keys and values, which spares them the reflection. The ID of a cross-cluster transaction is logged.
+    // Most writes consist only of keys and values, so protobuf reflection is skipped for them. A cross-cluster transaction is the
+    // exception, because its ID is logged.
     let may_have_id = matches!(record.method.keys, KeyLayout::Shares(_));
     if has_keys && !may_have_id && fields(&record.message).all(|(_, value)| matches!(value, WireValue::Bytes(_))) {
         return None;

@@ -49,7 +49,7 @@ fn a_log_line_contains_the_caller_the_key_and_the_result() {
 }
 
 #[test]
-fn a_transaction_lists_its_writes_first() {
+fn the_log_line_of_a_transaction_lists_its_writes_first() {
     let nested =
         json!({"request_txn": {"success": [{"request_delete_range": {"key": base64("d"), "range_end": base64("e")}}]}});
     let txn = json!({"compare": [{"key": base64("c")}], "success": [{"request_put": {"key": base64("p")}}], "failure": [nested]});
@@ -63,7 +63,7 @@ fn a_transaction_lists_its_writes_first() {
 }
 
 #[test]
-fn no_line_contains_a_value_or_a_secret() {
+fn no_request_log_line_contains_a_value_or_a_secret() {
     let (secret, encoded) = ("hunter2", base64("hunter2"));
     let put = json!({"request_put": {"key": "YQ==", "value": encoded}});
     for (operation, request, shown) in [
@@ -129,7 +129,7 @@ fn the_audit_level_and_prefix_filters_apply_only_to_data_requests() {
 }
 
 #[test]
-fn only_privileged_callers_can_fill_the_administrative_queue() {
+fn only_privileged_callers_can_fill_the_queue_of_administrative_audit_records() {
     let policy = RequestLogPolicy { level: AuditLogLevel::Admin, prefixes: Vec::new(), slow_after: Duration::ZERO };
     for (operation, code, reason, is_privileged, queue) in [
         (COMPACT, Code::OutOfRange, "COMPACTED", true, Some(RecordQueue::Admin)),
@@ -147,7 +147,7 @@ fn only_privileged_callers_can_fill_the_administrative_queue() {
 }
 
 #[test]
-fn polling_the_log_is_recorded_once_a_minute_for_each_user_and_on_each_error() {
+fn polling_the_raft_log_is_audited_once_a_minute_per_user_and_on_every_error() {
     let (polls, start) = (RecordedPolls::default(), Instant::now());
     for (second, user, code, is_recorded) in [
         (0, "a", Code::Ok, true),

@@ -1,4 +1,4 @@
-//! `Replica.Demote`: closes the registers, and then commits the demotion on the condition that they are still closed.
+//! `Replica.Demote`: closes the registers to client calls, and then commits the demotion on the condition that they are still closed.
 
 use quorate_register::{Epoch, Unreached};
 use quorate_state::StateError;
@@ -23,7 +23,9 @@ pub(super) struct Demotion {
 }
 
 fn has_registers() -> Status {
-    refused("replica: the cluster has registers, which are not replicated: agree to leave them behind".to_owned())
+    refused(
+        "replica: the cluster has registers, which are not replicated: confirm that they may be left behind".to_owned(),
+    )
 }
 
 impl Api {
@@ -34,7 +36,8 @@ impl Api {
             if site.primary_since != demotion.primary_since {
                 break;
             }
-            // Callers repeat a refused demotion, so the usual refusals must not interrupt the clients of the registers.
+            // Check the usual reasons for a refusal before closing the registers. Callers retry a refused demotion, and each attempt
+            // would otherwise interrupt register clients.
             self.check_demotion(demotion)?;
             if !site.is_primary() {
                 return Ok(());
@@ -70,7 +73,7 @@ impl Api {
     async fn commit_demotion(&self, demotion: Demotion, closed: &Epoch) -> Result<bool, Status> {
         match self.registers().announce_closure(closed).await {
             Err(RegisterCallError::Unreached(Unreached::Moved(_))) => return Ok(false),
-            // Registers that have no quorum must not keep a primary writable if the caller has given them up.
+            // If the caller has agreed to leave the registers behind, a missing register quorum must not block the demotion.
             _ if demotion.leave_registers => {}
             Ok(false) => {}
             Ok(true) => return Err(has_registers()),

@@ -61,8 +61,8 @@ impl Api {
         Ok(overview)
     }
 
-    /// Fails on a cluster that is not the primary. A refusal is confirmed on the latest state, because this member may not have applied
-    /// a promotion yet.
+    /// Fails if this cluster is not the primary. Before failing, it checks the latest state, because this member may not have applied a
+    /// promotion yet.
     pub(crate) async fn require_primary(&self) -> Result<(), Status> {
         if self.handle().overview().catalog().site().is_primary() {
             return Ok(());
@@ -106,7 +106,7 @@ impl Replica for Api {
         let name = wire::shortened(source_name);
         let request = FollowRequest { source, name, replica_id: nonce()?, ticket, etcd_revision, discard_revision };
         let command = ReplicaCommand::Follow { request };
-        // Idle followers repeat this call, so it reaches the log only if it has an effect.
+        // Idle followers repeat this call, so it is proposed to the Raft log only if it has an effect.
         let view = self.handle().view();
         let copy = rehearse(&view, command.clone())?;
         if copy.catalog().site() == view.catalog().site() {
@@ -182,7 +182,8 @@ impl Replica for Api {
         if text.is_empty() {
             let cutover = nonce()?;
             let mut response = self.commit_replica_command(ReplicaCommand::BeginCutover { cutover }).await?;
-            // Another call may have begun a later cutover, whose number this caller must not learn.
+            // Return the number of this call's cutover. Another call may have begun a later cutover, whose number this caller must not
+            // receive.
             response.status.iter_mut().for_each(|status| status.cutover = cutover);
             return Ok(Response::new(response));
         }
@@ -200,7 +201,7 @@ impl Replica for Api {
         let token = wire::token_of(&text)?;
         if token.successor != 0 && !force && receipt != token.receipt() {
             return Err(refused(format!(
-                "replica: the receipt {receipt:?} does not prove that the successor has declined this token: decline it there first"
+                "replica: the receipt {receipt:?} does not prove that the successor declined this token: decline it on the successor first"
             )));
         }
         self.commit_replica_command(ReplicaCommand::Resume { token }).await.map(Response::new)

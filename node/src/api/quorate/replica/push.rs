@@ -14,7 +14,8 @@ use crate::api::request::details::ErrorDetails;
 use crate::api::request::status::of_call;
 use crate::replica::journal::unix_us;
 
-/// The maximum number of entries that one call has in flight. Such a window takes one round of replication, regardless of its size.
+/// The maximum number of entries that one call has in flight. Entries in flight together need only one round of replication, regardless
+/// of their number.
 const WINDOW_ENTRIES: usize = 2_048;
 
 fn plan_of(request: pb::ReplicaApplyRequest, own: &FollowedSource) -> Result<PushPlan, Status> {

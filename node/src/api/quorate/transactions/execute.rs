@@ -40,9 +40,10 @@ fn append(share: &mut pb::Share, other: pb::Share) {
 /// How `Execute` reports a commit that a participant has not applied yet.
 #[derive(Clone, Copy, Debug)]
 struct PartialCommit {
-    /// Whether the caller accepts the transaction as the response instead of an error.
+    /// Whether the caller accepts a partly applied commit as a successful response instead of an error.
     is_allowed: bool,
-    /// When to report the commit: shortly before the caller's deadline, after which the caller would not learn of it.
+    /// When to report the partly applied commit. This is shortly before the caller's deadline, so that the caller still receives the
+    /// result.
     report_by: Option<Instant>,
 }
 
@@ -66,9 +67,9 @@ fn naming(id: TransactionId, mut status: Status) -> Status {
     status
 }
 
-/// The error for a commit that a participant has not applied yet. It is not a success, because each participant assigns its revision
-/// when it applies the commit, so a later write could be ordered first. The code is `Unknown` because clients retry `Unavailable`,
-/// which would run a transaction without a client ID again.
+/// The error for a commit that a participant has not applied yet. It is not reported as a success, because each participant assigns its
+/// revision when it applies the commit, so a later write could be ordered before it. The code is `Unknown` because clients retry on
+/// `Unavailable`, which would execute the transaction twice if it has no client ID.
 fn still_committing(id: TransactionId) -> Status {
     let message = format!(
         "etcdserver: transaction {id} is committed, but a participant has not applied it yet: do not repeat it; \
@@ -159,7 +160,7 @@ impl Api {
         Ok(shares)
     }
 
-    /// Validates the shares and resolves the name of each participant to its current cluster.
+    /// Validates each participant's operations, and resolves each participant name to its current cluster.
     async fn enlist(&self, shares: Vec<pb::Share>, caller: &ShareCaller) -> Result<Vec<Enlisted>, Status> {
         if shares.is_empty() || shares.len() > PARTICIPANTS_MAX {
             let count = shares.len();
@@ -198,7 +199,8 @@ impl Api {
         if record.decision() == Some(false)
             && record.cause.as_ref().is_none_or(|cause| aborts::may_follow_a_restore(cause.kind))
         {
-            // The abort may mean that a participant was replaced or restored, which only the leader has noticed.
+            // Discard the cached participant identities. The abort may mean that a participant was replaced or restored, which only the
+            // leader has noticed.
             record.participants.iter().for_each(|one| self.transactions().links.forget_history(&one.name));
         }
         if record.decision() == Some(true) && !record.state.is_over() && !partial.is_allowed {

@@ -16,7 +16,8 @@ use crate::features::transactions::{aborts, unix_ms};
 /// How far a client's clock may be ahead.
 const CLOCKS_DIFFER_MS: u64 = 60_000;
 
-/// Requires a version 7 UUID, whose timestamp lets the coordinator reject IDs that it may have forgotten.
+/// Parses a client-chosen transaction ID. It must be a version 7 UUID, whose timestamp lets the coordinator reject IDs that are older
+/// than its deduplication records.
 pub(super) fn client_id(text: &str, now_ms: u64) -> Result<Option<u128>, Status> {
     if text.is_empty() {
         return Ok(None);
@@ -125,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_id_must_be_a_version_7_uuid_that_is_not_from_the_future() {
+    fn a_client_chosen_transaction_id_must_be_a_version_7_uuid_without_a_future_timestamp() {
         let made = 0x0190_0000_0000;
         assert_eq!(client_id("", 0).unwrap(), None);
         let id = client_id("01900000-0000-7abc-8000-000000000001", made).unwrap().unwrap();

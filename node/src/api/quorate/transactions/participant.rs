@@ -39,7 +39,8 @@ impl Api {
         Ok(Addressed { id, to, own })
     }
 
-    /// The latest state, unless the cluster is a replica: its records may lack a decision that its source has made.
+    /// Returns the latest state. Fails on a replica cluster, because its transaction records may lack a decision that its source has
+    /// made.
     async fn transaction_records(&self) -> Result<Arc<Overview>, Status> {
         let overview = self.latest_overview().await?;
         match overview.catalog().site().followed() {
@@ -48,7 +49,8 @@ impl Api {
         }
     }
 
-    /// Waits until everything applied here meets the cluster's synchronous policy. Returns the reason if it does not.
+    /// Waits until all entries that this member has applied meet the cluster's synchronous replication policy. Returns the reason if
+    /// they do not.
     async fn unmet_policy(&self) -> Result<Option<String>, Status> {
         let overview = self.handle().overview();
         let demand = synchronous::demand(overview.catalog());
@@ -58,11 +60,13 @@ impl Api {
         let timeout = synchronous::set_timeout(overview.catalog()).min(REPLICAS_TIMEOUT_MAX);
         match self.handle().replicas(overview.applied_index(), demand, timeout).await {
             Ok(Some(report)) => Ok((!report.is_met()).then(|| format!("replication: {report}"))),
-            Ok(None) | Err(_) => Err(Status::unavailable("replication: no leader reported the replicas in time")),
+            Ok(None) | Err(_) => {
+                Err(Status::unavailable("replication: no leader confirmed in time which replicas have the write"))
+            }
         }
     }
 
-    /// Returns a session token. A read with this token finds either the commit or the prepared transaction, which it then waits for.
+    /// Returns a session token. A read with this token either sees the commit, or finds the prepared transaction and waits for it.
     /// Members of release 0.1 do not wait, so no token is returned until all members are upgraded.
     fn token_after_prepare(&self, own: ClusterHistory) -> String {
         let overview = self.handle().overview();
@@ -211,7 +215,8 @@ impl Participant for Api {
             tracing::error!("a transaction requires manual intervention: {why}");
             Status::failed_precondition(why.to_string())
         })?;
-        // The coordinator keeps its record and repeats the call until the commit itself meets the policy.
+        // The coordinator keeps its transaction record and repeats the call until the commit entry also meets the synchronous
+        // replication policy.
         if commit
             && !only_reads
             && let Some(reason) = self.unmet_policy().await?

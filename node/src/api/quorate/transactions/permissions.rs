@@ -51,7 +51,7 @@ impl Api {
         Ok(Caller::Delegated { roles })
     }
 
-    /// Returns whether the decision is to be proposed.
+    /// Authorizes a Decide call, and returns whether the decision must be proposed to the log.
     pub(super) async fn authorize_decision(&self, request: &Request<pb::DecideRequest>) -> Result<bool, Status> {
         let is_recognized = |overview: &Overview| {
             calling_cluster(overview, request.metadata().as_ref(), request.extensions()).is_some()
@@ -68,8 +68,8 @@ impl Api {
         }
     }
 
-    /// Transaction IDs are sequential, so only root sees keys and values by ID. The message and the cause of an abort can
-    /// name keys and statements.
+    /// Removes keys, values and abort details unless the caller is root, because transaction IDs are sequential and easy to guess. The
+    /// message and the cause of an abort can name keys and statements.
     pub(super) fn redact(&self, mut transaction: pb::Transaction) -> Result<pb::Transaction, AuthError> {
         if self.handle().overview().rights(self.caller())?.root().is_err() {
             transaction.message.clear();

@@ -54,8 +54,8 @@ impl Api {
         }
     }
 
-    /// Checks the names of the participants that are declared destroyed. A name is also valid if only the transaction's record has it,
-    /// because its setting may have been removed.
+    /// Checks that each participant that is declared destroyed is known. A name that appears only in the transaction's record is also
+    /// valid, because the participant's setting may have been removed.
     fn check_gone_names(&self, request: &ResolutionRequest, record: Option<&TransactionRecord>) -> Result<(), Status> {
         let known = self.transactions().links.names();
         let is_enlisted =

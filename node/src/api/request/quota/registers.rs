@@ -64,8 +64,8 @@ impl Api {
         }
         let limit = worker.client_bytes_max();
         let total = worker.size_bytes() + in_progress.iter().map(|(_, bytes)| bytes).sum::<u64>() + growth;
-        // Skip the per-user check if the write does not fit at all, because it then gets the error for full register storage. Also skip
-        // it if `total` is within a share, because no user holds more than `total`.
+        // Skip the per-user check if the write exceeds the total register limit, because it then fails with the error for full register
+        // storage. Also skip it if `total` is within one user's share, because no user can hold more than `total`.
         if worker.size_bytes() + growth > limit || is_within_share(total, limit.saturating_sub(total)) {
             return breaches;
         }

@@ -58,7 +58,7 @@ pub(crate) enum KeyLayout {
     /// Field 1 is a `LeaderKey`.
     Leader(KeyAction),
     Txn,
-    /// The field with this number has the shares of a cross-cluster transaction.
+    /// The field with this number contains the per-participant operations of a cross-cluster transaction.
     Shares(u32),
 }
 
@@ -159,11 +159,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_repeated_key_field_reports_the_key_that_the_decoder_uses() {
+    fn the_logged_key_matches_the_decoded_key_if_the_key_field_is_repeated() {
         let mut keys = Vec::new();
         KeyLayout::of("PutRequest")
             .visit(b"\x0a\x05decoy\x12\x01v\x0a\x04real", KeyUse::NONE, &mut |used| keys.push(used.key));
-        // One operation: a delete of `a`, which is replaced by puts of `b`, of `real` and of a value, which are merged.
+        // A single `RequestOp` with four encoded alternatives: a delete of `a`, a put of key `b`, a put of key `real`, and a put with
+        // only a value. The puts replace the delete, and are merged into one put.
         let txn = b"\x12\x17\x1a\x03\x0a\x01a\x12\x03\x0a\x01b\x12\x06\x0a\x04real\x12\x03\x12\x01v";
         KeyLayout::Txn.visit(txn, KeyUse::NONE, &mut |used| keys.push(used.key));
         assert_eq!(keys, [b"real"; 2]);

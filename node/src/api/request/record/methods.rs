@@ -61,7 +61,8 @@ pub(crate) struct RecordedMethod {
     pub is_stream: bool,
     /// Whether the call can last indefinitely, in which case it is never logged as slow.
     pub is_open_ended: bool,
-    /// Whether the call counts in `quoratectl top`. A watch stream does not, because each of its watchers does.
+    /// Whether the call is counted in `quoratectl top`. A watch stream is not counted, because each of its watchers is counted
+    /// separately.
     pub(super) is_load: bool,
 }
 
@@ -103,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_listed_rpc_exists_and_unlisted_rpcs_are_administrative() {
+    fn every_classified_rpc_exists_and_unclassified_rpcs_count_as_administrative() {
         for (service, class, names) in CLASSES {
             for name in *names {
                 assert_eq!(

@@ -78,7 +78,7 @@ pub struct UserRecord {
     /// `None` if the user was created without a password.
     pub password: Option<PasswordHash>,
     pub roles: BTreeSet<Bytes>,
-    /// The auth revision that created the user or last set its password. Older tokens are invalid.
+    /// The auth revision at which the user was created or its password was last set. Older tokens are invalid.
     pub tokens_from: u64,
 }
 

@@ -140,7 +140,7 @@ impl Command {
     }
 
     /// # Errors
-    /// [`DecodeError`] if `bytes` are not exactly what [`Command::encode`] wrote.
+    /// Returns a [`DecodeError`] if `bytes` are not exactly what [`Command::encode`] wrote.
     pub fn decode(mut bytes: Bytes) -> Result<Command> {
         let input = &mut bytes;
         let version = get_u8(input, "version")?;

@@ -191,7 +191,7 @@ impl Command {
             Command::LeaseGrant { .. } => true,
             Command::DeleteRange(delete) => delete.range.is_one(),
             Command::Txn(txn) => txn.is_brief(),
-            // A write with a fence is not fast, because checking the fence scans all waiters for its lock.
+            // A write with a fence does not count as fast to apply, because checking the fence scans all waiters for its lock.
             Command::Guarded { guard, write } => guard.fence.is_none() && write.is_brief(),
             _ => false,
         }

@@ -36,8 +36,8 @@ pub enum ReplicaCommand {
     Etcd { source: SourceIdentity, after: SourcePosition, term: u64, change: EtcdChange },
     /// Records what a follower knows about the source.
     Report { report: FollowerReport },
-    /// Fences a primary, if `register_epoch` is still the number of the epoch in which the proposer closed the registers. The other
-    /// fields become those of the [`HandoverToken`].
+    /// Demotes a primary so that it stops accepting writes. This succeeds only if `register_epoch` is still the number of the epoch in
+    /// which the proposer closed the registers. The other fields are copied into the [`HandoverToken`].
     Demote { nonce: u64, successor: u64, cluster_id: u64, register_epoch: u64 },
     /// Makes a demoted cluster the primary again. The caller has ensured that the successor will not use the handover token.
     Resume { token: HandoverToken },
@@ -108,7 +108,7 @@ pub struct EtcdEvent {
 impl ReplicaCommand {
     /// Wraps an entry of the source's log.
     ///
-    /// The source's own replica commands are dropped, except for role changes of a primary or a demoted cluster. A replica never
+    /// Replica commands in the source's log are dropped, except for role changes of a primary or a demoted cluster. A replica never
     /// follows another replica, so the dropped commands were rejected by the source or did not affect its data.
     pub fn entry(
         source: SourceIdentity,
@@ -186,8 +186,8 @@ impl Command {
                 | Command::RegisterEpoch { .. }
                 | Command::Audit { .. }
                 | Command::Auth(AuthCommand::AddTokenKey { .. })
-                // The dataset ID is replicated data, but a demoted cluster and a replica of Quorate already have an ID, which this
-                // command does not change.
+                // The dataset ID is replicated data. However, a demoted cluster and a replica of a Quorate cluster already have a
+                // dataset ID, and this command never changes an existing ID.
                 | Command::Restore(RestoreCommand::Identify { .. })
         )
     }

@@ -8,7 +8,8 @@ use crate::model::error::StateError;
 /// Limits on the contents of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// Maximum number of compares, and of operations per branch. A nested transaction gets the remainder of its parent's limit.
+    /// The maximum number of compares, and of operations per branch. A nested transaction may use only the part of the limit that its
+    /// parent leaves unused.
     pub txn_ops_max: usize,
     /// Whether a transaction may put keys that it has just deleted. See [`Txn::replacing_puts`].
     pub may_replace_keys: bool,

@@ -1,7 +1,8 @@
 //! The role of a cluster: primary, fenced, or replica of a source.
 //!
-//! The state has two parts. The *data* is what a replica copies: keys, leases, sessions, users and so on. The rest belongs to the *site*:
-//! settings, alarms, token keys and the [`ClusterSite`] record itself. Only a primary lets clients change its data.
+//! The state has two parts. The *data* is what a replica copies: keys, leases, sessions, users and so on. The rest is local to the
+//! cluster, and is called the *site* state: settings, alarms, token keys and the [`ClusterSite`] record itself. Only a primary lets
+//! clients change its data.
 //!
 //! A replica of a Quorate cluster applies each entry of the source's log as the source did, with the source's index, term and
 //! [`ApplyConditions`]. Both clusters then have the same data hash. A replica of etcd stores etcd's revisions unchanged.
@@ -29,7 +30,7 @@ pub enum ReplicaSourceKind {
     Etcd,
 }
 
-/// Identifies the history that a replica follows. For etcd, only the cluster ID is set.
+/// Identifies the source cluster and incarnation that a replica follows. For etcd, only the cluster ID is set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SourceIdentity {
     pub kind: ReplicaSourceKind,
@@ -50,7 +51,7 @@ pub struct SourcePosition {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DataCheck {
     pub revision: i64,
-    /// 0 if the program that recorded the position did not know the hash.
+    /// The source's data hash, or 0 if the program that recorded the position did not know it.
     pub data_hash: u64,
 }
 
@@ -122,7 +123,7 @@ pub struct FollowedSource {
     /// Whether an administrator allowed the source's copy to replace existing data. Such a cluster cannot become a primary again until
     /// that copy is installed.
     pub discards_data: bool,
-    /// etcd's auth revision of the stored users and roles.
+    /// The etcd auth revision at which the stored users and roles were copied.
     pub auth_revision: u64,
     /// The ID of the only cutover that may promote a replica of etcd, or 0 if no cutover has begun.
     pub cutover: u64,
@@ -157,8 +158,8 @@ pub enum ClusterRole {
     },
 }
 
-/// Describes a promotion with a handover token. A cluster whose data matches that token can follow the promoted cluster without a new
-/// copy.
+/// Describes a promotion that used a handover token. A cluster whose data matches that token can follow the promoted cluster without
+/// copying its data again.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RejoinTicket {
     pub token: HandoverToken,
@@ -188,8 +189,8 @@ pub struct ClusterSite {
     pub replica_id: u64,
     /// The ID of the cluster that this cluster follows or last followed.
     pub peer_cluster_id: u64,
-    /// The number of times that a new copy of the source replaced the history instead of continuing it. Watchers of the replaced
-    /// history must restart.
+    /// The number of times that a new copy of the source replaced this cluster's revisions instead of continuing them. Existing
+    /// watchers must then restart.
     pub replaced_histories: u64,
     /// Describes the last promotion with a handover token. It is kept until the cluster becomes a replica again.
     pub ticket: Option<RejoinTicket>,
@@ -236,7 +237,7 @@ impl ClusterSite {
     }
 
     /// # Errors
-    /// Fails if new writes do not reach this cluster, so that a watcher that must not miss them can use another cluster.
+    /// Fails if new writes do not reach this cluster, so that a watcher that must not miss writes can switch to another cluster.
     pub fn require_updates(&self, now_us: u64) -> Result<(), ReplicaRefusal> {
         let Some(followed) = self.followed() else { return self.require_primary() };
         let has_contact = now_us.saturating_sub(followed.progress.contact_us) < CUT_OFF_AFTER_US;

@@ -14,7 +14,8 @@ const STAGE: u8 = 2;
 const INSTALL: u8 = 3;
 const OPEN: u8 = 4;
 
-/// Users and roles are stored under a name that no setting can have, so parts without them keep the format of version 0.2.
+/// Users and roles are stored as a setting whose name no real setting can have, so that parts without users and roles keep the format
+/// of version 0.2.
 const AUTH_SETTING: &[u8] = b"";
 /// The source label is also stored under a name that no setting can have.
 const LABEL_SETTING: &[u8] = b"\0label";

@@ -48,7 +48,7 @@ impl RestoreCommand {
     }
 }
 
-/// The position of a backup in the history it was taken from.
+/// The revision, incarnation and dataset of the cluster at the time of the backup.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ImageSource {
     pub revision: i64,
@@ -96,8 +96,8 @@ pub struct RestoreImage {
 
 /// `participant/NAME`: the client URLs of another cluster that takes part in transactions.
 pub const PARTICIPANT: &str = "participant/";
-/// `unconfirmed-participant/NAME`: the client URLs of a participant that this cluster inherited from a backup. Members only
-/// read from it.
+/// `unconfirmed-participant/NAME`: the client URLs of a participant that this cluster inherited from a backup. Members send such a
+/// participant only read-only requests.
 pub const UNCONFIRMED_PARTICIPANT: &str = "unconfirmed-participant/";
 /// `participant-tls/NAME`: the cluster name and CAs that authenticate that participant's members.
 pub const PARTICIPANT_TLS: &str = "participant-tls/";

@@ -363,7 +363,7 @@ pub(crate) fn put_record(out: &mut BytesMut, record: &TransactionRecord, request
     put_u64(out, request_hash);
     put_list(out, participants, put_enlisted);
     put_text(out, why);
-    // The remaining fields are appended only when needed, so that all other records keep the bytes of release 0.1.
+    // The remaining fields are appended only when needed, so that all other records keep the same encoding as in release 0.1.
     if cause.is_some() || participants.iter().any(|one| one.is_abandoned) {
         participants.iter().for_each(|one| put_flags(out, [one.is_abandoned]));
     }

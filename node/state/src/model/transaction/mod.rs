@@ -63,7 +63,7 @@ pub enum TransactionCommand {
     },
     Commit(Addressed),
     Abort(Addressed),
-    /// Starts a takeover, because the coordinator is unreachable.
+    /// Starts finishing a three-phase transaction among the participants, because the coordinator is unreachable.
     TakeOver(Addressed),
     /// Paxos phase 1: asks this cluster to reject lower ballots.
     Promise {
@@ -258,7 +258,8 @@ pub fn share_keys(share: &Txn) -> Result<Vec<Bytes>, String> {
     for op in &share.success {
         match op {
             TxnOp::Range(range) if range.revision > 0 => {
-                return Err("revision: reads see the newest values: leave it 0".to_owned());
+                return Err("revision: must be 0, because a cross-cluster transaction always reads the latest values"
+                    .to_owned());
             }
             TxnOp::Range(range) => lock(&range.range)?,
             TxnOp::Put(put) if put.lease != 0 => {

@@ -75,7 +75,8 @@ impl<S: Store> State<S> {
     pub(crate) fn manage_auth(&mut self, command: &AuthCommand) -> Result<Response, StateError> {
         self.require(Feature::Authentication)?;
         let before = self.catalog.auth().clone();
-        // A replica cluster has other token keys than its source, and must reach the same result.
+        // Exclude the token keys from the size. A replica cluster has different token keys than its source, but must reach the same
+        // result.
         let exempt_bytes = if self.require(Feature::Replicas).is_ok() { before.token_key_bytes } else { 0 };
         before.check_change(command, before.size_bytes - exempt_bytes)?;
         if let Some(header) = self.change_auth(&before, command)? {
@@ -170,8 +171,8 @@ impl<S: Store> State<S> {
         self.set_entry(Table::Auth, &[&[kind], name].concat(), None);
     }
 
-    /// Adds the users and roles of a backup and invalidates all tokens. If authentication is enabled here, existing names keep
-    /// their definition, so that a restore neither brings back an old password nor locks out the administrator.
+    /// Adds the users and roles of a backup and invalidates all tokens. If authentication is enabled in this cluster, existing users
+    /// and roles are not overwritten, so that a restore neither brings back an old password nor locks out the administrator.
     pub(crate) fn import_auth(&mut self, image: &AuthImage) {
         let own = self.catalog.auth().clone();
         if image.is_empty() && !own.is_in_use() {
@@ -183,7 +184,8 @@ impl<S: Store> State<S> {
         for (name, role) in image.roles.iter().filter(|(name, _)| !own.is_enabled() || own.role(name).is_none()) {
             self.put_auth(ROLE, name, role);
         }
-        // The incarnation derives from the clock, so it exceeds the auth revisions of the lost history.
+        // The incarnation is derived from the clock, so it exceeds every auth revision that the original cluster reached after the
+        // backup.
         let revision = self.catalog.incarnation().max(own.revision() + 1);
         let is_enabled = own.is_enabled() || image.is_enabled;
         self.put_auth(HEADER, b"", &AuthHeader { is_enabled, revision, tokens_from: revision });

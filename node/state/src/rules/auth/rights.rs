@@ -45,8 +45,9 @@ impl<S> State<S> {
         Ok(Rights { store, leases: &self.leases, roles: roles.filter(|roles| !roles.contains(ROOT)) })
     }
 
-    /// Checks that the caller may read the keys in a response. A retry finds its stored response by a hash, and a caller can construct
-    /// a collision, so authorizing the request is not enough. The response of a newly executed command always passes.
+    /// Checks that the caller may read the keys in a response. Authorizing the request is not enough, because a retry finds its stored
+    /// response by a hash of the request, and a caller can construct a hash collision. The response of a newly executed command always
+    /// passes.
     pub(crate) fn disclose(&self, command: &Command, response: Response) -> Result<Response, StateError> {
         if let Command::As { caller, command } = command
             && matches!(**command, Command::Guarded { .. })

@@ -55,7 +55,7 @@ impl<S: Store> State<S> {
     }
 
     pub(super) fn store_followed(&mut self, mut followed: FollowedSource) {
-        // A new halt may need an administrator's decision, so discard any upload of the source's copy that began before it.
+        // A new halt may need an administrator's decision, so discard any upload of a copy of the source that began before the halt.
         if followed.halt.is_some() && self.catalog.site().followed().is_some_and(|stored| stored.halt != followed.halt)
         {
             self.discard_seed_parts(&mut followed);

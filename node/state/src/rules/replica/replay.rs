@@ -92,8 +92,8 @@ impl<S: Store> State<S> {
             Command::RegisterEpoch { follows, .. } if *follows == followed.conditions.register_epoch => {
                 followed.conditions.register_epoch = self.applied_index;
             }
-            // These two commands change only the source's cluster version and alarms, which are currently substituted for this
-            // cluster's.
+            // These two commands must change only the recorded cluster version and alarms of the source. Those values are currently
+            // substituted for this cluster's own.
             Command::ClusterVersion(_) | Command::Alarm { .. } => drop(authorize_and_execute(self, command)),
             _ if command.is_site_local() || followed.fence.is_some() => {}
             _ => return Ok(authorize_and_execute(self, command).1),

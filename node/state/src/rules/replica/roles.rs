@@ -1,7 +1,8 @@
 //! Changes of a cluster's role.
 //!
-//! Two clusters are never both primaries of one incarnation: a handover token exists only once its cluster has stopped accepting
-//! writes, it names one successor, and that successor records in its own log whether it used or declined the token.
+//! Two clusters are never both primaries of one incarnation, for three reasons. A handover token exists only once its cluster has
+//! stopped accepting writes. The token names a single successor. That successor records in its own log whether it used or declined the
+//! token.
 
 use bytes::Bytes;
 
@@ -40,7 +41,7 @@ pub(super) enum FollowStart<'a> {
 
 impl<S: Store> State<S> {
     /// Whether a cluster can become a replica without losing data. This is false for any cluster that was ever promoted, so that a
-    /// follower that is still running cannot demote it.
+    /// follower process that is still running cannot turn it back into a replica.
     pub(crate) fn is_unused(&self) -> bool {
         self.store.count(&KeyRange::all(), self.revision) == 0
             && self.leases.is_empty()
@@ -260,8 +261,9 @@ impl<S: Store> State<S> {
         Ok(())
     }
 
-    /// Promotes the replica by restoring its own data into a new incarnation, because the source may have acknowledged later writes and
-    /// granted later locks. If the replica still awaits the copy that was to replace its old data, that old data is restored.
+    /// Promotes the replica by restoring its own data into a new incarnation. A new incarnation is needed because the source may have
+    /// acknowledged later writes and granted later locks. If the replica is still waiting for a copy of the source to replace its old
+    /// data, the old data is restored.
     pub(super) fn fail_over(&mut self, revision: i64, own_id: u64, stamp: RestoreStamp) -> Result<(), ReplicaRefusal> {
         let Some(followed) = self.promotable_at(revision)? else { return Ok(()) };
         let writer_id = followed.position.and(followed.source).map_or(own_id, |source| source.cluster_id);
@@ -296,8 +298,9 @@ impl<S: Store> State<S> {
         });
     }
 
-    /// Rebases the data from the demoted cluster's log onto its successor's log, in which the promotion has `index`. The successor and
-    /// every cluster that follows it apply this to the same data, so they stay identical.
+    /// Converts the log indexes in the data, which refer to the demoted cluster's log, to its successor's log. `index` is the index of
+    /// the promotion in the successor's log. The successor and every cluster that follows it apply this change to the same data, so
+    /// they stay identical.
     fn take_over(&mut self, token: &HandoverToken, index: u64) {
         self.restart_leases(index);
         self.record_origin(token.cluster_id);

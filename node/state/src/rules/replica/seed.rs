@@ -73,8 +73,8 @@ impl<S: Store> State<S> {
                 true
             }
             _ => {
-                // The revision must not decrease even on a cluster without keys, because it may have issued its revisions as fencing
-                // tokens.
+                // The revision must not decrease even if the cluster has no keys, because the cluster may have issued its revisions as
+                // fencing tokens.
                 ensure(before.discards_data || seed.revision >= self.revision, ReplicaRefusal::SeedTooOld)?;
                 self.revision == FIRST_REVISION
             }

@@ -99,8 +99,8 @@ impl<S: Store> State<S> {
 
     /// Adds the keys and leases that the image does not replace, and returns the highest revision in use.
     ///
-    /// The cluster and the backup can have the same create revision for two contenders for one lock. This cluster's leased keys are
-    /// therefore placed after the backup's keys, in their previous order.
+    /// A key in this cluster and a key in the backup can contend for the same lock and have the same create revision. This cluster's
+    /// leased keys are therefore ordered after the backup's keys, and keep their relative order.
     fn merge_own_keys(&self, image: &mut RestoreImage, mut used: i64) -> i64 {
         let is_kept = |kv: &&KeyValue| image.keys.binary_search_by(|saved| saved.key().cmp(kv.key())).is_err();
         let mut kept: Vec<_> = self.store.scan(&KeyRange::all(), self.revision).filter(is_kept).cloned().collect();

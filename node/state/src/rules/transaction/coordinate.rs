@@ -1,7 +1,8 @@
 //! Begins and advances the transactions that this cluster coordinates.
 //!
-//! Finished records are kept for a while, for retries and inspection. The oldest are deleted as new transactions begin. The time
-//! of the newest deleted client ID is kept permanently, and unknown IDs up to that time are refused.
+//! The records of finished transactions are kept for a while, for retries and inspection. The oldest records are deleted as new
+//! transactions begin. The timestamp of the newest deleted client ID is kept permanently, and an unknown ID with that timestamp or an
+//! earlier one is refused.
 
 use bytes::Bytes;
 use quorate_patterns::{AbortKind, AbortReason, CoordinatorStep, TransactionId, TransactionRecord, TransactionState};
@@ -82,8 +83,8 @@ impl<S: Store> State<S> {
         }
     }
 
-    /// Turns the decision to commit into an abort if the fence no longer holds. All of the transaction's keys are locked at this point,
-    /// so the lock's next holder cannot access them before a transaction that passes this check.
+    /// Turns a decision to commit into an abort if the transaction's lock fence no longer holds. If the check passes, the next holder
+    /// of that lock cannot access the transaction's keys before it commits, because all of those keys are locked at this point.
     fn fenced(&self, number: u64, step: &CoordinatorStep) -> CoordinatorStep {
         let is_own = |id: TransactionId| {
             id.number == number && self.catalog.prepared(id).is_some_and(|share| share.history == id.coordinator)
@@ -181,8 +182,8 @@ impl<S: Store> State<S> {
         }
     }
 
-    /// Once a client ID is deleted, all unknown IDs with the same or an earlier timestamp are refused. An ID from a fast clock is
-    /// therefore kept until its timestamp has passed, so that it does not lock out clients with correct clocks.
+    /// Deletes a client ID. Afterwards, all unknown IDs with the same or an earlier timestamp are refused. An ID from a client whose
+    /// clock is ahead is therefore kept until its timestamp has passed, so that it does not lock out clients with correct clocks.
     fn forget_client_id(&mut self, id: u128, now_ms: u64) {
         if made_ms(id) <= now_ms {
             self.set_entry(Table::Transactions, &client_key(id), None);

@@ -15,9 +15,9 @@ use crate::storage::state::State;
 use crate::storage::store::Store;
 
 impl<S: Store> State<S> {
-    /// Removes the prepared operations, this cluster's records of them, and all undecided records, as if those transactions had not
-    /// begun. Returns the IDs of the prepared transactions that were removed. With `keeps_committed`, a transaction stays if this
-    /// cluster has already decided to commit it.
+    /// Removes the prepared operations, this cluster's coordinator records for them, and all undecided transaction records, as if those
+    /// transactions had not begun. Returns the IDs of the prepared transactions that were removed. With `keeps_committed`, a
+    /// transaction stays if this cluster has already decided to commit it.
     ///
     /// This change is never applied through the log. It is made on a copy of the state that is about to become a backup.
     pub(crate) fn discard_unapplied(&mut self, keeps_committed: bool) -> Vec<TransactionId> {
@@ -40,12 +40,13 @@ impl<S: Store> State<S> {
         discarded
     }
 
-    /// Keeps the known outcomes of transactions that are open in the backup. A cluster that is overwritten with its own backup may be
-    /// the only cluster that knows them.
+    /// Preserves the outcomes that this cluster knows for transactions that are still open in the backup. A cluster that is overwritten
+    /// with its own backup may be the only cluster that knows those outcomes.
     fn keep_replaced_outcomes(&mut self, exported: &ExportedTransactions, replaced: &Catalog) {
         let records = exported.open_records().map(|(id, record)| (id, record.began_ms));
         for (id, began_ms) in records.chain(exported.prepared().map(|(id, share)| (*id, share.began_ms))) {
-            // The ID of the history that is being replaced is not known here, so match a record by its number and start time.
+            // The identity of the cluster state that is being replaced is not known here, so match a transaction record by its number
+            // and start time.
             let record = replaced.transaction(id.number).filter(|(record, _)| record.began_ms == began_ms);
             let decision = match replaced.participation(id).map(|share| share.state) {
                 Some(ParticipantState::Committed) => Some(true),

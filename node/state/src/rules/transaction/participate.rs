@@ -31,8 +31,8 @@ use crate::storage::store::Store;
 /// Maximum number of coordinators whose tombstones are kept. Above this limit, the tombstones of the least recently active coordinator
 /// are evicted.
 const COORDINATORS_MAX: u64 = 256;
-/// Maximum number of coordinators whose tombstones have been evicted. For each, only the highest finished transaction number is kept,
-/// so that no finished transaction is prepared again.
+/// The maximum number of coordinators that are tracked after their tombstones have been evicted. For each, only the highest finished
+/// transaction number is kept, so that no finished transaction is prepared again.
 const SILENT_MAX: u64 = 65_536;
 
 /// A transaction whose keys exceed this total size is rejected instead of waiting for locks.
@@ -100,8 +100,8 @@ impl<S: Store> State<S> {
         self.check_byte_quotas(writes).map_err(|refused| AbortReason::new(AbortKind::NoSpace, refused.to_string()))
     }
 
-    /// Records which user owns a transaction that has begun to wait or has been prepared. A prepared transaction also reserves its
-    /// bytes, so that other writes cannot use that quota before it commits.
+    /// Records which user owns a transaction that has begun to wait for locks or has been prepared. A prepared transaction also
+    /// reserves its bytes, so that other writes cannot use up the quota before it commits.
     fn record_participation(&mut self, id: TransactionId, tenant: Option<&Tenant>, writes: &KeyWrites<'_>) {
         let (kind, holding) = match self.participant_state(id) {
             Some(ParticipantState::Prepared) => (IN_DOUBT, HoldingKind::Prepared),
@@ -126,7 +126,7 @@ impl<S: Store> State<S> {
             return Err(AbortReason::new(AbortKind::Unavailable, why));
         }
         if !self.may_take(message.id.coordinator) {
-            let why = "this cluster has taken part in transactions of too many coordinators";
+            let why = "this cluster has reached its limit on the number of transaction coordinators";
             return Err(AbortReason::new(AbortKind::NoSpace, why));
         }
         let text = |key: &Bytes| String::from_utf8_lossy(key).into_owned();

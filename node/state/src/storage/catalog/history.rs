@@ -1,4 +1,4 @@
-//! The table that identifies the history of the data, and records the latest restore.
+//! The catalog table that stores the dataset ID and incarnation of the data, and records the latest restore.
 
 use super::{Catalog, Table};
 use crate::model::history::FIRST_INCARNATION;
@@ -21,8 +21,8 @@ impl Catalog {
         self.history_number(INCARNATION).unwrap_or(FIRST_INCARNATION)
     }
 
-    /// A random number that identifies the data across restores, generated at the first backup. Cluster IDs are unsuitable because they
-    /// derive from flags, so an empty replacement of a lost cluster has the same ID.
+    /// A random number that identifies the data across restores. It is generated at the first backup. Cluster IDs are unsuitable
+    /// because they are derived from flags, so a cluster that is recreated empty after losing its data has the same ID as before.
     pub fn dataset_id(&self) -> Option<u64> {
         self.history_number(DATASET_ID)
     }

@@ -17,7 +17,8 @@ pub(super) enum ChildRule<'a> {
 }
 
 impl ChildRule<'_> {
-    /// How much of `rest`, the key without the parent's prefix, belongs to the child's prefix. `None` if the key is its own child.
+    /// Returns the length of the child's prefix within `rest`, which is the key without the parent's prefix. Returns `None` if the key
+    /// itself is the child.
     fn prefix_len(self, rest: &[u8]) -> Option<usize> {
         match self {
             ChildRule::Separator(separator) => {

@@ -20,7 +20,8 @@ use children::{ChildRule, Children, KeyGroup};
 use readable::{KeySpan, Measure, ReadableKeys};
 pub use tables::TableUsage;
 
-/// A prefix with at most this many children is ranked exactly. Deeper prefixes share this search budget in proportion to their size.
+/// The search budget. A prefix with at most this many children is ranked exactly. Prefixes at deeper levels share the budget in
+/// proportion to their size.
 const SEARCH_STEPS: usize = 1_024;
 /// A report stops expanding prefixes before it exceeds this many entries.
 pub const REPORT_ENTRIES_MAX: usize = 2_000;
@@ -104,7 +105,7 @@ impl View {
     /// Reports on the keys that `rights` may read. Other keys do not influence the report.
     ///
     /// # Errors
-    /// [`AuthError::PermissionDenied`] if the caller may read no part of the prefix.
+    /// Returns [`AuthError::PermissionDenied`] if the caller may not read any key under the prefix.
     pub fn usage_report(&self, rights: Rights<'_>, query: &UsageQuery) -> Result<UsageReport, AuthError> {
         let readable = rights.readable();
         let starts_inside = readable.iter().any(|(start, _)| start.starts_with(&query.prefix));
@@ -202,7 +203,7 @@ impl<'a> ReportBuilder<'a> {
         usize::try_from(share).unwrap_or(SEARCH_STEPS).max(least)
     }
 
-    /// Keeps the largest items, and records whether a missed item of size `missing_max` would have been among them.
+    /// Keeps the largest items, and records whether an item of size `missing_max` that the search missed would have been among them.
     fn keep_largest<T>(&mut self, mut items: Vec<T>, usage: fn(&T) -> KeyUsage, missing_max: u64) -> Vec<T> {
         let measure = self.measure;
         items.sort_by_key(|item| Reverse((measure(usage(item)), usage(item).total_bytes())));
@@ -235,7 +236,8 @@ impl<'a> ReportBuilder<'a> {
         unlisted
     }
 
-    /// Returns namespaces with their part of each resource, and an upper bound on the size of any namespace that is missing.
+    /// Returns each namespace with its keys grouped by resource, and an upper bound on the size of any namespace that the search
+    /// missed.
     fn find_namespaces(&self, root: &KeyGroup) -> (Vec<(Bytes, Vec<KeyGroup>)>, u64) {
         let found = self.children(root, ChildRule::NamespacedResource).search(self.measure, 2 * SEARCH_STEPS);
         let mut by_name = BTreeMap::<Bytes, Vec<KeyGroup>>::new();
@@ -248,7 +250,8 @@ impl<'a> ReportBuilder<'a> {
         if found.is_complete {
             return (namespaces, 0);
         }
-        // The search skipped some keys, so measure the namespaces that are likely to be largest in every resource.
+        // The search skipped some keys, so take the namespaces that are likely to be largest and measure each of them in every
+        // resource.
         let mut resources = self.children(root, ChildRule::Resource).search(self.measure, SEARCH_STEPS).children;
         resources.retain(|resource| resource.is_prefix);
         namespaces.sort_by_key(|(_, parts)| Reverse((self.measure)(usage_of(parts))));

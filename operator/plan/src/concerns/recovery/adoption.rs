@@ -1,4 +1,4 @@
-//! Decides which existing objects belong to a resource, before anything is created for it.
+//! Decides which existing objects belong to a ConsistentCluster, before any new objects are created for it.
 
 use std::collections::BTreeMap;
 
@@ -68,8 +68,8 @@ fn settle_identity(cluster: &ValidatedCluster, observed: &Observation) -> Next {
     }
 }
 
-/// Finds the cluster's identity from its owned objects. The stored identity can be wrong: `kubectl replace` removes it, and applying an
-/// exported manifest restores an old one.
+/// Derives the cluster's identity from the objects that it owns. The identity annotation can be wrong: `kubectl replace` removes it,
+/// and applying an exported manifest restores an old value.
 fn forgotten_group<'a>(cluster: &ValidatedCluster, inventory: &'a NamespaceInventory) -> Option<&'a ObjectGroup> {
     let identity = &cluster.identity;
     let records = inventory.records.iter().map(|found| (found.owner, &found.group));
@@ -87,8 +87,8 @@ fn forgotten_group<'a>(cluster: &ValidatedCluster, inventory: &'a NamespaceInven
         .max_by_key(|group| group.incarnation)
 }
 
-/// Whether the cluster has never served a client. A backup tool may restore the volumes after the resource, so a bootstrap member may
-/// already exist.
+/// Whether the cluster has never served a client. It may already have a bootstrap member, because a backup tool may restore the
+/// ConsistentCluster before its volumes.
 fn is_new(cluster: &ValidatedCluster, observed: &Observation) -> bool {
     matches!(cluster.identity.origin, DataOrigin::Spec | DataOrigin::Empty)
         && observed.objects.bootstrapped.is_none()
@@ -120,7 +120,7 @@ fn adopt_volumes(cluster: &ValidatedCluster, inventory: &NamespaceInventory, cla
     set_identity(cluster, group, if can_resume { DataOrigin::Volumes } else { DataOrigin::Copies })
 }
 
-/// Adopts the identity of a retained CA, because existing client certificates contain that identity.
+/// Adopts the cluster identity from a retained CA Secret, because existing client certificates contain that identity.
 fn adopt_without_volumes(cluster: &ValidatedCluster, inventory: &NamespaceInventory) -> Next {
     let identity = &cluster.identity;
     let records = inventory.records.iter().map(|found| (found.owner, &found.group, true));

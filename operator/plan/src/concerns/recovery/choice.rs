@@ -22,11 +22,12 @@ pub(super) struct ChosenCopy {
     pub source: BackupLocation,
     pub data: RestoredData,
     pub possible_loss: String,
-    /// Whether all voters' volumes were read completely, and the chosen copy contains every write that they contain.
+    /// Whether all voters' volumes were read completely, and the chosen copy contains every write that is on any of those volumes.
     pub is_complete: bool,
 }
 
-/// Sorts the copies, best first: a requested backup, and otherwise the log that would win a Raft election.
+/// Sorts the copies of the data, best first. A backup that the user requested comes first. Volumes are ordered by which log would win a
+/// Raft election.
 pub(super) fn rank(copies: &mut [CandidateCopy]) {
     copies.sort_by_key(|copy| {
         let position = copy.contents.as_ref().ok().map(|c| (c.incarnation, c.last_term, c.last_index));
@@ -66,7 +67,8 @@ pub(super) fn choose(
 /// A member and the contents of its volume.
 type ReadVolume<'a> = (&'a String, &'a CopyContents);
 
-/// Narrows the location to the inspected backup, because a backup that is stored later was not approved.
+/// Restricts the source location to the backup that was inspected, because the user's approval does not cover a backup that is stored
+/// later.
 fn pin_backup(source: &mut BackupLocation, inspected: &CopyContents) {
     if let Some(file) = inspected.path.as_deref().and_then(|path| path.strip_prefix(VolumeTask::MOUNT)) {
         file.trim_start_matches('/').clone_into(&mut source.path);
@@ -84,7 +86,8 @@ fn backup_loss(
     volumes: &[ReadVolume<'_>],
 ) -> Vec<String> {
     let mut loss = Vec::new();
-    // The revisions of two clusters cannot be compared.
+    // Do not describe the loss by revision if the backup belongs to another cluster, because revisions of different clusters cannot be
+    // compared.
     if !matches!(provenance, BackupProvenance::OtherCluster(_)) {
         let revision = backup.revision;
         loss.push(match source.to_time.clone().or_else(|| backup.rounded_time()) {
@@ -98,8 +101,8 @@ fn backup_loss(
     loss
 }
 
-/// Returns the possible data loss, and whether `best` is known to contain every write. With `are_copies`, the volumes may predate the
-/// last write.
+/// Returns the possible data loss, and whether `best` is known to contain every write. `are_copies` means that the volumes are copies,
+/// which may predate the last write.
 fn volume_loss(best: &CopyContents, volumes: &[ReadVolume<'_>], are_copies: bool) -> (Vec<String>, bool) {
     let (same, others): (Vec<&ReadVolume<'_>>, Vec<_>) =
         volumes.iter().partition(|(_, volume)| volume.cluster_id == best.cluster_id);

@@ -14,7 +14,8 @@ pub(super) enum BackupProvenance {
 }
 
 impl BackupProvenance {
-    /// A dataset ID survives restores, whereas every rebuild changes the cluster ID. Members before 0.4 do not report their dataset ID.
+    /// Determines which cluster a backup belongs to. A dataset ID survives restores, whereas every rebuild changes the cluster ID.
+    /// Members before 0.4 do not report their dataset ID.
     pub fn of(backup: &CopyContents, known: &LastKnown) -> BackupProvenance {
         let (dataset_id, cluster_id) = (parse_id(&backup.dataset_id), parse_id(&backup.cluster_id));
         let own = |id: &Option<String>| id.as_deref().and_then(parse_id);
@@ -44,7 +45,8 @@ impl BackupProvenance {
     }
 }
 
-/// Whether the location explicitly selects a history or another cluster's folder, in which case data from another cluster is expected.
+/// Whether the location explicitly selects a backup history or another cluster's folder, in which case data from another cluster is
+/// expected.
 pub(super) fn names_its_cluster(location: &BackupLocation, identity: &ClusterIdentity) -> bool {
     let ClusterIdentity { namespace, name, .. } = identity;
     let folder = location.folder(namespace, name);

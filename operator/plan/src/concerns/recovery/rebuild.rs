@@ -1,7 +1,7 @@
 //! Runs a recovery up to its commit point: stops the members, inspects the surviving copies of the data, and waits for approval.
 //!
-//! Adopted volume copies follow the same steps without a ConsistentRecovery, and need no approval if they are complete. With
-//! `spec.replaceData`, only the backup is inspected, so the members stop after the approval instead of before the inspection.
+//! Adopting copies of volumes follows the same steps without a ConsistentRecovery, and needs no approval if the copies are complete.
+//! With `spec.replaceData`, only the backup is inspected, so the members stop after the approval instead of before the inspection.
 
 use quorate_api::{
     BackupLocation, ConsistentRecoverySpec, DataOrigin, RecoveryPhase, RecoveryStatus, RestoredData, StoredIdentity,
@@ -22,7 +22,8 @@ use crate::parse::repository::check_location;
 use crate::pass::{Next, Pass, act};
 use crate::view::ClusterView;
 
-/// An inspection normally finishes within this time. After that, the status suggests that the member may be permanently lost.
+/// The inspection of a member's volume normally finishes within this time. If it takes longer, the status suggests that the member may
+/// be permanently lost.
 const INSPECTION_MS: u64 = 60_000;
 
 pub(crate) fn rebuild(pass: &mut Pass<'_>) -> Next {
@@ -147,12 +148,13 @@ impl RebuildAttempt<'_> {
         }
         let restoring = self.inventory.pods.iter().find(|pod| pod.is_initializing && self.request_uid.is_none())?;
         Some(waiting(format!(
-            "the pod of {} is initializing, so its files may still be being restored; if not, run `kubectl quorate recover`",
+            "the pod of {} is initializing, so a restore of its files may still be running; otherwise run `kubectl quorate recover`",
             restoring.member
         )))
     }
 
-    /// A recovery cannot be cancelled after its commit point, so the new member's objects must be admissible before any member stops.
+    /// Checks that the API server would admit the new member's objects. This is done before any member stops, because a recovery cannot
+    /// be cancelled after its commit point.
     fn admission_obstacle(&self) -> Next {
         self.request_uid.as_ref()?;
         match &self.inventory.seed_admission {
@@ -236,7 +238,7 @@ impl RebuildAttempt<'_> {
         pending.unwrap_or_else(|| self.propose(&copies, status))
     }
 
-    /// Checks that the first of the `ranked` copies may be used, and plans the recovery from it. An error names the remedy.
+    /// Checks that the first of the `ranked` copies may be used, and plans the recovery from it. The error message includes the remedy.
     fn choose_source(&self, ranked: &[CandidateCopy]) -> Result<ChosenCopy, String> {
         let (cluster, first) = (self.pass.cluster, &ranked[0]);
         let contents = first.contents.as_ref().map_err(|error| {

@@ -8,8 +8,8 @@ use crate::model::member::Pod;
 use crate::model::report::Decision;
 use crate::pass::Pass;
 
-/// Selects the oldest request that is not blocked, or else the newest. All other requests fail permanently, so that none takes effect
-/// during a later outage.
+/// Selects the oldest recovery request that is not blocked, or the newest if all are blocked. All other requests fail permanently, so
+/// that none takes effect during a later outage.
 pub(super) fn active_request<'a>(
     pass: &mut Pass<'_>,
     inventory: &'a NamespaceInventory,
@@ -68,7 +68,7 @@ pub(crate) fn report_committed(pass: &mut Pass<'_>, next: &Decision) {
         let served = restored.unwrap_or_else(|| "clients".to_owned());
         (RecoveryPhase::Completed, format!("the cluster serves {served}; it is Ready when all members have joined"))
     } else {
-        // A rejected step that awaits a retry is not this pass's decision, but report it, because the recovery may be waiting for it.
+        // Also report a rejected step that is waiting for a retry. It is not this pass's decision, but the recovery may depend on it.
         let postponed = pass.report.refused.clone();
         (RecoveryPhase::Restoring, postponed.unwrap_or_else(|| describe(pass, next)))
     };

@@ -15,7 +15,8 @@ use crate::parse::parse_cluster_version;
 use crate::pass::{Next, Pass, act};
 
 impl ValidatedCluster {
-    /// The source that must be restored into the seed's volume before the seed starts.
+    /// Returns the source (a backup or an old volume) that must be restored into the bootstrap member's volume before that member
+    /// starts.
     pub fn seed_source(&self) -> Option<&BackupLocation> {
         match &self.identity.origin {
             DataOrigin::Spec => self.restore.as_ref(),
@@ -25,7 +26,7 @@ impl ValidatedCluster {
     }
 }
 
-/// The data that the operator restored into the seed of this incarnation. None if the seed started empty.
+/// Returns the data that the operator restored into the bootstrap member of this incarnation, or `None` if that member started empty.
 pub(crate) fn restored_data(cluster: &ValidatedCluster, observed: &Observation) -> Option<RestoredData> {
     let identity = &cluster.identity;
     let stored = identity.restored.as_deref().cloned();
@@ -36,7 +37,8 @@ pub(crate) fn restored_data(cluster: &ValidatedCluster, observed: &Observation) 
     let restore = tasks.find(|task| task.is_restore && task.termination == Termination::No);
     let download = restore.and_then(|task| CopyContents::of_fetch(Ok(task.download.clone()?)).ok());
     let Some(download) = download else { return Some(planned) };
-    // The archive may have grown since the inspection, in which case the planned description of the data loss names the wrong revision.
+    // The log archive may have grown since the inspection. In that case, omit the planned description of the data loss, which names the
+    // wrong revision.
     let possible_loss = planned.possible_loss.filter(|_| planned.revision == Some(download.revision));
     Some(RestoredData { possible_loss, ..download.as_restored(planned.source) })
 }
@@ -56,7 +58,8 @@ pub(super) fn version_problem(cluster: &ValidatedCluster, source: Option<&str>) 
     })
 }
 
-/// Restores the data into the bootstrap member's volume before it starts. In local mode, the member's process does this itself.
+/// Restores the data into the bootstrap member's volume before that member starts. In local mode, the member's process does this
+/// itself.
 pub(crate) fn restore_seed(pass: &Pass<'_>, volume: &Volume) -> Next {
     let failed = |why| Some(Decision::Blocked(Blocked::RestoreFailed { why }));
     let inventory = pass.view.observed.inventory.as_ref()?;
@@ -91,7 +94,8 @@ pub(crate) fn restore_seed(pass: &Pass<'_>, volume: &Volume) -> Next {
     })
 }
 
-/// Deletes all task pods. A pod that has mounted the seed's claim prevents the claim's deletion, even after the pod has finished.
+/// Deletes all inspection and restore pods. A pod that has mounted the bootstrap member's claim prevents the claim's deletion, even
+/// after the pod has finished.
 pub(crate) fn abort_restore(pass: &Pass<'_>) -> Next {
     delete_tasks(pass.view.observed.inventory.as_ref()?, |_| true)
 }
@@ -123,8 +127,8 @@ pub(crate) fn finish_restore(pass: &mut Pass<'_>) -> Next {
     let inventory = pass.view.observed.inventory.as_ref()?;
     pass.view.observed.objects.bootstrapped?;
     let identity = &pass.cluster.identity;
-    // Only a rebuild has inspected the older volumes. In any other case those volumes appeared after the bootstrap, so they remain
-    // available for adoption.
+    // Release the volumes of earlier incarnations only after a rebuild, which has inspected them. In any other case those volumes
+    // appeared after the bootstrap, so they remain available for adoption.
     let is_rebuilt = matches!(identity.origin, DataOrigin::Restore(_));
     let mut claims = inventory.claims.iter().filter(|claim| is_rebuilt && claim.group.lineage == identity.lineage);
     if let Some(claim) = claims.find(|claim| claim.group.incarnation < identity.incarnation) {

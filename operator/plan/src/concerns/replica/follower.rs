@@ -1,4 +1,5 @@
-//! Keeps one follower pod for a cluster that has a source. Followers have no state, and two at once are harmless.
+//! Keeps one follower pod running for a cluster that has a replication source. The pod copies the source's data. It has no state, so
+//! running two at once is harmless.
 
 use quorate_api::{TlsMode, names};
 use serde_json::json;
@@ -18,7 +19,7 @@ use crate::view::ConfirmedLeader;
 /// Age at which a pod whose repository credentials are rejected is replaced, because a pod reads them only at startup.
 const RELOAD_AFTER_MS: u64 = 300_000;
 
-/// Deletes the followers of a cluster that has no source or no members. This needs no leader.
+/// Deletes the follower pods of a cluster that has no replication source or no members. This needs no leader.
 pub(crate) fn stop_follower(pass: &mut Pass<'_>) -> Next {
     if source(pass.cluster).is_some() && pass.cluster.replicas > 0 {
         return None;
@@ -64,7 +65,7 @@ fn short_hash(text: &str) -> String {
     format!("{:08x}", names::seed(text) & 0xffff_ffff)
 }
 
-/// Identifies what the follower connects to. The role is not part of it, so a switchover does not wait for a new pod.
+/// Hashes the follower pod's connection settings. The cluster's role is not hashed, so a switchover does not wait for a new pod.
 fn settings_hash(cluster: &ValidatedCluster, observed: &Observation) -> String {
     let replica = cluster.replica.as_ref();
     let settings = replica.map(|replica| (&replica.source, replica.delay_ms, &replica.resources));
@@ -101,7 +102,8 @@ fn template(
 
 fn is_usable(pod: &FollowerPod, wanted: &FollowerTemplate, source: &SourceIntent, now_ms: u64) -> bool {
     let report = pod.report.as_ref().ok();
-    // Keep a pod that is making the initial copy, even though a new cluster gains members meanwhile. A new pod would restart the copy.
+    // Keep a follower pod that is making the initial copy, even if its list of members is outdated because the new cluster has grown. A
+    // new pod would restart the copy.
     let is_copying = has_settings(pod, &wanted.hash) && report.is_some_and(|report| report.phase == "Seeding");
     let needs_reload = matches!(source, SourceIntent::Repository { .. })
         && now_ms.saturating_sub(pod.created_ms) >= RELOAD_AFTER_MS
@@ -120,7 +122,7 @@ pub(crate) fn source_report<'a>(cluster: &ValidatedCluster, observed: &'a Observ
     current_follower(cluster, observed)?.report.as_ref().ok()?.source.as_ref()
 }
 
-/// Why the follower does not work. None if it works, or if the spec names no source.
+/// Returns why the follower pod does not work. Returns `None` if it works, or if the spec names no source.
 pub(crate) fn follower_error(cluster: &ValidatedCluster, observed: &Observation) -> Option<FollowerError> {
     let message = match (current_follower(cluster, observed), source(cluster)?) {
         (Some(FollowerPod { report: Ok(report), .. }), _) => return report.error.clone(),

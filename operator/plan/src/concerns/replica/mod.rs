@@ -1,7 +1,8 @@
 //! Applies `spec.replica`: `role` changes the role that the members store, and `follower` runs the pod that copies the source.
 //!
 //! The operator calls only the members of its own cluster. It learns about the source from the follower pod, which therefore runs on
-//! the primary too. The handover token is passed through the replicated log, so no spec or status has to contain it.
+//! the primary too. The token that authorizes a switchover is passed through the replicated log, so no spec or status has to contain
+//! it.
 
 pub(crate) mod follower;
 mod requests;
@@ -17,8 +18,8 @@ pub(crate) fn is_primary(report: &MemberReport) -> bool {
     report.replica.as_ref().is_none_or(|state| state.role == ObservedRole::Primary)
 }
 
-/// Whether users are replicated from the source, so that the operator must not manage them. A new cluster with a user would not be
-/// empty, and could not become a replica.
+/// Whether users are replicated from the source, so that the operator must not manage them. If the operator created a user in a new
+/// cluster, the cluster would no longer be empty and could not become a replica.
 pub fn takes_users_from_source(cluster: &ValidatedCluster, leader: &MemberReport) -> bool {
     let is_meant_as_replica = cluster.replica.as_ref().is_some_and(|wanted| wanted.role == ReplicaRole::Replica);
     !is_primary(leader) || (is_meant_as_replica && !leader.activated)

@@ -1,7 +1,7 @@
 //! The two replica requests that can lose data: a failover and a reseed. Each is an annotation whose value is a token from the status.
 //!
 //! A token depends on the generation of the spec and on the state of the data. It therefore changes when the request is executed, and
-//! whenever the source responds, so a leftover annotation has no later effect and blocks nothing.
+//! whenever the source responds. A leftover annotation thus has no later effect and blocks nothing.
 
 use quorate_api::replica::ReplicaRole;
 

@@ -1,4 +1,4 @@
-//! Decides when a cluster becomes a replica, hands over, or becomes the primary.
+//! Decides when a cluster becomes a replica, is demoted so that its replica can take over, or becomes the primary.
 //!
 //! | `spec.replica.role` | Stored role | Decision |
 //! |---|---|---|
@@ -7,7 +7,7 @@
 //! | Primary | Replica | promote after the handover has arrived, or on a failover request |
 //! | Primary | Demoted | wait, or resume on a failover request |
 //!
-//! A missing field never selects a failover or discards data. Only the annotations in `requests` do.
+//! Omitting a spec field never triggers a failover or discards data. Only the annotations described in the `requests` module do.
 
 use quorate_api::names::ANNOTATION_RESEED;
 use quorate_api::replica::{ObservedRole, ReplicaRole};
@@ -25,10 +25,10 @@ use crate::model::step::MemberStep;
 use crate::pass::{Next, Pass};
 use crate::view::ConfirmedLeader;
 
-/// Maximum replica lag at which a primary is demoted. Writes pause until the replica has caught up, so a larger lag would mean a long
-/// outage.
+/// A primary is demoted only if its replica's lag is at most this long. Writes pause until the replica has caught up, so a larger lag
+/// would mean a long outage.
 const SWITCHOVER_LAG_MS_MAX: u64 = 2_000;
-/// The source is considered alive if the replica was caught up with it more recently than this.
+/// The source is considered alive if the replica was last caught up with it less than this long ago.
 const SOURCE_SILENT_MS_MIN: u64 = 10_000;
 
 enum RoleVerdict {
@@ -38,7 +38,7 @@ enum RoleVerdict {
     Drain(u64),
     Wait(String),
     Conflict(String),
-    /// The cluster must be reseeded before it can follow its source. The text gives the cause.
+    /// The cluster needs a new copy of its source's data before it can follow the source. The text gives the cause.
     NeedsCopy(&'static str),
 }
 
@@ -74,7 +74,7 @@ pub(crate) fn hold_activation(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) 
     }
     let verdict = verdict(pass, leader);
     match decide(pass, leader, verdict)? {
-        // Wait while the step is postponed, because later concerns would otherwise add members to the cluster.
+        // Wait while the step is postponed, because later planner rules would otherwise add members to the cluster.
         Decision::Act(step) if pass.is_put_off(&step) => pass.aside.last().cloned().map(Decision::Wait),
         // While waiting, still update the member's pod template, because a newer image may be what the role change needs.
         waiting @ Decision::Wait(_) => {
@@ -89,7 +89,7 @@ pub(crate) fn awaits_transactions(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) 
     matches!(verdict(pass, leader), RoleVerdict::Drain(_))
 }
 
-/// Whether the cluster is a replica that is meant to be the primary, and its source may hand over at any moment.
+/// Whether the cluster is still a replica although its spec asks for the primary role, and its source may be demoted at any moment.
 pub(crate) fn awaits_handover(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
     RoleFacts::of(pass, leader).is_some_and(|facts| {
         (facts.wanted.role, facts.state.role) == (ReplicaRole::Primary, ObservedRole::Replica)
@@ -107,7 +107,7 @@ pub(crate) fn failover_token(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Op
 /// Returns the reseed token if the cluster cannot follow its source without a new copy of the data.
 pub(crate) fn reseed_token(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<String> {
     let facts = RoleFacts::of(pass, leader)?;
-    // A follower that starts after its source was replaced reports the replacement as an error, without halting the replica.
+    // A follower pod that starts after the source cluster was replaced reports that as an error, without halting the replica.
     let is_replaced =
         follower_error(facts.cluster, facts.observed).is_some_and(|error| error.reason == "SourceChanged");
     let has_stopped =
@@ -130,7 +130,7 @@ pub(crate) fn is_superseded_by(leader: &MemberReport, source: &SourceReport) -> 
         && source.incarnation > leader.incarnation
 }
 
-/// Why this primary cannot hand over to its source now. None if it can.
+/// Returns why this primary cannot switch roles with the cluster in `spec.replica.source` now, or `None` if it can.
 pub(crate) fn switchover_obstacle(
     cluster: &ValidatedCluster,
     observed: &Observation,
@@ -202,7 +202,8 @@ fn verdict(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> RoleVerdict {
 }
 
 impl<'a> RoleFacts<'a> {
-    /// Collects the facts, or returns `None` if `spec.replica` is absent or the cluster version is below 0.4.
+    /// Collects the inputs for deciding the cluster's role. Returns `None` if `spec.replica` is absent or the cluster version is below
+    /// 0.4.
     fn of(pass: &Pass<'a>, leader: ConfirmedLeader<'a>) -> Option<RoleFacts<'a>> {
         let (cluster, observed) = (pass.cluster, pass.view.observed);
         let wanted = cluster.replica.as_ref()?;
@@ -254,7 +255,8 @@ impl<'a> RoleFacts<'a> {
         let demote = |source: &SourceReport| {
             RoleVerdict::Change(RoleChange::Demote {
                 successor: source.replica_id,
-                // Quorum registers must not block the demotion of a superseded primary, or two primaries would keep accepting writes.
+                // If a failover has replaced this primary, quorum registers must not block its demotion. Otherwise two primaries would
+                // keep accepting writes.
                 leave_registers: self.wanted.leave_registers || self.is_superseded(),
                 primary_since: state.primary_since,
             })
@@ -319,8 +321,8 @@ impl<'a> RoleFacts<'a> {
         }
     }
 
-    /// Decides whether a demoted cluster may accept writes again. Its successor may be promoted at any time, so the demotion is never
-    /// undone automatically, nor while the successor responds.
+    /// Decides whether a demoted cluster may accept writes again. Its successor may be promoted at any time, so the demotion is undone
+    /// only on request, and only if the successor does not respond.
     fn resume(&self) -> RoleVerdict {
         if self.may_fail_over() {
             return RoleVerdict::Change(RoleChange::Resume { token: self.state.token.clone() });

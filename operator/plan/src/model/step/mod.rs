@@ -1,7 +1,7 @@
 //! The steps that the operator executes. A step contains all of its inputs, so the code that executes it makes no decisions.
 //!
-//! Each step is one mutating call with its preconditions: a record's UID and resource version, a pod's or volume's UID, a member ID or
-//! the committed configuration. A failed precondition is not an error: the operator simply observes again.
+//! Each step is one mutating call with its preconditions: the UID and resource version of a member record (StatefulSet), a pod's or
+//! volume's UID, a member ID or the committed configuration. A failed precondition is not an error: the operator simply observes again.
 
 pub(crate) mod recovery;
 
@@ -14,18 +14,18 @@ use super::member::{ClusterId, ConfigId, MemberId, RecordRef, RetireReason, Star
 use super::replica::{FollowerTemplate, RoleChange};
 use recovery::RecoveryStep;
 
-/// Why a record is created.
+/// Why a member record (StatefulSet) is created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecordFor {
     /// The first member of a new cluster.
     Seed,
     /// A member to be added.
     Joiner,
-    /// A member that will replace the given member, which stays until then.
+    /// A member that will replace the given member. The given member stays until it is replaced.
     Successor(MemberId),
-    /// A member of the committed configuration whose record has disappeared. It keeps its name, its ID and its volume.
+    /// A member of the committed configuration whose StatefulSet has disappeared. It keeps its name, its ID and its volume.
     Returning(MemberId),
-    /// A member of which only the volume remains. Its ID is known only to its own disk.
+    /// A member whose volume is its only remaining object. Its member ID is stored only on that volume.
     Remembered,
 }
 
@@ -39,7 +39,7 @@ pub enum Step {
 /// A step that is sent to a member. It changes the configuration, the leader or a setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberStep {
-    /// Adds the record's member as a learner. The record's UID is the idempotency key. Sent to `leader`.
+    /// Adds a member as a learner. The UID of its member record (StatefulSet) is the idempotency key. The request is sent to `leader`.
     AddLearner { record: RecordRef, leader: MemberId, expect: ConfigId },
     /// Makes a learner a voter. The leader refuses a lag above `lag_max`.
     Promote { record: String, member_id: MemberId, leader: MemberId, expect: ConfigId, lag_max: u64 },
@@ -47,7 +47,7 @@ pub enum MemberStep {
     SwapVoter { record: String, new: MemberId, old: MemberId, leader: MemberId, expect: ConfigId, lag_max: u64 },
     /// Removes a member from the Raft configuration.
     RemoveMember { name: String, member_id: MemberId, leader: MemberId, expect: ConfigId },
-    /// Requests a leadership transfer. A leader of another term refuses it.
+    /// Requests a leadership transfer. The leader refuses it unless its term is `expect_term`.
     TransferLeader { leader: MemberId, to: MemberId, expect_term: u64 },
     /// Changes cluster settings. An empty value restores the default. Any member accepts this step.
     Configure { member_id: MemberId, settings: BTreeMap<String, String> },
@@ -55,8 +55,8 @@ pub enum MemberStep {
     SetAuthentication { member_id: MemberId, enabled: bool },
     /// Lets the first member serve clients, once the bootstrap marker is durable.
     Activate { record: String, member_id: MemberId, cluster_id: ClusterId },
-    /// Makes the cluster a replica or the primary. The `generation` of the spec distinguishes successive switchovers from a step that
-    /// another actor keeps undoing.
+    /// Makes the cluster a replica or the primary. The step includes the spec's `generation`, so that successive switchovers are not
+    /// mistaken for one step that another actor keeps undoing.
     ChangeRole { member_id: MemberId, generation: i64, change: RoleChange },
 }
 
@@ -69,35 +69,37 @@ pub enum ObjectStep {
     ApplyObjects { hash: String, policy: Option<String>, unserved: Vec<String> },
     /// Creates or changes the PodDisruptionBudget; `None` deletes it.
     SetBudget { min_available: Option<u32> },
-    /// Stores the bootstrap marker durably on an owned object.
+    /// Durably records that the cluster has been bootstrapped, by annotating an object that the cluster owns.
     RecordBootstrap { cluster_id: ClusterId },
-    /// Creates a record with `replicas: 0`. An existing record of that name is a conflict. `start` and the retirement mark stay empty,
-    /// except that a returning member is marked `StartAs::Member`.
+    /// Creates a member record (StatefulSet) with `replicas: 0`. An existing record of that name is a conflict. The record has no
+    /// removal mark. Its `start` is unset, except that a returning member gets `StartAs::Member`.
     CreateMember { name: String, template_hash: String, purpose: RecordFor },
-    /// Stores on the record the ID that the committed configuration gives to its member.
+    /// Stores the member's ID from the committed configuration on its member record (StatefulSet).
     RecordMemberId { record: RecordRef, member_id: MemberId },
     /// Renders the template with `start` and sets `replicas: 1`. With `StartAs::Member`, the member ID is known.
     StartMember { record: RecordRef, start: StartAs, member_id: Option<MemberId>, template_hash: String },
-    /// Gives the first member a regular member's template, so that an empty disk never bootstraps a cluster again. It restarts nothing.
+    /// Gives the first member a regular member's pod template, so that it never bootstraps a cluster again, even on an empty disk. This
+    /// step restarts nothing.
     SealSeed { record: RecordRef, member_id: MemberId, template_hash: String },
-    /// Updates the record's template. It restarts nothing, because a pod changes only when it is deleted.
+    /// Updates the pod template of a member record (StatefulSet). This step restarts nothing, because a pod is replaced only when it is
+    /// deleted.
     ApplyTemplate { record: RecordRef, template_hash: String },
-    /// Recreates the pod from the record's template. A running member is evicted; if the cluster's own disruption budget keeps
-    /// rejecting the eviction, the pod is deleted, because the planner has checked the quorum. A member that is down is deleted
-    /// directly. The pod's UID is the precondition.
+    /// Recreates the member's pod from its StatefulSet's template. A running member is evicted. If the cluster's own disruption budget
+    /// keeps rejecting the eviction, the pod is deleted instead, which is safe because the planner has checked the quorum. A member
+    /// that is down is deleted directly. The pod's UID is the precondition.
     RestartMember { record: RecordRef, pod_uid: String, evict: Eviction },
     /// Marks the member for removal, and removes its voter label.
     MarkRetiring { record: RecordRef, member_id: Option<MemberId>, config_at: ConfigId, reason: RetireReason },
     /// Stops the member by setting `replicas: 0` on its StatefulSet.
     StopMember { record: RecordRef },
-    /// Deletes a pod by UID, because its controller no longer stops it.
+    /// Deletes a pod by UID. Used when the StatefulSet controller no longer stops the pod.
     DeletePod { record: RecordRef, pod_uid: String },
-    /// Removes the record's finalizer and deletes the record.
+    /// Removes the finalizer from a member record (StatefulSet) and deletes the record.
     DeleteRecord { record: RecordRef },
-    /// Creates the record's volume, marked with the cluster UID, the incarnation and the record's UID.
+    /// Creates a member's volume, marked with the cluster UID, the incarnation and the UID of the member record (StatefulSet).
     CreateVolume { record: RecordRef },
-    /// Assigns an existing volume to a recreated record by writing the record's UID. The volume has the record's name and this cluster's
-    /// UID and incarnation. The member checks the identity on the volume before it starts.
+    /// Assigns an existing volume to a recreated member record (StatefulSet) by writing the record's UID to the volume. The volume has
+    /// the record's name and this cluster's UID and incarnation. The member checks the identity on the volume before it starts.
     AdoptVolume { record: RecordRef, volume: VolumeRef },
     /// Raises the requested size of a volume claim.
     GrowVolume { volume: VolumeRef, size: String },
@@ -119,7 +121,8 @@ pub enum ObjectStep {
 pub enum Eviction {
     /// The member is running, so its restart counts against the same disruption budget as node drains.
     Evict,
-    /// The member is already down, or the cluster is too small to tolerate a failure and the user requested the change.
+    /// The pod is deleted without an eviction. Either the member is already down, or the cluster is too small to tolerate a failure and
+    /// the user requested the change.
     Delete,
 }
 
@@ -265,7 +268,7 @@ impl Step {
         }
     }
 
-    /// Whether other steps may proceed while this step is refused, because none of them depends on it.
+    /// Whether this step may be postponed if it is refused. That is the case if no other step depends on it.
     pub fn may_be_put_off(&self) -> bool {
         match self {
             Step::Member(step) => matches!(

@@ -8,27 +8,27 @@ use crate::model::member::{RecordRef, Termination};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RecoveryStep {
-    /// Replaces the stored identity, unless it or the spec has changed since it was read.
+    /// Replaces the cluster's identity annotation, unless the annotation or the spec has changed since it was read.
     SetIdentity(StoredIdentity),
-    /// Adds the owner reference and the finalizer to a record.
+    /// Adds the owner reference and the finalizer to a member record (StatefulSet).
     AdoptRecord(RecordRef),
-    /// Removes the finalizer from a record and leaves its member running.
+    /// Removes the finalizer from a member record (StatefulSet) and leaves its member running.
     ReleaseRecord(RecordRef),
     StartTask(VolumeTask),
-    /// Deletes the pod of a task, or a member's pod that no StatefulSet will stop.
+    /// Deletes an inspection or restore pod, or a member's pod that no StatefulSet will stop.
     DeletePod {
         name: String,
         uid: String,
     },
 }
 
-/// A pod that reads one copy of the data.
+/// A pod that inspects or restores one copy of the data, which is a volume or a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeTask {
     /// The pod's name. It is derived from all of the task's inputs, so that a result is never attributed to different inputs.
     pub name: String,
     pub source: Box<BackupLocation>,
-    /// The image that reads a repository: the operator's, if it is known.
+    /// The container image that reads a backup repository. It is the operator's image, if that is known.
     pub fetch_image: String,
     /// The first member, whose volume receives the data. If `None`, the source is only inspected.
     pub restore_into: Option<String>,

@@ -1,7 +1,7 @@
 //! Simulates a backup repository that loses data, running the same sequence of decisions as the controllers.
 //!
-//! Every tick checks two invariants: a backup or window is not reported as restorable for longer than one scan interval after it was
-//! lost, and no intact backup is reported as lost.
+//! Every tick checks two invariants. A lost backup or restore window is not reported as restorable for longer than one scan interval,
+//! and no intact backup is reported as lost.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ struct RepositoryWorld {
     /// When the log archive was deleted. No new base snapshot is stored afterward, as if the bucket were full.
     log_lost_ms: Option<u64>,
     is_reachable: bool,
-    /// When the archiver last scanned, what it found, and the window that it knows.
+    /// The time of the archiver's last scan, the result of that scan, and the restore window that the archiver knows.
     scanned: Option<(u64, ArchiverScan, Option<PointInTimeWindow>)>,
     pod: Option<ScanRequest>,
     pods_started: usize,
@@ -49,7 +49,7 @@ fn ready(conditions: &[Condition]) -> (ConditionStatus, &str) {
 }
 
 impl RepositoryWorld {
-    /// A weekly schedule, half an hour after its first backup.
+    /// Creates a simulation with a weekly schedule, starting half an hour after the schedule's first backup.
     fn new(archiver: ArchiverMode, mut fields: Value) -> RepositoryWorld {
         (fields["schedule"], fields["pointInTime"]) = (json!("@weekly"), json!(archiver != ArchiverMode::Off));
         let mut world = RepositoryWorld {
@@ -284,7 +284,7 @@ fn an_unreadable_backup_is_neither_ready_nor_lost() {
 }
 
 #[test]
-fn backup_of_a_pruned_history_is_reported_as_expired() {
+fn a_backup_whose_backup_history_was_pruned_is_reported_as_expired() {
     for (retention, history, reason) in [
         (json!({"keepHistoriesFor": "1d"}), "h2", "Expired"),
         (json!({"keepHistoriesFor": "1d"}), "another-dataset", "BackupMissing"),
@@ -335,7 +335,7 @@ fn lost_backup_stays_reported_until_it_is_replaced_or_reappears() {
 }
 
 #[test]
-fn retention_causes_no_warning_and_no_extra_backup() {
+fn backups_removed_by_retention_cause_no_warning_and_no_extra_backup() {
     for mode in [ArchiverMode::Running, ArchiverMode::Off] {
         // Vary the offset, so that scans happen at every stage of the Job.
         for offset in 0..6 {

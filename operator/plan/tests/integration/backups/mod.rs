@@ -102,7 +102,7 @@ impl ScheduleRig {
 }
 
 #[test]
-fn a_year_of_missed_runs_starts_one_backup() {
+fn a_year_of_missed_scheduled_runs_starts_only_one_backup() {
     let mut rig = ScheduleRig::started(verified());
     assert_eq!(rig.status("/nextScheduleTime"), "2026-03-28T02:30:00Z");
     assert_eq!(rig.status("/overdueTime"), "2026-03-28T03:30:00Z");
@@ -124,7 +124,7 @@ fn losing_the_status_or_backup_resources_does_not_repeat_a_backup() {
 }
 
 #[test]
-fn a_daily_backup_runs_once_on_days_when_the_clocks_change() {
+fn a_daily_backup_runs_once_on_daylight_saving_transition_days() {
     for start in [START, "2026-10-23T12:00:00Z"] {
         let mut rig = ScheduleRig::new(json!({"timeZone": "Europe/Paris"}));
         rig.now_ms = unix_ms(start).unwrap();
@@ -152,7 +152,7 @@ fn failures_are_retried_with_backoff_and_keep_the_last_verified_backup() {
 }
 
 #[test]
-fn each_kind_of_job_failure_ends_the_backup_before_the_next_starts() {
+fn each_kind_of_job_failure_ends_the_current_backup_before_the_next_backup_starts() {
     for (seconds, job, reason) in [
         (1, BackupJob::Absent(problem("Unused")), "JobDeleted"),
         (1, BackupJob::Failed(None), "Interrupted"),
@@ -180,7 +180,7 @@ fn multi_cluster_backup_needs_a_verified_backup_of_every_cluster() {
 }
 
 #[test]
-fn a_corrected_spec_replaces_a_stuck_backup() {
+fn a_stuck_backup_is_replaced_once_the_schedules_spec_is_corrected() {
     let mut rig = ScheduleRig::started(BackupJob::Active(Some(problem("PodNotStarted"))));
     assert!(!rig.starts_after(5));
     rig.schedule.spec.settings.repository.url = Some("s3://other".to_owned());
@@ -269,7 +269,7 @@ fn multi_cluster_and_single_cluster_backups_cannot_share_a_folder() {
 }
 
 #[test]
-fn old_members_are_backed_up_on_the_client_port_without_an_archiver() {
+fn members_of_old_releases_are_backed_up_through_the_client_port_without_an_archiver() {
     let mut rig = ScheduleRig::new(Value::Null);
     rig.sources = source(3, "0.1", 1);
     assert_eq!(rig.sources.as_ref().unwrap()[0].tls_secret().unwrap(), "orders-client-tls");

@@ -1,7 +1,7 @@
 //! Simulated Kubernetes objects for members that run the production Raft and log code.
 //!
-//! Records, pods and volumes are plain versioned data, and a simulated kubelet starts and stops processes according to them. Membership
-//! changes and status reports go through the real Raft code.
+//! Member records (StatefulSets), pods and volumes are plain versioned data, and a simulated kubelet starts and stops processes
+//! according to them. Membership changes and status reports go through the real Raft code.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,11 +38,11 @@ pub struct Cluster {
     pub objects: SharedObjects,
     pub records: BTreeMap<String, MemberRecord>,
     pub volumes: BTreeMap<String, Volume>,
-    /// Records whose pods the operator cannot reach.
+    /// The names of the members whose pods the operator cannot reach.
     pub unreachable: BTreeSet<String>,
-    /// When a pod's process starts, by record.
+    /// The time at which each pod's process starts, by member name.
     starts: BTreeMap<String, u64>,
-    /// The assigned member IDs, by record UID.
+    /// The assigned member IDs, by the UID of the member record.
     ids: BTreeMap<String, core::MemberId>,
     /// The member whose data is on each volume, by volume UID.
     data: BTreeMap<String, core::MemberId>,
@@ -100,7 +100,7 @@ impl Cluster {
         let mut rng = Rng::new(seed);
         let mut world = World::new(rng.next_u64(), shape());
         world.start()?;
-        // The first member runs only once its record is started.
+        // The first member runs only after the planner has started it.
         world.crash(FOUNDER, false)?;
         let mut spec = ConsistentClusterSpec::default();
         spec.repair.replace_unhealthy_after = "1m".to_owned();
@@ -150,7 +150,7 @@ impl Cluster {
         format!("{prefix}{}", self.serial)
     }
 
-    /// The member that runs, or ran, on a record's volume.
+    /// Returns the ID of the member that runs, or ran, on the volume of the named member record.
     pub fn member_of(&self, record: &str) -> Option<core::MemberId> {
         self.data.get(&self.volumes.get(record)?.uid).copied()
     }
@@ -219,7 +219,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a process on its own data, or on an empty disk in the mode that its record specifies.
+    /// Starts a member process on its existing data. On an empty disk, the process starts in the mode that its member record specifies.
     fn start(&mut self, name: &str, start: Option<StartAs>, known: Option<MemberId>) -> Result<(), SimViolation> {
         let Some(volume) = self.volumes.get(name).map(|volume| volume.uid.clone()) else { return Ok(()) };
         let owner = self.data.get(&volume).copied();
@@ -490,7 +490,7 @@ impl Cluster {
         }
     }
 
-    /// Checks the record's preconditions and gives it a new version.
+    /// Checks the preconditions of a write to a member record, and gives the record a new resource version.
     fn record(&mut self, at: &RecordRef) -> Result<&mut MemberRecord, Refused> {
         let version = self.fresh("");
         let found = self.records.get_mut(&at.name);

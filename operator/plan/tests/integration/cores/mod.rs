@@ -3,7 +3,7 @@
 //! Under any edits and faults, the simulator's invariants must hold and no step may destroy a member that is still needed. Once the
 //! faults end, the cluster must converge to the last spec, keep serving meanwhile, and have lost nothing.
 //!
-//! `SEEDS=1000 START=5000 cargo test -p quorate-plan --test integration cores` runs more of them.
+//! `SEEDS=1000 START=5000 cargo test -p quorate-plan --test integration cores` runs more seeds.
 
 #![allow(clippy::unwrap_used, reason = "a broken model is a failed test")]
 
@@ -25,7 +25,7 @@ const FAULTY_US: u64 = 240_000_000;
 const TICK_US: u64 = 250_000;
 /// A cluster without faults must match its spec within this many passes.
 const PASSES_MAX: u64 = 600;
-/// The longest gap between acknowledged writes without faults: ten election timeouts, and one client timeout.
+/// The longest allowed gap between acknowledged writes when there are no faults: ten election timeouts plus one client timeout.
 const OUTAGE_US: u64 = 5_000_000;
 /// The operator is paused for this long after a disk is permanently lost, because no planner could undo a step that it decided just
 /// before the loss.
@@ -77,7 +77,7 @@ impl Story {
         Ok(())
     }
 
-    /// Observes, plans and acts. With faults, the step may be lost or executed after later ones.
+    /// Observes, plans and acts. With faults, the step may be lost or executed after later steps.
     fn pass(&mut self, with_faults: bool) -> Result<Decision, Failure> {
         let observed = self.cluster.observe();
         let next = plan(&self.cluster.intent(), &observed, self.cluster.now_ms(), names::seed("c1")).next;
@@ -211,7 +211,7 @@ impl Story {
         }
     }
 
-    /// Ends all faults. The last edit must then take effect while clients are served.
+    /// Ends all faults. The last edit of the spec must then take effect while the cluster keeps serving clients.
     fn calm_part(&mut self) -> Result<(), Failure> {
         let cut: Vec<MemberId> = self.cut.drain(..).map(|(id, _)| id).collect();
         cut.into_iter().for_each(|id| self.reach(id, true));

@@ -85,7 +85,7 @@ struct Stage {
     deletion: bool,
     /// The annotations of the resource.
     asked: std::collections::BTreeMap<String, String>,
-    /// The status of the resource, which `store-status` writes.
+    /// The status of the ConsistentCluster, which the script command `store-status` writes.
     stored: Option<ConsistentClusterStatus>,
 }
 
@@ -225,7 +225,8 @@ impl Stage {
                 self.observed.volumes.iter_mut().find(|v| v.record == full(name))?.deletion = Deletion::Requested;
             }
             ["fault", name, what] => self.report(Some(&full(name)))?.fault = what.to_owned(),
-            // Lists the missing domains, preceded by `degraded` if writes proceed without them.
+            // The remaining words are the failure domains that the replication policy lacks, preceded by `degraded` if writes proceed
+            // without them.
             ["policy", policy, ref words @ ..] => {
                 let is_degraded = words.first() == Some(&"degraded");
                 let missing: Vec<_> =
@@ -331,7 +332,8 @@ impl Stage {
         self.observed.neighbours.get_or_insert(plain)
     }
 
-    /// Adds another cluster, with the options `names=`, `allows=`, `tls`, `leaving` and `unseen`.
+    /// Adds another cluster to the script's environment. `words` may contain the options `names=`, `allows=`, `tls`, `leaving` and
+    /// `unseen`.
     fn other(&mut self, name: &str, words: &[&str]) {
         let (name, namespace) = name.split_once('.').unwrap_or((name, "default"));
         let mut cluster = ConsistentCluster::new(name, ConsistentClusterSpec::default());
@@ -563,7 +565,7 @@ impl Stage {
                 _ => return None,
             }
         }
-        // The budget already matches, unless the script sets it.
+        // The disruption budget matches the number of voters, unless the script sets it explicitly.
         let voters = self.report(None).map_or(0, |w| w.members.iter().filter(|m| !m.is_learner).count());
         self.observed.objects.budget_min_available = Some(budget_floor(voters));
         Some(())
@@ -611,7 +613,7 @@ impl Stage {
         self.report(None)?.progress.iter_mut().find(|p| p.member_id == id)
     }
 
-    /// The member answers neither the operator nor the leader.
+    /// Makes the member unresponsive to both the operator and the leader.
     fn silent(&mut self, name: &str) {
         self.observed.reports.retain(|w| w.record != name);
         if let Some(progress) = self.progress(name) {
@@ -652,8 +654,8 @@ impl Stage {
         self.observed.probe = Some(Probe { age_ms: 0, outcome: Err("no leader".to_owned()) });
     }
 
-    /// Sets which template a member has. `old`: both record and pod have the old one. `applied`: only the record has the new one.
-    /// `taken-back`: only the pod has the new one.
+    /// Sets a member's pod template. With `old`, both the StatefulSet and the pod have the old template. With `applied`, only the
+    /// StatefulSet has the new template. With `taken-back`, only the pod has the new template.
     fn template(&mut self, name: &str, which: &str) -> Option<()> {
         let wanted = self.template_hash();
         let record = self.get(name)?;

@@ -27,7 +27,7 @@ fn group(text: &str) -> ObjectGroup {
 }
 
 impl Stage {
-    /// Lists the cluster's present objects on first use.
+    /// Returns the object inventory. On first use, it is built from the cluster's current objects.
     fn inventory(&mut self) -> &mut NamespaceInventory {
         let mut found = NamespaceInventory { seed_admission: SeedAdmission::Admitted, ..NamespaceInventory::default() };
         for r in &self.observed.records {

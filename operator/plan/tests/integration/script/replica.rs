@@ -89,7 +89,8 @@ impl Stage {
                 self.observed.followers.pods.first_mut()?.report =
                     Ok(FollowerResponse { error, ..FollowerResponse::default() });
             }
-            // The source as the follower sees it. `ours` means that it follows this cluster, or did so before its promotion.
+            // Sets the source's role as the follower pod reports it. `ours` means that the source follows this cluster, or did so
+            // before its promotion.
             ["source", role, ..] => {
                 let related = if words.contains(&"ours") { OWN_ID } else { 0 };
                 let source = SourceReport {

@@ -12,10 +12,11 @@ use quorate_plan::MemberId;
 use super::{TICK_MS, World};
 
 const FAILING_WRITES_MS_MAX: u64 = 15_000;
-/// Extra time in the liveness limits. It allows for an operator that is down for some ticks, and for a status that is built only at
-/// every tenth tick.
+/// Extra time that is added to the liveness limits. It allows for an operator that is down for some ticks, and for the status being
+/// built only at every tenth tick.
 const SLACK_MS: u64 = 30_000;
-/// Maximum downtime of a voter that is stopped for its replacement. The learner gets two minutes to start on that voter's node.
+/// Maximum downtime of a voter that is stopped to free its node for its replacement. The learner gets two minutes to start on that
+/// node.
 const VOTER_DOWN_MS_MAX: u64 = 120_000 + 2 * SLACK_MS;
 
 /// A state and when it began.
@@ -42,7 +43,7 @@ impl<T: PartialEq> Lasting<T> {
 #[derive(Debug, Clone, Default)]
 pub(super) struct LastingStates {
     failing_writes: Lasting<()>,
-    /// For how long the cluster has lacked a voter, with the set of voters that it has had during that time.
+    /// How long the cluster has lacked a voter, together with the set of voters that it has had during that time.
     missing_voter: Lasting<Vec<MemberId>>,
     voter_down: Lasting<String>,
     drain_blocked: Lasting<()>,
@@ -73,7 +74,8 @@ impl World {
         }
     }
 
-    /// Whether any invariant currently depends on the status. Building it costs as much as planning, so it is skipped otherwise.
+    /// Whether any invariant currently depends on the status. Building the status costs as much as planning, so it is built only if it
+    /// is needed.
     pub(super) fn needs_status(&self) -> bool {
         self.lasting.failing_writes.age_ms(self.now_ms) >= FAILING_WRITES_MS_MAX
             || (self.now_ms / TICK_MS).is_multiple_of(10)

@@ -28,7 +28,7 @@ const START_MS: u64 = 1_760_000_000_000;
 const WRITES_PER_TICK: u64 = 400;
 /// A member that just started needs this many ticks to catch up from nothing.
 const CATCH_UP_TICKS: u64 = 4;
-/// How many entries a slow learner gains on the leader per tick. It needs more than ten minutes to catch up.
+/// The number of entries per tick by which a slow learner reduces its lag. Such a learner needs more than ten minutes to catch up.
 const CRAWL_PER_TICK: u64 = 20;
 /// The termination grace period.
 const GRACE_MS: u64 = 30_000;
@@ -74,9 +74,9 @@ pub struct World {
     pub generation: i64,
     /// The annotations of the resource.
     pub asked: BTreeMap<String, String>,
-    /// Members that were ever fenced. A late step may still stop them.
+    /// Members that were fenced at any time. A delayed planner step may still stop them.
     pub was_fenced: BTreeSet<String>,
-    /// The cluster was scaled to zero at some time, so a late step may still stop a member.
+    /// Whether the cluster was scaled to zero at any time. If so, a delayed planner step may still stop a member.
     pub was_zero: bool,
     pub now_ms: u64,
     pub deletion_since_ms: Option<u64>,
@@ -102,7 +102,7 @@ pub struct World {
     /// zone.
     pub zones: BTreeSet<String>,
     pub placed: BTreeMap<String, String>,
-    /// The nodes, each of which runs one member and has local volumes. If the set is empty, every pod can be scheduled.
+    /// The Kubernetes nodes. Each can run one member and has node-local volumes. If the set is empty, every pod can be scheduled.
     pub nodes: BTreeSet<String>,
     /// The member whose node is reserved, so that no other member may run on it.
     reserved_for: Option<String>,
@@ -118,7 +118,7 @@ pub struct World {
     sites: Option<replica::Sites>,
     lasting: liveness::LastingStates,
     images: BTreeMap<String, String>,
-    /// The UID of the record that used each member name. Reusing the name of a former member is a violation.
+    /// The UID of the member record that used each member name. Reusing the name of a former member is a violation.
     name_owners: BTreeMap<String, (String, Option<MemberId>)>,
     /// Until this time, a lost quorum is not a violation, because the scenario's own faults cause it.
     excused_until_ms: u64,
@@ -225,8 +225,8 @@ impl World {
         self.raft.members.iter().filter(|m| !m.is_learner).collect()
     }
 
-    /// Returns the record whose process runs as this member. A terminating pod keeps serving until the next tick, to test that the
-    /// planner does not rely on it.
+    /// Returns the member record whose process runs with this member ID. A terminating pod keeps serving until the next tick, to test
+    /// that the planner does not rely on such a pod.
     pub fn alive(&self, id: MemberId) -> Option<&MemberRecord> {
         self.records.values().find(|r| {
             let runs = r.pod.as_ref().is_some_and(|p| p.phase == PodPhase::Running && p.waiting_reason.is_none());
@@ -367,7 +367,7 @@ impl World {
         Some(self.placed.entry(name.to_owned()).or_insert(freest).clone())
     }
 
-    /// A process on an empty disk bootstraps, joins as a learner, or refuses to start.
+    /// Simulates the member processes. A process on an empty disk bootstraps a cluster, joins as a learner, or refuses to start.
     fn processes(&mut self) {
         let starting: Vec<(String, Option<StartAs>, Option<MemberId>)> = self
             .records
@@ -483,7 +483,7 @@ impl World {
         if self.raft.members.iter().filter(|m| m.is_learner).count() > 1 {
             self.violate("two learners at once");
         }
-        // A cluster without pods needs no budget.
+        // A cluster without pods needs no disruption budget.
         let has_pods = self.records.values().any(|r| r.pod.is_some());
         if self.deletion_since_ms.is_none() && self.objects.bootstrapped.is_some() && has_pods {
             let floor = (voters / 2 + 1).max(voters.saturating_sub(1));
@@ -979,8 +979,8 @@ impl World {
         }
     }
 
-    /// A voter that is marked for removal leaves the disruption budget but still votes, so no more voters may be marked than the quorum
-    /// can spare. If the quorum can spare several, a stale observation may mark a second voter.
+    /// Checks that no more voters are marked for removal than the quorum can spare, because a marked voter leaves the disruption budget
+    /// but still votes. If the quorum can spare several, a pass with a stale observation is allowed to mark a second voter.
     fn check_budget_holds(&mut self) {
         let serves = |r: &&MemberRecord| {
             let votes = |id| self.voters().iter().any(|m| m.id == id) && self.is_caught_up(id);
@@ -1160,7 +1160,7 @@ impl World {
         record.resource_version = version;
     }
 
-    /// Deletes a record without its finalizer. Its pod goes with it, and its volume remains.
+    /// Deletes a member record (StatefulSet), bypassing its finalizer. Its pod is deleted too, and its volume remains.
     pub fn vanish_record(&mut self, name: &str) {
         self.records.remove(name);
     }

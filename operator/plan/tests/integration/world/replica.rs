@@ -1,4 +1,4 @@
-//! A second site, the follower that connects the two clusters, and the scenarios in which they exchange roles.
+//! Models a second cluster and the follower pod that connects the two clusters, and defines the scenarios in which they exchange roles.
 //!
 //! The model's members execute every role change that real members accept, so it is up to the planner to maintain these invariants:
 //!
@@ -254,7 +254,7 @@ fn annotate_failover(world: &mut World) {
     let token = planned(world).failover_token.unwrap();
     world.asked.insert(names::ANNOTATION_FAILOVER.to_owned(), token);
 }
-/// The source responds again just after the request was made.
+/// Requests a failover, and makes the source respond again immediately afterward.
 fn annotate_too_late(world: &mut World) {
     annotate_failover(world);
     find_other_site(world);

@@ -7,7 +7,7 @@ use super::World;
 
 /// A phase must finish within this many passes.
 const PASSES_MAX: usize = 900;
-/// No step may be taken for ten minutes after the end. A tick is one second.
+/// After a scenario ends, the planner must take no step for this many ticks, which is ten minutes.
 const QUIET_TICKS: usize = 600;
 
 pub enum Phase {
@@ -42,9 +42,9 @@ pub enum Fault {
     Timeout,
     /// The step is applied only after the planner's next decision.
     AppliedLate,
-    /// The step is applied, but the next observations of objects predate it.
+    /// The step is applied, but the next observations still show the objects as they were before it.
     StaleObjects,
-    /// The step is applied, but the next observations of objects and members predate it.
+    /// The step is applied, but the next observations still show both the objects and the members as they were before it.
     StaleEverything,
 }
 
@@ -81,7 +81,7 @@ struct Runner {
     /// The last plan was made from a stale observation.
     was_stale: bool,
     late: Option<Step>,
-    /// A second operator that acts on the observation of the previous pass.
+    /// The observation of the previous pass, on which a second operator process acts.
     second: Option<Observation>,
     /// The last status that was written, which is the only state that survives an operator restart.
     status: Option<ConsistentClusterStatus>,
@@ -287,7 +287,7 @@ impl Runner {
     }
 }
 
-/// Runs a scenario cleanly, then with faults around each of its steps. Returns the number of runs and the failures.
+/// Runs a scenario without faults, and then with faults around each of its steps. Returns the number of runs and the failures.
 ///
 /// With `ALL_FAULTS` set, every fault is injected at each step. Otherwise every fourth step gets one fault, chosen in rotation.
 pub fn enumerate(scenario: &Scenario) -> (usize, Vec<String>) {
@@ -296,7 +296,8 @@ pub fn enumerate(scenario: &Scenario) -> (usize, Vec<String>) {
         Err(text) => return (1, vec![text]),
     };
     let (per_step, stride) = if std::env::var_os("ALL_FAULTS").is_some() { (Fault::ALL.len(), 1) } else { (1, 4) };
-    // Many scenarios begin with the same steps, so the length of the scenario's name varies the first step and the first fault.
+    // Many scenarios begin with the same steps. Use the length of the scenario's name as an offset, so that they inject different
+    // faults at different steps.
     let offset = scenario.name.len();
     let (mut runs, mut failures) = (1, Vec::new());
     for at in (offset % stride..clean.steps).step_by(stride) {

@@ -95,7 +95,7 @@ fn expect_all_but_one(w: &mut World) {
         w.violate(format!("{up} members are up"));
     }
 }
-/// A healthy voter becomes unreachable while the canary is down, which leaves no leader.
+/// Makes a healthy voter unreachable while the canary of a rolling update is down, which leaves the cluster without a leader.
 fn cut_off_another(w: &mut World) {
     let canary = w.records.values().find(|r| r.refused.is_some() || r.pod.as_ref().is_some_and(|p| !p.has_started));
     let canary = canary.unwrap().name.clone();
@@ -156,7 +156,7 @@ fn vanish_follower_record(w: &mut World) {
     w.excuse(20);
     w.vanish_record(&name);
 }
-/// Deletes all records without their finalizers. Volumes and Services remain.
+/// Deletes all member records (StatefulSets), bypassing their finalizers. Volumes and Services remain.
 fn vanish_all_records(w: &mut World) {
     let names: Vec<_> = w.records.keys().cloned().collect();
     w.excuse(60);

@@ -130,7 +130,8 @@ async fn respond(
     if is_stream { Ok(()) } else { writer.send(Bytes::new(), true).await }
 }
 
-/// The member closes a connection on which it receives nothing, so a client that only listens has to be pinged.
+/// Sends periodic pings. The member closes a connection on which it receives nothing, so a client that only listens must be prompted to
+/// send pongs.
 async fn with_pings<T>(
     writer: &mut SocketWriter<'_>,
     pings: &mut Interval,

@@ -105,7 +105,7 @@ impl SocketWriter<'_> {
         self.sink.send(Message::Ping(Bytes::new())).await.map_err(status_of)
     }
 
-    /// Sends a close frame. The text of an error precedes it, unless another message is incomplete.
+    /// Sends a close frame. If there is an error, its text is sent as a message first, unless another message is only partly sent.
     pub(super) async fn close(&mut self, error: Option<(Code, String)>) -> Result<(), Status> {
         let code = match error {
             None => CloseCode::Normal,

@@ -21,7 +21,7 @@ const CLIENT_ID: u8 = 3;
 /// The creation time of the newest client ID that has been evicted.
 pub(crate) const FORGOTTEN: u8 = 4;
 
-/// The histories that this cluster was restored from; see [`super::lineage`].
+/// The earlier cluster identities that this cluster was restored from; see [`super::lineage`].
 pub(crate) const LINEAGE: u8 = 5;
 
 /// The fence of a transaction, until its votes are counted.
@@ -30,7 +30,7 @@ pub(crate) const FENCE: u8 = 6;
 /// The highest number of a transaction that was committed without one of its participants.
 pub(crate) const ABANDONED: u8 = 7;
 
-/// The outcomes that were known before a restore for transactions that are still open in the backup.
+/// For transactions that are still open in a restored backup, the outcomes that this cluster knew before the restore.
 pub(crate) const REPLACED_OUTCOME: u8 = 8;
 
 pub(crate) fn client_key(id: u128) -> Vec<u8> {

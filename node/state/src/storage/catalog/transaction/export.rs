@@ -25,7 +25,7 @@ const NUMBER_MAX: u64 = u64::MAX / 2;
 
 #[derive(Default)]
 pub(crate) struct ExportedTransactions {
-    /// The cluster's past histories, ending with the history that was backed up.
+    /// The cluster's past identities, ending with the identity at the time of the backup.
     pub lineage: Vec<PastHistory>,
     /// Unknown client IDs that were created up to this time are rejected.
     pub forgotten_ms: u64,
@@ -163,7 +163,7 @@ impl Catalog {
         // A backup must also be restorable by members of release 0.3, which cannot decode the cause of an abort.
         exported.records.values_mut().for_each(|(record, _)| record.cause = None);
         let last_number = exported.records.keys().copied().fold(self.last_restored_number(), u64::max);
-        // The records on a replica were begun by its source, and participants know them under the source's ID.
+        // The transaction records on a replica cluster were created by its source, so participants know them under the source's ID.
         let source = self.site().followed().and_then(|followed| followed.position.and(followed.source));
         let cluster = source.map_or(own.cluster, |source| source.cluster_id);
         exported.lineage.push(PastHistory { history: ClusterHistory { cluster, ..own }, last_number });

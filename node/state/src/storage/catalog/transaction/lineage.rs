@@ -1,7 +1,7 @@
 //! Keeps transaction IDs stable across restores, and reports what this cluster has recorded about an ID.
 //!
-//! Restored records keep their numbers, and new numbers continue above them whatever the log index is. Each range of
-//! numbers therefore belongs to one history, and the lineage lists those ranges.
+//! Restored transaction records keep their numbers, and new numbers continue above them regardless of the log index. Each range of
+//! numbers therefore belongs to one cluster history, which is a cluster ID and an incarnation. The lineage lists those ranges.
 
 use bytes::{Bytes, BytesMut};
 use quorate_patterns::resolution::{ShareStatus, TransactionEvidence};
@@ -13,7 +13,8 @@ use crate::model::codec::{DecodeError, get_u64, put_u64};
 use crate::model::transaction::codec::{get_history, get_list, put_history, put_list, read};
 use crate::storage::catalog::{Catalog, Table};
 
-/// A history that this cluster was restored from. It issued the transaction numbers above the previous history's `last_number`.
+/// The identity of a cluster that this cluster was restored from. That cluster issued the transaction numbers above the previous
+/// entry's `last_number`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PastHistory {
     pub history: ClusterHistory,
@@ -39,7 +40,7 @@ pub(super) fn issuer(lineage: &[PastHistory], number: u64) -> Option<ClusterHist
 }
 
 impl Catalog {
-    /// The histories that this cluster was restored from or took over, oldest first.
+    /// The identities of the clusters that this cluster was restored from or took over from, oldest first.
     pub(crate) fn lineage(&self) -> Vec<PastHistory> {
         self.get(Table::Transactions, &[LINEAGE]).map_or_else(Vec::new, |value| read(value, get_lineage))
     }
@@ -53,12 +54,12 @@ impl Catalog {
         self.last_restored_number() + index
     }
 
-    /// The present history of this cluster, whose ID is `cluster`.
+    /// Returns the current identity of this cluster: its ID `cluster` and its incarnation.
     pub fn own_history(&self, cluster: u64) -> ClusterHistory {
         ClusterHistory { cluster, incarnation: self.incarnation() }
     }
 
-    /// The ID of the record with this number. A restored record keeps its ID.
+    /// Returns the ID of the transaction with this number. A restored transaction keeps its ID.
     pub fn transaction_id(&self, cluster: u64, number: u64) -> TransactionId {
         let coordinator = issuer(&self.lineage(), number).unwrap_or_else(|| self.own_history(cluster));
         TransactionId { coordinator, number }
@@ -70,8 +71,8 @@ impl Catalog {
         (self.transaction_id(cluster, id.number) == id).then_some(record)
     }
 
-    /// Whether a record was backed up before its votes were counted. The transaction may have been committed or aborted after the
-    /// backup.
+    /// Whether the transaction record comes from a backup that was taken before the votes were counted. The transaction may have been
+    /// committed or aborted after the backup.
     pub fn is_orphaned(&self, number: u64, record: &TransactionRecord) -> bool {
         record.is_voting() && number <= self.last_restored_number()
     }
