@@ -3,6 +3,7 @@
 import logging
 import pickle
 import re
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,7 @@ from quorate import (
     AbortKind,
     AppliedError,
     Client,
+    NotAppliedError,
     QuorateError,
     Reason,
     Share,
@@ -196,6 +198,27 @@ def test_interceptors_change_calls_and_older_members_are_recognized(quorate_memb
             client.try_lock("lock")
         with fails(Reason.UNSUPPORTED, match="0.4"):
             client.lock("lock", shared=True)
+
+
+class RefuseThenStall(grpc.UnaryUnaryClientInterceptor):
+    """Refuses the first read as an overloaded member would, and delays every later read until its deadline."""
+
+    def __init__(self) -> None:
+        self.has_refused = False
+
+    def intercept_unary_unary(self, continuation: Any, details: Any, request: Any) -> Any:
+        if not details.method.endswith("/Range"):
+            return continuation(details, request)
+        if not self.has_refused:
+            self.has_refused = True
+            raise NotAppliedError(Reason.OVERLOADED, "too many requests")
+        time.sleep(details.timeout)
+        return continuation(details._replace(timeout=0), request)
+
+
+def test_a_deadline_does_not_hide_the_error_of_an_earlier_attempt(quorate_member: testing.Member) -> None:
+    with Client(quorate_member.endpoint, interceptors=[RefuseThenStall()]) as client, fails(Reason.OVERLOADED):
+        client.get("k", timeout=2)
 
 
 def test_a_failover_is_logged_without_values(quorate_member: testing.Member, caplog: pytest.LogCaptureFixture) -> None:

@@ -19,6 +19,8 @@ MAX_BACKOFF = 1.0
 # A client may have to try every member of a replica cluster before it reaches the primary.
 MAX_REPLICA_BACKOFF = 0.2
 MAX_LOGINS = 2
+# gRPC rounds timeouts and uses its own clock, so it can end a call slightly before the deadline.
+DEADLINE_TOLERANCE = 0.005
 # Makes a partitioned member fail a call at once.
 REQUIRE_LEADER = ("hasleader", "true")
 # These results are stored under the request ID, so no other attempt can have a different result.
@@ -71,6 +73,7 @@ async def retry(
 ) -> T:
     """Call `attempt` until it succeeds, it fails permanently, the deadline passes, or `stop` is set."""
     backoff, logins, outcome = MIN_BACKOFF, 0, Outcome.NOT_APPLIED
+    previous: QuorateError | None = None
     while True:
         route = None
         try:
@@ -81,6 +84,10 @@ async def retry(
         has_new_login = route is not None and deadline.left > 0 and connection.report(route, error)
         logins += has_new_login
         outcome = safety.overall(error, in_doubt=outcome is Outcome.UNKNOWN)
+        if previous and error.reason is Reason.UNAVAILABLE and deadline.left < DEADLINE_TOLERANCE:
+            # The deadline interrupted this attempt, so the previous error says more about why the call failed.
+            raise with_outcome(previous, outcome)
+        previous = error
         is_safe = outcome is Outcome.NOT_APPLIED or (outcome is Outcome.UNKNOWN and safety is not Safety.UNREPEATABLE)
         is_useful = error.reason in TRANSIENT or (has_new_login and logins <= MAX_LOGINS)
         if not (is_safe and is_useful):
