@@ -56,7 +56,7 @@ enum Command {
         /// The transaction ID, as `list` prints it
         id: TransactionId,
         /// The outcome that the other participants applied
-        decision: ManualDecision,
+        decision: ForcedOutcome,
         /// Proceed although the coordinator does not respond, because it was destroyed
         #[arg(long)]
         coordinator_is_gone: bool,
@@ -64,7 +64,7 @@ enum Command {
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
-enum ManualDecision {
+enum ForcedOutcome {
     Commit,
     Abort,
 }
@@ -99,7 +99,7 @@ async fn run(cli: Cli) -> Result<()> {
             }
         }
         Command::Resolve { id, decision, coordinator_is_gone } => {
-            let commit = decision == ManualDecision::Commit;
+            let commit = decision == ForcedOutcome::Commit;
             recovery::resolve(&config, &ledger, id, commit, coordinator_is_gone).await?;
             quorate_process::print(&format!("{id} {}\n", ledger::outcome_name(commit)))?;
         }

@@ -9,3 +9,8 @@ mod scripts;
 mod status;
 mod users;
 mod world;
+
+/// Whether the variable `ALL_FAULTS` selects the long variants of these tests.
+fn is_long() -> bool {
+    std::env::var_os("ALL_FAULTS").is_some()
+}

@@ -279,7 +279,7 @@ fn number(name: &str, otherwise: u64) -> u64 {
 
 #[test]
 fn planner_converges_on_real_raft_members_under_random_edits_and_faults() {
-    let usual = if std::env::var_os("ALL_FAULTS").is_some() { SEEDS_LONG } else { SEEDS };
+    let usual = if crate::is_long() { SEEDS_LONG } else { SEEDS };
     let (start, seeds) = (number("START", 1), number("SEEDS", usual));
     let (mut steps, mut faults) = (std::collections::BTreeMap::new(), 0);
     for seed in start..start + seeds {

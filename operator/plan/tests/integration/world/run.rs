@@ -295,7 +295,7 @@ pub fn enumerate(scenario: &Scenario) -> (usize, Vec<String>) {
         Ok(clean) => clean,
         Err(text) => return (1, vec![text]),
     };
-    let (per_step, stride) = if std::env::var_os("ALL_FAULTS").is_some() { (Fault::ALL.len(), 1) } else { (1, 4) };
+    let (per_step, stride) = if crate::is_long() { (Fault::ALL.len(), 1) } else { (1, 4) };
     // Many scenarios begin with the same steps. Use the length of the scenario's name as an offset, so that they inject different
     // faults at different steps.
     let offset = scenario.name.len();
