@@ -82,7 +82,7 @@ pub enum StateError {
     ClientIdUsed,
     /// The transaction may have been executed, but its outcome is no longer stored.
     #[error(
-        "etcdserver: client_id is too old to tell whether its transaction was executed: look at the keys, then make a new one"
+        "etcdserver: client_id is too old, so the outcome of its transaction is no longer known: read the keys to check whether it committed, and use a new client_id to retry"
     )]
     ClientIdForgotten,
     /// A decision refers to a write that is not pending, or the request cannot be stored as a pending write.
@@ -116,12 +116,12 @@ pub enum StateError {
     LockNotHeld,
     /// The lease in the request ID does not exist.
     #[error(
-        "request id: its session is over or never was, so nothing was done now; an earlier attempt may have been executed: read, then go on under a new lease"
+        "request id: its lease has ended or never existed, so this attempt was not executed, but an earlier attempt may have been: read the keys to check, and use a new lease to retry"
     )]
     SessionNotFound,
     /// The request is older than the oldest request whose outcome the session still stores.
     #[error(
-        "request id: the session keeps only its newest requests, so nothing was done now; an earlier attempt may have been executed: read, then use a higher number"
+        "request id: the request number is too old for its session, so this attempt was not executed, but an earlier attempt may have been: read the keys to check, and use a higher number to retry"
     )]
     RequestForgotten,
     /// The request ID was already used for a different request.
@@ -172,7 +172,7 @@ impl StateError {
             StateError::TooManyTransactions => "etcdserver: too many transactions across clusters are under way",
             StateError::ClientIdUsed => "etcdserver: client_id was given for another transaction: make a new one",
             StateError::ClientIdForgotten => {
-                "etcdserver: client_id is too old to tell whether its transaction was executed: look at the keys, then make a new one"
+                "etcdserver: client_id is too old, so the outcome of its transaction is no longer known: read the keys to check whether it committed, and use a new client_id to retry"
             }
             StateError::NoPendingWrite => "etcdserver: no such write is pending",
             StateError::TooManyPendingWrites => {
@@ -190,10 +190,10 @@ impl StateError {
             StateError::LockLost => "fence: the lock is lost, as its lease has ended or it was unlocked: take it again",
             StateError::LockNotHeld => "fence: another one holds the lock: wait until it is your turn",
             StateError::SessionNotFound => {
-                "request id: its session is over or never was, so nothing was done now; an earlier attempt may have been executed: read, then go on under a new lease"
+                "request id: its lease has ended or never existed, so this attempt was not executed, but an earlier attempt may have been: read the keys to check, and use a new lease to retry"
             }
             StateError::RequestForgotten => {
-                "request id: the session keeps only its newest requests, so nothing was done now; an earlier attempt may have been executed: read, then use a higher number"
+                "request id: the request number is too old for its session, so this attempt was not executed, but an earlier attempt may have been: read the keys to check, and use a higher number to retry"
             }
             StateError::RequestDiffers => {
                 "request id: another request had this number, so nothing was done: use each number for one request"
