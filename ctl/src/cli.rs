@@ -74,7 +74,7 @@ enum CtlCommand {
     Watch(watch::WatchArgs),
     /// Show who changed a key or prefix, and when
     History(Box<KeyHistoryArgs>),
-    /// Undo a mistaken write while the cluster serves
+    /// Undo a mistaken write without stopping the cluster
     Undo(Box<UndoArgs>),
     /// Show which prefixes take the most space
     Du(DuArgs),

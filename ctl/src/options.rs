@@ -46,7 +46,7 @@ pub(crate) struct ReadGuarantees {
     /// linearizable (l), lease, sequential, causal, bounded=DURATION or eventual (s) [default: linearizable]
     #[arg(long, value_name = "LEVEL", value_parser = consistency)]
     consistency: Option<Consistency>,
-    /// Include everything that this token covers: the field "session" of an earlier JSON result
+    /// Return data at least as new as this session token, which is the field "session" of an earlier JSON result
     #[arg(long, value_name = "TOKEN")]
     session: Option<SessionToken>,
 }
@@ -62,7 +62,7 @@ impl ReadGuarantees {
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct FenceArg {
-    /// Write only while this lock is held. `lock` and `elect` set the variable for their command
+    /// Write only while the lock with this fence is held. `lock` and `elect` set the environment variable for the command that they run
     #[arg(long, env = "QUORATE_FENCE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     fence: Option<String>,
 }

@@ -16,7 +16,8 @@ use crate::store::Repository;
 
 #[derive(clap::Args, Clone, Default, Debug)]
 pub struct RestoreSelector {
-    /// Exactly this backup, or `latest`. The default is the newest state in the backups and the log archive
+    /// Use this backup, or `latest` for the newest backup, without replaying the log archive. The default is the newest state in the
+    /// backups and the log archive
     #[arg(long, value_name = "NAME", conflicts_with_all = ["to_revision", "to_time"])]
     pub backup: Option<String>,
     /// The state at this revision

@@ -20,11 +20,11 @@ pub struct RetentionPolicy {
     /// Keep this many of the newest backups of the history
     #[arg(long, value_name = "COUNT")]
     pub keep: Option<NonZeroUsize>,
-    /// Keep the backups of this period, such as 30d. The last verified backup is always kept
+    /// Keep the backups that are at most this old, such as 30d. The last verified backup is always kept
     #[arg(long, value_name = "DURATION", value_parser = quorate_duration::parse)]
     pub keep_for: Option<Duration>,
-    /// Remove the backups and log archive of a history from before a restore this long after pruning with this flag first found it
-    /// superseded by a verified backup [default: keep all histories]
+    /// Keep the backups and log archive from before a restore for this long, then remove them. The period begins when a command with
+    /// this flag first finds a verified backup that supersedes them [default: keep all histories]
     #[arg(long, value_name = "DURATION", value_parser = quorate_duration::parse)]
     pub keep_histories_for: Option<Duration>,
 }

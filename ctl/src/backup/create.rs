@@ -22,7 +22,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args, Debug)]
 pub struct CreateBackupArgs {
-    /// Name of the backup. If the cluster's history already has it, that backup is used [default: the time]
+    /// Name of the backup. If the cluster's history already has a backup of this name, that backup is reused [default: the current
+    /// time]
     #[arg(long)]
     name: Option<BackupName>,
     /// Do not restore the backup into a scratch member

@@ -26,7 +26,7 @@ pub struct CutBackupArgs {
     /// cert, key, tls-server-name, user and password-file override the connection flags. Repeat for each cluster
     #[arg(long, required = true, value_name = "KEY=VALUE,...")]
     source: Vec<CutSourceArg>,
-    /// Name of the backups. If all clusters already have a cut of this name, that cut is used [default: the time]
+    /// Name of the backups. If all clusters already have a cut of this name, that cut is reused [default: the current time]
     #[arg(long)]
     name: Option<BackupName>,
     /// Do not restore the backups into scratch members

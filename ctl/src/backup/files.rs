@@ -18,7 +18,7 @@ const OUTPUT_FILE_BYTES: usize = 2_000;
 
 #[derive(Args, Debug)]
 pub struct SaveArgs {
-    /// The file, or a directory in which the file is named by the time
+    /// The file to write, or a directory in which to create a file that is named after the current time
     #[arg(value_name = "FILE|DIRECTORY")]
     to: PathBuf,
     /// In a directory: keep this many backups of this cluster, and remove its older ones

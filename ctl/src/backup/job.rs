@@ -24,7 +24,7 @@ pub struct BackupJobArgs {
     /// Print the result as one JSON object
     #[arg(long)]
     json: bool,
-    /// Also write the result or the failure to this file, as JSON that fits a termination message
+    /// Also write the result or the failure to this file, as JSON that is shortened to fit a container's termination message
     #[arg(long, value_name = "FILE")]
     result_file: Option<PathBuf>,
 }

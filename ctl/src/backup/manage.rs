@@ -54,7 +54,7 @@ pub struct DeleteBackupArgs {
     /// Consider only this history
     #[arg(long)]
     history: Option<HistoryId>,
-    /// Also remove an unreadable backup, the last verified backup of a history, or a history that no later one replaces
+    /// Allow removing an unreadable backup, the last verified backup of a history, or a history that no later history supersedes
     #[arg(long)]
     force: bool,
     #[command(flatten)]

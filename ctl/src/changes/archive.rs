@@ -24,7 +24,7 @@ const HEADING: &str = "Repository";
 pub(crate) struct ArchiveArgs {
     #[command(flatten)]
     repository: RepositoryOptions,
-    /// Read this history from before a restore, as `quoratectl backup list` names it
+    /// Read the archive of this history, to see changes from before a restore. `quoratectl backup list` shows the histories
     #[arg(long, value_name = "HISTORY", conflicts_with = "no_archive", help_heading = HEADING)]
     pub history: Option<HistoryId>,
     /// Read only the revisions that the cluster has not compacted

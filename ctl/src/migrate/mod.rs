@@ -55,7 +55,7 @@ switch does not change. Every action can be interrupted and run again.
 
 Exit status:
   0  success
-  1  failure; the clients' cluster serves as before
+  1  failure; the cluster that the clients were using still serves them
   2  invalid usage
   3  writes may still be paused: run the command again, or `migrate abort`
   4  the move is committed, but a later step failed";
@@ -86,7 +86,7 @@ pub struct MigrateArgs {
     /// Cancel the move if writes have been paused for this long
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = quorate_duration::parse)]
     max_pause: Duration,
-    /// How long to check for clients that still renew a lease on etcd. The wait continues while there is such a client
+    /// How long to watch for clients that still renew a lease on etcd. If such a client is found, the command waits until it stops
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = quorate_duration::parse)]
     drain_timeout: Duration,
     /// Replace the data of a replica that cannot continue from its earlier copy

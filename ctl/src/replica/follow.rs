@@ -55,7 +55,8 @@ pub struct FollowArgs {
     /// Apply each write this long after the source has committed it
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = quorate_duration::parse)]
     delay: Duration,
-    /// Never make a primary a replica, even if it is empty. Use this on the primary's site, to be ready for a switchover
+    /// Wait while the target cluster is a primary, even an empty one, instead of making it a replica. Use this on the primary's site,
+    /// to be ready for a switchover
     #[arg(long)]
     standby: bool,
     /// Take a new copy if the source no longer has the changes that the replica lacks

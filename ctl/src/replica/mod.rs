@@ -46,7 +46,7 @@ pub enum ReplicaSubcommand {
     Demote(roles::DemoteArgs),
     /// Make this replica the primary once it has every write of its demoted source
     Promote(roles::PromoteArgs),
-    /// Make this replica give up a token, and print the receipt with which its source can resume
+    /// Refuse promotion with a demotion token, and print the receipt that lets the source resume
     Decline(roles::DeclineArgs),
     /// Make a demoted cluster, or a replica that has no data yet, the primary again
     Resume(roles::ResumeArgs),

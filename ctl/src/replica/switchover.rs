@@ -34,7 +34,7 @@ pub struct SwitchoverArgs {
     /// Switch over although the source has registers, which are not replicated
     #[arg(long)]
     pub leave_registers: bool,
-    /// Limit for catching up, and again for the pause of writes. The switchover is then cancelled
+    /// Cancel the switchover if the replica takes longer than this to catch up, or if writes are paused for longer than this
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = quorate_duration::parse)]
     pub timeout: Duration,
     /// Cancel an interrupted switchover, so that the source is the primary again

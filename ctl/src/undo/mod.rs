@@ -45,20 +45,22 @@ pub struct UndoArgs {
     /// Undo the changes of this revision or range of revisions, as `history` lists them
     #[arg(long, value_name = "FIRST[-LAST]", value_parser = text::parse_revisions)]
     revision: Option<RangeInclusive<i64>>,
-    /// Undo the changes after this last good revision: all changes up to --until, or else either the next write or the later deletions
+    /// The last good revision. With --until, all later changes up to that point are undone. Otherwise either the next write or the
+    /// later deletions are undone, whichever affects more keys
     #[arg(long, value_name = "REVISION", value_parser = text::parse_revision)]
     to_revision: Option<i64>,
     /// Like --to-revision, for a time such as 2027-01-31T12:00:00Z
     // A duration is not accepted, because a repeated command would then select other writes.
     #[arg(long, value_name = "TIME", value_parser = text::parse_time)]
     to_time: Option<Timestamp>,
-    /// The end of the mistake: undo all changes from --to-revision or --to-time up to here
+    /// Undo all changes after --to-revision or --to-time, up to this revision or time
     #[arg(long, value_name = "REVISION|TIME", conflicts_with = "revision", value_parser = text::parse_point)]
     until: Option<Point>,
     /// Undo only the deletions in the range, and keep the other writes between them
     #[arg(long)]
     only_deletions: bool,
-    /// Also replace conflicts that were written up to this revision [default: now, or the start of an earlier attempt]
+    /// Also overwrite keys that changed after the mistake, if they changed no later than this revision [default: now, or the start of
+    /// an earlier attempt]
     #[arg(long, value_name = "REVISION", num_args = 0..=1, require_equals = true, value_parser = text::parse_revision)]
     overwrite: Option<Option<i64>>,
     /// Bring back keys whose lease has ended, as permanent keys

@@ -32,7 +32,7 @@ Examples:
   kubectl quorate ctl orders -- get --prefix a    read and write data with the commands of quoratectl
   kubectl quorate etcdctl orders -- get --prefix a    run etcdctl from here, with the clients' certificate
   kubectl quorate history orders a/ --prefix      find out when keys were changed or deleted
-  kubectl quorate undo orders a/ --prefix --revision 42    undo that change while the cluster serves
+  kubectl quorate undo orders a/ --prefix --revision 42    undo that change without stopping the cluster
   kubectl quorate recover orders                  rebuild a cluster that has lost its quorum
   kubectl quorate switchover orders-standby       make a replica the primary, and the primary its replica
   kubectl quorate tx list                         list cross-cluster transactions, including those in doubt
@@ -240,7 +240,7 @@ quoratectl is built in. The command needs the same permissions as `kubectl quora
     },
     /// Show who changed a key or prefix, and when
     History(Box<crate::undo::HistoryCommand>),
-    /// Undo a mistaken write while the cluster serves
+    /// Undo a mistaken write without stopping the cluster
     Undo(Box<crate::undo::UndoCommand>),
     /// Show which prefixes take the most space
     Du(Box<crate::usage::DuCommand>),

@@ -59,7 +59,7 @@ pub struct LocalArgs {
     /// Port of 127.0.0.1 that serves the read-only web console, or 0 for a free port [default: no console]
     #[arg(long, value_name = "PORT")]
     pub console_port: Option<u16>,
-    /// The etcdctl to use in the suggested command [default: suggest curl]
+    /// Path of etcdctl, for the example command that is printed [default: print a curl command]
     #[arg(long, value_name = "PATH")]
     pub etcdctl: Option<PathBuf>,
     /// Delete the data of earlier runs in --data-dir first

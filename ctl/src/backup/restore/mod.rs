@@ -68,15 +68,16 @@ impl fmt::Display for Restored {
 /// The flags of every command that restores.
 #[derive(clap::Args, Clone, Copy, Default, Debug)]
 pub struct RestoreOptions {
-    /// Continue at least this many revisions above the backup. By default the revision is derived from the time, which
-    /// puts it above every revision that clients have seen. 0 turns that off, and is required to restore into etcd
+    /// Start the restored cluster at least this many revisions above the backup's revision. By default the new revision is derived from
+    /// the time, which puts it above every revision that clients have seen. 0 disables the increase, and is required to restore into
+    /// etcd
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(..=1 << 60))]
     pub bump_revision: Option<u64>,
     /// Restore into a cluster that has data. Keys and registers that are in the backup are replaced, and others remain. All
     /// leases, locks and watches end
     #[arg(long)]
     pub overwrite: bool,
-    /// List what the restore would change and end, without installing the backup
+    /// List what the restore would change or terminate, without installing the backup
     #[arg(long)]
     pub dry_run: bool,
     /// The hexadecimal ID of the cluster that the backup is from. Required to restore another cluster's data into a cluster that
@@ -89,8 +90,8 @@ pub struct RestoreOptions {
     /// Add the backup's settings to a cluster that is in use, unless the cluster has its own value
     #[arg(long)]
     pub add_settings: bool,
-    /// The target replaces the cluster that the backup is from, so it may write to the same transaction participants. Do not
-    /// use it for a copy
+    /// Confirm that the restored cluster replaces the cluster that the backup is from, and may therefore write to the same transaction
+    /// participants. Do not use this flag when restoring a copy
     #[arg(long)]
     pub confirm_participants: bool,
 }

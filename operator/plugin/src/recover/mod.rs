@@ -24,13 +24,14 @@ pub struct RecoverArgs {
     pub cluster: String,
     #[command(flatten)]
     source: SourceArgs,
-    /// Replace all data of a cluster that still serves with the selected backup. The cluster stops after the approval
+    /// Replace all data with the selected backup, even though the cluster still serves clients. The cluster stops once the recovery is
+    /// approved
     #[arg(long)]
     pub replace_data: bool,
     /// Allow a backup of another cluster, identified by the ID that the error message reports
     #[arg(long, value_name = "ID")]
     pub from_cluster: Option<String>,
-    /// Read a volume whose log is damaged up to the damage. The plan states what is lost
+    /// If a volume's log is damaged, recover the writes that precede the damage. The plan states what is lost
     #[arg(long)]
     pub accept_data_loss: bool,
     /// Members that are permanently down; their pods are not waited for, and their volumes are not read
