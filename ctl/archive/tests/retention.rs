@@ -54,7 +54,7 @@ fn the_last_base_before_the_retention_period_is_kept_with_all_later_objects() {
 }
 
 #[test]
-fn base_snapshots_are_removed_first_so_an_interruption_leaves_no_broken_recovery_window() {
+fn base_snapshots_are_removed_first_so_an_interruption_leaves_no_broken_restore_window() {
     let removed = [base(1), base(3), base(1).part(0), base(3).part(0), segment(1, 3), segment(3, 4)];
     assert_retention(0, &[base(5), segment(4, 6)], &removed);
 }
@@ -66,7 +66,7 @@ fn idle_time_counts_toward_the_retention_period() {
 }
 
 #[test]
-fn a_recovery_window_is_kept_until_its_end_is_older_than_the_retention_period() {
+fn a_restore_window_is_kept_until_its_end_is_older_than_the_retention_period() {
     let old = [base(1), segment(1, 4)];
     for timeline in [0, 1, 2] {
         let new = [base(8), segment(8, 10)].map(|name| on(timeline, name));
@@ -76,7 +76,7 @@ fn a_recovery_window_is_kept_until_its_end_is_older_than_the_retention_period() 
 }
 
 #[test]
-fn timelines_with_the_same_log_indexes_form_separate_recovery_windows() {
+fn timelines_with_the_same_log_indexes_form_separate_restore_windows() {
     let late = |name: ArchiveName| on(2, at(name.time_us + 20 * HOUR, name));
     assert_retention(5, &[late(base(2)), late(segment(2, 3))], &[base(1), segment(1, 9)]);
     // A segment without a base does not extend the window of another timeline.
@@ -86,7 +86,7 @@ fn timelines_with_the_same_log_indexes_form_separate_recovery_windows() {
 }
 
 #[test]
-fn a_segment_that_spans_the_first_base_snapshot_extends_the_recovery_window() {
+fn a_segment_that_spans_the_first_base_snapshot_extends_the_restore_window() {
     assert_retention(4, &[base(6), segment(1, 7), segment(7, 10)], &[base(3)]);
 }
 

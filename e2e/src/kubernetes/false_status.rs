@@ -23,13 +23,13 @@ pub struct WriteSample {
     pub has_operator: bool,
 }
 
-/// One attempt to restore a backup or recovery window that a resource's status reports as restorable.
+/// One attempt to restore a backup or restore window that a resource's status reports as restorable.
 #[derive(Debug, Clone)]
 pub struct RestoreSample {
     pub at_ms: u64,
-    /// Identifies the resource and the backup or recovery window that it reports as restorable.
+    /// Identifies the resource and the backup or restore window that it reports as restorable.
     pub claim: String,
-    /// How long the operator may take to detect that the backup or recovery window is lost.
+    /// How long the operator may take to detect that the backup or restore window is lost.
     pub limit_ms: u64,
     pub failure: Option<String>,
 }

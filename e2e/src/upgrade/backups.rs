@@ -73,7 +73,7 @@ pub async fn refuse_new_backup(args: &RollingArgs, source: &MixedCluster, held: 
     Ok(String::new())
 }
 
-/// Replays every recovery window of an archive that was read from members of both releases, and compares the state at the end of each
+/// Replays every restore window of an archive that was read from members of both releases, and compares the state at the end of each
 /// window with the cluster.
 pub async fn replay_archive(
     repository: &DirectoryRepository,
@@ -85,7 +85,7 @@ pub async fn replay_archive(
     archiver.stop().await?;
     let windows = repository.windows().await?;
     for window in &windows {
-        let end = window["toRevision"].as_i64().context("a recovery window has no toRevision")?;
+        let end = window["toRevision"].as_i64().context("a restore window has no toRevision")?;
         if end < revision {
             repository.fetch(&[&format!("--to-revision={end}")]).await?;
         }

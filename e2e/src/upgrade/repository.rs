@@ -59,7 +59,7 @@ impl DirectoryRepository {
         Ok(self.run(&["list"]).await?["windows"].as_array().cloned().unwrap_or_default())
     }
 
-    /// Waits until `revision` is archived, and returns the recovery window that contains it.
+    /// Waits until `revision` is archived, and returns the restore window that contains it.
     pub async fn wait_for_revision(&self, revision: i64) -> Result<Value> {
         eventually(&format!("revision {revision} to be archived"), async || {
             let found =

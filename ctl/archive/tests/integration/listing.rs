@@ -40,7 +40,7 @@ fn a_restore_target_needs_an_earlier_base_snapshot_and_may_lie_in_an_idle_period
 }
 
 #[test]
-fn a_log_gap_ends_the_recovery_window_and_the_next_base_snapshot_starts_a_new_one() {
+fn a_log_gap_ends_the_restore_window_and_the_next_base_snapshot_starts_a_new_one() {
     let other_timeline = ArchiveName { timeline: 2, ..segment(4, 5) };
     let mut listing = listing(&[base(2), segment(2, 4), other_timeline, segment(5, 9)]);
     assert_eq!(bases(&listing, Revision(4)), Ok(vec![2]));

@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shortened_recovery_window_counts_as_data_loss_unless_retention_caused_it() {
+    fn a_shortened_restore_window_counts_as_data_loss_unless_retention_caused_it() {
         let name = |index, kind| ArchiveName { timeline: 1, index, time_us: index, revision: 1, kind };
         let (base, after) = (ArchiveObjectKind::Base, |after| ArchiveObjectKind::Segment { after });
         let names = [name(10, base), name(50, after(10)), name(50, base), name(90, after(50))];

@@ -10,7 +10,7 @@ use super::{ArchiveRig, all_keys, connect, files_below, put};
 const SHORT_LOG: [&str; 2] = ["--snapshot-count=5", "--snapshot-catchup-entries=2"];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_archivers_keep_one_recovery_window_while_leaders_are_frozen_and_killed() {
+async fn two_archivers_keep_one_restore_window_while_leaders_are_frozen_and_killed() {
     let (mut cluster, rig) = (Testbed::start(3, &SHORT_LOG), ArchiveRig::new());
     let archivers = ["--max-lag 1s", "--max-lag 2s"].map(|flags| {
         let archiver = rig.archive(&cluster.endpoints(), flags);
@@ -41,7 +41,7 @@ async fn two_archivers_keep_one_recovery_window_while_leaders_are_frozen_and_kil
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_truncated_log_or_a_rolled_back_volume_starts_a_new_recovery_window() {
+async fn a_truncated_log_or_a_rolled_back_volume_starts_a_new_restore_window() {
     let (mut cluster, rig) = (Testbed::start(1, &SHORT_LOG), ArchiveRig::new());
     let (client, endpoints) = (connect(&cluster).await, cluster.endpoints());
     let archived = put(&client, "archived").await;
@@ -70,7 +70,7 @@ async fn a_truncated_log_or_a_rolled_back_volume_starts_a_new_recovery_window() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_or_missing_segment_fails_restores_until_a_new_recovery_window_starts() {
+async fn a_damaged_or_missing_segment_fails_restores_until_a_new_restore_window_starts() {
     let (cluster, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
     let (client, archiver) = (connect(&cluster).await, rig.archive(&cluster.endpoints(), "--max-lag 1s"));
     for key in ["a", "b", "c"] {

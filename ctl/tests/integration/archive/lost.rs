@@ -68,22 +68,22 @@ async fn check_window_after(pattern: &str, damage: Damage, restarts: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_recovery_window_starts_after_all_archive_objects_are_deleted() {
+async fn a_new_restore_window_starts_after_all_archive_objects_are_deleted() {
     check_window_after("/log/", delete, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_recovery_window_starts_after_part_of_the_base_snapshot_is_deleted() {
+async fn a_new_restore_window_starts_after_part_of_the_base_snapshot_is_deleted() {
     check_window_after(".part-", delete, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_recovery_window_starts_after_a_segment_is_deleted() {
+async fn a_new_restore_window_starts_after_a_segment_is_deleted() {
     check_window_after("-3.after-", delete, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_recovery_window_starts_after_a_segment_is_truncated() {
+async fn a_new_restore_window_starts_after_a_segment_is_truncated() {
     check_window_after("-3.after-", truncate, false).await;
 }
 

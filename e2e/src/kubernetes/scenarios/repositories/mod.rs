@@ -101,7 +101,7 @@ pub async fn undo_without_quota(suite: &Cluster) -> Result<String> {
     schedule["spec"]["archive"] = json!({"maxLag": "2s"});
     site.apply(&[&super::common::beside("orders", 1, json!({})), &schedule]).await?;
     site.connect("orders").await?;
-    // Wait for the archiver's first snapshot, because an earlier write would be outside the recovery window.
+    // Wait for the archiver's first snapshot, because an earlier write would be outside the restore window.
     site.reason(SCHEDULE, "Archiving", "UpToDate").await?;
     undo["spec"]["backup"]["toRevision"] = json!(site.archived(SCHEDULE, &["put", "order/1", "kept"]).await?);
     let quota = super::common::limit_claims(&site.cluster).await?;

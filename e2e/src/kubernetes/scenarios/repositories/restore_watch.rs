@@ -1,4 +1,4 @@
-//! Repeatedly takes every backup and recovery window in the bucket that a status reports as restorable, and restores it on this
+//! Repeatedly takes every backup and restore window in the bucket that a status reports as restorable, and restores it on this
 //! machine.
 
 use std::path::PathBuf;
@@ -59,7 +59,7 @@ impl RestoreWatch {
     }
 }
 
-/// Returns the backups and recovery windows that a ConsistentBackup or a schedule reports as restorable, each with the `fetch` flag
+/// Returns the backups and restore windows that a ConsistentBackup or a schedule reports as restorable, each with the `fetch` flag
 /// that selects it.
 fn claims(status: &Value) -> Vec<(String, String)> {
     let mut claims = Vec::new();

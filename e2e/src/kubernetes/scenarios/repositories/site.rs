@@ -164,7 +164,7 @@ impl BackupSite {
             .collect())
     }
 
-    /// Writes to the cluster `orders`, and waits until the schedule's recovery window includes the write. Returns its revision.
+    /// Writes to the cluster `orders`, and waits until the schedule's restore window includes the write. Returns its revision.
     pub async fn archived(&self, schedule: &str, write: &[&str]) -> Result<i64> {
         let response: Value = serde_json::from_str(&self.etcdctl("orders", &[write, &["-w", "json"]].concat()).await?)?;
         let revision = response["header"]["revision"].as_i64().context("the response has no revision")?;
