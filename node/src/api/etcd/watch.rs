@@ -4,7 +4,6 @@
 //! beyond its event queue.
 
 mod batching;
-mod pacing;
 mod permissions;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -21,7 +20,7 @@ use quorate_state::command::FROM_KEY;
 use quorate_state::quota::Resource;
 use quorate_state::{Event, KeyRange, StateError};
 use tokio::sync::watch;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::api::middleware::budgeted::ClientContext;
@@ -38,7 +37,6 @@ use crate::mailbox::channels::{EventBatch, value_bytes};
 use crate::replica::journal::unix_us;
 use crate::system::memory::budget::{BudgetKind, Reservation};
 use batching::{keep_bytes, parts};
-use pacing::ResponsePace;
 use permissions::WatchPermissions;
 
 /// The watch ID of responses that belong to no watcher.
@@ -146,9 +144,6 @@ struct Session {
     behind: VecDeque<(WatcherKey, i64)>,
     /// An item that was taken from the queue but could not be joined to the previous response.
     held: Option<QueuedItem>,
-    pace: ResponsePace,
-    /// While this is set, the stream finishes its current pass over the event queue, but does not begin another pass.
-    paused_until: Option<Instant>,
     /// The store revision at the time of an unanswered progress request.
     progress_wanted: Option<i64>,
     moves: watch::Receiver<i64>,
@@ -197,8 +192,6 @@ impl Session {
             encoding: client.response_encoding,
             behind: VecDeque::new(),
             held: None,
-            pace: ResponsePace::default(),
-            paused_until: None,
             progress_wanted: None,
             moves,
             ticks,
@@ -247,10 +240,9 @@ impl Session {
         }
     }
 
-    /// Builds responses until the outbox is full or the deadline passes. Returns true if no work is left, or if the remaining work must
-    /// wait until a rate-limiting pause ends.
+    /// Builds responses until the outbox is full or the deadline passes. Returns true if no work is left.
     fn fill_outbox(&mut self, deadline: Instant) -> Result<bool, Status> {
-        let (mut may_have_requests, mut now) = (true, Instant::now());
+        let mut may_have_requests = true;
         while !self.outbox.is_full() && self.permissions.unconfirmed.is_none() {
             // Requests go first, so that a cancellation does not wait behind a backlog of events.
             if may_have_requests && self.has_requests && !self.is_progress_queued {
@@ -259,37 +251,24 @@ impl Session {
                     None => may_have_requests = false,
                 }
             }
-            self.paused_until = self.pace.pause(now);
-            match self.held.take().or_else(|| self.pop()) {
-                Some(item) => self.deliver(item, now)?,
+            match self.held.take().or_else(|| self.sink.pop()) {
+                Some(item) => self.deliver(item)?,
                 None if self.behind.is_empty() && !(may_have_requests && self.has_requests) => return Ok(true),
                 None => {}
             }
             self.catch_up()?;
-            now = Instant::now();
-            if now >= deadline {
+            if Instant::now() >= deadline {
                 break;
             }
         }
         Ok(false)
     }
 
-    fn pop(&self) -> Option<QueuedItem> {
-        if self.paused_until.is_some() { self.sink.pop_in_round() } else { self.sink.pop() }
-    }
-
     async fn wait(&mut self) -> Result<Woken, Status> {
         let needs_ticks = self.needs_leader || self.notified_watchers > 0 || self.permissions.checked_at.is_some();
-        let (sink, paused_until) = (&self.sink, self.paused_until);
-        let may_pop = async move {
-            match paused_until {
-                Some(end) => sleep_until(end).await,
-                None => sink.pushed().await,
-            }
-        };
         Ok(tokio::select! {
             request = self.requests.message(), if self.has_requests => Woken::Request(request?),
-            () = may_pop => Woken::Pushed,
+            () = self.sink.pushed() => Woken::Pushed,
             Ok(()) = self.moves.changed(), if self.progress_wanted.is_some() => Woken::Moved,
             _ = self.ticks.tick(), if needs_ticks => Woken::Tick,
         })
@@ -449,12 +428,11 @@ impl Session {
         pb::WatchResponse { header: Some(self.api.header(revision)), watch_id, ..Default::default() }
     }
 
-    fn deliver(&mut self, item: QueuedItem, now: Instant) -> Result<(), Status> {
+    fn deliver(&mut self, item: QueuedItem) -> Result<(), Status> {
         match item {
             QueuedItem::Events { watcher: key, batch, span } => {
                 let Some(watcher) = self.watchers.get(&key) else { return Ok(()) };
                 let mut events = watcher.pick(&batch, span).collect();
-                self.pace.add_response(now);
                 self.join(key, &mut events);
                 self.send(key, events)?;
             }
@@ -483,7 +461,7 @@ impl Session {
         let bytes = |events: &[Event]| events.iter().map(value_bytes).sum::<usize>();
         let mut weight = bytes(events);
         while events.len() < EVENTS_AT_ONCE && weight < RESPONSE_BYTES {
-            match self.pop() {
+            match self.sink.pop() {
                 Some(QueuedItem::Events { watcher: same, batch, span }) if same == watcher => {
                     let before = events.len();
                     events.extend(self.watchers[&watcher].pick(&batch, span));
@@ -517,8 +495,10 @@ impl Session {
         for event in &mut events {
             event.replaced = event.replaced.take().filter(|_| prev_kv).or_else(|| view.as_ref()?.prev_kv(event));
         }
-        self.api.record_events(&watcher.range, &events);
-        for part in parts(events, RESPONSE_BYTES.min(bytes_max), fragment) {
+        let count = events.len();
+        let parts = parts(events, RESPONSE_BYTES.min(bytes_max), fragment);
+        self.api.record_events(&watcher.range, count, parts.iter().map(|part| part.bytes).sum());
+        for part in parts {
             let mut response = self.response(id, part.events.last().map_or(0, Event::revision));
             response.fragment = part.is_fragment;
             self.write(&response, part.events);

@@ -14,11 +14,10 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use prost::Message;
 use quorate_proto::etcdserverpb::RangeRequest;
-use quorate_state::{Caller, Event, KeyRange};
+use quorate_state::{Caller, KeyRange};
 use tonic::{Code, Status};
 
 use super::wire_fields::{WireValue, fields};
-use crate::api::response::wire::event_bytes;
 use crate::api::{Api, RequestLogs};
 use crate::features::load::{LoadSample, LoadService};
 use crate::tls::ConnectionOrigin;
@@ -309,9 +308,9 @@ impl Api {
     }
 
     /// Accounts for the events that are sent to one watcher of the current stream.
-    pub(crate) fn record_events(&self, range: &KeyRange, events: &[Event]) {
+    pub(crate) fn record_events(&self, range: &KeyRange, events: usize, bytes: usize) {
         let Some(open) = self.2.as_ref().filter(|open| open.recorder.load.is_enabled()) else { return };
-        let (bytes, keys_visited) = (events.iter().map(event_bytes).sum::<usize>() as u64, events.len() as u64);
+        let (bytes, keys_visited) = (bytes as u64, events as u64);
         let record = open.lock();
         open.recorder.load.record(&LoadSample { bytes, keys_visited, ..record.sample(&range.key, &range.range_end) });
     }

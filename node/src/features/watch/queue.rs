@@ -119,12 +119,6 @@ impl Sink {
         queue.pop()
     }
 
-    /// Takes the next item of the current round. Items that were pushed after the round began stay queued.
-    pub fn pop_in_round(&self) -> Option<QueuedItem> {
-        let mut queue = self.lock();
-        if queue.round == 0 { None } else { queue.pop() }
-    }
-
     /// Waits until an item has been pushed since the last call. Only one task may wait.
     pub async fn pushed(&self) {
         self.wake.notified().await;
@@ -185,11 +179,10 @@ mod tests {
             assert!(sink.offer(watcher, &batches[at], 0..0, 0));
         }
         assert_eq!(sink.lock().bytes, 200);
-        assert!(sink.pop_in_round().is_none(), "no round has begun");
         assert_eq!(sink.pop().map(watcher_and_revision), Some((7, 1)));
         assert!(sink.offer(9, &batches[1], 0..0, 0));
         assert_eq!(sink.lock().bytes, 300);
-        let rest: Vec<_> = std::iter::from_fn(|| sink.pop_in_round()).map(watcher_and_revision).collect();
+        let rest: Vec<_> = std::iter::from_fn(|| sink.pop()).take(3).map(watcher_and_revision).collect();
         assert_eq!(rest, [(7, 2), (8, 1), (8, 2)]);
         assert_eq!(sink.lock().bytes, 100);
         assert_eq!(sink.pop().map(watcher_and_revision), Some((9, 2)));

@@ -7,6 +7,8 @@ use crate::api::response::wire::event_bytes;
 #[derive(PartialEq, Debug)]
 pub(super) struct Part {
     pub events: Vec<Event>,
+    /// The encoded size of the events.
+    pub bytes: usize,
     /// Whether the next response continues the same revision.
     pub is_fragment: bool,
 }
@@ -20,14 +22,14 @@ pub(super) fn parts(events: Vec<Event>, bytes_max: usize, may_split: bool) -> Ve
         let weight = event_bytes(&event);
         let is_new = part.last().is_none_or(|last: &Event| last.revision() != event.revision());
         if !part.is_empty() && bytes + weight > bytes_max && (is_new || may_split) {
-            all.push(Part { events: std::mem::take(&mut part), is_fragment: !is_new });
+            all.push(Part { events: std::mem::take(&mut part), bytes, is_fragment: !is_new });
             bytes = 0;
         }
         bytes += weight;
         part.push(event);
     }
     if !part.is_empty() {
-        all.push(Part { events: part, is_fragment: false });
+        all.push(Part { events: part, bytes, is_fragment: false });
     }
     all
 }
