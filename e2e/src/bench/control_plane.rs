@@ -81,7 +81,9 @@ pub fn run(options: &ControlPlaneOptions, programs: &BenchPrograms) -> Result<()
         }
         rounds.push(pair);
     }
-    println!("{} keys, median of {} paired rounds against {}", options.keys, options.rounds, servers[1].display());
+    let keys = if rows == [MEMORY] { options.memory_keys } else { options.keys };
+    let other = servers[1].file_name().unwrap_or_default().display();
+    println!("{keys} keys, median of {} paired rounds against {other}", options.rounds);
     println!("{:<18}{:>10}{:>10}{:>7}{:>10}{:>10}{:>7}", "row", "ours", "other", "ratio", "CPU ours", "other", "ratio");
     let overhead = rows.contains(&MEMORY).then_some(&KEY_OVERHEAD);
     for (at, row) in rows.iter().chain(overhead).enumerate() {
