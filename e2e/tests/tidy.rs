@@ -247,25 +247,43 @@ fn top_level_entries_match_the_documented_repository_layout() {
     }
 }
 
-/// Words that comments must not use, because they obscure who acts or replace a standard term. Each is paired with advice on what to
-/// write instead.
-const RETIRED_WORDS: [(&str, &str); 9] = [
-    ("nobody", "name the actor, as in `no member`"),
-    ("somebody", "name the actor"),
-    ("anybody", "name the actor"),
-    ("everybody", "name the actor"),
-    ("whoever", "name the actor"),
-    ("anew", "write `again`, `re-create` or `reconnect`"),
-    ("for good", "write `permanently`"),
-    ("in vain", "write `timed out` or `failed`"),
-    ("doomed", "say what will happen"),
+/// Where a retired word is rejected.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WordScope {
+    Comments,
+    Identifiers,
+    Both,
+}
+
+/// Words that obscure who acts or replace a standard term, with where they are rejected and what to use instead.
+const RETIRED_WORDS: [(&[&str], WordScope, &str); 14] = [
+    (&["nobody", "somebody", "anybody", "everybody", "whoever"], WordScope::Comments, "the name of the actor"),
+    (&["for good"], WordScope::Comments, "`permanently`"),
+    (&["in vain"], WordScope::Comments, "`timed out` or `failed`"),
+    (&["told", "tell", "tells", "teller"], WordScope::Identifiers, "report"),
+    (&["authority", "authorities"], WordScope::Identifiers, "ca"),
+    (&["plane", "planes"], WordScope::Identifiers, "listener"),
+    (&["speak", "speaks", "spoken"], WordScope::Identifiers, "support"),
+    (&["look", "looks", "looked", "looking"], WordScope::Identifiers, "check or poll"),
+    (&["news"], WordScope::Identifiers, "notification"),
+    (&["room"], WordScope::Identifiers, "capacity or space"),
+    (&["patience", "patient", "patiently", "impatient"], WordScope::Identifiers, "timeout"),
+    (&["desk", "keeper", "keepers", "stranger", "strangers"], WordScope::Identifiers, "a name that says what it does"),
+    (&["anew"], WordScope::Both, "`again`, `re-create` or `reconnect`"),
+    (&["doomed"], WordScope::Both, "words that say what will happen"),
 ];
+
+/// The words that are rejected in `scope`, each with what to use instead.
+fn retired_words(scope: WordScope) -> impl Iterator<Item = (&'static str, &'static str)> {
+    let rows = RETIRED_WORDS.into_iter().filter(move |(_, rejected, _)| [scope, WordScope::Both].contains(rejected));
+    rows.flat_map(|(words, _, term)| words.iter().map(move |word| (*word, term)))
+}
 
 fn retired_word(line: &str) -> Option<(&'static str, &'static str)> {
     let (_, comment) = line.split_once("// ").or_else(|| line.split_once("//! "))?;
     let words: Vec<&str> = comment.split(|c: char| !c.is_alphanumeric() && !"_`".contains(c)).collect();
     let text = format!(" {} ", words.join(" ").to_lowercase());
-    RETIRED_WORDS.into_iter().find(|(word, _)| text.contains(&format!(" {word} ")))
+    retired_words(WordScope::Comments).find(|(word, _)| text.contains(&format!(" {word} ")))
 }
 
 #[test]
@@ -279,26 +297,13 @@ fn comments_use_no_deprecated_terminology() {
         let text = std::fs::read_to_string(&file).expect("source files are text");
         for (number, line) in text.lines().enumerate() {
             let place = || format!("{}:{}", file.display(), number + 1);
-            found.extend(retired_word(line).map(|(word, remedy)| format!("{} has `{word}`: {remedy}", place())));
+            found.extend(retired_word(line).map(|(word, term)| format!("{} has `{word}`: use {term}", place())));
         }
     }
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
-/// Words that no identifier may contain, each with the term to use instead.
-const RETIRED_IN_IDENTIFIERS: [(&[&str], &str); 9] = [
-    (&["told", "tell", "tells", "teller"], "report"),
-    (&["authority", "authorities"], "ca"),
-    (&["plane", "planes"], "listener"),
-    (&["speak", "speaks", "spoken"], "support"),
-    (&["look", "looks", "looked", "looking"], "check or poll"),
-    (&["news"], "notification"),
-    (&["room"], "capacity or space"),
-    (&["patience", "patient", "patiently", "impatient"], "timeout"),
-    (&["desk", "keeper", "keepers", "doomed", "stranger", "strangers", "anew"], "a name that says what it does"),
-];
-
-/// Exceptions to `RETIRED_IN_IDENTIFIERS`: standard terms, third-party names and public names that contain a forbidden word. They are
+/// Identifiers that may contain one of the `RETIRED_WORDS`: standard terms, third-party names and public names. They are
 /// written in lower case and without underscores.
 const ALLOWED_IN_IDENTIFIERS: [&str; 7] =
     ["controlplane", "lookup", "lookedup", "authoritykeyidentifier", "authorityheader", "tlsplane", "nottold"];
@@ -317,8 +322,7 @@ fn retired_in(identifier: &str) -> Option<&'static str> {
         snake_case.extend((c.is_uppercase() && previous.is_lowercase()).then_some('_'));
         snake_case.push(c.to_ascii_lowercase());
     }
-    let found =
-        RETIRED_IN_IDENTIFIERS.into_iter().find(|(words, _)| snake_case.split('_').any(|word| words.contains(&word)));
+    let found = retired_words(WordScope::Identifiers).find(|(word, _)| snake_case.split('_').any(|part| part == *word));
     found.map(|(_, term)| term)
 }
 
