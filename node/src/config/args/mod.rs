@@ -137,7 +137,8 @@ pub struct Args {
     /// a machine is paused
     #[arg(long)]
     pub lease_reads: bool,
-    /// Number of log entries between two checkpoints. Above 1 GiB of data, a checkpoint also waits for writes of 1/64 of the excess
+    /// Number of log entries between two checkpoints. A larger store is checkpointed less often: for every 64 MiB of data above 1 GiB, 1 MiB
+    /// must have been written since the last checkpoint
     #[arg(long, default_value_t = SNAPSHOT_COUNT_DEFAULT)]
     pub snapshot_count: u64,
     /// Number of log entries kept after a checkpoint, so that slow followers can catch up without a snapshot
