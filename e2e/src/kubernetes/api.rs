@@ -7,6 +7,8 @@ use futures::AsyncBufRead;
 use kube::{Client, Config};
 use serde_json::Value;
 
+/// A query parameter that lets the API server answer a list from its cache, without a request to etcd.
+pub const FROM_CACHE: &str = "resourceVersion=0";
 /// The timeout of a read request. A healthy API server responds much sooner.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 /// How long reads are retried, because a busy API server can be briefly unresponsive.

@@ -22,7 +22,7 @@ pub const NAME: &str = "orders";
 /// outage and few enough to verify after each scenario.
 const WRITER_PAUSE_MS: u32 = 30;
 /// The writers' pause without `--all`. It is longer because members in a debug build need a whole CPU core for 100 writes per second.
-const SLOW_WRITER_PAUSE_MS: u32 = 200;
+const SLOW_WRITER_PAUSE_MS: u32 = 400;
 
 pub struct Cluster {
     pub args: KubernetesArgs,

@@ -12,7 +12,7 @@ use k8s_openapi::jiff::Timestamp;
 use tokio::io::AsyncWriteExt;
 use tokio::task::{JoinHandle, JoinSet};
 
-use super::api::{KubeApi, is_code};
+use super::api::{FROM_CACHE, KubeApi, is_code};
 use super::timeline::{self, LOG_ENDED, MemberEvent};
 
 /// Interval for discovering new pods. It is shorter than the time that a member needs to become leader.
@@ -65,7 +65,7 @@ pub struct Follower {
 impl Follower {
     pub fn start(api: KubeApi, selector: &str, dir: &Path) -> Result<Follower> {
         std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
-        let path = format!("/api/v1/pods?labelSelector={selector}");
+        let path = format!("/api/v1/pods?labelSelector={selector}&{FROM_CACHE}");
         let leaders = Leaders::default();
         let _discovery = JoinSet::from_iter([discover_pods(api, path, dir.to_path_buf(), leaders.clone())]);
         Ok(Follower { dir: dir.to_path_buf(), leaders, _discovery })

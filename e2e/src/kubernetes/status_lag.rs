@@ -8,12 +8,13 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
+use super::KubernetesArgs;
+use super::api::{FROM_CACHE, KubeApi};
 use super::cluster::{NAME, text};
 use super::follow::{Leaders, Leading};
-use super::{KubernetesArgs, api::KubeApi};
 
 /// The poll interval, which limits the precision of the measurements.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The worst delay of each kind so far, in milliseconds.
 #[derive(Debug, Default, Clone)]
@@ -60,7 +61,7 @@ impl StatusLag {
 
 async fn watch(api: KubeApi, namespace: String, leaders: Leaders, delays: Arc<Mutex<Delays>>) {
     let resource = format!("/apis/quorate.dev/v1alpha1/namespaces/{namespace}/consistentclusters/{NAME}");
-    let pods = format!("/api/v1/namespaces/{namespace}/pods?labelSelector=quorate.dev/cluster={NAME}");
+    let pods = format!("/api/v1/namespaces/{namespace}/pods?labelSelector=quorate.dev/cluster={NAME}&{FROM_CACHE}");
     // The start time of each current discrepancy, by kind and subject.
     let mut untrue: BTreeMap<(&'static str, String), Instant> = BTreeMap::new();
     let mut seen = Instant::now();

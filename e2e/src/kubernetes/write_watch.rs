@@ -10,7 +10,7 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 
 use super::KubernetesArgs;
-use super::api::KubeApi;
+use super::api::{FROM_CACHE, KubeApi};
 use super::cluster::{condition, text};
 use super::false_status::WriteSample;
 
@@ -52,7 +52,7 @@ async fn sample_all(api: &KubeApi, args: &KubernetesArgs, origin: Instant) -> Re
     let mut renewals = leases.iter().filter_map(|lease| text(lease, "/spec/renewTime").parse::<Timestamp>().ok());
     let has_operator = renewals.any(|time| Timestamp::now().duration_since(time).as_secs() < LEASE_AGE_MAX_SECONDS);
     let mut samples = Vec::new();
-    for pod in api.items("/api/v1/pods?labelSelector=app").await? {
+    for pod in api.items(&format!("/api/v1/pods?labelSelector=app&{FROM_CACHE}")).await? {
         // Scenarios that have their own namespace derive its name from the suite's namespace.
         if text(&pod, "/metadata/namespace").starts_with(&args.namespace)
             && let Ok(sample) = sample(api, &pod, origin, has_operator).await

@@ -35,7 +35,10 @@ pub fn unit_tests() -> Result<()> {
     let mut programs = test_programs()?;
     programs.retain(|program| PURE_PACKAGES.contains(&program.package.as_str()));
     programs.sort_by_key(|program| PURE_PACKAGES.iter().position(|package| *package == program.package));
-    run_all(programs, |_| cmd::processors()).and(cmd::run(BuildProfile::Test.cargo("test")?.args(["--doc", "--quiet"])))
+    std::thread::scope(|scope| {
+        let examples = scope.spawn(|| cmd::run(BuildProfile::Test.cargo("test")?.args(["--doc", "--quiet"])));
+        run_all(programs, |_| cmd::processors()).and(examples.join().expect("running Cargo does not panic"))
+    })
 }
 
 /// The tests of all other packages. They start servers and spend most of their time waiting for them.

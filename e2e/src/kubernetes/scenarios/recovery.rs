@@ -40,7 +40,7 @@ impl<'a> Drill<'a> {
             .apply(&json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": drill.writer}, "data": data}))
             .await?;
         cluster
-            .writer_pod(&drill.writer, &format!("https://{name}:2379"), Some(&drill.writer), &["--pause-ms=100"])
+            .writer_pod(&drill.writer, &format!("https://{name}:2379"), Some(&drill.writer), &["--pause-ms=300"])
             .await?;
         Ok(drill)
     }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::common::{beside, edit, object, up};
 use super::issuer::{self, FakeIssuer, Lifetime};
-use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, condition, conditions, text};
+use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, WRITER, condition, conditions, text};
 use crate::poll;
 
 /// The kubelet takes up to 90 seconds to update a mounted Secret, and a CA rotation needs three updates.
@@ -146,8 +146,11 @@ pub async fn damaged(cluster: &Cluster) -> Result<String> {
         Ok(())
     })
     .await?;
-    // The kubelet may have mounted the corrupted Secret, and can take over a minute to refresh it.
+    let since = Instant::now();
     poll::until("etcdctl to work with the reissued key", LIMIT, POLL, async || {
+        // The kubelet may have mounted the corrupted Secret. It refreshes the files when the pod changes, and otherwise once a minute.
+        let annotation = format!("refreshed-after-ms={}", since.elapsed().as_millis());
+        cluster.mine(&["annotate", "pod", WRITER, "--overwrite", &annotation]).await?;
         cluster.etcdctl(&["put", "from", "a pod"]).await
     })
     .await?;
