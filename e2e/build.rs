@@ -28,7 +28,8 @@ const FILES: [&str; 19] = [
     "quorate/v1/replica.proto",
 ];
 
-/// Messages with passwords, hashes or tokens. `quorate-proto` implements `Debug` for them.
+/// Messages that contain passwords, hashes or tokens. `Debug` is not derived for them, because `quorate-proto` provides its own
+/// implementation.
 const SECRET: [&str; 5] = [
     ".authpb.User",
     ".etcdserverpb.AuthenticateRequest",

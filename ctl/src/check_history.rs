@@ -12,7 +12,7 @@ use crate::OutputFormat;
 #[derive(Args, Debug)]
 #[command(after_help = "Exits with 0 if the history is valid, 1 if it has a violation, and 2 if it cannot be checked.")]
 pub(crate) struct HistoryArgs {
-    /// One JSON value per line
+    /// The file to check, with one JSON value per line
     file: String,
     /// Also check that the fencing tokens written to this key never decrease
     #[arg(long, value_name = "KEY")]

@@ -55,7 +55,7 @@ pub struct Quoratectl {
     pub connection: ConnectionArgs,
     #[command(subcommand)]
     command: CtlCommand,
-    /// Where `history` and `undo` read the archive if no repository is given.
+    /// The source from which `history` and `undo` read the log archive if no repository is given.
     #[arg(skip)]
     pub remote_archive: Option<Box<dyn RemoteArchive>>,
 }
@@ -66,7 +66,7 @@ enum CtlCommand {
     Get(kv::GetArgs),
     /// Write a key
     Put(kv::PutArgs),
-    /// Delete a key or a range of keys, and print their number
+    /// Delete a key or a range of keys, and print the number of deleted keys
     Del(kv::DelArgs),
     /// Run conditions and operations atomically in one cluster
     Txn(kv::TxnArgs),
@@ -111,9 +111,9 @@ enum CtlCommand {
     /// Keep a replica of a cluster, and switch over or fail over to it
     #[command(subcommand)]
     Replica(Box<ReplicaSubcommand>),
-    /// Move from a running etcd cluster to this cluster, or back
+    /// Migrate from a running etcd cluster to this cluster, or back to etcd
     Migrate(Box<MigrateArgs>),
-    /// Check a recorded history for consistency violations
+    /// Check a recorded history of client calls for consistency violations
     CheckHistory(check_history::HistoryArgs),
     /// Print a shell completion script
     Completion { shell: clap_complete::Shell },

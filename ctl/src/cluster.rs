@@ -18,7 +18,7 @@ use crate::output::hex;
 pub(crate) enum ClusterCommand {
     /// Show each endpoint's role. Fails if one is unreachable or reports an error
     Status,
-    /// List members, or replace those of a standalone cluster
+    /// List members, or add, promote and remove the members of a standalone cluster
     #[command(subcommand)]
     Member(MemberCommand),
     /// List or clear alarms

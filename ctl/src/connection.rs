@@ -12,11 +12,11 @@ use crate::usage::UsageError;
 
 const HEADING: &str = "Connection";
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
-/// How long a call waits for a primary cluster: long enough for a switchover, and short enough that addressing a replica cluster by
-/// mistake fails quickly.
+/// How long a call that reaches only a replica cluster waits for a primary cluster. The time is long enough for a switchover, but short
+/// enough that addressing a replica cluster by mistake fails quickly.
 const PRIMARY_WAIT: Duration = Duration::from_secs(3);
 
-// Values are strings because an empty environment variable counts as unset.
+// The fields are unparsed strings, so that an empty environment variable can be treated as unset.
 #[derive(Args, Clone, Default)]
 pub struct ConnectionArgs {
     /// Client URLs, comma-separated [default: those in --secret-dir, or 127.0.0.1:2379]
@@ -41,7 +41,7 @@ pub struct ConnectionArgs {
     #[arg(long, global = true, help_heading = HEADING, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", value_name = "BOOL")]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     pub insecure_skip_tls_verify: Option<bool>,
-    /// With false, endpoints without a scheme always use TLS
+    /// If set to false, endpoints without a scheme always use TLS
     #[arg(long, global = true, help_heading = HEADING, env = "ETCDCTL_INSECURE_TRANSPORT", value_name = "BOOL")]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     pub insecure_transport: Option<bool>,
@@ -60,7 +60,7 @@ pub struct ConnectionArgs {
     /// Ping a member that has sent nothing for this long [default: 2s]
     #[arg(long, global = true, help_heading = HEADING, env = "ETCDCTL_KEEPALIVE_TIME", value_name = "DURATION")]
     pub keepalive_time: Option<String>,
-    /// Fail over if a ping takes longer [default: 5s]
+    /// Fail over to another member if a ping is not answered within this time [default: 5s]
     #[arg(long, global = true, help_heading = HEADING, env = "ETCDCTL_KEEPALIVE_TIMEOUT", value_name = "DURATION")]
     pub keepalive_timeout: Option<String>,
     /// The CA, certificate and key to use if no flag sets them. The kubectl plugin reads these from a Secret.
@@ -113,7 +113,7 @@ impl ConnectionArgs {
             default_to_tls: self.insecure_transport == Some(false),
             dial_timeout: duration("dial-timeout", &self.dial_timeout)?.unwrap_or(defaults.dial_timeout),
             keepalive_time: duration("keepalive-time", &self.keepalive_time)?.unwrap_or(defaults.keepalive_time),
-            // Longer than the library's default, because a ping can queue behind a backup.
+            // This default is longer than the client library's, because a ping can be queued behind a backup transfer.
             keepalive_timeout: duration("keepalive-timeout", &self.keepalive_timeout)?
                 .unwrap_or(Duration::from_secs(5)),
         })
@@ -145,7 +145,7 @@ impl ConnectionArgs {
         Ok(Connection::open(config).await?)
     }
 
-    /// A client with `--command-timeout`.
+    /// Connects and returns a client whose timeout is `--command-timeout`.
     pub async fn client(&self) -> Result<Client> {
         let timeout = duration("command-timeout", &self.command_timeout)?;
         let client = Client::from(self.connect().await?);

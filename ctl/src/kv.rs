@@ -64,7 +64,7 @@ impl GetArgs {
 pub(crate) struct PutArgs {
     #[arg(value_name = "KEY")]
     name: OsString,
-    /// [default: standard input, unchanged]
+    /// The value to write [default: standard input, read verbatim]
     #[arg(allow_negative_numbers = true)]
     value: Option<OsString>,
     /// Delete the key when this lease ends
@@ -115,7 +115,7 @@ impl DelArgs {
 #[derive(Args, Debug)]
 #[command(after_help = format!("{}\n\nExample:\n  quoratectl txn if stock=5 put stock=4 else get stock", operations::HELP))]
 pub(crate) struct TxnArgs {
-    /// Conditions and operations. Operations after `else` run if a condition is false
+    /// Conditions and operations. The operations after `else` run only if a condition is false
     #[arg(required = true, value_name = "CLAUSE")]
     words: Vec<String>,
     #[command(flatten)]

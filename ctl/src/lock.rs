@@ -23,7 +23,8 @@ use crate::options::ttl;
 use crate::output::{base64, hex, kv_json};
 
 const KILL_AFTER: Duration = Duration::from_secs(2);
-/// Delay before exiting after a wait is abandoned, so that the lease can be revoked in the background.
+/// How long the process delays its exit after it gives up waiting for a lock, so that the lock's lease can be revoked in the
+/// background.
 const LEAVE_QUEUE: Duration = Duration::from_millis(300);
 
 const HELP: &str = "\
@@ -47,7 +48,7 @@ struct HoldArgs {
     /// Fail at once instead of waiting
     #[arg(long = "try", conflicts_with = "wait")]
     try_only: bool,
-    /// Exit with this status instead of 1 if --try or --wait gives up because another process is the holder
+    /// Exit with this status instead of 1 if --try or --wait gives up because another process holds the lock
     #[arg(long, value_name = "STATUS")]
     busy_exit_code: Option<u8>,
     /// The command to run, with its arguments
@@ -181,7 +182,8 @@ async fn hold(invocation: &Invocation, lock: &Lock, signals: &mut ForwardedSigna
 async fn supervise(mut command: Command, lock: &Lock, signals: &mut ForwardedSignals) -> Result<ExitCode> {
     command.env("QUORATE_FENCE", lock.fence()).env("ETCD_LOCK_REV", lock.token().to_string());
     command.env("ETCD_LOCK_KEY", OsStr::from_bytes(lock.key()));
-    // A process group lets signals reach a script's children, but would cut the command off from a terminal.
+    // Run the command in its own process group, so that signals also reach its children. Do not do so on a terminal, because the
+    // command would lose access to the terminal.
     let has_group = !std::io::stdin().is_terminal();
     if has_group {
         command.process_group(0);
@@ -202,7 +204,7 @@ async fn supervise(mut command: Command, lock: &Lock, signals: &mut ForwardedSig
                 let code = status.code().or(status.signal().map(|signal| 128 + signal));
                 return Ok(code.and_then(|code| u8::try_from(code).ok()).map_or(ExitCode::FAILURE, ExitCode::from));
             }
-            // The lock stays held until the command exits.
+            // Forward the signal to the command, and keep holding the lock until the command exits.
             signal = signals.next() => send(signal),
         }
     }
@@ -218,7 +220,7 @@ async fn supervise(mut command: Command, lock: &Lock, signals: &mut ForwardedSig
 struct ForwardedSignals {
     interrupt: unix::Signal,
     terminate: unix::Signal,
-    /// `None` under `nohup`, so that the command inherits the ignored signal.
+    /// The SIGHUP handler. It is `None` if SIGHUP is ignored, as under `nohup`, so that the command ignores SIGHUP too.
     hangup: Option<unix::Signal>,
 }
 

@@ -28,7 +28,8 @@ enum Operator {
     NotEqual,
 }
 
-/// Consumes `KEY=VALUE` or `KEY!=VALUE` in one word, or in three words that are taken literally.
+/// Consumes `KEY=VALUE` or `KEY!=VALUE`. The operands are either one word, or three words (key, operator and value) that are taken
+/// literally.
 fn operands<'a>(verb: &str, words: &mut &'a [String]) -> Result<(&'a str, Operator, &'a str)> {
     if let [key, operator, value, rest @ ..] = *words
         && ["=", "!="].contains(&operator.as_str())
@@ -83,7 +84,7 @@ fn is_comparison(word: &str) -> bool {
     compares_number || ["!=", "==", ">=", "<="].iter().any(|operator| word.trim_end_matches('=').contains(operator))
 }
 
-/// Consumes clauses, up to the end or the first verb for which `ends` is true.
+/// Consumes clauses until the words run out, or until the first verb for which `ends` returns true.
 fn clauses(words: &mut &[String], ends: fn(&str) -> bool, allows_call: bool) -> Result<Txn> {
     let mut txn = Txn::new();
     while let Some((verb, rest)) = words.split_first().filter(|(verb, _)| !ends(verb)) {

@@ -88,7 +88,7 @@ pub(crate) struct WriteGuarantees {
     request_id: Option<String>,
 }
 
-// The write options that can be applied to more than one write.
+// The write options that a command can apply to each of several writes.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct WritePolicy {
     #[command(flatten)]

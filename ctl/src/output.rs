@@ -46,8 +46,8 @@ impl OutputFormat {
     }
 }
 
-/// Parses `--write-out`. Its environment variable is shared with etcdctl, so formats that only etcdctl supports are treated as `simple`
-/// in the variable.
+/// Parses `--write-out`. The flag shares its environment variable with etcdctl. If the variable names a format that only etcdctl
+/// supports, the parser uses `simple` instead.
 #[derive(Clone, Debug)]
 pub(crate) struct FormatParser;
 
@@ -92,7 +92,7 @@ pub(crate) fn base64(bytes: impl AsRef<[u8]>) -> String {
     base64::engine::general_purpose::STANDARD.encode(bytes)
 }
 
-/// IDs are strings in JSON too, because many parsers round 64-bit numbers.
+/// Formats an ID in hexadecimal. IDs are also printed as strings in JSON, because many JSON parsers round 64-bit numbers.
 pub(crate) fn hex(id: impl LowerHex) -> String {
     format!("{id:x}")
 }

@@ -46,11 +46,12 @@ pub(crate) enum QuotaCommand {
 pub(crate) struct SetArgs {
     #[arg(value_parser = quota_name)]
     name: String,
-    /// A user to whom the rate and count limits apply. Repeat it to make several users share the limits. Replaces the quota's users
+    /// A user to whom the rate and count limits apply. Repeat this flag to make several users share the limits. Replaces the quota's
+    /// current users
     #[arg(long = "for-user", value_name = "USER")]
     users: Vec<String>,
-    /// A prefix to which the size limits apply, and also the rate limits if the quota has no user. Repeatable. Replaces the quota's
-    /// prefixes
+    /// A key prefix to which the size limits apply. If the quota has no user, the rate limits also apply to this prefix. May be
+    /// repeated. Replaces the quota's current prefixes
     #[arg(long = "prefix", value_name = "PREFIX")]
     prefixes: Vec<OsString>,
     /// Size of the current keys and values
@@ -71,10 +72,10 @@ pub(crate) struct SetArgs {
     /// Number of leases
     #[arg(long, value_name = "N", value_parser = count)]
     leases: Option<Limit>,
-    /// Number of leases that carry request IDs
+    /// Number of sessions, which are leases that carry request IDs
     #[arg(long, value_name = "N", value_parser = count)]
     sessions: Option<Limit>,
-    /// Writes that wait for their replicas under a rollback policy
+    /// Number of writes that are waiting for replica acknowledgements under a rollback policy
     #[arg(long, value_name = "N", value_parser = count)]
     pending_writes: Option<Limit>,
     /// Open transactions across clusters
@@ -83,7 +84,7 @@ pub(crate) struct SetArgs {
     /// Watchers on each member
     #[arg(long, value_name = "N", value_parser = count)]
     watchers: Option<Limit>,
-    /// Lock and election calls that wait on each member
+    /// Number of waiting lock and election calls on each member
     #[arg(long, value_name = "N", value_parser = count)]
     lock_waiters: Option<Limit>,
     /// Only count violations, without refusing or delaying requests

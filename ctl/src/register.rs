@@ -18,7 +18,7 @@ pub(crate) enum RegisterCommand {
         #[arg(value_name = "KEY")]
         name: OsString,
     },
-    /// Write a register. Fences do not apply, and an unknown outcome is not retried
+    /// Write a register. Fencing tokens do not apply, and a write whose outcome is unknown is not retried
     #[command(visible_alias = "write")]
     Put {
         #[arg(value_name = "KEY")]

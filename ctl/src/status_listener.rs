@@ -7,8 +7,8 @@ use tokio::net::TcpListener;
 
 /// Serves `routes` in the background. The error is a message for the user.
 ///
-/// As with a member's listeners, 0.0.0.0 includes IPv6. The IPv6 socket usually accepts both address families, so the second bind may
-/// fail.
+/// As on a member's listeners, the address 0.0.0.0 also covers IPv6. The IPv6 socket is bound first and usually accepts both address
+/// families, so a failure of the IPv4 bind is then ignored.
 pub(crate) async fn serve_status(address: SocketAddr, routes: Router) -> Result<(), String> {
     let mut listeners = Vec::new();
     if address.ip() == Ipv4Addr::UNSPECIFIED {

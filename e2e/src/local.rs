@@ -32,7 +32,7 @@ pub struct LocalSuiteArgs {
     /// Path of etcdctl
     #[arg(long)]
     etcdctl: PathBuf,
-    /// The manifest to run; a copy is edited
+    /// The manifest to run; the test edits only a copy of this file
     #[arg(long)]
     manifest: PathBuf,
     /// Keep the working directory with its logs and data
@@ -113,7 +113,8 @@ async fn etcdctl_tour(local: &LocalCluster) -> Result<String> {
     Ok(format!("{} members", endpoints.len()))
 }
 
-/// Tests a lease from grant to revocation, then a lock and an election. Resigns, so that the test can be repeated on the next member.
+/// Tests a lease from grant to revocation, and then tests a lock and an election. The elected candidate resigns, so that the test can
+/// be repeated on the next member.
 async fn etcdctl_leases(local: &LocalCluster, endpoint: &str) -> Result<()> {
     let says = async |args: &[&str], what: &str| -> Result<String> {
         let text = local.etcdctl(endpoint, args, None).await?;
@@ -173,7 +174,7 @@ async fn leader_killed(local: &LocalCluster, writer: &Writer) -> Result<String> 
     rustix::process::kill_process(pid, rustix::process::Signal::KILL)?;
     writer.progress(50, READY_LIMIT).await?;
     let gap = writer.take_gap_ms();
-    // The status on disk may still date from before the leader was killed.
+    // Poll, because the status file may still show the state from before the leader was killed.
     poll::until("a leader in a later term", READY_LIMIT, POLL, async || {
         let now = local.term()?;
         ensure!(now > term, "term {now}, was {term}");
@@ -309,7 +310,7 @@ impl LocalCluster {
         self.status()?["leader"]["term"].as_u64().context("the status names no leader")
     }
 
-    /// Waits until the status is Ready with this many voters, all of them ready.
+    /// Waits until the Ready condition is True and the cluster has `replicas` voters, all of them ready. Returns the leader's name.
     pub(crate) async fn ready(&self, replicas: u64) -> Result<String> {
         poll::until(&format!("{replicas} ready members"), READY_LIMIT, POLL, async || {
             let status = self.status()?;

@@ -1,7 +1,7 @@
 //! End-to-end test suites that use real processes, real clients and a real Kubernetes cluster.
 //!
-//! The suites do not build or provision anything: the local suite takes program paths, and the Kubernetes suite a KUBECONFIG. A
-//! writer runs during every scenario and verifies each acknowledged write.
+//! The suites do not build or provision anything. The local suite takes the paths of the programs, and the Kubernetes suite takes a
+//! KUBECONFIG. A writer runs during every scenario and verifies each acknowledged write.
 
 mod acks;
 mod application;
@@ -42,13 +42,14 @@ enum Command {
     Writer(writer::WriterArgs),
     /// Uses the client library with a mounted Secret, and reports every error
     Application(application::ApplicationArgs),
-    /// Verifies the writes that have been acknowledged to a running writer so far
+    /// Checks that the cluster has every write that a running writer has recorded as acknowledged
     Check(writer::CheckArgs),
     /// Stops a running writer
     StopWriter { stop_file: std::path::PathBuf },
     /// Moves money between clusters in transactions until it is stopped, and checks that the total does not change
     Transfers(transfers::TransfersArgs),
-    /// Writes to and watches a primary and its replica until it is stopped, then checks that nothing was lost or repeated
+    /// Writes to and watches a primary cluster and its replica until it is stopped, then checks that no write or event was lost or
+    /// repeated
     SwitchoverLoad(switchover_load::SwitchoverLoadArgs),
     /// Migrates between a real etcd and Quorate with `quoratectl migrate`, under load and while processes are killed
     Migration(migration::MigrationArgs),
@@ -58,9 +59,10 @@ enum Command {
     Host(hosted::host::HostArgs),
     /// Upgrades and rolls back members between the previous release and the current build, under load
     Upgrade(upgrade::rolling::RollingArgs),
-    /// Opens the data, backups and repositories of an earlier version, or records them
+    /// Checks that the current build opens the data, backups and repositories of an earlier release, or records those files as a
+    /// fixture
     Fixture(upgrade::fixtures::FixtureArgs),
-    /// Checks that the public names of a release still exist, or records them
+    /// Checks that the public names of a release (such as flags, metrics and API fields) still exist, or records the list of names
     PublicNames(upgrade::names::PublicNamesArgs),
     /// Installs from release files and upgrades the previous chart, on the Kubernetes cluster that KUBECONFIG names
     Install(upgrade::kubernetes::InstallArgs),
@@ -70,7 +72,7 @@ enum Command {
     Load(bench::load::LoadArgs),
     /// Chooses the leader and applies cluster settings before a measurement (used by `cargo xtask bench`)
     Prepare(bench::prepare::PrepareArgs),
-    /// Measures the put rate of the Rust client or a plain stub (used by `cargo xtask bench clients`)
+    /// Measures the put rate of the Rust client or of a plain gRPC stub (used by `cargo xtask bench clients`)
     PutLoad(bench::put_load::PutLoadArgs),
     /// Adds network latency between members on one machine (used by `cargo xtask bench`)
     Relay(bench::relay::RelayArgs),

@@ -22,7 +22,7 @@ use crate::scenario::ScenarioReport;
 
 const LIMIT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(500);
-/// Substitutes for Grafana's template variables.
+/// The values that this test substitutes for Grafana's template variables.
 const VARIABLES: [(&str, &str); 4] =
     [("$namespace", ".*"), ("$cluster", ".*"), ("$instance", ".*"), ("$__range", "10m")];
 /// Metrics that a cluster in local mode does not export, because it has no certificates, scheduled backups or replicas.
@@ -39,7 +39,7 @@ pub struct MonitoringArgs {
     /// Path of promtool
     #[arg(long)]
     promtool: PathBuf,
-    /// The chart with rules and dashboards
+    /// Path of the Helm chart that contains the alert rules and dashboards
     #[arg(long)]
     chart: PathBuf,
 }
@@ -186,7 +186,8 @@ async fn alerts(args: &MonitoringArgs, prometheus: &Prometheus) -> Result<String
     let written = std::fs::read_to_string(args.chart.join("rules/quorate.yaml"))?.matches("- alert:").count();
     ensure!(loaded == written, "{written} rules are defined, but {loaded} were loaded");
     for name in names.iter().filter(|name| !NOT_LOCAL.iter().any(|prefix| name.starts_with(prefix))) {
-        // Some series exist only while their condition holds, and the newest may not have been scraped yet.
+        // Search the last 30 minutes, because some series exist only while their condition holds. Poll, because a new series may not
+        // have been scraped yet.
         poll::until(&format!("the metric {name}, used by an alert rule"), LIMIT, POLL, async || {
             let seen = prometheus.query(&format!("last_over_time({name}[30m])")).await?;
             ensure!(!seen.is_empty(), "no target exports it");
@@ -223,7 +224,7 @@ impl Prometheus {
                 ]},
             ],
         });
-        // JSON is valid YAML.
+        // Write the configuration as JSON, which is valid YAML.
         let file = dir.join("prometheus.yaml");
         std::fs::write(&file, serde_json::to_vec_pretty(&config)?)?;
         let log = std::fs::File::create(dir.join("prometheus.log"))?;

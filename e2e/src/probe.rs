@@ -1,9 +1,10 @@
 //! Measures how long writes are unavailable when the leader fails or changes.
 //!
-//! The load is open-loop: a write starts every 2 ms, regardless of earlier ones. The gap is the longest time between two acknowledged
-//! writes around the event. The longest gap in an equally long period before the event shows the machine's background noise. Three Quorate
-//! members and three etcd members run side by side on loopback, and events alternate between them, so that both see the same conditions. A
-//! write that was never sent is retried on the next member, as client libraries do. A write with an unknown outcome counts as failed.
+//! The load is open-loop: a write starts every 2 ms, regardless of earlier writes. An event is a leader failure or a leadership
+//! transfer. Its gap is the longest time between two acknowledged writes around the event. The longest gap in an equally long period
+//! before the event shows the machine's background noise. Three Quorate members and three etcd members run side by side on loopback.
+//! Events alternate between the two clusters, so that both run under the same conditions. A write that was never sent is retried on the
+//! next member, as client libraries do. A write with an unknown outcome counts as failed.
 
 use std::error::Error as _;
 use std::path::{Path, PathBuf};
@@ -35,7 +36,7 @@ const WARM: Duration = Duration::from_millis(200);
 const PHASE_MS: u64 = 100;
 const SETTLE_LIMIT: Duration = Duration::from_secs(30);
 const END_LIMIT: Duration = Duration::from_secs(15);
-/// Maximum attempts per event. An attempt is discarded if the leader changes before the event.
+/// The maximum number of attempts to measure one event. An attempt is discarded if the leader changes before the event.
 const DISTURBED_MAX: usize = 20;
 /// Pause of a background client between two writes.
 const LOAD_PAUSE: Duration = Duration::from_millis(2);
@@ -50,12 +51,12 @@ pub struct ProbeArgs {
     /// Path of an etcd binary to compare with
     #[arg(long)]
     etcd: Option<PathBuf>,
-    /// Number of events of each kind, per system
+    /// Number of times that each kind of leader change is measured, per system
     #[arg(long, default_value_t = 20)]
     events: usize,
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Incident::Kill, Incident::Move, Incident::Term])]
     kinds: Vec<Incident>,
-    /// Clients that write in the background
+    /// Number of clients that write in the background
     #[arg(long, default_value_t = 4)]
     load: usize,
     /// Also write the table to this file
@@ -82,8 +83,8 @@ impl Incident {
         }
     }
 
-    /// How long writes continue after the event. This is longer than two elections, or for a leadership transfer, longer than its
-    /// deadline.
+    /// How long writes continue after the event. After a SIGKILL, this period is longer than two elections. After a leadership
+    /// transfer, it is longer than the transfer's deadline.
     fn watched(self) -> Duration {
         Duration::from_millis(match self {
             Incident::Kill => 1_500,
@@ -91,7 +92,7 @@ impl Incident {
         })
     }
 
-    /// The targets for the gap's p50 and p99 in ms, and whether all requests must succeed.
+    /// Returns the target p50 and p99 of the write gap in milliseconds, and whether all requests must succeed.
     fn goal(self) -> (u64, u64, bool) {
         match self {
             Incident::Kill => (200, 400, false),
@@ -104,7 +105,7 @@ impl Incident {
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     gap: Duration,
-    /// The longest gap in an equally long period before the event.
+    /// The longest write gap before the event, in a period as long as the one observed after the event.
     quiet: Duration,
     probe_failed: u64,
     load_failed: u64,
@@ -314,7 +315,7 @@ impl Prober {
     }
 }
 
-/// Computes the longest gap that ends after `event`, and the longest one before it.
+/// Computes the longest write gap that ends after `event`, and the longest write gap in the period `watched` before `event`.
 fn sample(name: &str, shared: &ProberState, event: Instant, watched: Duration) -> Result<Sample> {
     let mut answered = shared.answered.lock().expect("the lock is not poisoned").clone();
     answered.sort_unstable();
@@ -397,7 +398,8 @@ async fn write(shared: &ProberState, first: usize, key: String) -> Result<(), St
     }
 }
 
-/// Returns the first member from `at` on that is not being skipped, or `at` if all are.
+/// Returns the first member, starting at index `at`, that is not currently skipped as unreachable. Returns `at` if all members are
+/// skipped.
 fn next_member(shared: &ProberState, at: usize) -> usize {
     let now = u64::try_from(shared.started.elapsed().as_millis()).unwrap_or(0);
     let count = shared.channels.len();

@@ -107,7 +107,7 @@ impl ScenarioReport {
         Ok(())
     }
 
-    /// The rows of a Markdown table.
+    /// Formats the results as a Markdown table.
     pub fn markdown(&self) -> String {
         let mut text =
             "| Scenario | Result | Time | Worst write gap | Status late by | Remark |\n|---|---|---|---|---|---|\n"

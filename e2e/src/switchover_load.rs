@@ -1,5 +1,5 @@
-//! A client of a primary and its replica. It writes to whichever cluster accepts writes, and moves one watch back and forth between
-//! them.
+//! A client that uses a primary cluster and its replica cluster. It writes to whichever cluster accepts writes, and moves one watch
+//! back and forth between the two clusters.
 //!
 //! Every key is written once. At the end, both clusters must have every acknowledged write at its revision, and the watch must have
 //! delivered exactly the keys that exist, in order.
@@ -62,7 +62,7 @@ fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().expect("the lock is not poisoned")
 }
 
-/// Prints a line of JSON every second, and a last one with the field `verdict`.
+/// Runs the workload and prints a line of JSON every second. The final line has the field `verdict`.
 pub async fn run(args: SwitchoverLoadArgs) -> Result<()> {
     let sites = [channel(&args, 0)?, channel(&args, 1)?];
     let load =
@@ -100,8 +100,8 @@ impl SwitchoverLoad {
         Ok(revision)
     }
 
-    /// For every write, each worker tries its assigned cluster first, so that the test would detect both clusters accepting writes at
-    /// once.
+    /// Writes keys until the stop file appears. Each write goes to the worker's assigned cluster first, and to the other cluster only
+    /// if that fails. The test can therefore detect both clusters accepting writes at once.
     async fn write(&self, worker: usize, args: &SwitchoverLoadArgs) {
         for number in (0u64..).take_while(|_| !args.stop_file.exists()) {
             for site in [worker % 2, 1 - worker % 2] {
@@ -194,7 +194,8 @@ impl SwitchoverLoad {
     }
 }
 
-/// Returns the gap between acknowledged writes at each change of the primary. `stored` is sorted by revision.
+/// Returns the gap between acknowledged writes at each change of the primary. Fails if an acknowledged write is not in `stored`, which
+/// must be sorted by revision.
 fn pauses(mut acknowledged: Vec<AcknowledgedPut>, stored: &[Version]) -> Result<Vec<u64>> {
     for AcknowledgedPut { version, site, .. } in &acknowledged {
         let found = stored.binary_search_by_key(&version.1, |(_, revision)| *revision).ok().map(|index| &stored[index]);
@@ -210,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_switchover_pause_is_measured_from_write_gaps_and_two_primaries_are_rejected() {
+    fn switchover_pause_is_the_write_gap_and_writes_to_two_primaries_fail_the_check() {
         let put = |key: &'static str, revision, site, ms| AcknowledgedPut {
             version: (key.into(), revision),
             site,

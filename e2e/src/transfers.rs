@@ -30,7 +30,7 @@ pub const START: i64 = 100;
 const SUM_MAX: i64 = 10;
 /// Accounts per cluster in the Kubernetes tests.
 const ACCOUNTS: usize = 5;
-/// Prefix of the record that each transfer writes in every participating cluster, which allows checking atomicity.
+/// Prefix of the key that each transfer writes in every participating cluster. The test uses these keys to check atomicity.
 pub const NOTES: &str = "noted/";
 /// The timeout of a call. It covers a transaction's 10 s vote timeout plus the request timeout.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -45,7 +45,7 @@ pub struct TransfersArgs {
     /// Client URL of the coordinating cluster
     #[arg(long)]
     endpoint: String,
-    /// The clusters with accounts, by their participant names in the coordinator's settings
+    /// Participant names of the clusters that hold accounts, as configured in the coordinator's settings
     #[arg(long, value_delimiter = ',', required = true)]
     participants: Vec<String>,
     /// Stop when this file appears
@@ -105,9 +105,9 @@ fn is_open(status: &Status) -> bool {
 /// Accounts in several clusters.
 #[derive(Debug)]
 pub struct Bank {
-    /// Client URLs of each cluster that may coordinate.
+    /// For each cluster that can coordinate transactions, its client URLs.
     coordinators: Vec<Vec<String>>,
-    /// The clusters with accounts, by their participant names in the coordinators' settings.
+    /// The participant names of the clusters that hold accounts, as configured in the coordinators' settings.
     participants: Vec<String>,
     accounts: usize,
     tls: ClientTlsArgs,

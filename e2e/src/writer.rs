@@ -1,8 +1,8 @@
 //! A writer that verifies that no acknowledged write is lost.
 //!
-//! Each worker puts new keys sequentially, and moves to the next endpoint if one does not respond. It records and fsyncs each acknowledged
-//! put before starting the next. Any other result is an unknown outcome, and that key is not reused. At the end, a linearizable range must
-//! return every acknowledged write unchanged.
+//! Each worker puts new keys sequentially, and moves to the next endpoint if the current endpoint does not respond. The worker records
+//! each acknowledged put and fsyncs the record before it starts the next put. A put that is not acknowledged has an unknown outcome,
+//! and its key is not reused. At the end, a linearizable range read must return every acknowledged write unchanged.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub struct WriterArgs {
     /// Pause of each worker after an acknowledged write, in milliseconds
     #[arg(long, default_value_t = 0)]
     pub pause_ms: u64,
-    /// Each worker reconnects after this many writes; 0: only after a failure
+    /// Each worker reconnects after this many writes; with 0, it reconnects only after a failure
     #[arg(long, default_value_t = 0)]
     pub reconnect_every: u64,
     /// Prefix of the keys
@@ -63,7 +63,7 @@ pub struct Summary {
     pub unknown: u64,
     /// Number of failed connection attempts.
     pub unconnected: u64,
-    /// The longest time between two acknowledgements of any worker.
+    /// The longest time between two consecutive acknowledgements, across all workers.
     pub gap_ms: u64,
     pub lost: Vec<String>,
 }
@@ -129,7 +129,7 @@ struct WriterCounters {
     acknowledged: AtomicU64,
     unknown: AtomicU64,
     unconnected: AtomicU64,
-    /// Microseconds since `origin` of the last acknowledgement.
+    /// The time of the last acknowledgement, in microseconds since `origin`.
     last_ack_us: AtomicU64,
     gap_us: AtomicU64,
 }
@@ -355,8 +355,9 @@ pub async fn check(endpoints: &[String], dir: &Path, prefix: &str, tls: &ClientT
     Ok(problems.map(|problem| problem.to_string()).collect())
 }
 
-/// Reads a prefix in pages at a single revision, and returns that revision too. The read is linearizable, unless `local_revision` requests this
-/// member's local state at a revision (0 for its latest).
+/// Reads all keys under `prefix` page by page, at a single revision. Returns that revision and the keys. The read is linearizable by
+/// default. If `local_revision` is set, this reads the member's local state at that revision instead, where 0 means its latest
+/// revision.
 pub async fn read_all(endpoint: &str, prefix: &str, local_revision: Option<i64>) -> Result<(i64, Vec<Kv>)> {
     pages(connect(endpoint).await?, prefix, local_revision).await
 }

@@ -12,7 +12,7 @@ const CRATES: [&str; 2] = ["node/state", "operator/plan"];
 /// The source text of each module, by its path within the crate. The root's path is empty.
 type ModuleSources = BTreeMap<Vec<String>, String>;
 
-/// The sibling modules that each module imports.
+/// Maps each module to the sibling modules that it imports.
 type ImportGraph = BTreeMap<String, BTreeSet<String>>;
 
 fn read_modules(directory: &Path, parent: &[String], sources: &mut ModuleSources) {
@@ -51,7 +51,8 @@ fn tokens(source: &str) -> Vec<&str> {
     tokens
 }
 
-/// Consumes one path and expands its groups: `a::{b, c}` yields `a::b` and `a::c`. Each path comes with the name that it binds.
+/// Consumes one `use` path and expands its groups: `a::{b, c}` yields `a::b` and `a::c`. Returns each resulting path together with the
+/// name that it brings into scope.
 fn expand(tokens: &mut &[&str], mut path: Vec<String>) -> Vec<(Vec<String>, String)> {
     loop {
         match *tokens {
@@ -85,7 +86,7 @@ fn expand(tokens: &mut &[&str], mut path: Vec<String>) -> Vec<(Vec<String>, Stri
     }
 }
 
-/// The defining path of every name that the crate root re-exports, directly or in an inline module.
+/// Maps each name that the crate root re-exports, directly or through an inline module, to the path at which the item is defined.
 fn root_exports(root: &str) -> BTreeMap<Vec<String>, Vec<String>> {
     let tokens = tokens(root);
     let (mut rest, mut scope, mut exports) = (&tokens[..], Vec::new(), BTreeMap::new());
@@ -105,7 +106,7 @@ fn root_exports(root: &str) -> BTreeMap<Vec<String>, Vec<String>> {
     }
 }
 
-/// Every path in a module that begins with `crate` or `super`, made relative to the crate root.
+/// Returns every path in the module's source that begins with `crate` or `super`. Each path is made relative to the crate root.
 fn imported_paths(module: &[String], source: &str) -> Vec<Vec<String>> {
     let tokens = tokens(source);
     let (mut rest, mut paths) = (&tokens[..], Vec::new());
@@ -152,7 +153,7 @@ fn import_graph(sources: &ModuleSources) -> ImportGraph {
     graph
 }
 
-/// A shortest cycle, as `a -> b -> a`.
+/// Returns a shortest import cycle, formatted as `a -> b -> a`, or `None` if there is no cycle.
 fn shortest_cycle(graph: &ImportGraph) -> Option<String> {
     let through = |start| {
         let (mut chains, mut seen) = (vec![vec![start]], BTreeSet::new());

@@ -180,7 +180,8 @@ fn node_modules_import_only_from_lower_layers() {
         let own = layer(module[0]).unwrap_or_else(|| panic!("add {} to NODE_LAYERS", module[0]));
         let text = std::fs::read_to_string(&file).expect("source files are text");
         let absolute = names_after("crate::", &text);
-        // In an inline module, the same `super::` path resolves to a module below the crate root, so count only names that are layers.
+        // These `super::` paths normally lead to the crate root. Inside an inline module they stop short of the root, so keep only the
+        // names that are listed in `NODE_LAYERS`.
         let mut relative = names_after(&"super::".repeat(module.len()), &text);
         relative.retain(|name| layer(name).is_some());
         for name in absolute.into_iter().chain(relative) {
@@ -311,7 +312,7 @@ const ALLOWED_IN_IDENTIFIERS: [&str; 7] =
 /// The files that may use the word "authority", because they handle the HTTP/2 `:authority` header or the authority of a URI.
 const FILES_THAT_PARSE_URIS: [&str; 3] = ["api/middleware/", "transactions/links.rs", "fuzzing/clients.rs"];
 
-/// Returns the term to use if the identifier contains a retired word.
+/// If the identifier contains a forbidden word, returns the term to use instead.
 fn retired_in(identifier: &str) -> Option<&'static str> {
     let joined = identifier.replace('_', "").to_lowercase();
     if ALLOWED_IN_IDENTIFIERS.iter().any(|allowed| joined.contains(allowed)) {
@@ -404,7 +405,7 @@ fn no_type_name_is_used_for_two_different_types() {
     );
 }
 
-/// The type that a line defines, if it defines one.
+/// Returns the name of the type that a line defines, if any.
 fn defined_type(line: &str) -> Option<&str> {
     let code = line.trim_start();
     let code = match code.strip_prefix("pub") {

@@ -7,8 +7,9 @@
 //! ```
 //!
 //! Each seller acquires the lock, reads the stock, decrements it and writes a receipt. Occasionally a seller is frozen with `SIGSTOP`
-//! between the read and the write, until its lease has expired and others have sold more. When it resumes, it still assumes that it holds
-//! the lock. Its write carries the lock's fencing token, so the cluster rejects it. Without the token, items are sold twice.
+//! between the read and the write. It stays frozen until its lease has expired and other sellers have sold more items. When the seller
+//! resumes, it still assumes that it holds the lock. Its write carries the outdated fencing token of that lock, so the cluster rejects
+//! the write. Without the token, items would be sold twice.
 //!
 //! An elected auditor counts the sales. Two processes campaign for the role, and the second takes over if the first resigns or dies.
 
@@ -45,10 +46,10 @@ struct Args {
     stock: u64,
     #[arg(long, default_value_t = 8)]
     sellers: u64,
-    /// Freeze each seller once in this many lock acquisitions
+    /// Freeze each seller on every Nth lock acquisition, where N is this value
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
     frozen_every: u64,
-    /// TTL of the lock in seconds, after which a frozen seller loses it
+    /// TTL of the lock in seconds; a seller that is frozen for longer loses the lock
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=3))]
     ttl: u64,
     /// Write without the fencing token, to show the resulting double sales
@@ -104,7 +105,7 @@ async fn supervise(client: &Client, args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Counts the sales while this process is the elected auditor, with a final count after all sellers have exited.
+/// Counts the sales for as long as this process is the elected auditor. Makes a final count after all sellers have exited.
 async fn audit(client: &Client, number: u64) -> Result<()> {
     loop {
         let elected = client.campaign(AUDITOR, number.to_string(), AUDITOR_TTL).await?;
@@ -113,7 +114,7 @@ async fn audit(client: &Client, number: u64) -> Result<()> {
             let is_last = client.get(CLOSED).await?.is_some();
             let sold = client.range(Keys::prefix(RECEIPTS)).await?.count;
             match elected.put(COUNTED, sold.to_string()).await {
-                // The process was paused after the check above.
+                // This process lost the election after the `is_lost` check above, for example because it was paused.
                 Err(error) if error.reason() == Reason::LockLost => break,
                 result => drop(result?),
             }
@@ -148,7 +149,7 @@ async fn sell(client: &Client, args: &Args, number: u64) -> Result<()> {
             lock.release().await?;
             break;
         }
-        // The seller's number staggers the freezes.
+        // Add the seller's number, so that different sellers freeze on different turns.
         if (turn + number).is_multiple_of(args.frozen_every) {
             freeze()?;
         }

@@ -1,4 +1,4 @@
-//! `quorate-node`: one member.
+//! The `quorate-node` executable, which runs one cluster member.
 
 use std::process::ExitCode;
 

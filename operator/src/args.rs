@@ -49,7 +49,7 @@ pub struct RunArgs {
     /// The only namespace to manage [default: all namespaces]
     #[arg(long, env = "QUORATE_NAMESPACE")]
     pub namespace: Option<String>,
-    /// Namespace of the Lease through which one of several operators is elected
+    /// Namespace of the Lease that is used for leader election among operator instances
     #[arg(long, env = "QUORATE_LEASE_NAMESPACE", default_value = "quorate-system")]
     pub lease_namespace: String,
     /// Name of the leader election Lease
@@ -58,7 +58,7 @@ pub struct RunArgs {
     /// Name of this operator in the Lease and in Events; the chart sets it to the name of the pod
     #[arg(long, env = "QUORATE_IDENTITY")]
     pub identity: Option<String>,
-    /// Image for the members of new clusters whose spec names none; the chart sets it to the operator's own image
+    /// Member image for new clusters whose spec does not set one; the chart sets this to the operator's own image
     #[arg(long, env = "QUORATE_IMAGE")]
     pub image: Option<String>,
     /// Address that serves /metrics, /livez and /readyz; 0.0.0.0 means all addresses, including IPv6
@@ -67,10 +67,11 @@ pub struct RunArgs {
     /// Number of clusters that are reconciled at the same time
     #[arg(long, env = "QUORATE_CONCURRENCY", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub concurrency: u16,
-    /// Lifetime in seconds of the certificates that the operator issues. They are renewed after two thirds of it
+    /// Lifetime in seconds of the certificates that the operator issues. They are renewed after two thirds of this time
     #[arg(long, env = "QUORATE_CERTIFICATE_LIFETIME", default_value_t = 90 * 86_400, value_parser = clap::value_parser!(u32).range(60..))]
     pub certificate_lifetime: u32,
-    /// Lifetime in seconds of each cluster's certificate authority, at least that of a certificate. It is replaced after two thirds of it
+    /// Lifetime in seconds of each cluster's certificate authority (CA). Must be at least the certificate lifetime. The CA is replaced
+    /// after two thirds of this time
     #[arg(long = "authority-lifetime", value_name = "AUTHORITY_LIFETIME")]
     #[arg(env = "QUORATE_AUTHORITY_LIFETIME", default_value_t = 5 * 365 * 86_400, value_parser = clap::value_parser!(u32).range(180..))]
     pub ca_lifetime: u32,
@@ -85,8 +86,8 @@ impl RunArgs {
     /// # Errors
     /// Fails if two flags contradict each other.
     pub fn check(&self) -> Result<()> {
-        // The next CA is distributed during the last third of the current CA's lifetime. Distributing it takes at most a fifth of a
-        // leaf certificate's lifetime.
+        // The next CA is distributed during the last third of the current CA's lifetime, which takes at most a fifth of a leaf
+        // certificate's lifetime. There is therefore enough time if the CA lives at least as long as a leaf certificate.
         ensure!(
             self.ca_lifetime >= self.certificate_lifetime,
             "--authority-lifetime is {} s, shorter than the {} s of --certificate-lifetime: a CA must last at least as long as \

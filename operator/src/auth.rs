@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-/// The timeout of a call. It allows for hashing a password on a busy member.
+/// The timeout of a call to the Auth service. It is long enough for a busy member to hash a password.
 const CALL_LIMIT: Duration = Duration::from_secs(10);
 const ROOT: &str = "root";
 

@@ -35,8 +35,8 @@ impl EventDraft {
 /// Maximum number of published Events that are remembered until the status is written.
 const AHEAD_MAX: usize = 32;
 
-/// Tracks the Events that were published about a cluster. The status alone is not enough to avoid duplicate Events, because it omits
-/// the leader and the operation during an election, and because writing it can fail.
+/// Tracks the Events that were published about a cluster, to avoid duplicates. The stored status is not enough for this purpose: it
+/// omits the leader and the operation during an election, and a status write can fail.
 #[derive(Debug, Default)]
 pub struct Published {
     /// The Events published since the status was last written, newest first.
@@ -188,13 +188,14 @@ fn object_step_note(step: &ObjectStep, member: &str, report: &Report) -> Option<
         ObjectStep::Recovery(RecoveryStep::SetIdentity(identity)) => match &identity.origin {
             DataOrigin::Spec => EventDraft::new(
                 EventReason::NoVolumesRetained,
-                "an earlier cluster with this name left no volumes; a new cluster is created with the earlier CA",
+                "no volumes remain from an earlier cluster with this name; a new cluster is created with that cluster's CA",
             ),
             DataOrigin::Empty => EventDraft::new(
                 EventReason::NoBackupFound,
                 "the repository has no data of this cluster, so it starts empty",
             ),
-            // A bootstrap from a backup also ends with the origin `Volumes`, but adopts no volumes, so it emits no Event.
+            // A bootstrap from a backup also sets the origin to `Volumes` when it finishes. No volumes are adopted in that case, so no
+            // Event is emitted.
             DataOrigin::Volumes if report.operation != Some(Operation::Recover) => return None,
             DataOrigin::Volumes => {
                 EventDraft::new(EventReason::VolumesAdopted, "the cluster continues with the data on its volumes")
@@ -258,8 +259,8 @@ fn violation_note(before: &ConsistentClusterStatus, now: &ConsistentClusterStatu
     (is_violated(now) && !is_violated(before)).then(|| EventDraft::new(EventReason::ConsistencyViolated, message))
 }
 
-/// Warns when transactions become in doubt, when participants become unready, and when a stopping cluster begins to wait for
-/// transactions.
+/// Returns a warning Event when transactions become in doubt, when participants become unready, or when a cluster that is stopping
+/// begins to wait for its transactions.
 fn transactions_notes(before: &ConsistentClusterStatus, pass: &PassResult) -> Vec<EventDraft> {
     let on_transition = |kind: &str, bad: ConditionStatus, reason: EventReason| {
         let is_bad = |status: &ConsistentClusterStatus| status.condition(kind).filter(|c| c.status == bad).cloned();
@@ -284,7 +285,8 @@ fn quorum_note(before: &ConsistentClusterStatus, now: &ConsistentClusterStatus) 
     use ConditionStatus::{False, True, Unknown};
     let available = |s: &ConsistentClusterStatus| s.condition("Available").map(|c| c.status);
     match (available(before), available(now)) {
-        // If no member can be reached, it is unknown whether the quorum is lost.
+        // Report a lost quorum only if `Available` is False. `Unknown` means that no member could be reached, which does not prove that
+        // the quorum is lost.
         (Some(True | Unknown), Some(False)) if lacks_quorum(now) => {
             Some(EventDraft::new(EventReason::QuorumLost, message))
         }
@@ -295,7 +297,8 @@ fn quorum_note(before: &ConsistentClusterStatus, now: &ConsistentClusterStatus) 
     }
 }
 
-/// The condition `Writable`, if it reports a fault rather than a requested or momentary state.
+/// Returns the condition `Writable` if it is False because of a fault. Returns `None` if the refusal of writes is intended or only
+/// brief.
 fn write_refusal(status: &ConsistentClusterStatus) -> Option<&Condition> {
     let is_expected = |reason: &str| {
         matches!(reason, "Interrupted" | "Bootstrapping" | "Starting" | "ScaledToZero" | "Replica" | "Demoted")
@@ -338,14 +341,15 @@ fn upgrades(status: &ConsistentClusterStatus) -> bool {
     status.operation.as_ref().is_some_and(|o| o.kind == "Upgrade")
 }
 
-/// Whether a rolling update is still in progress. The current operation alone does not show that: another operation may interrupt the
-/// update, and its progress is unknown without a leader.
+/// Returns whether a rolling update is still in progress. The current operation is not enough to decide this, because another operation
+/// may interrupt the update, and because the update's progress is unknown while there is no leader.
 fn still_upgrades(upgrading: bool, pass: &PassResult) -> bool {
     let is_over = pass.plan.report.operation.is_none() && last_member(pass).is_some();
     upgrades(&pass.status) || (upgrading && !is_over)
 }
 
-/// Returns `None` until every member's pod template is current. After that, returns the member that is still restarting, if any.
+/// Returns `None` until every member's pod template is current. After that, returns `Some` with the member that is still restarting, or
+/// `Some(None)` if no member is restarting.
 fn last_member(pass: &PassResult) -> Option<Option<&str>> {
     match &pass.plan.next {
         Decision::Steady => Some(None),
@@ -489,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn exceeded_deadline_and_storage_fault_each_emit_one_event() {
+    fn an_exceeded_progress_deadline_and_a_storage_fault_each_emit_one_event() {
         for (status, event) in [
             (with_condition("Stalled", ConditionStatus::True, "DeadlineExceeded"), "Stalled"),
             (with_condition("StorageHealthy", ConditionStatus::False, "DiskStalled"), "StorageUnhealthy"),
@@ -608,7 +612,7 @@ mod tests {
     }
 
     #[test]
-    fn finishing_a_restore_emits_no_adoption_event() {
+    fn finishing_a_restore_emits_no_volumes_adopted_event() {
         let identity = serde_json::json!({"resource": "a", "lineage": "a", "incarnation": 1, "origin": "volumes"});
         let step = RecoveryStep::SetIdentity(serde_json::from_value(identity).unwrap()).into();
         assert_eq!(step_note(&step, &Report::default()), None);

@@ -3,10 +3,11 @@
 use quorate_api::{AuditLogScope, AutoCompactionMode, LogFormat, LogLevel, Options, units};
 use quorate_plan::ValidatedCluster;
 
-/// The environment variable that sets `--max-cluster-version`. A 0.1 member ignores the variable, but would reject the flag.
+/// The environment variable that sets `--max-cluster-version`. A variable is used because members of release 0.1 ignore it, whereas
+/// they would reject the flag.
 pub const MAX_CLUSTER_VERSION: &str = "QUORATE_MAX_CLUSTER_VERSION";
 
-/// Unset options produce no flag, so that the member's defaults apply.
+/// Returns the member flags for `spec.options`. An unset option produces no flag, so that the member's default applies.
 pub fn of_options(cluster: &ValidatedCluster) -> Vec<String> {
     let Options {
         quota_backend_bytes: _,
@@ -29,7 +30,7 @@ pub fn of_options(cluster: &ValidatedCluster) -> Vec<String> {
         AutoCompactionMode::Periodic => "periodic",
         AutoCompactionMode::Revision => "revision",
     });
-    // A bare 0 is a count here, not a duration.
+    // Pass a plain `0` through unchanged, because it is a count rather than a duration.
     let retention = auto_compaction_retention
         .as_ref()
         .map(|kept| if kept == "0" { kept.clone() } else { units::portable_duration(kept) });

@@ -23,7 +23,7 @@ const PASS_SECONDS: [f64; 8] = [0.01, 0.03, 0.1, 0.3, 1.0, 2.0, 5.0, 10.0];
 /// Histogram buckets for a step, which ranges from a single call to the catch-up of a learner.
 const STEP_SECONDS: [f64; 9] = [0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 100.0, 300.0, 1_000.0];
 
-/// Health values older than this are not exported, so that they neither raise nor suppress an alert.
+/// Health values older than this are not exported, so that stale values can neither raise nor suppress an alert.
 const HEALTH_KEPT: Duration = Duration::from_secs(60);
 
 /// The metric values that one pass observed for a cluster.
@@ -76,7 +76,8 @@ struct ClusterMetrics {
     promised: MonotonicValues,
 }
 
-/// Values from earlier passes that must never decrease or change. They are used to detect invariant violations.
+/// Values from earlier passes that must either never decrease or never change, depending on the field. They are used to detect
+/// invariant violations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MonotonicValues {
     pub cluster_id: Option<u64>,
@@ -204,7 +205,7 @@ impl Metrics {
             backups: backups::BackupMetrics::new(&registry),
             registry,
         };
-        // These counters start at zero, because `increase()` cannot see the first sample of a series.
+        // Initialize these counters to zero, because Prometheus's `increase()` would miss the first increment of a new series.
         made.errors.with_label_values(&["StatusNotWritten"]).inc_by(0);
         for invariant in ImpossibleReading::ALL {
             made.violations.with_label_values(&[invariant.as_str()]).inc_by(0);
@@ -387,7 +388,7 @@ fn health(pass: &PassResult) -> ClusterHealth {
     }
 }
 
-/// Observations of members that violate an invariant.
+/// The kinds of invariant violations that can be detected in the members' reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImpossibleReading {
     TwoLeadersOfOneTerm,
@@ -411,8 +412,8 @@ impl ImpossibleReading {
     }
 }
 
-/// Compares a pass with earlier passes and returns the violated invariants. Only a confirmed leader's report is checked for
-/// monotonicity.
+/// Compares a pass with earlier passes and returns the violated invariants. The check that values never decrease uses only the report
+/// of a confirmed leader.
 fn violations(before: &MonotonicValues, pass: &PassResult) -> Vec<ImpossibleReading> {
     let reports = &pass.seen.observation.reports;
     let leads = |term: u64| reports.iter().filter(move |w| w.role == Role::Leader && w.term == term).count();

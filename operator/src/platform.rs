@@ -24,7 +24,8 @@ pub struct ObservedCluster {
     pub tls: BTreeMap<String, Vec<TlsPlane>>,
     /// Terminating pods that still receive client traffic.
     pub ending: Vec<TerminatingPod>,
-    /// Volumes that label-based pruning tools would mistake for their own and delete.
+    /// Volumes that have the label by which GitOps tools select objects to prune. Such tools would mistake these volumes for their own
+    /// and delete them.
     pub prunable: Vec<PrunableVolume>,
     /// Pods that match their template, but that Kubernetes considers out of date.
     pub renamed: Vec<RenamedRevision>,
@@ -38,7 +39,7 @@ pub struct TerminatingPod {
     pub uid: String,
 }
 
-/// A pod, with the name of its StatefulSet's newest revision.
+/// A pod whose revision label is outdated although it matches its template, with the name of its StatefulSet's newest revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RenamedRevision {
     pub pod: String,
@@ -61,7 +62,8 @@ pub struct AdminTls {
 }
 
 impl ObservedCluster {
-    /// The admin URL at which this member responded in this pass, or else the URL of its member record.
+    /// Returns the admin URL at which this member responded in this pass. If it did not respond, returns the URL from its member
+    /// record.
     pub fn admin_url_of(&self, id: MemberId) -> Option<&str> {
         let report = self.observation.reports.iter().find(|w| w.member_id == id).map(|w| w.record.as_str());
         let record = || self.observation.records.iter().find(|r| r.member_id == Some(id)).map(|r| r.name.as_str());
@@ -76,7 +78,7 @@ pub struct MemberUrls {
     pub client: Vec<String>,
 }
 
-/// Why a step failed, classified by how the loop reacts.
+/// The reason why a step failed. The variant determines how the reconcile loop reacts.
 #[derive(Debug, thiserror::Error)]
 pub enum ActError {
     /// A precondition no longer holds. This is not an error: the loop observes again.
@@ -90,13 +92,14 @@ pub enum ActError {
     NotExpandable(String),
 }
 
-/// Reads a platform's objects. The reconcile loop then adds the members' reports. Reading never fails as a whole; unreadable parts are
-/// listed in the observation. The only objects that an observer modifies are the certificates and NetworkPolicies needed to query
-/// members and follower pods.
+/// Reads a platform's objects. The reconcile loop then adds the members' reports. Reading never fails as a whole, and the observation
+/// lists any parts that could not be read. An observer modifies no objects, except for the certificates and NetworkPolicies that are
+/// needed to query members and follower pods.
 pub trait Observer {
     fn observe(&self, intent: &Intent) -> impl Future<Output = ObservedCluster> + Send;
 
-    /// Returns a cheap but possibly stale observation with member credentials, if the platform has a cache. No step may be based on it.
+    /// Returns an observation from the platform's cache, if it has one, including the credentials for querying members. The observation
+    /// is cheap but may be stale, so no step may be based on it.
     fn observe_cached(&self, _intent: &Intent) -> impl Future<Output = Option<ObservedCluster>> + Send {
         std::future::ready(None)
     }
@@ -107,12 +110,12 @@ pub trait Observer {
     }
 }
 
-/// Changes objects, volumes and processes of a platform. Membership is changed through the members themselves.
+/// Changes the objects, volumes and processes of a platform. Raft membership changes are instead sent directly to the members.
 pub trait Executor {
     /// Carries out one step.
     ///
     /// # Errors
-    /// Fails as described by `ActError`. After any error, the caller makes no assumption about what took effect.
+    /// Fails as described by `ActError`. After any error, the caller must not assume that the step did or did not take effect.
     fn act(
         &self,
         intent: &Intent,

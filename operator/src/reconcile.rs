@@ -1,7 +1,7 @@
 //! One reconciliation pass on any platform: observe, validate, plan, act and report.
 //!
-//! A pass does not depend on what triggered it. It takes at most one step, and always builds the status from the observation that it
-//! planned on. `check_cache` runs a pass that takes no step.
+//! A pass behaves the same regardless of what triggered it. It takes at most one step, and builds the status from the same observation
+//! that the plan was based on. `check_cache` runs a pass that takes no step.
 
 use quorate_api::{ConsistentClusterStatus, names};
 use quorate_plan::{Decision, Intent, Plan, StatusInput, Step};
@@ -73,7 +73,8 @@ async fn in_span<W: Observer + Executor + Sync>(
     with_status(intent, PassResult { seen, plan, status: ConsistentClusterStatus::default(), acted }, previous)
 }
 
-/// Runs one pass on cached objects. Returns None if the cache is not ready or a step is due, because steps need a live read.
+/// Runs one pass on cached objects. Returns `None` if the cache is not ready. Also returns `None` if a step is due, because a step must
+/// be based on a direct read.
 pub async fn check_cache<W: Observer + Sync>(
     platform: &W,
     members: &MemberClients,

@@ -26,8 +26,8 @@ impl Health {
     }
 }
 
-/// Binds the listener for `serve`. As for members, `0.0.0.0` includes IPv6 where available, because the kubelet probes the pod's first
-/// address, which may be of either family.
+/// Binds the listener for `serve`. As with the members' listeners, `0.0.0.0` also covers IPv6 where it is available. This is needed
+/// because the kubelet probes the pod's first address, which may be IPv4 or IPv6.
 pub async fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
     if address.ip().is_unspecified()
         && let Ok(socket) = TcpSocket::new_v6()

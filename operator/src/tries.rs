@@ -14,7 +14,7 @@ const PAUSE_FIRST: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A step's backoff resets after this long without an attempt.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(150);
-/// How many times a successful step may be repeated before the repetition counts as a conflict with another controller. Some
+/// How many times a successful step may be repeated before the operator assumes that another controller keeps undoing it. A few
 /// repetitions are normal, because users also delete objects.
 const DONE_MAX: u32 = 8;
 /// Maximum number of steps tracked per cluster. The newest are kept.
@@ -28,7 +28,7 @@ pub struct Tries(HashMap<String, Vec<Try>>);
 struct Try {
     /// The step without its resource versions.
     step: Step,
-    /// Number of failures, plus repetitions beyond `DONE_MAX`.
+    /// The number of failed attempts, plus the number of successful repetitions beyond `DONE_MAX`.
     failed_attempts: u32,
     done: u32,
     why: String,
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn backoff_is_per_step_and_expires() {
+    fn each_step_has_its_own_backoff_which_resets_after_a_period_without_attempts() {
         let (mut tries, now) = (Tries::default(), Instant::now());
         tries.note("c1", &step("a"), &Err(ActError::Failed("no".to_owned())), now);
         let postponed = tries.put_off("c1", now);

@@ -20,11 +20,12 @@ pub struct Baseline {
 /// The latest release.
 pub const RELEASE_0_3: Baseline = Baseline { commit: "e9a9ecd58d24b0e90d2006cb46ef43a835d0ed9a", version: "0.3" };
 pub const RELEASE_0_1: Baseline = Baseline { commit: "de912f3a59c99a65d9a64488c6340b290d706548", version: "0.1" };
-/// A development build from before 0.1. Its data must remain readable, but its members cannot run in the same cluster as those of a
-/// release.
+/// A development build from before 0.1. Its data must remain readable, but its members cannot run in the same cluster as members of a
+/// released version.
 pub const PRERELEASE: Baseline = Baseline { commit: "c8fc396dec649e1545cb5490d81d0abcae69e4a8", version: "pre-0.1" };
 
-/// Returns an optimized member binary of the release with this version or short commit, or `None` if there is no such release.
+/// Returns the path of an optimized member binary for the release that `name` identifies by version or short commit hash. Returns
+/// `None` if there is no such release.
 pub fn optimized_member(name: &str) -> Result<Option<PathBuf>> {
     let release =
         [RELEASE_0_3, RELEASE_0_1].into_iter().find(|release| [release.version, release.name()].contains(&name));
@@ -76,8 +77,8 @@ impl Baseline {
         Ok(Programs { dir, is_static })
     }
 
-    /// Builds this version's programs. It reuses the checkout's compiled dependencies, but stores the programs separately from the
-    /// checkout's programs.
+    /// Builds the programs of this earlier version. The build reuses the compiled dependencies of the current checkout, but stores its
+    /// programs in a separate directory.
     fn build(&self, profile: BuildProfile, names: &[&str], bin: &Path) -> Result<()> {
         let work = self.dir().join("build");
         self.extract(&cmd::root(), &work)?;
@@ -114,8 +115,8 @@ impl Baseline {
     }
 }
 
-/// Replaces the `[profile]` tables of a workspace manifest with those of `other`. In every commit, they are the last tables of the
-/// manifest.
+/// Replaces the `[profile]` tables of a workspace manifest with the `[profile]` tables of `other`. This relies on those tables coming
+/// last in the manifest, which is true in every commit.
 fn with_profiles_of(manifest: &str, other: &str) -> String {
     let profiles = |text: &str| text.find("\n[profile.").unwrap_or(text.len());
     [&manifest[..profiles(manifest)], &other[profiles(other)..]].concat()

@@ -45,7 +45,7 @@ Flags that this command handles:
 #[derive(Args, Debug)]
 #[command(after_help = HELP)]
 pub struct BenchArgs {
-    /// A benchmark and its flags
+    /// The name of a benchmark, followed by its flags
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     args: Vec<String>,
 }

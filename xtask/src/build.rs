@@ -1,7 +1,7 @@
 //! Builds the workspace's programs.
 //!
-//! Every build selects the whole workspace and then names its targets. Cargo therefore resolves the same features each
-//! time, and compiles each dependency once for `up`, the tests and the earlier releases.
+//! Every build selects the whole workspace and then names its targets. Cargo therefore resolves the same features each time, and
+//! compiles each dependency only once for `cargo xtask up`, the tests and the builds of earlier releases.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,13 +11,14 @@ use anyhow::{Context, Result, bail};
 
 use crate::{cmd, tools};
 
-/// Compiler flags for jemalloc in test builds. Its makefile ignores Cargo's profile and uses `-O3 -g3`, which takes twice as long to
-/// compile.
+/// The C compiler flags for jemalloc in test builds. jemalloc's makefile ignores Cargo's profile and uses `-O3 -g3`, which takes twice
+/// as long to compile.
 const JEMALLOC_TEST_FLAGS: &str = "-O1 -g0";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BuildProfile {
-    /// The fastest first build: unoptimized, with the system allocator, and without JWT and the operator's Kubernetes client.
+    /// The profile with the fastest first build. It is unoptimized, uses the system allocator, and omits JWT support and the operator's
+    /// Kubernetes client.
     Quick,
     /// The profile of the tests. Only the crates that the simulator exercises are optimized.
     Test,
@@ -43,7 +44,8 @@ impl BuildProfile {
                 .env("EXTRA_CFLAGS", JEMALLOC_TEST_FLAGS)
                 // CI builds once, so it gains nothing from the incremental cache, which makes a first build 15% slower.
                 .envs(std::env::var_os("CI").map(|_| ("CARGO_INCREMENTAL", "0"))),
-            // Without `--target`, the static flag would also apply to procedural macros, which must be dynamic.
+            // Pass `--target` explicitly. Otherwise the flag for static linking would also apply to procedural macros, which must be
+            // linked dynamically.
             BuildProfile::Release => command
                 .args(["--release", "--target", &host_triple()?])
                 .env("RUSTFLAGS", "-C target-feature=+crt-static"),
@@ -75,8 +77,9 @@ impl BuildProfile {
     }
 }
 
-/// The number of Cargo jobs for a quick build. With one job per core, Cargo builds the member crate last, and that crate compiles on a
-/// single core for a minute. With more jobs, the member's dependencies finish earlier, so that minute overlaps the operator's build.
+/// Returns the number of Cargo jobs for a quick build, which may exceed the number of cores. With one job per core, Cargo builds the
+/// member crate last, and that crate then compiles on a single core for a minute. With more jobs, its dependencies finish earlier, so
+/// it compiles in parallel with the operator.
 fn quick_jobs() -> usize {
     cmd::processors().max(6)
 }

@@ -50,8 +50,8 @@ pub fn isolated(program: &Path) -> Result<Command> {
     }
     let mut command = Command::new("unshare");
     command.args(["--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child", "sh", "-c"]);
-    // Keep the shell as PID 1 instead of the test driver, because PID 1 ignores Ctrl-C and the driver must receive it. Network
-    // namespace names are files in /run/netns, so mounting a new tmpfs there hides the names from earlier runs.
+    // Keep the shell as PID 1, rather than the test driver, because PID 1 ignores Ctrl-C and the driver must receive that signal. Also
+    // mount a new tmpfs on /run/netns, where network namespace names are stored, to hide the names from earlier runs.
     let prepare = "mkdir -p /run/netns && mount -t tmpfs tmpfs /run/netns && ip link set lo up";
     command.arg(format!("{prepare} && \"$0\" \"$@\"; exit $?")).arg(program);
     Ok(command)

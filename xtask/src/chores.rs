@@ -55,7 +55,7 @@ pub fn fix() -> Result<()> {
     console::format()
 }
 
-/// Runs the tests that compare generated files with their sources, and lets them rewrite the files.
+/// Runs the tests that check that generated files are up to date, with `UPDATE=1` so that the tests rewrite those files.
 pub fn generate() -> Result<()> {
     let update = |targets: &[&str], filters: &[&str]| {
         cmd::run(BuildProfile::Test.cargo("test")?.args(targets).arg("--").args(filters).env("UPDATE", "1"))

@@ -33,8 +33,8 @@ pub fn report_path(name: &str) -> Result<PathBuf> {
     Ok(dir.join(name))
 }
 
-/// Returns a command that runs xtask again. It cannot use the path of the running executable, because the test build replaces that
-/// file.
+/// Returns a command that runs xtask again. It uses `/proc/self/exe` instead of the executable's path, because the test build replaces
+/// the file at that path.
 pub fn xtask() -> Command {
     Command::new("/proc/self/exe")
 }

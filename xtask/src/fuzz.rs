@@ -15,10 +15,10 @@ const INPUT_BYTES_MAX: u32 = 4096;
 /// Limits on the corpus that is stored in the repository, per target.
 const KEPT_FILES_MAX: usize = 300;
 const KEPT_BYTES_MAX: u64 = 200_000;
-/// An input that runs longer counts as a failure.
+/// The time limit for one input. An input that takes longer counts as a failure.
 const INPUT_SECONDS_MAX: u32 = 10;
 const MEMORY_MIB_MAX: u32 = 2048;
-/// Coverage feedback for libFuzzer on the stable compiler.
+/// The compiler flags that give libFuzzer coverage feedback on the stable compiler.
 const INSTRUMENTATION: [&str; 5] = [
     "-Cpasses=sancov-module",
     "-Cllvm-args=-sanitizer-coverage-level=4",
@@ -174,7 +174,8 @@ fn run(program: &Path, dir: &Path, target: &str, args: &FuzzArgs) -> Result<Fuzz
     })
 }
 
-/// Merges the new inputs into a minimal corpus with the same coverage, and stores its smallest inputs up to the limits.
+/// Merges the new inputs with the stored corpus into a minimal corpus that has the same coverage. Stores the smallest inputs of the
+/// result, up to the limits on the corpus size.
 fn minimise(program: &Path, dir: &Path, target: &str) -> Result<()> {
     let kept = unpack(program, dir, target)?;
     let merged = empty_work_dir(dir, &format!("{target}.merged"))?;

@@ -9,7 +9,8 @@ use anyhow::{Context, Result, ensure};
 use crate::{cmd, tools};
 
 const VERSION: &str = "27.1.0";
-/// The exit codes of a complete run: all mutants were caught, some survived, or some made a test hang.
+/// The exit codes of cargo-mutants after a complete run: 0 if all mutants were caught, 2 if some survived, and 3 if some made a test
+/// hang.
 const COMPLETE: [i32; 3] = [0, 2, 3];
 
 /// Each package, and the test program that must detect its mutants. None of these programs starts a server.
@@ -55,9 +56,9 @@ fn survivors_in(program: &Path, package: &str, target: &str) -> Result<String> {
             None => command.env_remove(name),
         };
     }
-    // The target directory is shared with other builds. Cargo caches workspace crates separately for each compiler wrapper, so using a
-    // harmless wrapper that no other build uses keeps the mutated artifacts separate. Parallel jobs are disabled, because they would
-    // overwrite each other's artifacts.
+    // The target directory is shared with other builds, so the mutated artifacts must be kept separate. Cargo caches workspace crates
+    // separately for each compiler wrapper, so set a harmless wrapper that no other build uses. Parallel jobs are disabled, because
+    // they would overwrite each other's artifacts.
     command.env("RUSTC_WORKSPACE_WRAPPER", "nice").env_remove("CARGO_MUTANTS_JOBS").current_dir(cmd::root());
     command.args(["mutants", "--package", package, &format!("--cargo-arg={target}"), "--output"]).arg(&report);
     let status = command.status().with_context(|| format!("cannot start {}", program.display()))?;

@@ -28,7 +28,8 @@ const CLUSTER_LOCK: &str = "kind-cluster";
 pub const NODES: [&str; 3] = ["quorate-control-plane", "quorate-worker", "quorate-worker2"];
 /// Selects the IP family of pods and Services: `ipv4` (the default), `ipv6` or `dual`.
 const IP_FAMILY_VARIABLE: &str = "QUORATE_IP_FAMILY";
-/// Creating the cluster takes a minute on an idle machine with two cores, and several minutes on a busy machine.
+/// The time limit for creating the cluster. Creation takes a minute on an idle machine with two cores, and several minutes on a busy
+/// machine.
 const CREATE_LIMIT_SECONDS: u64 = 8 * 60;
 const DELETE_LIMIT_SECONDS: u64 = 120;
 const READY_LIMIT: Duration = Duration::from_secs(180);
@@ -47,7 +48,7 @@ pub struct KindCluster {
     kind: PathBuf,
 }
 
-/// Brings up the cluster, or reuses the one that is up.
+/// Starts the kind cluster, or reuses it if it is already running.
 pub fn up() -> Result<KindCluster> {
     let started = Instant::now();
     let _lock = tools::lock(CLUSTER_LOCK)?;
@@ -72,7 +73,7 @@ pub fn up() -> Result<KindCluster> {
     Ok(cluster)
 }
 
-/// Installs kind, an engine and the node image, without starting a cluster.
+/// Installs kind, a Docker engine and the node image, without starting a cluster.
 pub fn prepare() -> Result<()> {
     tools::kind()?;
     let _lock = tools::lock(CLUSTER_LOCK)?;
@@ -84,7 +85,7 @@ pub fn has_engine() -> bool {
     Engine::answering().is_some()
 }
 
-/// Removes the cluster and, if it was started here, the Docker engine. The cache stays.
+/// Removes the cluster, and stops the Docker engine if xtask started it. The cache is kept.
 pub fn down() -> Result<()> {
     let lock = tools::lock(CLUSTER_LOCK)?;
     // Without a state directory, no cluster was ever created here, so there is no need to contact an engine.
@@ -99,8 +100,8 @@ pub fn down() -> Result<()> {
         };
         cluster.delete()?;
         if own {
-            // kind keeps its Docker network for the next cluster, so remove the network explicitly if the engine is private. The
-            // network does not exist if no cluster was ever created.
+            // kind does not delete its Docker network, so remove the network explicitly if xtask started the Docker engine. Ignore a
+            // failure, because the network does not exist if no cluster was ever created.
             let network = cluster.engine.docker("removing kind's network").args(["network", "rm", "kind"]);
             network.end()?;
         }
@@ -113,7 +114,8 @@ pub fn down() -> Result<()> {
     Ok(())
 }
 
-/// Removes the kind cluster if an interrupted suite left this namespace in it, because that suite may have left other objects too.
+/// Removes the kind cluster if it still contains this namespace. The namespace shows that a suite was interrupted, and that suite may
+/// have left other objects behind too.
 pub fn down_if_left(namespace: &str) -> Result<()> {
     if !is_up() {
         return Ok(());
@@ -216,7 +218,7 @@ impl KindCluster {
         self.engine.docker(purpose)
     }
 
-    /// The value of `DOCKER_HOST` that reaches the nodes, or `None` if the environment's engine runs them.
+    /// Returns the `DOCKER_HOST` of the engine that runs the nodes, or `None` if that is the environment's default engine.
     pub fn docker_host(&self) -> Option<&str> {
         self.engine.host()
     }
@@ -392,7 +394,7 @@ pub fn build_image(programs: &Programs, image: &str) -> Result<()> {
             .limit(180)
             .run()?;
         if engine.is_own() {
-            // The image that previously had this tag is now untagged.
+            // Prune untagged images, because the image that previously had this tag is now untagged.
             engine.docker("removing nameless images").args(["image", "prune", "-f"]).run()?;
         }
         fs::remove_dir_all(&context).with_context(|| format!("cannot remove {}", context.display()))

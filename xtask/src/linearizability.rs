@@ -1,4 +1,4 @@
-//! Runs the Porcupine check in `e2e/porcupine`.
+//! Runs the linearizability check in `e2e/porcupine`, which uses the Porcupine checker.
 
 use std::process::Command;
 
@@ -16,14 +16,14 @@ fn go(program: &str) -> Result<Command> {
     Ok(command)
 }
 
-/// Compiles the check and tests its model, without starting members.
+/// Compiles the linearizability check and runs the tests of its model, without starting members.
 pub fn check_model() -> Result<()> {
     let unformatted = cmd::output(go("gofmt")?.args(["-l", "."]))?;
     ensure!(unformatted.is_empty(), "run gofmt -w in e2e/porcupine on: {unformatted}");
     cmd::run(go("go")?.args(["test", "-short", "-count=1", "."]))
 }
 
-/// Runs the linearizability check. The members' logs and any failing history are kept in the reports directory.
+/// Runs the linearizability check. The members' logs and any operation history that fails the check are kept in the reports directory.
 pub fn suite(programs: &Programs) -> Result<()> {
     let reports = cmd::report_path("linearizability")?;
     std::fs::create_dir_all(&reports)?;

@@ -1,7 +1,7 @@
 //! The entry point for developers and CI: `cargo xtask …`.
 //!
-//! xtask only decides what to run and reports it. Cargo, the workspace's programs and third-party tools do the work.
-//! It must stay quick to compile, so it uses no async runtime and no Kubernetes client.
+//! xtask only decides what to run and reports the results. Cargo, the workspace's programs and third-party tools do the work. xtask
+//! must stay quick to compile, so it uses no async runtime and no Kubernetes client.
 
 mod baseline;
 mod bench;
@@ -46,17 +46,18 @@ enum Command {
     Down,
     /// Builds `kubectl-quorate`, the kubectl plugin, and prints where it is
     Plugin(chores::PluginArgs),
-    /// Runs what a change must pass: format, lints, unit and script tests, simulated seeds, real processes, real kind
+    /// Runs every check that a change must pass: formatting, lints, unit and script tests, simulations, and tests with real processes
+    /// and on kind
     Test(test::TestArgs),
     /// Runs only the end-to-end suites
     E2e(suite::E2eArgs),
-    /// Runs seeds of the whole-cluster simulation; further flags go to quorate-sim (`cargo xtask sim -- --help`)
+    /// Runs the whole-cluster simulation with a range of seeds; further flags are passed to quorate-sim (`cargo xtask sim -- --help`)
     Sim(PassArgs),
     /// Applies each known bug in e2e/mutants.txt to a copy of the source and checks that a test detects it
     Mutants(mutants::MutantsArgs),
-    /// Fuzzes the decoders of data from peers and disks, guided by coverage
+    /// Runs coverage-guided fuzzing on the code that decodes data from peers and disks
     Fuzz(fuzz::FuzzArgs),
-    /// Injects process, network, power and disk faults into real members, and checks the clients' history; needs root
+    /// Injects process, network, power and disk faults into real members, and checks the history of client operations; needs root
     Chaos(chaos::ChaosCommandArgs),
     /// Benchmarks three members against etcd, or against another build of quorate-node (--against), and prints ratios
     Bench(bench::BenchArgs),

@@ -19,12 +19,13 @@ use self::table::{Mutant, MutantTable};
 use self::tree::MutatedTree;
 use crate::cmd;
 
-/// The number of simulator seeds to try before a mutant counts as a survivor.
+/// The number of simulator seeds to try before a mutant counts as undetected.
 const SEEDS_MAX: u64 = 1_000;
 
 #[derive(Args, Debug)]
 pub struct MutantsArgs {
-    /// Mutants to run, by name, by rule, or by a directory that they edit, such as node/raft [default: all]
+    /// Mutants to run, selected by name, by the rule that they break, or by a directory that they edit, such as node/raft [default:
+    /// all]
     #[arg(value_name = "NAME")]
     names: Vec<String>,
 }
@@ -60,7 +61,7 @@ pub fn mutants(args: &MutantsArgs) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether the mutant was detected as the table requires, and a line for the report.
+/// Returns whether the mutant was detected by the checks that `e2e/mutants.txt` requires, and a line for the report.
 fn judge(runner: &CheckRunner, mutant: &Mutant) -> Result<(bool, String)> {
     let mut candidates = mutant.detect.with_other_seeds(SEEDS_MAX);
     if let MutantCheck::Test { .. } = mutant.detect {

@@ -62,11 +62,12 @@ enum Which {
     Both,
     /// A real Prometheus scrapes a cluster in local mode, to check the rules and dashboards against the metrics
     Monitoring,
-    /// One operator manages a hundred clusters whose members share a pod, to check its memory and its isolation of a hung cluster
+    /// One operator manages a hundred clusters whose members share a pod. Checks the operator's memory use, and that a hung cluster
+    /// does not affect the others
     Hosted,
     /// The Go and Python clients, and the inventory drill with all three clients installed from packages
     Clients,
-    /// Data directories, backups and public names of earlier versions
+    /// Checks compatibility with the data directories, backups and public names of earlier versions
     Fixtures,
     /// Rolling upgrades and rollbacks between the previous release and this build, as local processes
     Upgrade,
@@ -75,8 +76,8 @@ enum Which {
 }
 
 impl E2eArgs {
-    /// The options that `cargo xtask test` uses. They keep the kind cluster running, because `cargo xtask test` removes it after the
-    /// last test part.
+    /// Returns the options that `cargo xtask test` uses. They leave the kind cluster running, because `cargo xtask test` removes that
+    /// cluster itself after its last test part.
     pub fn on_kind(all: bool) -> E2eArgs {
         E2eArgs { which: Which::Kubernetes, current_context: false, keep: true, all, only: None, release: false }
     }

@@ -24,7 +24,8 @@ const BUILD_LIMIT_SECONDS: u64 = 45 * 60;
 /// The time limit of apt-get. It allows for installing Debian packages from a nearby mirror. A longer installation is assumed to hang.
 const APT_LIMIT_SECONDS: u64 = 10 * 60;
 
-/// Turns off optimization, inlining and debug data. Builds share compiled packages only if they have the same flags.
+/// The Go flags that turn off optimization, inlining and debug data. All quick builds use these flags, because builds share compiled
+/// packages only if their flags are the same.
 pub const QUICK_GO_FLAGS: &str = "-gcflags=all=-N -l -dwarf=false";
 
 /// A Go program: its name, the directory of its go.mod under `e2e/rig/go/`, its package and its module.
@@ -52,7 +53,8 @@ const ETCDUTL: GoProgram = program("etcdutl", "etcd", "go.etcd.io/etcd/etcdutl/v
 const BENCHMARK: GoProgram =
     program("etcd-benchmark", "benchmark", "go.etcd.io/etcd/v3/tools/benchmark", "go.etcd.io/etcd/v3");
 const HELM: GoProgram = program("helm", "helm", "helm.sh/helm/v4/cmd/helm", "helm.sh/helm/v4");
-/// Prometheus without cloud service discovery. The tests list targets in a file, and the build is a quarter of the size.
+/// Prometheus, built without cloud service discovery, which reduces the build to a quarter of its size. The tests do not need that
+/// feature, because they list their targets in a file.
 const PROMETHEUS: GoProgram =
     program("prometheus", "prometheus", "github.com/prometheus/prometheus/cmd/prometheus", PROMETHEUS_MODULE);
 const PROMTOOL: GoProgram =
@@ -223,13 +225,13 @@ impl GoProgram {
             .with_context(|| format!("{} requires no {}", path.display(), self.module))
     }
 
-    /// Build tags, as arguments.
+    /// Returns the command-line arguments that set the program's Go build tags.
     fn tags(&self) -> &'static [&'static str] {
         if self.module == PROMETHEUS_MODULE { &["-tags", "remove_all_sd"] } else { &[] }
     }
 
-    /// Returns the Go compiler flags. etcd is built as its authors build it, because benchmarks and conformance suites compare against
-    /// it. Other programs only have to build quickly.
+    /// Returns the Go compiler flags. etcd is built with the same flags as upstream, because benchmarks and conformance suites compare
+    /// against it. Other programs use flags that make the build fast.
     fn compiler_flags(&self) -> &'static [&'static str] {
         if [ETCD.name, BENCHMARK.name].contains(&self.name) { &[] } else { &[QUICK_GO_FLAGS] }
     }

@@ -40,12 +40,12 @@ pub struct UpArgs {
 
 #[derive(ValueEnum, Clone, Copy, Debug)]
 enum Example {
-    /// Money moves between accounts in two clusters while their leaders are killed, and the total never changes
+    /// Transfers money between accounts in two clusters while their leaders are killed, and shows that the total never changes
     Transfer,
 }
 
 impl UpArgs {
-    /// The profile to build with: `unoptimized`, unless the user asked for a release build.
+    /// Returns the release profile if the user asked for a release build, and the profile `unoptimized` otherwise.
     fn profile(&self, unoptimized: BuildProfile) -> BuildProfile {
         if self.release { BuildProfile::Release } else { unoptimized }
     }

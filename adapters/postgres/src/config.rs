@@ -89,7 +89,7 @@ impl IsolationLevel {
     }
 }
 
-/// The connection settings of a cluster that recovery queries for transaction outcomes.
+/// The connection settings of one cluster. The adapter's recovery task asks this cluster for the outcomes of prepared transactions.
 #[derive(Deserialize, Debug)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ClusterAccess {
@@ -114,7 +114,7 @@ pub struct NamedStatement {
     pub sql: String,
     /// The number of rows that the statement must affect or return.
     pub rows: Option<u64>,
-    /// The caller must have one of these roles in the coordinating cluster.
+    /// If set, the caller must have one of these roles in the coordinating cluster to run the statement.
     pub roles: Option<Vec<String>>,
 }
 
@@ -189,7 +189,8 @@ impl AdapterConfig {
 }
 
 impl DatabaseConfig {
-    /// `database.tls` always makes TLS mandatory. Otherwise the defaults are libpq's.
+    /// Returns the TLS mode for database connections. If `database.tls` is set, TLS is mandatory. Otherwise the defaults are the same
+    /// as in libpq.
     pub fn tls_mode(&self) -> TlsMode {
         match (self.url.sslmode, &self.tls) {
             (None | Some(TlsMode::Allow | TlsMode::Prefer), Some(_)) => TlsMode::VerifyFull,

@@ -62,12 +62,12 @@ impl Connector {
         Arc::new(Connector { config: config.clone(), last_used: Mutex::default(), generation: AtomicU64::new(0) })
     }
 
-    /// Connections that were opened in an earlier generation must not be reused.
+    /// Returns a counter that `retire_connections` increments. A connection that was opened at an earlier value must not be reused.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Relaxed)
     }
 
-    /// Retires all existing connections, because they lead to a server that has stopped responding.
+    /// Prevents the reuse of all existing connections. Call this when their server has stopped responding.
     pub fn retire_connections(&self) {
         self.generation.fetch_add(1, Ordering::Relaxed);
     }
@@ -133,7 +133,8 @@ async fn resolve(server: &ServerAddress) -> Result<Vec<ServerAddress>> {
     Ok(found.map(|address| ServerAddress { ip: Some(address.ip()), ..server.clone() }).collect())
 }
 
-/// Copies the parameters for a single address. A `Config` has no way to remove hosts.
+/// Returns a copy of `all` that has `address` as its only host. The parameters are copied because a `Config` has no way to remove
+/// hosts.
 fn for_address(all: &Config, address: &ServerAddress) -> Config {
     let mut one = Config::new();
     match &address.host {
@@ -158,8 +159,7 @@ fn for_address(all: &Config, address: &ServerAddress) -> Config {
     one
 }
 
-/// Connects to one server. In the TLS modes `allow` and `prefer`, a failed attempt is repeated with TLS switched on or off,
-/// respectively.
+/// Connects to one server. If the attempt fails, the TLS mode `allow` retries with TLS, and the mode `prefer` retries without TLS.
 async fn handshake(mut parameters: Config, mode: TlsMode, tls: &MakeRustlsConnect) -> Result<ServerConnection> {
     let attempts: &[SslMode] = match mode {
         TlsMode::Disable => &[SslMode::Disable],

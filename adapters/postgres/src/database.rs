@@ -10,8 +10,8 @@ use tokio_postgres::{Client, Statement};
 use crate::connector::ServerConnection;
 use crate::error::AdapterError;
 
-/// Session settings that override the role's defaults. The statement timeout is disabled because it would make `COMMIT PREPARED` stop
-/// waiting for synchronous standbys and report success. The idle timeout releases the locks of a frozen adapter.
+/// Session settings that override the role's defaults. The statement timeout is disabled, because on a timeout `COMMIT PREPARED` would
+/// stop waiting for synchronous standbys and report success. The idle timeout makes the server release the locks of a frozen adapter.
 const SESSION_SETTINGS: &str = "
     SET statement_timeout = 0;
     SET lock_timeout = '1s';
@@ -19,7 +19,7 @@ const SESSION_SETTINGS: &str = "
     SET default_transaction_isolation = 'read committed';
     SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'";
 
-/// Returns to the role that the session started with.
+/// The SQL commands that switch a session back to the role that it started with.
 pub const RESET_ROLE: &str = "RESET SESSION AUTHORIZATION; RESET ROLE";
 
 /// A query that returns the [`BackendId`] of each backend.

@@ -117,7 +117,7 @@ impl Ledger {
             let vote = self.execute(session, id, &calls).await;
             if let Err(Rejected(_)) = vote {
                 session.client().batch_execute("ROLLBACK").await.map_err(retry)?;
-                // A schema change may have altered parameter types.
+                // Discard the parsed statements, because a schema change may have altered their parameter types.
                 session.parsed.clear();
             }
             if !matches!(vote, Err(Unavailable(_))) {
@@ -151,8 +151,8 @@ impl Ledger {
             return Err(AdapterError::rejected(AbortKind::Unavailable, why));
         }
         let reads = pb::Reads { kvs: statements::execute(session, calls).await?, ..Default::default() };
-        // The current role becomes the owner of the prepared transaction, so the role is reset. Deferred triggers are fired before the
-        // reset, because they must run under the role that a statement has set.
+        // Fire the deferred triggers first, because they must run under the role that a statement has set. Then reset the role, because
+        // the current role becomes the owner of the prepared transaction.
         let prepare = format!("SET CONSTRAINTS ALL IMMEDIATE; {RESET_ROLE}; PREPARE TRANSACTION '{gid}'");
         session.client().batch_execute(&prepare).await?;
         let store = "INSERT INTO quorate.votes VALUES ($1, $2) ON CONFLICT (gid) DO UPDATE SET reads = $2";
@@ -160,7 +160,7 @@ impl Ledger {
         Ok(reads)
     }
 
-    /// Succeeds only if the decision is durable.
+    /// Commits or aborts the transaction. Succeeds only if that decision is durable in the database.
     pub async fn decide(&self, id: TransactionId, to: pb::ClusterHistory, commit: bool) -> Result<()> {
         if !commit {
             *self.last_abort.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
@@ -176,7 +176,8 @@ impl Ledger {
             }
             let stored = stored_outcome(session, id).await?;
             if stored == StoredOutcome::None {
-                // Record the loss. Without this row, the lost transaction would be treated as committed once old outcomes are pruned.
+                // The transaction is neither prepared nor recorded, so the database has lost it. Insert a row with a NULL outcome,
+                // which is never pruned. Without this row, the transaction would be treated as committed once old outcomes are pruned.
                 let lost = "INSERT INTO quorate.outcomes VALUES ($1, $2, NULL) ON CONFLICT DO NOTHING";
                 query_by_id(session, lost, id).await?;
             }
@@ -281,8 +282,9 @@ async fn try_abort(session: &DatabaseSession, id: TransactionId) -> SqlResult<()
 
 /// Terminates the backends that are running the transaction's Prepare.
 ///
-/// The signal can reach a backend that has moved on to another transaction. Termination then only makes that Prepare fail. A query
-/// cancellation would be unsafe: it ends the wait for synchronous standbys and reports success.
+/// The signal can reach a backend that has already started the Prepare of another transaction. This is safe, because termination only
+/// makes that Prepare fail. A query cancellation would be unsafe: the backend would stop waiting for synchronous standbys and report
+/// success.
 async fn terminate_prepare(session: &DatabaseSession, id: TransactionId) -> SqlResult<()> {
     let terminate = format!(
         "SET LOCAL ROLE NONE;
@@ -307,8 +309,8 @@ fn confirm(id: TransactionId, stored: StoredOutcome, commit: bool) -> Result<()>
         StoredOutcome::Decided { commit: applied } if applied == commit => return Ok(()),
         StoredOutcome::Decided { commit: applied } => outcome_name(applied),
         StoredOutcome::None => "not prepared (it was rolled back manually, or lost in a restore or failover)",
-        // The outcome was pruned. A coordinator repeats a commit only to participants that voted yes, and such a participant can only
-        // have applied the coordinator's decision.
+        // The outcome was pruned, so report success. A coordinator repeats a commit only to participants that voted yes, and such a
+        // participant always applies the coordinator's decision.
         StoredOutcome::Pruned => return Ok(()),
     };
     let why = format!(
@@ -360,8 +362,8 @@ async fn stored_outcome(session: &DatabaseSession, id: TransactionId) -> Result<
     })
 }
 
-/// Returns the stored vote of a transaction that is already prepared. Even if this call votes no, the transaction stays prepared,
-/// because the coordinator may already have counted a yes vote.
+/// Returns the stored vote of a transaction that is already prepared, or a no vote if none is stored. The transaction stays prepared in
+/// both cases, because the coordinator may already have counted a yes vote.
 async fn stored_vote(session: &DatabaseSession, id: TransactionId) -> Result<pb::Reads> {
     let sql = "SELECT reads FROM quorate.votes WHERE gid = $1";
     let row = session.client().query_typed_opt(sql, &[(&gid(session, id), Type::TEXT)]).await?;

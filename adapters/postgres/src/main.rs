@@ -51,13 +51,13 @@ enum Command {
     Check,
     /// List the prepared transactions and their ages
     List,
-    /// Finish a prepared transaction whose outcome no cluster remembers
+    /// Finish a prepared transaction when no cluster has a record of its outcome
     Resolve {
         /// The transaction ID, as `list` prints it
         id: TransactionId,
         /// The outcome that the other participants applied
         decision: ForcedOutcome,
-        /// Proceed although the coordinator does not respond, because it was destroyed
+        /// Confirm that the coordinator was destroyed, and proceed without its response
         #[arg(long)]
         coordinator_is_gone: bool,
     },
@@ -109,8 +109,8 @@ async fn run(cli: Cli) -> Result<()> {
 
 async fn serve(config: Arc<AdapterConfig>, ledger: Arc<Ledger>) -> Result<()> {
     if let Err(error) = ledger.check_statements().await {
-        // Start despite invalid statements if transactions are prepared. A prepared transaction can block the schema migration that a
-        // statement needs, so the adapter must still accept commits and aborts.
+        // If any transaction is prepared, start even though a configured statement is invalid. The prepared transaction may be blocking
+        // the schema migration that the statement needs, so the adapter must accept its commit or abort.
         if !ledger.prepared().await.is_ok_and(|prepared| !prepared.is_empty()) {
             return Err(error.into());
         }

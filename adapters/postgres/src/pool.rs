@@ -1,7 +1,7 @@
 //! A pool of database sessions that limits the number of backends on the server.
 //!
-//! Closing a socket does not always end its backend: a backend that waits for a synchronous standby stays until the standby
-//! returns. A session that is dropped in the middle of its work therefore keeps its place in the pool until its backend is gone.
+//! Closing a socket does not always end its backend: a backend that waits for a synchronous standby keeps running until the standby
+//! returns. If a session is dropped in the middle of its work, its pool slot therefore stays occupied until its backend has exited.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,7 +56,8 @@ impl SessionPool {
         SessionPool { connector: connector.clone(), permits, idle: Mutex::default(), monitor: monitor.cloned() }
     }
 
-    /// Runs `work` with a deadline. A session is not reused if `work` was cancelled or its effect is unknown.
+    /// Runs `work` on a pooled session, with a deadline. The session is not reused if `work` was cancelled or if the effect of `work`
+    /// is unknown.
     pub async fn run<T>(
         &self,
         work: impl AsyncFnOnce(&mut DatabaseSession) -> Result<T, AdapterError>,

@@ -1,8 +1,8 @@
 //! Finishes prepared transactions whose decision does not arrive.
 //!
-//! A coordinator keeps its transaction record until the adapter acknowledges the decision. If a prepared transaction has no such
-//! record, either the coordinator or the database was restored, and the transaction may have committed. Recovery therefore never
-//! presumes an abort.
+//! A coordinator keeps its record of a transaction until the adapter acknowledges the decision. If a transaction is prepared here and
+//! the coordinator has no record of it, then the coordinator or the database was restored from a backup. The transaction may have
+//! committed, so recovery never presumes an abort.
 
 use std::time::Duration;
 
@@ -67,7 +67,7 @@ impl OutcomeReports {
             let asked = match cluster {
                 Ok(connection) => reports.ask(connection, id, identity).await,
                 Err(error) if error.reason() == Reason::Unavailable => continue,
-                // An authentication failure does not show that the cluster no longer exists.
+                // Report the error as a failure. A cluster that rejects the adapter's credentials may still be running.
                 Err(error) => Err(anyhow!("{error}")),
             };
             if let Err(error) = asked {
@@ -87,7 +87,7 @@ impl OutcomeReports {
         }
         let inspected = timeout(CALL_TIMEOUT, client.inspect(pb::InspectRequest { id: id.to_string() })).await??;
         self.decisions.extend(inspected.get_ref().commit);
-        // A cluster that was restored under a new ID responds on behalf of the cluster from whose backup it was restored.
+        // A cluster that was restored from the coordinator's backup has a new ID. Its response counts as the coordinator's response.
         let coordinator =
             pb::ClusterHistory { cluster_id: id.coordinator.cluster, incarnation: id.coordinator.incarnation };
         if inspected.get_ref().predecessors.contains(&coordinator) {
@@ -97,7 +97,7 @@ impl OutcomeReports {
     }
 }
 
-/// Checks the connections to the configured clusters. Recovery itself connects only when a transaction is overdue, which is too late to
+/// Checks the connections to the configured clusters. The recovery task connects only when a decision is overdue, which is too late to
 /// discover a wrong endpoint or certificate.
 pub async fn check_clusters(config: &AdapterConfig) -> Result<()> {
     for (index, cluster) in config.clusters.iter().enumerate() {

@@ -20,7 +20,8 @@ use crate::parameters;
 
 /// The size limit for statement results. The coordinator stores the results of all participants in one log entry.
 const RESULT_BYTES_MAX: usize = 256 << 10;
-const USAGE: &str = "a PostgreSQL share can only call statements: put the name as key and a JSON array as value";
+const USAGE: &str =
+    "a PostgreSQL share can only call statements: put a statement name as the key and a JSON array as the value";
 
 pub struct StatementCall {
     key: Bytes,
@@ -64,7 +65,7 @@ pub fn calls(
 pub async fn parse(client: &Client, sql: &str) -> Result<Statement, AdapterError> {
     let sql = sql.trim_end().trim_end_matches(';');
     let plain = client.prepare(sql).await?;
-    // The grammar of PREPARE excludes COMMIT and the other commands that could escape the transaction.
+    // Check that PREPARE accepts the statement. Its grammar excludes COMMIT and the other commands that could escape the transaction.
     client.prepare(&format!("PREPARE probe AS {sql}")).await.map_err(|error| match error.into() {
         AdapterError::Rejected(why) if !why.kind().is_retryable() => {
             invalid("use one SELECT, INSERT, UPDATE, DELETE, MERGE or VALUES command")

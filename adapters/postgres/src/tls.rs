@@ -53,7 +53,8 @@ pub fn connector(database: &DatabaseConfig) -> Result<MakeRustlsConnect> {
 /// certificates.
 pub fn authorize(tls: &ListenerTls, certificate: &CertificateDer<'_>) -> Result<()> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate)?;
-    // A common name must not be accepted as a URI name, because users can choose their common names.
+    // Ignore a common name that has the form of a URI. Users can choose their common names, so such a name must not match an allowed
+    // URI.
     let common = parsed.subject().iter_common_name().filter_map(|name| name.as_str().ok());
     let mut names: Vec<&str> = common.filter(|name| !name.contains("://")).collect();
     if let Some(alternatives) = parsed.subject_alternative_name()? {
@@ -78,7 +79,8 @@ fn identity(cert: &Path, key: &Path) -> Result<Arc<SingleCertAndKey>> {
     let der = PrivateKeyDer::from_pem_slice(&normalize_pem(&read_bytes(key)?)).with_context(unusable)?;
     let signer = default_provider().key_provider.load_private_key(der).with_context(unusable)?;
     let identity = CertifiedKey::new(certificates(cert)?, signer);
-    // Other errors are ignored, because rustls cannot parse X.509 v1 certificates, which the peer may accept.
+    // Report only a key mismatch. Other errors are ignored, because rustls cannot parse X.509 v1 certificates, which the peer may
+    // accept.
     let is_mismatch = identity.keys_match() == Err(InconsistentKeys::KeyMismatch.into());
     ensure!(!is_mismatch, "{} is not the private key for the certificate {}", key.display(), cert.display());
     Ok(Arc::new(identity.into()))

@@ -35,7 +35,7 @@ impl FromStr for TlsMode {
 
 #[derive(Default, Debug)]
 pub struct DatabaseUrl {
-    /// All parameters other than those below.
+    /// The connection parameters, except for the TLS parameters in the fields below.
     pub parameters: tokio_postgres::Config,
     pub sslmode: Option<TlsMode>,
     pub sslrootcert: Option<PathBuf>,

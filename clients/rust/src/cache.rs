@@ -32,7 +32,7 @@ pub struct PrefixCache {
     _task: Arc<AbortOnDrop>,
 }
 
-/// The keys under a prefix at one revision. It contains either all or none of the changes of each transaction.
+/// The keys under a prefix at one revision. A snapshot contains either all or none of the changes of each transaction.
 ///
 /// A snapshot is immutable. If a snapshot is still held at the cache's next update, the cache copies its key index.
 #[derive(Clone, Debug)]
@@ -45,7 +45,7 @@ pub struct CacheSnapshot {
 struct CacheSource {
     client: Client,
     keys: Keys,
-    /// Each value sent makes the watch request a progress notification.
+    /// Sending on this channel makes the watch request a progress notification.
     progress_requests: watch::Sender<()>,
 }
 
@@ -83,7 +83,7 @@ impl PrefixCache {
         self.state.borrow().snapshot.clone()
     }
 
-    /// The error that ended the watch or failed the last reload. A successful reload clears it.
+    /// Returns the error that ended the watch or made the last reload fail. A successful reload clears the error.
     pub fn error(&self) -> Option<Error> {
         self.state.borrow().error.clone()
     }
@@ -91,7 +91,8 @@ impl PrefixCache {
     /// Waits until the contents have changed since this method last returned. A slow caller skips to the newest contents.
     pub async fn changed(&mut self) -> CacheSnapshot {
         let seen = self.seen_changes;
-        // The task ends early only if its runtime shuts down, and the contents then never change.
+        // An error means that the background task has ended because its runtime shut down. The contents never change after that, so
+        // wait forever.
         if self.state.wait_for(|state| state.changes != seen).await.is_err() {
             std::future::pending::<()>().await;
         }
@@ -100,7 +101,8 @@ impl PrefixCache {
         state.snapshot.clone()
     }
 
-    /// Returns contents that include every write acknowledged before this call, within the client's timeout.
+    /// Returns a snapshot that includes every write acknowledged before this call. Fails if the cache does not catch up within the
+    /// client's timeout.
     pub async fn sync(&self) -> Result<CacheSnapshot> {
         let (deadline, mut state) = (self.source.client.deadline(), self.state.clone());
         let target = self.source.position().await?;
@@ -173,8 +175,8 @@ impl CacheSource {
         Ok(CacheSnapshot { position, kvs: Arc::new(response.kvs.into_iter().map(entry).collect()) })
     }
 
-    /// Returns the cluster's current read position. The read covers the whole prefix, so it waits for any cross-cluster transaction
-    /// that has locked a key under the prefix.
+    /// Returns the cluster's current incarnation and revision. The read covers the whole prefix, so it waits for any cross-cluster
+    /// transaction that has locked a key under the prefix.
     async fn position(&self) -> Result<ReadPosition> {
         Ok(self.client.range_with_position(RangeRequest { count_only: true, ..self.keys.clone().into() }).await?.1)
     }
@@ -197,7 +199,8 @@ impl CacheSource {
         }
     }
 
-    /// Applies changes to the published snapshot until the watch cannot continue from its revision.
+    /// Watches the prefix and applies each change to the published snapshot. Returns an error when the watch cannot continue from the
+    /// snapshot's revision.
     async fn follow(
         &self,
         publisher: &watch::Sender<CacheState>,
@@ -209,8 +212,8 @@ impl CacheSource {
         let mut update = WatchUpdate::Opened;
         loop {
             match update {
-                // A cluster that lost its data can keep its ID and have a lower revision. The watch would then deliver no events and no
-                // error.
+                // Check that the cluster is not behind the cache. A cluster that lost its data can keep its ID and have a lower
+                // revision, and the watch would then deliver no events and no error.
                 WatchUpdate::Opened => {
                     let cached = publisher.borrow().snapshot.position;
                     self.position().await?.check_includes(cached)?;

@@ -81,24 +81,25 @@ impl From<Connection> for Client {
 }
 
 impl Client {
-    /// Connects and logs in. If no endpoint responds, the error names the cause for each.
+    /// Connects and logs in. If no endpoint responds, the error gives the cause for each endpoint.
     pub async fn connect(config: ClientConfig) -> Result<Client> {
         Connection::open(config).await.map(Client::from)
     }
 
-    /// Connects as [`ClientConfig::from_env`] describes, or to the cluster of the `quoratectl lock` that started this process.
-    /// If `QUORATE_FENCE` is set, all writes are fenced with it.
+    /// Connects with the settings of [`ClientConfig::from_env`]. If `quoratectl lock` started this process, connects to that command's
+    /// cluster unless the process configures its own. If `QUORATE_FENCE` is set, all writes use it as their lock fence.
     pub async fn from_env() -> Result<Client> {
         let client = Client::connect(ClientConfig::inherited(crate::config::variable)).await?;
         Ok(Client { fence: crate::config::variable("QUORATE_FENCE").map(|fence| fence.trim().to_owned()), ..client })
     }
 
-    /// The transport, for generated stubs.
+    /// Returns the underlying connection, for use with generated gRPC stubs.
     pub fn connection(&self) -> Connection {
         self.connection.clone()
     }
 
-    /// Limits each call, including its retries. The default is 30 seconds. Waiting for a lock or an event is not limited.
+    /// Sets the time limit for each call, including its retries. The default is 30 seconds. The limit does not apply to waiting for a
+    /// lock or an event.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Client {
         Client { timeout: timeout.min(MAX_TIMEOUT), ..self.clone() }
@@ -126,10 +127,10 @@ impl Client {
         Client { fence: None, ..self.clone() }
     }
 
-    /// Makes one put, delete, `txn`, `execute` or update take effect at most once, across processes and restarts. Any later
-    /// write with the same key fails with [`Reason::AlreadyApplied`] until the [retention](IdempotencyKey::retention) has passed.
+    /// Makes one put, delete, `txn`, `execute` or update take effect at most once, across processes and restarts. Any later write with
+    /// the same idempotency key fails with [`Reason::AlreadyApplied`] until the [retention](IdempotencyKey::retention) has passed.
     ///
-    /// A call that writes nothing, for example because a condition is false, leaves the key unused.
+    /// If a call writes nothing, for example because a condition is false, the idempotency key can be used again.
     #[must_use]
     pub fn with_idempotency_key(&self, key: impl Into<IdempotencyKey>) -> Client {
         Client { idempotency_key: Some(key.into()), ..self.clone() }
@@ -141,7 +142,8 @@ impl Client {
         self.with_connection(self.connection.layer(InterceptorLayer::new(interceptor)))
     }
 
-    /// Sends calls through a connection to the same cluster, such as the result of [`Connection::layer`].
+    /// Sends calls through `connection`, which must lead to the same cluster. It can be the result of [`Connection::layer`], for
+    /// example.
     #[must_use]
     pub fn with_connection(&self, connection: Connection) -> Client {
         Client { connection, ..self.clone() }
@@ -153,7 +155,8 @@ impl Client {
         Client { consistency: None, replication, fence: None, request_id: None, idempotency_key: None, ..self.clone() }
     }
 
-    /// Replaces the automatic request ID with `LEASE.NUMBER`, so that one write can be retried across processes.
+    /// Uses `id` instead of an automatic request ID, so that another process can retry the same write. `id` has the form
+    /// `LEASE.NUMBER`.
     #[must_use]
     pub fn with_request_id(&self, id: impl Into<String>) -> Client {
         Client { request_id: Some(id.into()), ..self.clone() }
@@ -172,7 +175,8 @@ impl Client {
         }
     }
 
-    /// Revokes the idle leases that the client uses for request IDs. Otherwise they expire a minute after the process exits.
+    /// Revokes the idle leases that the client uses for request IDs. Without this call, the leases expire a minute after the process
+    /// exits.
     pub async fn close(self) {
         self.request_ids.close().await;
     }
@@ -185,7 +189,8 @@ impl Client {
         self.call_stub(CallKind::Read, call).await
     }
 
-    /// Like [`Client::call_read`], but retries only attempts that were certainly not applied. It sends no fence.
+    /// Runs a write call of a generated stub. Unlike [`Client::call_read`], this retries an attempt only if it was certainly not
+    /// applied. No lock fence is sent.
     pub async fn call_write<T, F>(&self, call: impl Fn(Connection) -> F) -> Result<T>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -245,7 +250,8 @@ impl Client {
     }
 }
 
-/// Long timeouts are rounded up to seconds, so that the header repeats and HPACK compresses it.
+/// Formats the `grpc-timeout` header. Long timeouts are rounded up to seconds, so that successive requests have the same value and
+/// HPACK can compress it.
 fn grpc_timeout(left: Duration) -> HeaderValue {
     let millis = left.as_millis() + 1;
     let text = if millis > 20_000 { format!("{}S", millis.div_ceil(1_000)) } else { format!("{millis}m") };

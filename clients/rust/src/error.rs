@@ -54,7 +54,7 @@ wire_enum! {
         /// A connection failed or a request timed out.
         Unavailable = "UNAVAILABLE",
         NoLeader = "NO_LEADER",
-        /// The member is a learner, was removed, or lags.
+        /// The member is a learner, was removed from the cluster, or is lagging.
         NotServing = "NOT_SERVING",
         /// Too few members responded to a register operation.
         NoQuorum = "NO_QUORUM",
@@ -63,7 +63,7 @@ wire_enum! {
         Overloaded = "OVERLOADED",
         NoSpace = "NO_SPACE",
         TooManySessions = "TOO_MANY_SESSIONS",
-        /// The session token or lock fence predates a restore, or belongs to another cluster.
+        /// The session token or lock fence was issued before the cluster was restored, or by another cluster.
         Restored = "RESTORED",
         LockLost = "LOCK_LOST",
         /// The cluster no longer knows the request ID.
@@ -91,21 +91,21 @@ wire_enum! {
         Conflict = "CONFLICT",
         /// An earlier call with the same idempotency key took effect.
         AlreadyApplied = "ALREADY_APPLIED",
-        /// The coordinator has deleted the record of a transaction that every participant finished.
+        /// Every participant has finished the transaction, and the coordinator has deleted its record.
         TransactionFinished = "TRANSACTION_FINISHED",
         /// The cluster has no record of the transaction.
         TransactionUnknown = "TRANSACTION_UNKNOWN",
         /// The cluster is a replica, which refuses writes and linearizable reads.
         Replica = "REPLICA",
-        /// The request exceeds a quota, or the part of a shared table that one user may occupy. The message names the quota and its
-        /// limit.
+        /// The request exceeds a quota, or a per-user limit on a table that all users share. The message names the quota and its limit.
         QuotaExceeded = "QUOTA_EXCEEDED",
         /// The write exceeds a rate limit. The member has already delayed it, so the client does not retry it.
         RateLimited = "RATE_LIMITED",
     }
 }
 
-/// Classifies errors without details, such as those of release 0.1. The first match wins.
+/// Maps the gRPC code and message text to a reason, for errors that have no reason trailer, such as those of release 0.1. The first
+/// matching row is used.
 const FALLBACK: &[(Code, &str, Reason)] = &[
     (Code::Unavailable, "etcdserver: no leader", Reason::NoLeader),
     (Code::Unavailable, "waiting for index", Reason::NotServing),
@@ -157,7 +157,7 @@ pub struct Error {
 }
 
 impl Error {
-    /// An error that the client detected. Its outcome is [`Outcome::NotApplied`].
+    /// Creates an error that originates in the client. Its outcome is [`Outcome::NotApplied`].
     pub(crate) fn new(reason: Reason, message: impl Into<String>) -> Error {
         let code = match reason {
             Reason::Unavailable => Code::Unavailable,
@@ -203,17 +203,19 @@ impl Error {
         Error { abort_cause: cause.map(Box::new), ..self }
     }
 
-    /// With [`Reason::Aborted`], the participant, the kind of cause and any SQLSTATE. `None` below cluster version 0.4.
+    /// For [`Reason::Aborted`], returns the participant that caused the abort, the kind of cause, and the SQLSTATE if there is one.
+    /// Returns `None` if the cluster version is below 0.4.
     pub fn abort_cause(&self) -> Option<&AbortCause> {
         self.abort_cause.as_deref()
     }
 
-    /// With [`Reason::LockBusy`], the oldest key in the lock's queue. `None` if the key is too long to fit in a gRPC trailer.
+    /// For [`Reason::LockBusy`], returns the oldest key in the lock's queue. Returns `None` if the key is too long to fit in a gRPC
+    /// trailer.
     pub fn blocking_key(&self) -> Option<Bytes> {
         Some(percent_encoding::percent_decode_str(trailer(&self.status, "quorate-blocking-key")?).collect())
     }
 
-    /// After [`Client::execute`](crate::Client::execute), the ID with which the transaction can safely be repeated.
+    /// For an error from [`Client::execute`](crate::Client::execute), returns the ID under which the transaction can safely be retried.
     pub fn client_id(&self) -> Option<&str> {
         trailer(&self.status, CLIENT_ID)
     }
@@ -235,13 +237,14 @@ impl Error {
         &self.status
     }
 
-    /// With [`Reason::NotReplicated`], [`Reason::ResponseLost`] or [`Reason::AlreadyApplied`], the revision of the write, if known.
+    /// Returns the revision of the write, if it is known. Applies to [`Reason::NotReplicated`], [`Reason::ResponseLost`] and
+    /// [`Reason::AlreadyApplied`].
     pub fn revision(&self) -> Option<i64> {
         trailer(&self.status, REVISION)?.parse().ok()
     }
 
-    /// With [`Reason::NotReplicated`] or [`Reason::ResponseLost`], whether the conditions of the `Txn` held, if known.
-    /// If they did not, [`Outcome::Applied`] refers to the writes of the other branch.
+    /// Returns whether the conditions of the `Txn` were true, if that is known. Applies to [`Reason::NotReplicated`] and
+    /// [`Reason::ResponseLost`]. If a condition was false, [`Outcome::Applied`] refers to the writes of the `failure` branch.
     pub fn succeeded(&self) -> Option<bool> {
         trailer(&self.status, "quorate-succeeded")?.parse().ok()
     }
@@ -330,7 +333,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_without_details_are_classified_conservatively() {
+    fn errors_without_a_reason_trailer_are_classified_conservatively() {
         for (status, reason, outcome) in [
             (Status::unavailable("etcdserver: no leader"), Reason::NoLeader, Outcome::NotApplied),
             (Status::unavailable("etcdserver: server stopped"), Reason::Unavailable, Outcome::Unknown),

@@ -1,7 +1,8 @@
 //! Idempotency keys that the caller chooses.
 //!
-//! A write under an idempotency key requires that a marker key is absent, and creates the marker in the same transaction. The
-//! marker is ordinary data, so a backup or a restore keeps it consistent with the write. A lease deletes it after the retention.
+//! A write with an idempotency key runs only if a marker key is absent, and it creates that marker in the same transaction. The marker
+//! is an ordinary key, so it stays consistent with the write across a backup and restore. The marker is attached to a lease, which
+//! deletes it after the retention period.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -23,9 +24,10 @@ use crate::{Client, Error, KeyValue, Outcome, Reason, Result, Txn, Written, byte
 const DEFAULT_PREFIX: &str = "_idempotency/";
 const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3_600);
 const RETENTION_MIN: Duration = Duration::from_secs(1);
-/// The longest retention. Even with the margin that [`Client::marker_lease`] adds, it is below the longest TTL that members accept.
+/// The longest retention period. Even with the margin that [`Client::marker_lease`] adds, the lease TTL stays below the maximum that
+/// members accept.
 const RETENTION_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
-/// Covers the time between choosing a lease and writing the marker.
+/// Extra lease TTL that covers the delay between choosing a lease and writing the marker key.
 const TTL_MARGIN: Duration = Duration::from_secs(60);
 /// The maximum number of markers per lease. It is limited because an expiring lease deletes all of its keys in one revision, and the
 /// permission check of a put visits all keys of its lease.
@@ -54,12 +56,13 @@ impl IdempotencyKey {
         IdempotencyKey { retention, ..self }
     }
 
-    /// Sets the prefix of the marker, which the user must be allowed to read and write. The default is `_idempotency/`.
+    /// Sets the prefix of the marker key, which records that the idempotency key was used. The user needs read and write permission on
+    /// the prefix. The default is `_idempotency/`.
     pub fn prefix(self, prefix: impl AsRef<[u8]>) -> IdempotencyKey {
         IdempotencyKey { prefix: bytes(prefix), ..self }
     }
 
-    /// The marker's key, if the options are valid.
+    /// Returns the name of the marker key. Fails if the idempotency key is empty or the retention period is out of range.
     fn marker(&self) -> Result<Bytes> {
         if self.key.is_empty() {
             return Err(Error::new(Reason::InvalidArgument, "the idempotency key must not be empty"));
@@ -78,7 +81,7 @@ impl<K: AsRef<[u8]>> From<K> for IdempotencyKey {
     }
 }
 
-/// The lease that new markers are attached to, for each retention. These leases are never renewed or revoked.
+/// Maps each retention period to the lease that new marker keys are attached to. These leases are never renewed or revoked.
 #[derive(Debug, Default)]
 pub(crate) struct MarkerLeases(Mutex<HashMap<Duration, MarkerLease>>);
 
@@ -90,14 +93,14 @@ struct MarkerLease {
     uses: u32,
 }
 
-/// Requires that the marker is absent, and creates it.
+/// Builds a `Txn` that creates the marker key only if it does not exist yet.
 fn claim(marker: &Bytes, lease: i64) -> Txn {
     let put = Request::RequestPut(PutRequest { key: marker.clone(), lease, ..PutRequest::default() });
     Txn::new().compare(marker, CompareResult::Equal, TargetUnion::CreateRevision(0)).operation(put)
 }
 
 impl Client {
-    /// Runs a `Txn` that contains a write, unless the key was used before.
+    /// Runs a `Txn` that contains a write, unless the idempotency key was already used.
     pub(crate) async fn txn_once(&self, key: &IdempotencyKey, txn: &TxnRequest) -> Result<Written<TxnResponse>> {
         let marker = key.marker()?;
         if branch_contains(&txn.failure, is_write) {
@@ -124,7 +127,7 @@ impl Client {
         }
     }
 
-    /// Runs one put or delete unless the key was used before. `unwrap` extracts the operation's response.
+    /// Runs one put or delete, unless the idempotency key was already used. `unwrap` extracts the operation's response.
     pub(crate) async fn write_once<R>(
         &self,
         key: &IdempotencyKey,
@@ -139,13 +142,13 @@ impl Client {
         Ok(Written { response: own.ok_or_else(malformed)?, acked, degraded })
     }
 
-    /// Runs a cross-cluster transaction unless the key was used before.
+    /// Runs a cross-cluster transaction, unless the idempotency key was already used.
     pub(crate) async fn execute_once(
         &self,
         key: &IdempotencyKey,
         mut request: pb::ExecuteRequest,
     ) -> Result<pb::Transaction> {
-        // Leased keys cannot take part in a transaction, so the marker gets its lease after the commit.
+        // Keys with a lease cannot take part in a cross-cluster transaction, so the marker gets its lease after the commit.
         let claim = claim(&key.marker()?, 0);
         // An empty participant name means the coordinating cluster.
         request.shares.push(pb::Share {
@@ -158,7 +161,8 @@ impl Client {
                 self.attach_lease(key).await;
                 Ok(committed)
             }
-            // Another participant may have refused first, for example because the earlier transaction changed its keys.
+            // After any abort, check whether the idempotency key was already used. The abort may have come from another participant,
+            // for example because the earlier transaction with this idempotency key changed that participant's keys.
             Err(abort) if abort.reason() == Reason::Aborted => match self.check_unused(key).await {
                 Ok(()) => Err(abort),
                 Err(used) if used.reason() == Reason::AlreadyApplied => Err(used),
@@ -177,7 +181,7 @@ impl Client {
     }
 
     async fn already_applied(&self, key: &IdempotencyKey, marker: &KeyValue) -> Error {
-        // The process that committed the transaction may have stopped before it attached the lease.
+        // Attach the lease if it is missing. The process that committed the transaction may have stopped before it could do so.
         if marker.lease == 0 {
             self.attach_lease(key).await;
         }
@@ -214,7 +218,7 @@ impl Client {
         }
     }
 
-    /// Returns a lease other than `rejected` that outlives `retention`.
+    /// Returns a lease that stays alive for longer than `retention`. The lease `rejected` is never returned.
     async fn marker_lease(&self, retention: Duration, rejected: Option<i64>) -> Result<i64> {
         let leases = timeout_at(self.deadline(), self.marker_leases.0.lock()).await;
         let mut leases = leases.map_err(|_| timed_out("a lease for the idempotency key"))?;

@@ -66,7 +66,7 @@ impl From<Keys> for DeleteRangeRequest {
 #[derive(Clone, Debug)]
 pub struct Written<T> {
     pub response: T,
-    /// Under a replication policy, the failure domains that have the write.
+    /// The failure domains that have acknowledged the write. Set only if a replication policy applies.
     pub acked: Option<String>,
     /// The failure domains that the policy required but the leader skipped.
     pub degraded: Option<String>,
@@ -197,7 +197,7 @@ impl Client {
                 result => return result.map(Written::from),
             }
         }
-        // A full cluster cannot store request IDs, but it must still accept the deletes that free its space.
+        // The cluster is out of space and cannot store request IDs. Send the write without an ID, so that deletes can still free space.
         headers.remove(request_ids::HEADER);
         self.call(CallKind::Unrepeatable, path, request, &headers, deadline).await.map(Written::from)
     }
@@ -245,7 +245,7 @@ mod tests {
     use crate::Txn;
 
     #[test]
-    fn a_false_txn_on_an_older_member_is_reported_as_applied_only_if_its_else_branch_writes() {
+    fn an_older_members_txn_with_a_false_condition_counts_as_applied_only_if_the_else_branch_writes() {
         let create = || Txn::new().if_absent("k").put("k", "");
         for (txn, succeeded, outcome) in [
             (create().otherwise(Txn::new().get("k")), Some("false"), Outcome::NotApplied),

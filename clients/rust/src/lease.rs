@@ -24,7 +24,7 @@ const CLOCK_DRIFT: f64 = 0.05;
 #[must_use = "dropping a lease revokes it"]
 pub struct Lease {
     id: i64,
-    /// The earliest time at which the cluster may expire the lease. `None` once it is lost.
+    /// The earliest time at which the cluster may expire the lease. `None` once the lease has ended or may have expired.
     valid_until: watch::Receiver<Option<Instant>>,
     task: JoinHandle<Result<()>>,
     pub(crate) is_from_quorate: bool,
@@ -36,12 +36,12 @@ impl Client {
         Lease::grant(&self.connection, ttl, self.deadline()).await
     }
 
-    /// Renews any lease once and returns its TTL.
+    /// Renews the lease `id` once and returns its TTL. The lease need not belong to this client.
     pub async fn renew_lease(&self, id: i64) -> Result<Duration> {
         let deadline = self.deadline();
         match renew(&self.connection, id, deadline).await {
-            // The connection does not resend a stream whose error arrived in the trailers. It does log in again before the next call,
-            // so a retry can succeed.
+            // Retry once. The connection does not resend a streaming call whose error arrived in the trailers, but it logs in again
+            // before the next call.
             Err(error) if error.reason() == Reason::Unauthenticated => {
                 Ok(renew(&self.connection, id, deadline).await?.1)
             }
@@ -59,7 +59,7 @@ impl Lease {
         let (mut sent, response) = connection.retry(CallKind::Read, deadline, attempt).await?;
         let (id, ttl) = (response.get_ref().id, Duration::from_secs(response.get_ref().ttl.unsigned_abs()));
         if sent.elapsed() > ttl / 2 {
-            // The grant was delayed by an election, so little of the TTL is known to remain. Renew the lease now.
+            // The grant took more than half of the TTL, for example because of an election. The lease may expire soon, so renew it now.
             sent = renew(connection, id, deadline).await?.0;
         }
         let ttl = ttl.mul_f64(1.0 - CLOCK_DRIFT);
@@ -94,7 +94,7 @@ impl Lease {
 
     /// Completes when the lease [is lost](Lease::is_lost).
     pub async fn lost(&self) {
-        // An error means that the renewal task has ended, which also loses the lease.
+        // An error means that the renewal task has ended, so the lease is lost in that case too.
         let _ = self.valid_until.clone().wait_for(|until| until.is_none_or(|until| until <= Instant::now())).await;
     }
 

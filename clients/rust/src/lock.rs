@@ -37,8 +37,8 @@ pub struct Lock {
     monitor: KeyMonitor,
 }
 
-/// Detects that the lock's key was deleted. The lease stays alive in that case, so lease renewals would not reveal that the lock is
-/// lost.
+/// Detects the deletion of the lock's key. The lease stays alive when the key is deleted, so lease renewals alone would not reveal that
+/// the lock is lost.
 #[derive(Debug)]
 struct KeyMonitor {
     is_deleted: Arc<AtomicBool>,
@@ -74,7 +74,7 @@ impl Drop for KeyMonitor {
 #[must_use = "dropping the leadership resigns"]
 pub struct Leadership(Lock);
 
-/// Follows the leader of an election. A slow reader skips to the newest leader.
+/// Observes which candidate is the leader of an election. A slow reader skips to the newest leader.
 #[derive(Debug)]
 pub struct LeaderObserver {
     client: Client,
@@ -83,7 +83,8 @@ pub struct LeaderObserver {
 }
 
 impl Client {
-    /// Waits for a lock. If this process stops, others can acquire it after `ttl`. Locks are not reentrant.
+    /// Waits for a lock and acquires it. If this process stops, other processes can acquire the lock after `ttl`. Locks are not
+    /// reentrant.
     ///
     /// Dropping the future, for example with `tokio::time::timeout`, removes the caller from the lock's wait queue.
     pub async fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock> {
@@ -95,9 +96,9 @@ impl Client {
         self.lock_with(name, LockOptions::new(ttl).wait(Duration::ZERO)).await
     }
 
-    /// Takes a shared lock or a semaphore permit, or limits the wait. See [`Client::lock`].
+    /// Like [`Client::lock`], with options to take a shared lock or a semaphore permit, or to limit the wait.
     pub async fn lock_with(&self, name: impl AsRef<[u8]>, options: LockOptions) -> Result<Lock> {
-        // The Lock and Election services use the same queue keys.
+        // A lock can be acquired with a campaign request, because the Lock and Election services use the same queue keys.
         self.contend(CampaignRequest { name: bytes(name), ..CampaignRequest::default() }, options).await
     }
 
@@ -110,7 +111,7 @@ impl Client {
     ) -> Result<T, E> {
         let lock = self.lock(name, ttl).await?;
         let result = work(&lock).await;
-        // A failed release must not hide the result of the work. The lease then expires.
+        // Ignore a failed release, so that it does not hide the result of `work`. The lock is then released when its lease expires.
         let _ = lock.release().await;
         result
     }
@@ -148,7 +149,7 @@ impl Client {
             loop {
                 match self.acquire(&mut request, options, wait_until).await {
                     Err(error) if error.reason() == Reason::LeaseNotFound => {}
-                    // The lease is being revoked, which removes any key from the queue.
+                    // A failed call leaves no effect: its lease is being revoked, which removes the caller's key from the lock's queue.
                     result => return result.map_err(|error| error.with_outcome(Outcome::NotApplied)),
                 }
             }
@@ -199,8 +200,8 @@ impl Client {
                     Err(error) if error.is_transient() => delay.wait_after(&error).await,
                     result => return result,
                 },
-                // Keep the old call open until the new call has taken over its queue key, so that the client keeps its position in the
-                // lock queue.
+                // The client has failed over, so repeat the call on the new member. Keep the old call open until the new call has taken
+                // over its queue key, so that the client keeps its position in the lock queue.
                 () = self.member_left() => drop(previous.replace(call)),
             }
         }
@@ -228,7 +229,8 @@ impl Client {
         }
     }
 
-    /// Completes when the client fails over to another member. A partitioned member would never see the lock become free.
+    /// Completes when the client fails over to another member. A waiting call must then move too, because a partitioned member would
+    /// never see the lock become free.
     async fn member_left(&self) {
         let isolated = async { Some(self.connection.isolation().await.ok()?.detected().await) };
         tokio::select! {
@@ -252,12 +254,13 @@ impl Lock {
         &self.holder.key
     }
 
-    /// A number that increases with each holder, for fencing other systems. Holders of a shared lock have different tokens.
+    /// Returns a fencing token for use with other systems. It increases with each new holder, so concurrent holders of a shared lock
+    /// have different tokens.
     pub fn token(&self) -> i64 {
         self.holder.rev
     }
 
-    /// The value for [`Client::with_fence`] in another process.
+    /// Returns the value that another process passes to [`Client::with_fence`] to make its writes conditional on this lock.
     pub fn fence(&self) -> &str {
         self.client.fence.as_deref().unwrap_or_default()
     }
@@ -271,7 +274,7 @@ impl Lock {
         self.lease.is_lost() || self.monitor.is_deleted.load(Ordering::Relaxed)
     }
 
-    /// Completes when the lease is lost or the lock's key is deleted. Stop all work that the fence does not protect.
+    /// Completes when the lease is lost or the lock's key is deleted. The caller should then stop all work other than fenced writes.
     pub async fn lost(&self) {
         let deleted = async {
             let mut delay = RetryDelay::default();
@@ -302,7 +305,7 @@ impl Lock {
 }
 
 impl Leadership {
-    /// Publishes a new value without an election.
+    /// Replaces the value that this leader publishes, without a new election.
     pub async fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<()> {
         let (key, value, lease) = (self.key().clone(), bytes(value), self.lease_id());
         self.send_put(PutRequest { key, value, lease, ..PutRequest::default() }).await.map(drop)

@@ -12,7 +12,7 @@ const PERMITS_MAX: u32 = 1_000;
 
 /// Options for [`Client::lock_with`](crate::Client::lock_with). The default is an exclusive lock and an unlimited wait.
 ///
-/// All kinds of locks with one name share a queue, which is served in order of arrival.
+/// Exclusive locks, shared locks and semaphores with the same name use one queue, which is served in order of arrival.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub struct LockOptions {

@@ -1,7 +1,7 @@
 //! Issues request IDs from a pool of leases.
 //!
-//! A member remembers only the 32 highest request numbers of each lease. The client therefore issues no number that could push an
-//! unfinished write out of that window, and uses another lease for further writes.
+//! For each lease, a member remembers only the 32 highest request numbers. The client therefore issues a number only if all unfinished
+//! writes stay within that window. When the window is full, further writes use another lease.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,7 +17,7 @@ pub(crate) const HEADER: &str = "quorate-request-id";
 const TTL: Duration = Duration::from_secs(60);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Bit `n` of `unfinished` stands for the number `last - n`.
+/// Tracks which request numbers of one lease belong to unfinished writes. Bit `n` of `unfinished` stands for the number `last - n`.
 #[derive(Debug, Default)]
 struct NumberWindow {
     last: u64,
@@ -49,7 +49,8 @@ pub(crate) struct IssuedId {
 }
 
 impl IssuedId {
-    /// `None` if the server is etcd, which would ignore the header and apply every attempt.
+    /// Returns the value of the request ID header. Returns `None` if the server is etcd, which would ignore the header and apply every
+    /// attempt.
     pub fn header(&self) -> Option<AsciiMetadataValue> {
         let mut value: AsciiMetadataValue = format!("{:x}.{}", self.source.lease.id(), self.number).try_into().ok()?;
         // Marking the value as sensitive keeps it out of the HPACK table, where a value that never repeats is useless.
@@ -81,7 +82,8 @@ impl RequestIds {
 
     fn try_issue(&self) -> Option<IssuedId> {
         let (now, mut leases) = (Instant::now(), locked(&self.leases));
-        // Release the extra leases from an earlier burst of writes, because a cluster has a limited number of sessions.
+        // Release the extra leases from an earlier burst of writes, because a cluster tracks request IDs for only a limited number of
+        // leases.
         if leases.len() > 1 {
             leases.pop_if(|(_, used)| now > *used + TTL);
         }

@@ -36,7 +36,8 @@ impl Scan {
         Scan { page_size, ..self }
     }
 
-    /// The revision of all pages, once the first page has been read. To follow later changes, watch from the next revision.
+    /// Returns the revision at which all pages are read, or `None` before the first page. To follow later changes, watch from the next
+    /// revision.
     pub fn revision(&self) -> Option<i64> {
         self.first_page.map(|position| position.revision)
     }

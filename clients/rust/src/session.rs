@@ -10,7 +10,8 @@ use tonic::Response;
 use crate::client::{SESSION, trailer};
 use crate::{Error, Reason, Result};
 
-/// The writes that a read must include. Every level also includes the writes that the client's [`SessionToken`] covers.
+/// The consistency level, which determines the writes that a read must include. At every level, a read also includes the writes that
+/// the client's [`SessionToken`] covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Consistency {
     /// The read includes every write acknowledged before it began. This is the default.
@@ -19,7 +20,7 @@ pub enum Consistency {
     Lease,
     /// The read includes everything that the client has seen. Without a session token, the read is linearizable.
     Sequential,
-    /// The same as `Sequential`, for tokens received from other processes.
+    /// Behaves like `Sequential`. Use this level with session tokens that were received from other processes.
     Causal,
     /// The read includes every write acknowledged at least this long before it began.
     Bounded(Duration),

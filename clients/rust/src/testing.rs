@@ -25,7 +25,8 @@ use crate::{Client, ClientConfig};
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
-/// Starting is retried because another process can take a free port before the member listens on it.
+/// The number of attempts to start the member. A start can fail because another process takes a chosen port before the member listens
+/// on it.
 const START_ATTEMPTS: usize = 3;
 const LOG_LINES: usize = 20;
 
@@ -49,7 +50,7 @@ impl TestMember {
         TestMember::start_with(program.unwrap_or_else(|| "quorate-node".into()), &[]).await
     }
 
-    /// Like [`TestMember::start`], with a given program and further flags.
+    /// Like [`TestMember::start`], but runs `program` and passes `flags` as additional arguments.
     pub async fn start_with(program: impl Into<PathBuf>, flags: &[&str]) -> io::Result<TestMember> {
         let (program, mut attempts) = (program.into(), 1);
         loop {
@@ -119,11 +120,11 @@ impl TestMember {
         let mut command = Command::new(&self.program);
         command.args(["--name", &self.name, "--data-dir"]).arg(self.directory.join("data"));
         command.args(["--listen-client-urls", client, "--listen-peer-urls", peer, "--listen-admin-urls", admin]);
-        // With the default log segment size, each start would write 128 MiB.
+        // Use small log segments. With the default size, each start would write 128 MiB.
         if !self.flags.iter().any(|flag| flag.starts_with("--log-segment-bytes")) {
             command.arg("--log-segment-bytes=8388608");
         }
-        // The member would read these variables as flags.
+        // Remove the `ETCD_*` and `QUORATE_*` environment variables, because the member would read them as flags.
         for (name, _) in std::env::vars_os() {
             if name.to_str().is_some_and(|name| name.starts_with("ETCD_") || name.starts_with("QUORATE_")) {
                 command.env_remove(name);

@@ -28,7 +28,7 @@ impl Txn {
         self.compare(key, CompareResult::Equal, TargetUnion::Version(0))
     }
 
-    /// Requires that the key has not been written since it was read.
+    /// Adds the condition that the key in `read` has not been written since it was read.
     pub fn if_unchanged(self, read: &KeyValue) -> Txn {
         self.compare(&read.key, CompareResult::Equal, TargetUnion::ModRevision(read.mod_revision))
     }
@@ -71,7 +71,7 @@ impl Txn {
         self
     }
 
-    /// Runs `other` if a condition is false.
+    /// Sets `other` as the else branch, which runs if a condition of this `Txn` is false.
     pub fn otherwise(self, other: Txn) -> TxnRequest {
         let other =
             if other.conditions.is_empty() { other } else { Txn::new().operation(Request::RequestTxn(other.into())) };

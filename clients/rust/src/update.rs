@@ -1,7 +1,7 @@
 //! Read-modify-write functions that run again after a conflict.
 //!
-//! An attempt records what the function reads and buffers what it writes. The commit requires that no key was changed since it was
-//! read.
+//! Each attempt records the keys that the function reads and buffers its writes. The commit succeeds only if none of those keys has
+//! changed since it was read.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -15,14 +15,15 @@ use tokio::time::{Instant, sleep};
 
 use crate::{Client, Error, KeyValue, Keys, Outcome, Reason, Result, Transaction, Txn, bytes};
 
-/// Waiting for another transaction's locks is cheaper than aborting and reading everything again.
+/// How long an update waits for keys that another transaction has locked. Waiting is cheaper than aborting and reading everything
+/// again.
 const LOCK_WAIT: Duration = Duration::from_secs(2);
 const BACKOFF_MIN: Duration = Duration::from_millis(2);
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// The participant name that is used for the keys of a single-cluster update.
 const LOCAL: &str = "";
 
-/// One attempt of [`Client::update`]. Its reads see one revision, and its own writes.
+/// One attempt of [`Client::update`]. All of its reads are made at one revision, and they also see the attempt's own writes.
 #[derive(Debug)]
 pub struct Update(Attempt);
 
@@ -36,8 +37,8 @@ struct Attempt {
     scope: Scope,
     participants: BTreeMap<String, Footprint>,
     read_count: usize,
-    /// The error of a failed read. The update function may ignore it, but the writes must not be committed, because the commit would
-    /// lack the condition on that key.
+    /// The error of a failed read, if any. Even if the update function ignores the error, its writes must not be committed, because the
+    /// commit would have no condition on the key that could not be read.
     failed_read: Option<Error>,
 }
 
@@ -54,17 +55,18 @@ enum Scope {
 #[derive(Debug, Default)]
 struct Footprint {
     reads: BTreeMap<Bytes, Option<KeyValue>>,
-    /// `None` deletes the key.
+    /// The buffered writes. A value of `None` deletes the key.
     writes: BTreeMap<Bytes, Option<Bytes>>,
     /// The names and parameters of SQL statements.
     calls: Vec<(String, String)>,
 }
 
 impl Client {
-    /// Runs `work` and commits its writes atomically, provided that the keys it read are unchanged. Otherwise a clone of `work` runs
-    /// again, so `work` must have no other effects. If `work` fails, nothing is written.
+    /// Runs `work` and commits its writes atomically, provided that the keys it read are unchanged. If a key has changed, a clone of
+    /// `work` runs again, so `work` must have no side effects. If `work` fails, nothing is written.
     ///
-    /// After the client's timeout, the call fails with [`Reason::Conflict`]. A commit with an unknown outcome is never repeated.
+    /// If conflicts continue until the client's timeout, the call fails with [`Reason::Conflict`]. A commit with an unknown outcome is
+    /// never repeated.
     ///
     /// ```no_run
     /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
@@ -78,7 +80,8 @@ impl Client {
     /// # Ok(())
     /// # }
     /// ```
-    // With `AsyncFnMut`, the compiler could not prove that the future is `Send` if `work` borrows anything.
+    // `work` is `AsyncFnOnce + Clone` because, with `AsyncFnMut`, the compiler cannot prove that the future is `Send` if `work` borrows
+    // anything.
     pub async fn update<T, E: From<Error>>(
         &self,
         work: impl AsyncFnOnce(&mut Update) -> Result<T, E> + Clone,
@@ -94,7 +97,7 @@ impl Client {
         }
     }
 
-    /// Like [`Client::update`], for keys in the participants of this cluster, which coordinates the transaction.
+    /// Like [`Client::update`], but for keys in several participants. This cluster coordinates the transaction.
     ///
     /// Each read is a separate transaction, so `work` can see an inconsistent combination of values. The result or error of `work` is
     /// returned only if the values were consistent. An abort that a retry cannot fix is returned as [`Reason::Aborted`].
@@ -120,7 +123,7 @@ impl Update {
         self.0.get(LOCAL, bytes(key)).await
     }
 
-    /// Like [`Client::put`], this detaches the key from any lease.
+    /// Buffers a put. Like [`Client::put`], the put detaches the key from any lease.
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
         self.0.footprint(LOCAL).writes.insert(bytes(key), Some(bytes(value)));
     }
@@ -176,8 +179,8 @@ impl Attempt {
         Ok(attempt)
     }
 
-    /// Fails if the idempotency key was already used. Otherwise the update function would see the effects of its own earlier run, and
-    /// could for example report that the item it sold is out of stock.
+    /// Fails if the idempotency key was already used. Without this check, the update function would see the effects of its own earlier
+    /// run. For example, it could report that the item it has just sold is out of stock.
     async fn check_idempotency_key(&self) -> Result<()> {
         match &self.client.idempotency_key {
             Some(key) => self.client.check_unused(key).await,
@@ -236,7 +239,8 @@ impl Attempt {
         if self.client.idempotency_key.is_some() { error.under_caller_id() } else { error }
     }
 
-    /// Commits or validates the attempt. `Continue` carries the conflict that calls for another attempt.
+    /// Commits the attempt's writes, or validates its reads if there is nothing to commit. Returns `Continue` with the conflict if the
+    /// update must run again.
     async fn finish<T, E: From<Error>>(self, result: Result<T, E>) -> ControlFlow<Result<T, E>, Error> {
         let has_writes = self.participants.values().any(|one| !one.writes.is_empty() || !one.calls.is_empty());
         let ending = match self.failed_read.clone() {
@@ -252,7 +256,8 @@ impl Attempt {
         }
     }
 
-    /// Confirms that the reads of an attempt that commits nothing were mutually consistent. A single read needs no confirmation.
+    /// Checks that the values read by this attempt were consistent with each other. This is for an attempt that commits nothing. A
+    /// single read needs no check.
     async fn validate(&self) -> Result<()> {
         if self.read_count > 1 {
             self.send(&self.client.plain(), Footprint::conditions).await.map_err(|error| self.read_failure(error))?;
@@ -284,7 +289,7 @@ fn is_conflict(error: &Error) -> bool {
     let may_pass = match error.reason() {
         Reason::Conflict | Reason::Compacted => true,
         Reason::Aborted => {
-            // Coordinators and participants older than 0.4 do not say whether the cause was a conflict.
+            // Treat an unspecified cause as a conflict, because coordinators and participants older than 0.4 do not report the cause.
             matches!(abort_kind(error), Kind::CompareFailed | Kind::Unspecified)
                 || error.abort_cause().is_some_and(|cause| cause.retryable)
         }
@@ -323,7 +328,8 @@ impl Backoff {
     }
 }
 
-/// An outage, or an abort with an unknown cause, must not be reported as contention.
+/// Builds the error for an update that has timed out. If the last attempt aborted because of an outage or for an unknown cause, returns
+/// that error instead of reporting a conflict.
 fn timeout_error(last: Error, attempts: u32) -> Error {
     if last.reason() == Reason::Aborted && matches!(abort_kind(&last), Kind::Unavailable | Kind::Unspecified) {
         return last;

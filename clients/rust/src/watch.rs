@@ -20,10 +20,10 @@ use crate::{Client, Error, Event, Isolation, Keys, Outcome, Reason, Result};
 #[derive(Debug)]
 pub struct Watcher {
     client: Client,
-    /// `start_revision` is the first revision that has not been received.
+    /// The request with which the watch is reopened. Its `start_revision` is the first revision that has not been received.
     request: WatchCreateRequest,
-    /// The origin cluster ID reported by the first stream. A stream with a different origin has unrelated revisions and cannot resume
-    /// this watch.
+    /// The ID of the cluster in which the watched revisions originated, as reported by the first stream. A stream that reports another
+    /// ID has unrelated revisions and cannot resume this watch.
     origin: u64,
     progress_requests: ProgressRequests,
     stream: Option<EventStream>,
@@ -34,7 +34,7 @@ pub struct Watcher {
 /// If set, each value that is sent to the channel requests a progress notification from the member.
 type ProgressRequests = Option<watch::Receiver<()>>;
 
-/// The result of one step of a watch.
+/// A notification from a running watch: either its stream was reopened, or it has advanced to a revision.
 #[derive(Debug)]
 pub(crate) enum WatchUpdate {
     /// A new stream was opened, possibly on another member.
@@ -75,7 +75,8 @@ impl Client {
         request: WatchCreateRequest,
         progress_requests: ProgressRequests,
     ) -> Result<Watcher> {
-        // Progress notifications keep the resume point of an idle watch ahead of compaction.
+        // Request progress notifications. They advance the revision from which an idle watch resumes, so that this revision is not
+        // compacted.
         let mut request = WatchCreateRequest { progress_notify: true, fragment: false, ..request };
         let (stream, created) = self.open_watch(&request, &progress_requests).await?;
         let header = created.header.unwrap_or_default();
@@ -155,7 +156,7 @@ impl EventStream {
             Ok(Some(response)) if response.canceled => Err(cancellation(&response)),
             Ok(Some(response)) => Ok(response),
             Ok(None) => Err(Error::new(Reason::Unavailable, "the member closed the watch")),
-            // tonic reports a stream that ends inside a message in this way.
+            // tonic returns `Internal` if the stream ends in the middle of a message. Treat that as a lost connection.
             Err(status) if status.code() == tonic::Code::Internal => {
                 Err(Error::new(Reason::Unavailable, status.message()))
             }
@@ -206,7 +207,8 @@ impl Watcher {
                 Ok(update) => return Ok(update),
                 Err(error) => error,
             };
-            // An open watch is cancelled when its credentials are rotated. Reopening logs in again.
+            // A member cancels an open watch when its credentials are rotated. Retry in that case too, because reopening the watch logs
+            // in again.
             let was_rotated = self.stream.take().is_some() && error.is_access_denied();
             if !error.is_transient() && !was_rotated {
                 return Err(error);
@@ -231,7 +233,8 @@ impl Watcher {
             return Ok(WatchUpdate::Opened);
         };
         let response = stream.receive().await?;
-        // While a watch catches up, the header's revision is ahead of its events.
+        // Prefer the revision of the last event. While a watch is catching up, the revision in the response header is ahead of its
+        // events.
         let last = response.events.last().and_then(|event| event.kv.as_ref());
         let received = last.map_or(response.header.unwrap_or_default().revision, |kv| kv.mod_revision);
         self.request.start_revision = self.request.start_revision.max(received + 1);

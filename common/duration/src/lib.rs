@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// Fractional digits beyond this are ignored. They amount to less than a nanosecond in every unit.
+/// The maximum number of fractional digits that are used. Further digits are ignored, because they amount to less than a nanosecond in
+/// every unit.
 const FRACTION_DIGITS_MAX: usize = 18;
 
 /// The error for text that is not a duration, is negative, or exceeds 584 years.

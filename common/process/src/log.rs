@@ -13,13 +13,14 @@ use std::time::Duration;
 
 use tracing_subscriber::fmt::MakeWriter;
 
-/// The capacity of the queue for the process's own messages.
+/// The capacity of the queue for the process's diagnostic messages. Lines logged through [`Log::for_records`] have a separate queue.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Every line counts as at least this many bytes, which also limits the number of queued lines.
 const LINE_BYTES_MIN: usize = 512;
 /// Queued lines are joined into writes of about this size.
 const BATCH_BYTES: usize = 64 << 10;
-/// How long the writer thread lets records accumulate. Waking it for each record would cost more than producing the record.
+/// How long the writer thread lets the lines of a [`Log::for_records`] queue accumulate. Waking the thread for each line would cost
+/// more than producing the line.
 const BATCH_PAUSE: Duration = Duration::from_millis(10);
 /// How long an exiting process waits for queued lines to be written.
 const LAST_LINES: Duration = Duration::from_secs(1);
@@ -28,7 +29,7 @@ const FULL_PAUSE: Duration = Duration::from_millis(10);
 
 static LOST: AtomicU64 = AtomicU64::new(0);
 
-/// The number of the process's own messages that were dropped since it started.
+/// The number of diagnostic messages dropped since the process started. Lines logged through [`Log::for_records`] are not counted.
 pub fn lost_lines() -> u64 {
     LOST.load(Ordering::Relaxed)
 }
@@ -39,7 +40,8 @@ enum LogItem {
     Flush(SyncSender<()>),
 }
 
-/// The capacity and counters of one kind of line on one output. The queues of an output share a channel, which keeps lines in order.
+/// The capacity and counters of one queue of one output. All queues of an output send through the same channel, which keeps the lines
+/// in order.
 #[derive(Debug)]
 struct LineQueue {
     bytes_max: usize,
@@ -54,7 +56,8 @@ impl LineQueue {
         Arc::new(LineQueue { bytes_max, has_records, waiting_bytes: AtomicUsize::new(0), lost: AtomicU64::new(0) })
     }
 
-    /// Reserves space for a line, and returns whether it fits. Either way, [`LineQueue::release`] must follow.
+    /// Reserves space for a line, and returns whether the line fits. The caller must call [`LineQueue::release`] even if the line does
+    /// not fit.
     fn reserve(&self, line_bytes: usize) -> bool {
         let bytes = line_bytes.max(LINE_BYTES_MIN);
         self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes <= self.bytes_max
@@ -83,7 +86,8 @@ pub fn log() -> Log {
 }
 
 impl Log {
-    /// Logs to a standard stream. Duplicates the descriptor, because a blocked write would hold the standard library's lock.
+    /// Logs to a standard stream through a duplicate of its descriptor. A blocked write through the stream itself would hold the
+    /// standard library's lock on it.
     pub fn on(stream: impl AsFd) -> Log {
         match stream.as_fd().try_clone_to_owned() {
             Ok(stream) => Log::to(File::from(stream)),
@@ -105,8 +109,8 @@ impl Log {
         Log { outputs: logs.iter().flat_map(|log| log.outputs.iter().cloned()).collect() }
     }
 
-    /// Returns a handle that logs to the same outputs through a separate queue with a capacity of `bytes_max`, so that other log lines
-    /// cannot displace its lines. Its lines are written in batches.
+    /// Returns a handle that logs to the same outputs through a separate queue of `bytes_max` bytes. Other log lines therefore cannot
+    /// displace the lines of this handle. The lines in this queue are written in batches.
     pub fn for_records(&self, bytes_max: usize) -> Log {
         Log {
             outputs: self.outputs.iter().map(|(items, _)| (items.clone(), LineQueue::new(bytes_max, true))).collect(),
@@ -194,7 +198,7 @@ impl<'a> MakeWriter<'a> for Log {
 /// The state of the writer thread, the only thread that blocks on the output.
 struct LineWriter {
     out: Box<dyn Write + Send>,
-    /// The queue of the process's own messages.
+    /// The queue for the process's diagnostic messages.
     messages: Arc<LineQueue>,
     /// The number of dropped messages that have already been reported.
     reported: u64,

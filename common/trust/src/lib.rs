@@ -1,7 +1,7 @@
 //! The TLS trust policy of all Quorate programs and of the Rust client.
 //!
-//! A certificate is trusted if it chains to a certificate in the [`TrustStore`]. Two more kinds are trusted, because
-//! OpenSSL's commands produce them by default and both OpenSSL and Go accept them, although webpki does not:
+//! A certificate is trusted if it chains to a certificate in the [`TrustStore`]. Two more kinds of certificates are trusted although
+//! webpki rejects them. OpenSSL's commands produce both kinds by default, and OpenSSL and Go accept them:
 //!
 //! - a certificate that is itself in the store, such as a self-signed certificate that is marked as a CA;
 //! - an X.509 v1 certificate that is signed directly by a CA in the store.

@@ -63,7 +63,8 @@ impl TrustStore {
         self.certificates.iter().any(|trusted| trusted == certificate)
     }
 
-    /// Whether to accept a certificate that webpki rejected. This follows no chain and checks no name.
+    /// Whether to accept a certificate that webpki rejected. The certificate must be in the store, or be an X.509 v1 certificate signed
+    /// directly by a CA in the store. Intermediate CAs and names are not checked.
     pub(crate) fn trusts_directly(&self, certificate: &CertificateDer<'_>, purpose: Purpose, now: UnixTime) -> bool {
         let now = i64::try_from(now.as_secs()).ok().and_then(|now| ASN1Time::from_timestamp(now).ok());
         let Some((leaf, now)) = parse(certificate).zip(now) else { return false };

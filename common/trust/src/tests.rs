@@ -128,7 +128,7 @@ fn a_self_signed_certificate_must_be_in_the_store_and_valid_for_its_use() {
 }
 
 #[test]
-fn the_common_name_is_used_only_if_no_subject_alternative_name_has_the_same_type() {
+fn the_common_name_is_used_only_if_no_alternative_name_is_of_the_same_type_as_the_host() {
     let (ca, key) = (self_signed(params("ca", &[])), KeyPair::generate().unwrap());
     for (common_name, alternative_names, host, expected) in [
         ("other", &["db"][..], "db", "FWCNc"),

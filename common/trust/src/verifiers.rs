@@ -42,7 +42,7 @@ pub struct ServerVerifier {
 #[derive(Debug)]
 pub struct ClientVerifier {
     store: TrustStore,
-    /// `None` if the store is empty.
+    /// The standard webpki verifier, or `None` if the trust store is empty.
     webpki: Option<Arc<dyn ClientCertVerifier>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -105,7 +105,8 @@ impl ClientVerifier {
     }
 }
 
-/// webpki cannot parse X.509 v1 certificates, so their handshake signatures are checked with the bare public key.
+/// Parses the certificate if it is X.509 v1. webpki cannot parse such certificates, so their handshake signatures are checked with the
+/// bare public key.
 fn version_1<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     parse(certificate).filter(|parsed| parsed.version() == X509Version::V1)
 }

@@ -1,6 +1,6 @@
 //! Reads the YAML files that users write, so that all programs accept the same forms and give the same messages.
 //!
-//! Empty documents, which templates often leave, are ignored, and merge keys (`<<`) are expanded.
+//! Empty documents are ignored, because templates often produce them. Merge keys (`<<`) are expanded.
 
 mod text;
 
@@ -28,14 +28,15 @@ pub fn documents(text: &str) -> Result<Vec<Value>, Error> {
     Ok(parse(text)?.into_iter().map(|document| document.value).collect())
 }
 
-/// Deserializes the only document. An empty file is an empty mapping.
+/// Deserializes a file that has one YAML document. An empty file is treated as an empty mapping.
 ///
 /// # Errors
 /// Fails if [`documents`] fails, if the file has several documents, or if the document does not match `T`.
 pub fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
     refuse_repeated_keys(text)?;
     let Document { position, value, has_merge_keys } = only(text)?;
-    // Deserializing from the text keeps line numbers in errors, but does not expand merge keys.
+    // Deserialize from the text if possible, because errors then have line numbers. That path does not expand merge keys, so a document
+    // with merge keys is deserialized from its expanded value.
     match position.filter(|_| !has_merge_keys).and_then(|position| Deserializer::from_str(text).nth(position)) {
         Some(document) => T::deserialize(document).map_err(|error| explain(text, &error)),
         None => serde_json::from_value(value).map_err(|error| Error(error.to_string())),
@@ -58,7 +59,8 @@ pub fn mapping(text: &str) -> Result<Map<String, Value>, Error> {
 }
 
 struct Document {
-    /// The position among all documents of the file, including empty ones. `None` if the file has only empty documents.
+    /// The index of this document among all documents of the file, including empty documents. `None` if the file has only empty
+    /// documents.
     position: Option<usize>,
     value: Value,
     has_merge_keys: bool,
@@ -89,7 +91,8 @@ fn parse(text: &str) -> Result<Vec<Document>, Error> {
     Ok(documents)
 }
 
-/// Unlike a JSON value or a typed map, a YAML value rejects repeated keys.
+/// Fails if a mapping repeats a key. The text is parsed as a YAML value, because a JSON value or a typed map would accept repeated
+/// keys.
 fn refuse_repeated_keys(text: &str) -> Result<(), Error> {
     let mut documents = Deserializer::from_str(text);
     documents

@@ -1,7 +1,8 @@
 //! Extracts the changes of a range of keys from the archive, for `quoratectl history` and `undo`.
 //!
 //! A log entry does not record which keys it changed, because that depends on the state to which it was applied. The entries are
-//! therefore replayed from a base. Their events are returned only after the hash of the replayed state has matched the recorded hash.
+//! therefore replayed on top of a base snapshot. The resulting events are returned only after the hash of the replayed state has
+//! matched the recorded hash.
 
 use bytes::Bytes;
 use prost::Message;
@@ -17,14 +18,14 @@ use crate::replay::{check_mark, check_version, command_of};
 use crate::segment::LogSegment;
 use crate::target::RestoreTarget;
 
-/// The target number of events per page when reading the changes stored in a base. A page ends with the revision that reaches this
-/// number.
+/// The target number of events per page when reading the changes that a base snapshot contains. A page can be larger, because it always
+/// ends with a complete revision.
 const STORED_EVENTS_PER_PAGE: usize = 4_096;
 
 /// The changes to read. Queries and pages are encoded as protobuf, so that another process can read the archive.
 #[derive(Clone, PartialEq, Message)]
 pub struct ChangeQuery {
-    /// The name of the backup history's folder in the repository.
+    /// The name of the repository folder that holds the cluster's backups and log archive.
     #[prost(string, tag = "1")]
     pub history: String,
     #[prost(bytes = "bytes", tag = "2")]
@@ -38,10 +39,10 @@ pub struct ChangeQuery {
     pub last_revision: i64,
     #[prost(bool, tag = "6")]
     pub with_values: bool,
-    /// If the archive ends before this revision, the reader waits briefly for the archiver.
+    /// If the archive ends before this revision, the reader waits briefly for the archiver to store it.
     #[prost(int64, tag = "7")]
     pub awaited_revision: i64,
-    /// A time that a query without changes (`first_revision` 0) resolves to a revision, in Unix microseconds.
+    /// A time, in Unix microseconds, that the reader resolves to a revision. It is used only if `first_revision` is 0.
     #[prost(uint64, tag = "8")]
     pub time_us: u64,
 }
@@ -49,10 +50,10 @@ pub struct ChangeQuery {
 /// All changes in a range of revisions. Pages are in ascending order, and omit revisions that are missing from the archive.
 #[derive(Clone, PartialEq, Message)]
 pub struct ChangePage {
-    /// 0 if the page covers no revision.
+    /// The first revision that the page covers, or 0 if it covers none.
     #[prost(int64, tag = "1")]
     pub first_revision: i64,
-    /// The last revision that the page covers. In a page that only describes the archive, the last archived revision.
+    /// The last revision that the page covers. If the page only describes the archive, this is the last archived revision.
     #[prost(int64, tag = "2")]
     pub last_revision: i64,
     #[prost(message, repeated, tag = "3")]
@@ -61,15 +62,16 @@ pub struct ChangePage {
     pub warnings: Vec<String>,
     #[prost(message, optional, tag = "5")]
     pub at_time: Option<RevisionAtTime>,
-    /// The backup histories of the same dataset from before a restore, newest first. Set only in a page that describes the archive.
+    /// The repository folders that hold this dataset's backups from before it was restored, newest first. This is set only in a page
+    /// that describes the archive.
     #[prost(string, repeated, tag = "6")]
     pub earlier_histories: Vec<String>,
 }
 
 impl ArchiveListing {
-    /// Returns the revisions from which a replay can start to supply the changes in `first..=last`, in ascending order. The list begins
-    /// with the revision before `first`. Each further revision has a base, from which a replay continues after a gap. A base beyond
-    /// `last` is included, because it contains the changes that the cluster had not compacted.
+    /// Returns, in ascending order, the revisions from which a replay can start in order to supply the changes in `first..=last`. The
+    /// list begins with `first - 1`. The other revisions are those of base snapshots, from which a replay can continue after a gap. The
+    /// list can end with one base beyond `last`, because that base contains the earlier changes that the cluster had not compacted.
     pub fn change_starts(&self, first: i64, last: i64) -> Vec<i64> {
         let bases = self.names.iter().filter(|name| name.kind == ArchiveObjectKind::Base);
         let mut starts: Vec<i64> = bases.map(|base| base.revision).filter(|revision| *revision >= first).collect();
@@ -81,7 +83,7 @@ impl ArchiveListing {
     }
 
     /// Returns the last revision that a replay from `start` may report. If the cluster's volumes were rolled back, a newer restore
-    /// window has different changes under the same revision numbers, and that window takes precedence.
+    /// window reuses the same revision numbers for different changes. The newer window then takes precedence.
     pub fn superseded_after(&self, start: i64) -> i64 {
         let windows = self.windows();
         let newer = windows.iter().rev().take_while(|window| !window.contains(RestoreTarget::Revision(start)));
@@ -103,7 +105,7 @@ pub struct ChangeReplay {
 }
 
 impl ChangeReplay {
-    /// `machine` is the state of a base, and `mark` is the mark of that base.
+    /// Starts a replay from a base snapshot. `machine` is the state in that snapshot, and `mark` records its log position and time.
     pub fn new(machine: Machine, mark: &LogMark, query: &ChangeQuery) -> ChangeReplay {
         ChangeReplay {
             machine,
@@ -119,10 +121,11 @@ impl ChangeReplay {
         self.next > self.last
     }
 
-    /// The next page of the changes that the base itself contains. Their times and users are unknown.
+    /// Returns the next page of the changes that are stored in the base snapshot's MVCC history. The times and users of these changes
+    /// are unknown.
     pub fn next_stored(&mut self) -> Option<ChangePage> {
         let view = self.machine.view();
-        // The values that were overwritten at the compaction revision are gone, so that revision's changes cannot be undone.
+        // Start after the compaction revision. The values that this revision overwrote are gone, so its changes cannot be undone.
         self.next = self.next.max(view.compact_revision() + 1);
         if self.next > self.last.min(view.revision()) {
             return None;
@@ -138,7 +141,8 @@ impl ChangeReplay {
         self.page_until(found.next_revision - 1, revisions)
     }
 
-    /// Applies a checked segment and returns its changes. Segments must be ordered by their first index.
+    /// Applies a segment that has passed `LogSegment::check`, and returns its changes. Segments must be pushed in order of their first
+    /// index.
     ///
     /// # Errors
     /// Fails if the segment leaves a gap or does not produce the recorded state.
@@ -159,7 +163,7 @@ impl ChangeReplay {
         Ok(self.page_until(self.machine.revision(), revisions))
     }
 
-    /// `mark` is the first mark at or after the entry.
+    /// Applies one entry and returns its changes to the selected keys. `mark` is the first log mark at or after the entry.
     fn apply(&mut self, entry: &CommittedEntry, mark: &LogMark) -> Result<Option<RevisionChanges>, ArchiveError> {
         if entry.term < self.machine.overview().applied_term() {
             return Err(damaged(format!("the term decreases at log entry {}", entry.index)));

@@ -1,11 +1,12 @@
 //! Computes a consistent cut: a mutually consistent state of several clusters that share transactions. No cluster is paused.
 //!
-//! The caller works in three rounds, each finished on all clusters before the next begins: it takes a snapshot, reads the log up to an
-//! index called the *floor*, and reads the log again. The instant between the last two rounds is a consistent cut, so a cut exists
-//! between the floors and the ends of the logs. Every entry that a snapshot depends on lies below the floors of the other clusters.
+//! The caller works in three rounds, and finishes each round on all clusters before it begins the next. First it takes a snapshot. Then
+//! it reads the log up to an index called the *floor*. Finally it reads the log again. The clusters' states at any instant between the
+//! last two rounds are consistent, so a consistent cut exists between the floors and the ends of the logs. If a snapshot depends on an
+//! entry in another cluster, that entry lies below that cluster's floor.
 //!
-//! Starting at the floors, the cut advances until it includes every entry that an included entry causally depends on. Transactions that
-//! are still open at the cut are then finished in the copied states.
+//! The cut is one log index per cluster. The indexes start at the floors, and advance until they include every entry that an included
+//! entry causally depends on. Transactions that are still open at those indexes are then finished in the copied states.
 
 mod settle;
 
@@ -34,12 +35,13 @@ pub struct SettledCluster {
     pub warnings: Vec<String>,
 }
 
-/// A transaction reaches a phase only after every earlier phase is complete in all clusters.
+/// The phases of a committing transaction, in causal order. A transaction reaches a phase only after every earlier phase is complete in
+/// all clusters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum CommitPhase {
     Begun,
     Prepared,
-    /// A decision to commit, at the coordinator or at a participant.
+    /// The coordinator or a participant has recorded the decision to commit.
     Committed,
     Finished,
 }
@@ -51,7 +53,8 @@ struct PhaseEntry {
     index: u64,
 }
 
-/// The states of `sources`, in order, in which each transaction among them is applied everywhere or nowhere.
+/// Returns one state for each of `sources`, in the same order. In these states, each transaction among the clusters is applied in all
+/// of its participants or in none.
 ///
 /// # Errors
 /// Fails if a log cannot be replayed, or if the outcome of a transaction is contradictory or no longer recorded.
@@ -97,7 +100,7 @@ impl CutSource {
             };
             let id = match command {
                 TransactionCommand::Begin(_) | TransactionCommand::BeginFenced { .. } => {
-                    // A transaction's number is at least the index of its first entry.
+                    // Find the transaction that this entry began. Its number is at least the index of the entry.
                     let Some(number) = after.open_transactions(entry.index).last() else { continue };
                     after.transaction_id(self.cluster_id, number)
                 }
@@ -119,7 +122,7 @@ impl CutSource {
     }
 }
 
-/// The commit phase that a transaction has reached in a cluster, as its coordinator and as a participant.
+/// Returns the commit phases that a cluster has recorded for a transaction: first as its coordinator, and second as a participant.
 fn phases(catalog: &quorate_state::Catalog, cluster_id: u64, id: TransactionId) -> [Option<CommitPhase>; 2] {
     let coordinator = catalog.transaction_by_id(cluster_id, id).map(|record| match record.decision() {
         Some(true) if record.state == TransactionState::Committed => CommitPhase::Finished,

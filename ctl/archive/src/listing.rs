@@ -1,5 +1,5 @@
-//! Computes, from the object names of one backup history, the restore windows, the objects that a restore must read, and the expired
-//! objects.
+//! Works from the object names in one cluster's log archive to compute the restore windows, the objects that a restore must read, and
+//! the objects that have expired.
 
 mod summary;
 
@@ -9,7 +9,7 @@ use crate::error::ArchiveError;
 use crate::name::{ArchiveName, ArchiveObjectKind};
 use crate::target::{ArchiveWindow, RestoreTarget};
 
-/// For this long, objects without a base are assumed to belong to an upload that is still in progress.
+/// For this long, an object that belongs to no base snapshot is kept, because the upload of that snapshot may still be in progress.
 const UPLOAD_GRACE_US: u64 = 6 * 3600 * 1_000_000;
 const ENTRIES_PER_BASE_MAX: u64 = 10_000_000;
 
@@ -23,13 +23,14 @@ pub struct ReplayPlan {
     pub base: ArchiveName,
     /// The segments in replay order. The replay may reach its target before the last segment.
     pub segments: Vec<ArchiveName>,
-    /// The last object of the restore window. If it is a segment that only records idle time, it is not read, because the archiver
-    /// keeps replacing such segments.
+    /// The last object of the restore window. If this object is a segment without entries, the replay does not read it, because the
+    /// archiver keeps replacing such segments while the cluster is idle.
     pub end: ArchiveName,
 }
 
 impl ReplayPlan {
-    /// Whether the base is too old, or too many entries follow it for a quick restore.
+    /// Whether a new base snapshot is due. It is due if this plan's base is older than `interval_us`, or if too many entries follow the
+    /// base for a quick restore.
     pub fn is_base_due(&self, interval_us: u64) -> bool {
         self.end.time_us.saturating_sub(self.base.time_us) >= interval_us
             || self.end.index - self.base.index >= ENTRIES_PER_BASE_MAX
@@ -41,7 +42,7 @@ impl ReplayPlan {
     }
 }
 
-/// A base and the bases and segments that follow it without a gap, ordered by their first index.
+/// A gap-free sequence of archive objects: a base snapshot, and the bases and segments that follow it, ordered by their first index.
 struct LogChain {
     links: Vec<ArchiveName>,
     end: ArchiveName,
@@ -68,7 +69,7 @@ fn is_failure(name: &ArchiveName) -> bool {
     matches!(name.kind, ArchiveObjectKind::Failure { .. })
 }
 
-/// Whether `name` is a base or a segment of the replay that `failure` records.
+/// Whether `name` is one of the base snapshots or segments in the range whose replay failed, as recorded by `failure`.
 fn is_suspect(name: &ArchiveName, failure: &ArchiveName) -> bool {
     let ArchiveObjectKind::Failure { base } = failure.kind else { return false };
     first_index(name).is_some()
@@ -86,13 +87,14 @@ fn first_index(name: &ArchiveName) -> Option<u64> {
 }
 
 impl ArchiveListing {
-    /// Ignores names that the archive did not write.
+    /// Builds a listing from object names. Names that are not valid archive names are ignored.
     pub fn new<'a>(names: impl IntoIterator<Item = &'a str>) -> ArchiveListing {
         ArchiveListing { names: names.into_iter().filter_map(ArchiveName::parse).collect() }
     }
 
-    /// Returns the listing without the objects that a failed replay has read. The result determines which windows are reported and when
-    /// a base is needed. Restores and retention use the whole listing, because points before the damage remain restorable.
+    /// Returns the listing without the objects in any range whose replay has failed. The result determines which restore windows are
+    /// reported and when a new base snapshot is needed. Restores and retention use the whole listing, because points before the damage
+    /// remain restorable.
     #[must_use]
     pub fn intact(&self) -> ArchiveListing {
         let failures: Vec<_> = self.names.iter().copied().filter(is_failure).collect();
@@ -111,7 +113,7 @@ impl ArchiveListing {
         later.take_while(|name| name.timeline == base.timeline && !is_base(name)).copied().collect()
     }
 
-    /// Whether a replay that ended at or after `time_us` has failed.
+    /// Whether the listing records a failed replay whose range ends at or after `time_us`.
     pub fn has_failed_since(&self, time_us: u64) -> bool {
         self.names.iter().any(|name| is_failure(name) && name.time_us >= time_us)
     }
@@ -122,7 +124,8 @@ impl ArchiveListing {
         let links =
             self.names.iter().filter_map(|name| Some((name.timeline, first_index(name)?, !is_base(name), *name)));
         let mut chains = Vec::<LogChain>::new();
-        // The segments of the current timeline that belong to no chain yet. Such a segment may span a later base.
+        // The segments of the current timeline that belong to no chain yet. Such a segment joins the chain of a later base if it
+        // reaches that base's index.
         let mut loose = Vec::<ArchiveName>::new();
         for (timeline, first, _, name) in BTreeSet::from_iter(links) {
             match chains.last_mut().filter(|chain| chain.end.timeline == timeline && first <= chain.end.index) {
@@ -147,8 +150,8 @@ impl ArchiveListing {
         self.chains().iter().map(LogChain::window).collect()
     }
 
-    /// The replay plans that reach `target`, beginning with the plan from the nearest base. The other plans are fallbacks in case that
-    /// base is damaged.
+    /// Returns the replay plans that reach `target`. The first plan starts from the nearest base snapshot. The other plans start from
+    /// older bases, and are fallbacks in case the nearest base is damaged.
     ///
     /// # Errors
     /// Fails if no window contains the target. [`RestoreTarget::Latest`] also fails if there are entries beyond a gap.
@@ -203,13 +206,14 @@ impl ArchiveListing {
         })
     }
 
-    /// Returns the newest copy of the registers that was made at or before `time_us`.
+    /// Returns the newest archived copy of the quorum registers that was made at or before `time_us`.
     pub fn registers_at(&self, time_us: u64) -> Option<ArchiveName> {
         let copies = self.names.iter().filter(|name| name.kind == ArchiveObjectKind::Registers);
         copies.filter(|name| name.time_us <= time_us).max_by_key(|name| name.time_us).copied()
     }
 
-    /// The objects that are not needed to restore any point in the last `keep_us`, in a deletion order that is safe to interrupt.
+    /// Returns the objects that are not needed to restore any point in the last `keep_us`. They are ordered so that their deletion can
+    /// safely be interrupted.
     pub fn expired(&self, keep_us: u64) -> Vec<ArchiveName> {
         let chains = self.chains();
         let Some(now_us) = chains.last().map(|chain| chain.end.time_us) else { return Vec::new() };

@@ -7,22 +7,23 @@ use quorate_proto::quorate::v1::LogMark;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ArchiveObjectKind {
-    /// A [`crate::BaseManifest`], written after all of its parts.
+    /// A [`crate::BaseManifest`]. It is written after all parts of its base snapshot.
     Base,
     Part(u64),
-    /// A [`crate::LogSegment`] with the entries after this index.
+    /// A [`crate::LogSegment`] whose entries follow the log index `after`.
     Segment {
         after: u64,
     },
-    /// A copy of the registers. Its index and revision are 0.
+    /// A copy of the quorum registers. The index and revision in its name are 0.
     Registers,
-    /// Records that a replay from the base at this index to the position in the name has failed.
+    /// Records a failed replay. The replay started from the base snapshot at index `base`, and its target was the position in this
+    /// name.
     Failure {
         base: u64,
     },
 }
 
-/// `TIMELINE-INDEX-TIME-REVISION.KIND`, where index, time and revision describe the end of the object.
+/// An object name of the form `TIMELINE-INDEX-TIME-REVISION.KIND`. The index, time and revision describe the end of the object.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ArchiveName {
     /// Later timelines have higher numbers.
@@ -34,7 +35,7 @@ pub struct ArchiveName {
 }
 
 impl ArchiveName {
-    /// The name of a base. Its time is no earlier than the commit of any write in the base.
+    /// Returns the name of a base snapshot. The time in the name is no earlier than the commit time of any write in the snapshot.
     pub fn base(timeline: u64, mark: &LogMark) -> ArchiveName {
         let time_us = mark.committed_us.max(mark.complete_us);
         ArchiveName { timeline, index: mark.index, time_us, revision: mark.revision, kind: ArchiveObjectKind::Base }
@@ -50,7 +51,7 @@ impl ArchiveName {
         ArchiveName { kind: ArchiveObjectKind::Failure { base }, ..end }
     }
 
-    /// For a part, the base that it belongs to. For any other name, the name itself.
+    /// If this names a part of a base snapshot, returns the name of that base. Otherwise returns this name.
     pub fn owner(self) -> ArchiveName {
         match self.kind {
             ArchiveObjectKind::Part(_) => ArchiveName { kind: ArchiveObjectKind::Base, ..self },

@@ -1,6 +1,7 @@
 //! Applies archived entries to a base and compares the result with the hashes that the cluster recorded.
 //!
-//! The state machine has no clock and no quota, so a replay never expires a lease or rejects a write on its own.
+//! The state machine does not read a clock or check a quota, so a replay never expires a lease or rejects a write unless a log entry
+//! says so.
 
 use std::collections::VecDeque;
 
@@ -14,9 +15,10 @@ use crate::name::ArchiveName;
 use crate::segment::LogSegment;
 use crate::target::{RestoreTarget, timestamp};
 
-/// The restore warns if the first excluded write may have been committed more than this long before the target time.
+/// A restore to a target time logs a warning if the first write that it omits may have been committed more than this long before that
+/// time.
 const UNCERTAINTY_WARNING_US: u64 = 2_000_000;
-/// The restore fails if the first excluded write may have been committed more than this long before the target time.
+/// A restore to a target time fails if the first write that it omits may have been committed more than this long before that time.
 const UNCERTAINTY_MAX_US: u64 = 10_000_000;
 
 pub(crate) fn check_version(machine: &Machine) -> Result<(), ArchiveError> {
@@ -79,12 +81,12 @@ pub struct LogReplay {
     target: RestoreTarget,
     /// The last log mark whose state hash was verified.
     mark: LogMark,
-    /// The state at the restore target. The replay continues to the next revision, whose log mark verifies this state and bounds its
-    /// time.
+    /// The state at the restore target. The replay continues beyond this state to the next revision, because the log mark of that
+    /// revision verifies the state and gives a bound for its time.
     chosen: Option<View>,
     /// The first log mark whose revision is beyond the restore target.
     next: Option<LogMark>,
-    /// Applied entries that a later segment may overlap.
+    /// Recently applied entries. If a later segment contains them too, the two copies are compared.
     recent: VecDeque<CommittedEntry>,
 }
 
@@ -93,7 +95,7 @@ impl LogReplay {
         LogReplay { machine, target, mark, chosen: None, next: None, recent: VecDeque::new() }
     }
 
-    /// The last verified state that is not beyond the target's revision.
+    /// Returns the log mark of the last verified state that is not beyond the target's revision.
     pub fn position(&self) -> LogMark {
         self.mark
     }
@@ -103,7 +105,7 @@ impl LogReplay {
         self.next.is_some()
     }
 
-    /// Applies a checked segment. Segments must be ordered by their first index.
+    /// Applies a segment that has passed `LogSegment::check`. Segments must be pushed in order of their first index.
     ///
     /// # Errors
     /// Fails if the segment leaves a gap, contradicts an earlier segment, or does not produce the recorded state.
@@ -197,7 +199,8 @@ impl LogReplay {
             }
             RestoreTarget::Latest | RestoreTarget::Revision(_) => {}
         }
-        // At the end of the archive, a prepared transaction may hold the only copy of a committed write, so it must be kept.
+        // Discard prepared transactions only if the target is before the end of the archive. At the end, a prepared transaction may
+        // hold the only copy of a committed write.
         if target != RestoreTarget::Latest && state.view.revision() < end.revision {
             state.discard_unapplied_transactions(target);
         }
@@ -206,7 +209,8 @@ impl LogReplay {
 }
 
 impl ReplayedState {
-    /// Discards prepared transactions. Otherwise they would commit after the restore and advance the keys past the target.
+    /// Discards the prepared transactions. Otherwise they would commit after the restore and apply writes that are later than the
+    /// target.
     fn discard_unapplied_transactions(&mut self, target: RestoreTarget) {
         let (view, discarded) = self.view.without_unapplied_transactions(matches!(target, RestoreTarget::Time(_)));
         self.view = view;

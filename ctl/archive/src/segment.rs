@@ -10,10 +10,11 @@ use quorate_state::replica::ReplicaCommand;
 use crate::error::{ArchiveError, damaged};
 use crate::name::{ArchiveName, ArchiveObjectKind};
 
-/// A stored segment ends with a mark. A segment that is still being received may have entries after its last mark.
+/// Consecutive log entries and their log marks. A stored segment ends with a mark, but a segment that is still being received may have
+/// entries after its last mark.
 #[derive(Clone, PartialEq, Message)]
 pub struct LogSegment {
-    /// The state before the first entry.
+    /// The log mark of the state before the first entry.
     #[prost(message, required, tag = "1")]
     pub start: LogMark,
     #[prost(message, repeated, tag = "2")]
@@ -37,8 +38,8 @@ impl LogSegment {
         ArchiveName { timeline, index, time_us: complete_us, revision, kind }
     }
 
-    /// Whether any entry may change restorable data. The auditor's probe writes, a follower's reports and entries without a command do
-    /// not count.
+    /// Whether any entry may change restorable data. Three kinds of entries do not count: the auditor's probe writes, a replica
+    /// cluster's reports, and entries without a command.
     pub fn has_writes(&self) -> bool {
         let is_probe = |entry: &CommittedEntry| {
             decode_proposal(entry.proposal.clone()).is_some_and(|found| match found.command.as_on_primary() {
@@ -84,7 +85,7 @@ impl LogSegment {
         Ok(())
     }
 
-    /// Removes and returns everything up to the last mark.
+    /// Removes the entries and log marks up to the last mark, and returns them as a complete segment.
     pub fn seal(&mut self) -> LogSegment {
         let end = self.end();
         let entries = self.entries.split_off(self.entries.partition_point(|entry| entry.index <= end.index));

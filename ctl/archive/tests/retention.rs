@@ -79,7 +79,7 @@ fn a_restore_window_is_kept_until_its_end_is_older_than_the_retention_period() {
 fn timelines_with_the_same_log_indexes_form_separate_restore_windows() {
     let late = |name: ArchiveName| on(2, at(name.time_us + 20 * HOUR, name));
     assert_retention(5, &[late(base(2)), late(segment(2, 3))], &[base(1), segment(1, 9)]);
-    // A segment without a base does not extend the window of another timeline.
+    // A segment whose own timeline has no base snapshot does not extend the restore window of another timeline.
     let kept = [base(1), base(3), segment(1, 4), on(0, segment(1, 9)), on(2, segment(3, 9))];
     assert_retention(2, &kept, &[]);
     assert_eq!(listing(&kept).current_plan(1).unwrap().segments, [segment(1, 4)]);
@@ -91,7 +91,7 @@ fn a_segment_that_spans_the_first_base_snapshot_extends_the_restore_window() {
 }
 
 #[test]
-fn segments_after_a_log_gap_are_kept_for_the_next_base_snapshot() {
+fn segments_after_a_log_gap_are_kept_because_a_later_base_snapshot_may_need_them() {
     let names = [base(1), segment(1, 2), segment(5, 30)];
     assert_retention(0, &names, &[]);
     for target in [RestoreTarget::Revision(30), RestoreTarget::Time(30 * HOUR)] {

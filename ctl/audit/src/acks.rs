@@ -30,7 +30,7 @@ pub enum AckProblem {
     #[error("{ack:?} was acknowledged, but the key holds {value:?} at that revision")]
     OtherValue { ack: Ack, value: String },
     #[error(
-        "{ack:?} was acknowledged, but the key is at the later revision {mod_revision}: a single put was written twice"
+        "{ack:?} was acknowledged, but the key is at the later revision {mod_revision}: a single put was applied twice"
     )]
     WrittenAgain { ack: Ack, mod_revision: i64 },
     #[error("{ack:?} was acknowledged after revision {before}: the revision did not increase")]
@@ -38,7 +38,7 @@ pub enum AckProblem {
 }
 
 impl Ack {
-    /// The line for the file, with its line break.
+    /// Returns this acknowledgement as one line of the writer's file, including the line break.
     pub fn to_line(&self) -> String {
         let mut line = serde_json::to_string(self).expect("an acknowledgement is plain text and a number");
         line.push('\n');

@@ -1,7 +1,8 @@
 //! Checks fencing tokens: once a new lock holder has written, no earlier holder may write.
 //!
-//! Holders of a shared lock or a semaphore may overlap. If an older holder writes after a newer holder's first write, both held the
-//! lock at the same time. The number of such concurrent holders must not exceed the limit of any of them.
+//! Several holders of a shared lock or a semaphore may hold it at once. If an older holder writes after a newer holder's first write,
+//! both held the lock at the same time. Each holder's token states a maximum number of concurrent holders, and none of these limits may
+//! be exceeded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +20,7 @@ pub struct LateHolder {
     pub newer: i64,
 }
 
-/// The holders of the lock at the time of one holder's first write, as far as the recorded history shows them.
+/// The lock holders that overlapped with one holder's first write, as far as the recorded history shows.
 struct Overlap {
     /// The tokens of the older holders that still held the lock.
     older: BTreeSet<i64>,

@@ -1,9 +1,9 @@
 //! The history format: the calls that clients made and the responses that they received.
 //!
-//! A history has one JSON value per line. Lines may be in any order, except that a call's `invoke` precedes its result
-//! and a `watch` precedes its `watched` lines. All clients draw `order` from one shared counter, so a call that
-//! returned at 7 ended before a call that was invoked at 8 began. Unknown fields are errors, because a misspelled optional
-//! field would change the verdict.
+//! A history has one JSON value per line. Lines may be in any order, except that a call's `invoke` precedes its result and a `watch`
+//! precedes its `watched` lines. All clients take the `order` field from one shared counter. For example, a call that returned with
+//! `order` 7 ended before a call that was invoked with `order` 8 began. Unknown fields are errors, because a misspelled optional field
+//! would change the verdict.
 
 use std::collections::BTreeMap;
 
@@ -226,7 +226,7 @@ pub enum Line {
         id: u64,
         batch: Batch,
     },
-    /// One change of the full history, recorded by a watch on all keys that began before the first call.
+    /// One change to the store. These lines list every change, as recorded by a watch on all keys that began before the first call.
     Change(KeyChange),
     /// The revision that was read after the last call. The recorded changes must extend to it.
     Final {
@@ -235,7 +235,7 @@ pub enum Line {
 }
 
 impl Line {
-    /// The line for a file, with its line break.
+    /// Returns this line as JSON, including the line break.
     pub fn to_json(&self) -> String {
         let mut json = serde_json::to_string(self).expect("all map keys in a history line are strings");
         json.push('\n');
@@ -251,7 +251,7 @@ pub struct History {
     pub operations: Vec<Operation>,
     /// Every change after `start`, in order of revision.
     pub changes: Vec<KeyChange>,
-    /// Required to resolve unknown outcomes. A history without it fails the check.
+    /// The store's revision after the last call. It is needed to resolve unknown outcomes, so a history without it fails the check.
     pub final_revision: Option<i64>,
     pub watches: Vec<WatchLog>,
 }
@@ -298,7 +298,7 @@ impl History {
         self.changes.sort_by_key(|change| change.revision);
     }
 
-    /// `calls` maps call IDs to indexes in `operations`.
+    /// Adds one line to the history. `calls` maps call IDs to indexes in `operations`.
     fn add(&mut self, line: Line, calls: &mut BTreeMap<u64, usize>) -> Result<(), &'static str> {
         match line {
             Line::Start(start) => self.start = start,

@@ -1,7 +1,7 @@
 //! Checks linearizability of registers. Tags define the order of writes, which must agree with real time.
 //!
-//! Each register is checked separately with [`crate::strict`], as a one-key store whose revisions are the ranks of its
-//! tags. Every write must have a unique value.
+//! Each register is checked separately with [`crate::strict`], as if it were a store with one key. The register's tags are sorted, and
+//! the position of a tag in that order serves as its revision. Every write must have a unique value.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::strict::{self, Covered, Violation};
 /// The (counter, nonce) pair that orders the writes of one register.
 pub type RegisterTag = (u64, u64);
 
-/// One call, with `invoked` and `returned` from a counter that all clients share.
+/// One read or write of a register. `invoked` and `returned` are values of a counter that all clients share.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RegisterCall {
     pub id: u64,
@@ -28,7 +28,7 @@ pub enum RegisterEnd {
     Wrote(RegisterTag),
     /// The tag and value read, or `None` if the register had never been written.
     Read(Option<(RegisterTag, String)>),
-    /// Definitely not written.
+    /// The write was refused, and definitely had no effect.
     Refused,
     Unknown,
 }
@@ -59,7 +59,7 @@ pub fn check(calls: &[RegisterCall]) -> Result<Covered, Misordered> {
     Ok(all)
 }
 
-/// Maps each observed tag to the equivalent key version.
+/// Maps each tag that a call observed to the key-value pair that represents it in the equivalent one-key store.
 fn versions(key: &str, calls: &[&RegisterCall]) -> BTreeMap<RegisterTag, Kv> {
     let mut values = BTreeMap::<RegisterTag, String>::new();
     for call in calls {

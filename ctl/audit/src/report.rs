@@ -46,7 +46,8 @@ fn failed(violation: &Violation) -> CheckFailure {
     }
 }
 
-/// Interprets the exhaustive search for a history that passed the strict check. An unfinished search is not a violation.
+/// Converts the verdict of the exhaustive search into a result, for a history that has already passed the strict check. An unfinished
+/// search is not a violation.
 fn interpret_search(verdict: &Verdict) -> Result<String, CheckFailure> {
     match verdict {
         Verdict::Linearizable => Ok(verdict.to_string()),

@@ -11,7 +11,7 @@ use crate::model::Model;
 
 /// Maximum number of calls, because a set of calls is a 64-bit mask.
 pub const CALLS_MAX: usize = 64;
-/// The search gives up after this many states, which take a few hundred megabytes.
+/// The maximum number of states that the search visits before it gives up. This many states take a few hundred megabytes of memory.
 pub const STATES_MAX: usize = 500_000;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -1,15 +1,15 @@
 //! Strict serializability of puts, deletes, reads and transactions, in near-linear time.
 //!
-//! Revisions define the order: each write has its own revision, and every other call falls between the write of its
-//! revision and the next write. The checker replays all recorded changes against the model and verifies that:
+//! Revisions define the order. Each write has its own revision. Every other call is ordered after the write of the revision that it
+//! read, and before the next write. The checker replays all recorded changes against the model and verifies that:
 //!
 //! 1. Each revision belongs to exactly one write, whose changes and response match the model. A write with an unknown
 //!    outcome may account for an unclaimed revision; a refused write may not.
 //! 2. Each read, and each transaction without changes, returned what the model holds at its revision.
 //! 3. The order respects real time: no call precedes one that returned before it was invoked.
 //!
-//! Serializable reads must satisfy rule 2 above but not rule 3. Sources: etcd's robustness tests, for ordering by revision; Herlihy and
-//! Wing, "Linearizability", TOPLAS 1990.
+//! Serializable reads must satisfy rule 2 above, but are exempt from rule 3. Sources: etcd's robustness tests, for ordering by
+//! revision; Herlihy and Wing, "Linearizability", TOPLAS 1990.
 
 use std::collections::BTreeMap;
 
@@ -56,9 +56,9 @@ pub enum Violation {
 pub struct Covered {
     pub writes: usize,
     pub reads: usize,
-    /// Writes of unknown outcome that turned out to be executed.
+    /// The number of writes whose outcome was unknown to the client, but that the history shows were executed.
     pub settled_executed: usize,
-    /// Calls of unknown outcome that left no trace.
+    /// The number of calls whose outcome was unknown to the client, and that made no change to the store.
     pub settled_absent: usize,
     pub refused: usize,
 }
@@ -175,8 +175,8 @@ fn replay(
     }
 }
 
-/// Finds a write with an unknown outcome that explains a revision that no acknowledged write produced. If several writes match, the
-/// earliest is chosen, because it constrains the real-time order least.
+/// Handles a revision that no acknowledged write produced, by finding a write with an unknown outcome that would make the same changes.
+/// If several writes match, the earliest is chosen, because it constrains the real-time order least.
 fn settle(
     history: &History,
     sorted: &mut Sorted,
@@ -194,7 +194,7 @@ fn settle(
     Ok(sorted.unsettled.remove(place))
 }
 
-/// Whether `call` could produce `change` in any state. A cheap filter before full evaluation.
+/// Whether there is any state in which `call` could produce `change`. This is a cheap filter that runs before the full evaluation.
 fn might_make(call: &Call, change: &KeyChange) -> bool {
     match (call, &change.kv) {
         (Call::Put { key, value }, Some(kv)) => *key == kv.key && *value == kv.value,

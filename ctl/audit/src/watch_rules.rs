@@ -121,7 +121,9 @@ fn atomic(watch: &WatchLog) -> Result<(), Broken> {
 fn truthful(watch: &WatchLog, wanted: &[&KeyChange]) -> Result<(), Broken> {
     let known: BTreeSet<&KeyChange> = wanted.iter().copied().collect();
     match events(watch).find(|event| !known.contains(event)) {
-        Some(event) => Err(broken(watch, Promise::Truthful, format!("{event:?} did not happen or was not asked for"))),
+        Some(event) => {
+            Err(broken(watch, Promise::Truthful, format!("{event:?} did not happen, or does not match the watch")))
+        }
         None => Ok(()),
     }
 }

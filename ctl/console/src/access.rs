@@ -1,7 +1,8 @@
 //! Decides which requests may use the caller's credentials.
 //!
-//! Other users of the machine, and any site that the browser visits, can connect to a loopback port. A browser therefore exchanges the
-//! one-time token of the printed link for a session key, which it sends in a header. A cookie would also be sent to every other port.
+//! A loopback port is open to other users of the machine and to any site that the browser visits. The console therefore prints a link
+//! with a one-time token. The browser exchanges this token for a session key, and sends the key in a request header. A cookie is not
+//! used, because the browser would also send it to every other port of the host.
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,15 +24,15 @@ pub(crate) struct BrowserAccess {
     link: watch::Sender<String>,
 }
 
-/// Digests of the login token and the session keys. Comparing digests keeps the duration of a check independent of how much of a secret
-/// matches.
+/// Digests of the login token and the session keys. Digests are compared instead of the secrets, so that the duration of a check does
+/// not reveal how much of a secret matched.
 struct SecretDigests {
     token: Vec<u8>,
     sessions: VecDeque<Vec<u8>>,
 }
 
 impl BrowserAccess {
-    /// `address` is the URL of the page.
+    /// Creates the first login token. `address` is the URL of the console's page.
     pub fn new(address: String) -> io::Result<BrowserAccess> {
         let token = new_secret()?;
         let secrets = Mutex::new(SecretDigests { token: digest_of(&token), sessions: VecDeque::new() });
@@ -42,7 +43,8 @@ impl BrowserAccess {
         self.link.subscribe()
     }
 
-    /// Exchanges the current token for a session key, and publishes a link with a new token. Returns `None` for any other token.
+    /// If `token` is the current login token, returns a new session key and publishes a link with a new token. Otherwise returns
+    /// `None`.
     pub fn redeem(&self, token: &str) -> io::Result<Option<String>> {
         let mut secrets = self.secrets();
         if digest_of(token) != secrets.token {
@@ -65,7 +67,7 @@ impl BrowserAccess {
     }
 }
 
-/// The token is in the fragment, which browsers send neither to proxies nor in the Referer header.
+/// Builds the login link. The token is placed in the URL fragment, which browsers do not send to proxies or in the Referer header.
 fn link(address: &str, token: &str) -> String {
     format!("{address}#token={token}")
 }

@@ -1,8 +1,8 @@
 //! The read-only web console, which `quoratectl`, the kubectl plugin and the operator's local mode serve on loopback.
 //!
-//! The server embeds the page in `web/`, admits browsers ([`access`]), and relays a fixed list of read-only calls to members
-//! ([`relay`]). The page's scripts encode those calls and interpret the results, which keeps this crate quick to compile. Each program
-//! supplies its clusters and credentials as a [`ConsoleSource`].
+//! The server embeds the web page from `web/`, authenticates browsers ([`access`]), and relays a fixed list of read-only calls to
+//! members ([`relay`]). The page's scripts encode those calls and interpret the results, which keeps this crate quick to compile. Each
+//! program supplies its clusters and credentials as a [`ConsoleSource`].
 
 mod access;
 mod assets;
@@ -23,7 +23,7 @@ pub use source::{ConsoleEndpoint, ConsoleEvent, ConsoleSource, Document, MemberR
 
 /// Serves the console on a port of 127.0.0.1 until the runtime ends. Port 0 selects a free port.
 ///
-/// Returns a one-time login link for one browser. The link is replaced whenever a browser has used it.
+/// Returns a channel that holds the current one-time login link. The link is replaced whenever a browser has used it.
 ///
 /// # Errors
 /// Fails if the port is in use or the operating system provides no random numbers.

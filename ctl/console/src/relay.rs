@@ -11,8 +11,8 @@ use tonic::{Code, Status};
 
 use crate::source::{ConsoleSource, MemberRequest, MemberResponse};
 
-/// The methods that the page may call. No request to any of them changes a cluster. `Txn` and `Alarm` are absent because some of their
-/// requests do.
+/// The gRPC methods that the page may call. All of them are read-only. `Txn` and `Alarm` are not listed, because they can also modify a
+/// cluster.
 pub(crate) const READ_ONLY_METHODS: &[&str] = &[
     "etcdserverpb.Cluster/MemberList",
     "etcdserverpb.KV/Range",
@@ -27,10 +27,11 @@ pub(crate) const READ_ONLY_METHODS: &[&str] = &[
     "quorate.v1.Usage/Top",
 ];
 
-/// Longer than the default time for connecting to a member, so that a failed connection reports its own cause.
+/// The time limit for a relayed request. It is longer than the default timeout for connecting to a member, so that a failed connection
+/// reports its own cause.
 const TIME_LIMIT: Duration = Duration::from_secs(6);
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
-/// A gRPC message is preceded by a compression flag and its length.
+/// The size of the gRPC message prefix, which holds a compression flag and the message length.
 const PREFIX_BYTES: usize = 5;
 
 /// Relays requests to one member of a [`ConsoleSource`].

@@ -17,8 +17,8 @@ use crate::assets;
 use crate::relay::MemberRelay;
 use crate::source::{ConsoleSource, Document};
 
-/// Sent with every response. The policy allows only the console's own files and forbids the DOM functions that parse HTML, so stored data
-/// cannot become markup or script even if the page has a bug.
+/// The headers that are sent with every response. The content security policy allows only the console's own files and forbids the DOM
+/// functions that parse HTML. Stored data therefore cannot become markup or script, even if the page has a bug.
 const SECURITY_HEADERS: [(&str, &str); 7] = [
     (
         "content-security-policy",
@@ -34,7 +34,7 @@ const SECURITY_HEADERS: [(&str, &str); 7] = [
 ];
 
 const JSON: &str = "application/json";
-/// A request holds at most two keys, and a member limits the size of a key.
+/// The size limit for a request body. It is sufficient because a request holds at most two keys, and members limit the size of a key.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// The time limit for producing a JSON document. It is long enough to list a large backup repository.
 const DOCUMENT_TIME_LIMIT: Duration = Duration::from_secs(30);

@@ -103,7 +103,7 @@ async fn foreign_hosts_and_origins_are_refused() {
     let refused: [&[(&str, &str)]; 8] = [
         &[],
         &[HOST, ("host", "site.example")],
-        // Under DNS rebinding, the origin equals the host.
+        // In a DNS rebinding attack, the Origin header matches the Host header, so the host name itself must be refused.
         &[("host", "site.example:4000"), ("origin", "http://site.example:4000")],
         &[("host", "localhost.site.example:4000")],
         &[("host", "localhost:4000@site.example")],

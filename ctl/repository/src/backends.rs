@@ -26,7 +26,7 @@ pub(crate) fn build(
     location: &StorageLocation<'_>,
     timeout: Duration,
 ) -> Result<StorageClients> {
-    // Retries end before the timeout, so that the error names the cause.
+    // Stop retrying before the timeout, so that the error reports the actual cause instead of a timeout.
     let max_backoff = (timeout / 8).clamp(Duration::from_millis(200), Duration::from_secs(5));
     let backoff = BackoffConfig { max_backoff, ..BackoffConfig::default() };
     let retry = RetryConfig { backoff, max_retries: 20, retry_timeout: timeout / 2 };
@@ -53,8 +53,9 @@ fn configured<T, E: std::error::Error + 'static>(built: Result<T, E>) -> Result<
     })
 }
 
-/// Builds the additional clients of a storage service. `unusual_modes` holds the provider options that change request URLs or
-/// signatures. If any is enabled, the repository sends requests only through `object_store`.
+/// Builds the client for the storage requests that `object_store` does not offer. `unusual_modes` holds the values of the provider
+/// options that change request URLs or signatures. If any of them is enabled, no such client is built, and all requests go through
+/// `object_store`.
 fn extras(
     connector: &StorageConnector,
     bucket_url: &str,
@@ -89,7 +90,7 @@ fn s3(options: &RepositoryOptions, bucket: &str, retry: RetryConfig) -> Result<S
         return Err(invalid("storage-region", &region, "use a name such as eu-west-1"));
     }
     let is_virtual = match given(&options.storage_addressing) {
-        // A wildcard certificate does not match a bucket name with dots.
+        // Use path-style addressing for a bucket name with dots, because a wildcard certificate would not match its virtual host name.
         None => endpoint.is_none() && !bucket.contains('.'),
         Some("path") => false,
         Some("virtual") => true,
@@ -141,7 +142,7 @@ fn google(options: &RepositoryOptions, bucket: &str, retry: RetryConfig) -> Resu
         builder = builder.with_base_url(endpoint);
     }
     let connector = StorageConnector::new(options, endpoint.as_deref())?;
-    // A service account for an emulator can name its own endpoint.
+    // The service account file of a storage emulator can specify the endpoint, in `gcs_base_url`.
     let file = builder.get_config_value(&ServiceAccount).and_then(|path| std::fs::read_to_string(path).ok());
     let account = builder.get_config_value(&ServiceAccountKey).or(file).unwrap_or_default();
     let account: serde_json::Value = serde_json::from_str(&account).unwrap_or_default();
@@ -154,7 +155,8 @@ fn google(options: &RepositoryOptions, bucket: &str, retry: RetryConfig) -> Resu
     Ok((Arc::new(store), extras))
 }
 
-/// `object_store` supports two types of credentials file. It reports a missing or malformed file itself.
+/// Rejects a credentials file whose type `object_store` does not support. A missing or malformed file passes this check, because
+/// `object_store` reports that itself.
 fn check_google_credentials_file(path: &str) -> Result<()> {
     let file: serde_json::Value = serde_json::from_slice(&std::fs::read(path).unwrap_or_default()).unwrap_or_default();
     match file["type"].as_str() {

@@ -1,4 +1,4 @@
-//! Uploads and downloads backup files. `progress` receives the bytes done and the total.
+//! Uploads and downloads backup files. The `progress` callbacks receive the number of bytes transferred and the total size.
 
 use std::path::Path;
 
@@ -55,7 +55,8 @@ impl Repository {
         }
         .await;
         if uploaded.as_ref().is_err_and(|error| error.reason != StorageUnreachable) {
-            // Remove the uploaded parts, which would otherwise keep a full bucket full. If this fails too, pruning removes them.
+            // Remove the parts of the failed upload, because they could keep the bucket full. If the removal fails too, pruning removes
+            // them later.
             let _ = self.remove_upload(&folder).await;
         }
         uploaded
@@ -73,7 +74,7 @@ impl Repository {
         while let Some(part) = parts.try_next().await? {
             file.write_all(&part).await?;
             file.flush().await?;
-            // One large flush at the end would stall the log of a member on the same disk.
+            // Sync after each part. One large sync at the end would stall the Raft log writes of a member that uses the same disk.
             file.sync_data().await?;
             done += part.len() as u64;
             progress(done, manifest.data.bytes);

@@ -1,7 +1,8 @@
 //! Lists a repository in a directory.
 //!
-//! `object_store` skips entries that it cannot read, which could turn a failing volume into "no backup". It also hides
-//! the temporary files of killed writers, and fails on the `lost+found` of a volume's root.
+//! The listing of `object_store` is not used, for three reasons. It skips entries that it cannot read, so a failing volume could appear
+//! to have no backups. It hides the temporary files of killed writers. It also fails on the `lost+found` directory at the root of a
+//! volume.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};
@@ -37,8 +38,8 @@ pub(crate) fn children(root: &Path, folder: &str) -> io::Result<Vec<(String, Met
     Ok(found.into_iter().collect())
 }
 
-/// The first `limit` files below `folder` whose paths sort after `after`. If the page is full, this also returns the value of
-/// `after` for the next page. A directory is read in no particular order, so each page takes a pass over all names.
+/// Returns the first `limit` files below `folder` whose paths sort after `after`. If the page is full, also returns the value of
+/// `after` for the next page. Directory entries are read in no particular order, so each page requires a pass over all names.
 pub(crate) fn page(
     root: &Path,
     folder: &str,
@@ -47,7 +48,8 @@ pub(crate) fn page(
 ) -> io::Result<(Vec<StoredObject>, Option<String>)> {
     fs::metadata(root)?;
     let mut paths = BTreeSet::new();
-    // As in `children`, repeat until a pass adds nothing. A full page has the oldest objects, which are not being replaced.
+    // As in `children`, repeat until a pass adds nothing. A full page needs no further pass, because it holds the oldest objects, which
+    // are not being replaced.
     for _ in 0..LISTINGS_MAX {
         let known = paths.len();
         visit_files(root, folder, &mut |path| {

@@ -1,7 +1,7 @@
 //! The framing of every object: a header, the optionally encrypted payload, and a checksum.
 //!
-//! The checksum is outside the encryption, which distinguishes a damaged object from a wrong key. Both cover the
-//! object's path, so objects cannot be swapped or reordered.
+//! The checksum covers the encrypted bytes, so a damaged object can be distinguished from a wrong key. The checksum and the encryption
+//! both cover the object's path, so objects cannot be swapped or reordered.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -21,7 +21,7 @@ const ALLOW_PLAIN: &str = "unencrypted";
 /// A line in the key file that allows writing new objects although no key can decrypt the newest existing objects.
 pub(crate) const ALLOW_LOST_KEYS: &str = "lost-keys";
 
-/// The size of an object minus that of its payload.
+/// The number of bytes that the envelope adds to a payload.
 pub(crate) fn overhead(is_encrypted: bool) -> u64 {
     let encryption = if is_encrypted { SALT_BYTES + AES_256_GCM.tag_len() } else { 0 };
     (PLAIN.len() + encryption + size_of::<u32>()) as u64
@@ -135,7 +135,7 @@ fn decrypt(key: &str, path: &str, sealed: &[u8]) -> Option<Bytes> {
     Some(payload.into())
 }
 
-/// The random salt gives every object its own key, so the nonce can be constant.
+/// Derives the encryption key of one object from its random salt. Every object has its own key, so the nonce can be constant.
 fn object_key(key: &str, salt: &[u8; SALT_BYTES]) -> (LessSafeKey, Nonce) {
     let secret = Salt::new(HKDF_SHA256, salt).extract(key.as_bytes());
     let derived = secret.expand(&[ENCRYPTED], &AES_256_GCM).expect("HKDF can produce one key");

@@ -20,11 +20,11 @@ pub struct Inventory {
     /// Backups whose manifest cannot be read: it is damaged, has a newer format, is in cold storage or is encrypted with an unknown
     /// key, or access to it is denied.
     pub(crate) unreadable: Vec<(BackupFolder, RepositoryError)>,
-    /// Folders without a manifest: uploads and deletions that are running or were killed.
+    /// The folders that have no manifest. They belong to uploads or deletions that are still running or were interrupted.
     pub(crate) unfinished: Vec<BackupFolder>,
     /// The folders of the backups that lack a part or have a part of the wrong size.
     pub(crate) incomplete: BTreeSet<String>,
-    /// The newest modification time, which is a lower bound for the clock of the storage.
+    /// The newest modification time of any listed object. The storage service's clock is at least this late.
     pub(crate) modified: Timestamp,
     /// When the newest readable manifest was stored.
     pub(crate) last_readable: Option<Timestamp>,
@@ -36,7 +36,8 @@ pub struct StoredBackup {
     pub health: BackupHealth,
 }
 
-/// The result of the latest verification. Each result is a new object, because a locked bucket refuses changes.
+/// The result of a backup's latest verification. Each result is stored as a new object, because a locked bucket refuses changes to
+/// existing objects.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum BackupHealth {
     #[default]
@@ -45,7 +46,7 @@ pub enum BackupHealth {
     Failed(Timestamp),
 }
 
-/// One upload: `HISTORY/backups/NAME/NONCE`.
+/// The folder of one upload of a backup: `HISTORY/backups/NAME/NONCE`.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct BackupFolder {
     pub path: String,
@@ -134,7 +135,7 @@ impl Inventory {
         !self.incomplete.contains(&backup.manifest.data.folder)
     }
 
-    /// This inventory as it would be if every incomplete backup had failed verification.
+    /// Returns a copy of this inventory in which every incomplete backup is marked as having failed verification.
     #[must_use]
     pub fn with_incomplete_failed(&self) -> Inventory {
         let mut inventory = self.clone();
@@ -201,7 +202,7 @@ impl Repository {
         Ok(manifest)
     }
 
-    /// Explains why nothing restorable was found. This is the only source of [`NoBackup`].
+    /// Returns the error that explains why nothing restorable was found. No other function returns [`NoBackup`].
     pub async fn explain_absence(&self) -> RepositoryError {
         let objects = match self.list("").await {
             Ok(objects) => objects,
@@ -216,8 +217,8 @@ impl Repository {
         if let Err(error) = self.ensure_no_hidden_backup().await.and(self.ensure_no_partner_has_cut().await) {
             return error;
         }
-        // Read a nonexistent object to confirm that the endpoint is object storage, because any web page parses as an empty listing. S3
-        // denies this read if listing is allowed only below a prefix.
+        // Any web page parses as an empty listing, so confirm that the endpoint is object storage by reading a nonexistent object. A
+        // denial also counts as confirmation, because S3 denies this read if listing is allowed only below a prefix.
         match self.find("absent").await {
             Err(error) if error.reason == StorageUnreachable => error,
             Ok(None) | Err(RepositoryError { reason: AccessDenied, .. }) => {
@@ -229,7 +230,8 @@ impl Repository {
         }
     }
 
-    /// In a versioned bucket, deleted backups still exist and can be recovered, so the repository is not empty.
+    /// Fails if a versioned bucket still has versions of deleted backups. Those backups can be recovered, so the repository must not
+    /// count as empty.
     async fn ensure_no_hidden_backup(&self) -> Result<()> {
         self.find_version("", is_trace_of_backup).await?.map_or(Ok(()), |path| {
             Err(BackupNotFound.error(format!(
@@ -240,7 +242,8 @@ impl Repository {
     }
 }
 
-/// Whether an object shows that data was backed up at or below this prefix. Unfinished uploads do not.
+/// Whether the object at `path` shows that data was backed up at or below this prefix. The objects of an unfinished upload do not
+/// count.
 fn is_trace_of_backup(path: &str) -> bool {
     let file = file_name(path);
     let is_in_history = path.split('/').any(|folder| folder.parse::<HistoryId>().is_ok());
@@ -283,7 +286,7 @@ mod tests {
         let folder = dir.path().join(HistoryId::default().backups_prefix()).join("nightly/1");
         std::fs::create_dir_all(&folder).unwrap();
         std::fs::write(folder.join(MANIFEST), "").unwrap();
-        // Listings come from the directory, and reads from a store that has nothing.
+        // The repository lists the directory but reads from an empty in-memory store, so every listed object is reported as not found.
         let (store, listed) = (Arc::new(InMemory::new()), Some(dir.path().to_owned()));
         let repository = Repository::new(store, listed, String::new(), Keyring::default(), Duration::from_secs(60));
         let inventory = repository.inventory().await.unwrap();

@@ -1,4 +1,4 @@
-//! The names of histories and backups, and the manifest that commits a backup.
+//! The names of backups and backup histories, and the manifest that marks a backup as complete.
 
 use std::fmt;
 use std::str::FromStr;
@@ -116,10 +116,11 @@ pub struct BackupManifest {
     pub registers: usize,
     /// Whether the backup contains no data to restore.
     pub empty: bool,
-    /// The source's [`quorate_backup::KeyHash`].
+    /// The [`quorate_backup::KeyHash`] of the keys that were backed up.
     pub key_hash: String,
     pub encrypted: bool,
-    /// The clusters that were backed up under this name at one consistent cut.
+    /// If this backup is part of a consistent cut of several clusters, the names of those clusters. Each has a backup with the same
+    /// name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cut: Vec<String>,
     pub data: StoredParts,

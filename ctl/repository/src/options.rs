@@ -11,7 +11,8 @@ use crate::store::Repository;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 const HEADING: &str = "Repository";
 
-// The values are validated by `open`, not by the parser, so that a mistake appears in the result file of a Job.
+// The values are validated by `open` and not by the argument parser, so that an invalid value is reported in the result file of a
+// Kubernetes Job.
 #[derive(clap::Args, Clone, Default, Debug)]
 pub struct RepositoryOptions {
     /// s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX, or an existing directory
@@ -32,13 +33,13 @@ pub struct RepositoryOptions {
     /// S3 addressing style [default: path with a custom endpoint, otherwise virtual]
     #[arg(long, env = "QUORATE_STORAGE_ADDRESSING", value_name = "path|virtual", help_heading = HEADING)]
     pub storage_addressing: Option<String>,
-    /// Limit for one request of up to 8 MiB, including retries [default: 60s]
+    /// Time limit for one request of up to 8 MiB, including retries [default: 60s]
     #[arg(long, env = "QUORATE_STORAGE_TIMEOUT", value_name = "DURATION", help_heading = HEADING)]
     pub storage_timeout: Option<String>,
     /// Use the identity of the pod or machine if the environment has no static credentials
     #[arg(long, env = "QUORATE_WORKLOAD_IDENTITY", value_parser = clap::builder::FalseyValueParser::new(), help_heading = HEADING)]
     pub workload_identity: bool,
-    /// Encryption keys, one per line. The first encrypts, and all decrypt
+    /// File with encryption keys, one per line. The first key encrypts new objects, and any key can decrypt
     #[arg(long, env = "QUORATE_ENCRYPTION_KEY_FILE", value_name = "FILE", help_heading = HEADING)]
     pub encryption_key_file: Option<String>,
 }
@@ -71,7 +72,7 @@ impl RepositoryOptions {
         Ok(Repository::new(store, directory, prefix, keys, timeout).with_extras(extras))
     }
 
-    /// The prefix is empty or ends with a slash.
+    /// Returns the storage location and the path prefix within it. The prefix is empty or ends with a slash.
     fn location(&self) -> Result<(StorageLocation<'_>, String)> {
         const FORMS: &str = "use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or a directory";
         let url = given(&self.repository);

@@ -11,8 +11,8 @@ use crate::store::Repository;
 
 const PART_BYTES: usize = 8 << 20;
 
-/// Describes a completely uploaded stream. Storing this description in another object commits the stream and makes truncation
-/// detectable.
+/// Describes a completely uploaded stream. The stream counts as committed once this description is stored in another object. The
+/// description also lets a reader detect a truncated stream.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct StoredParts {
     pub folder: String,
@@ -20,7 +20,7 @@ pub struct StoredParts {
     pub bytes: u64,
 }
 
-/// Buffers one part. After an error, the stream must be abandoned.
+/// Uploads a stream, and buffers one part at a time. After an error, the stream must be abandoned.
 #[derive(Debug)]
 pub struct PartWriter {
     repository: Repository,

@@ -34,7 +34,8 @@ pub struct PruneOutcome {
 
 impl Repository {
     /// Applies the retention policy to one backup history and its predecessors, and removes abandoned uploads. A locked backup does not
-    /// prevent the removal of other backups. Unreadable backups are kept, because it is unknown whether other backups replace them.
+    /// prevent the removal of other backups. An unreadable backup is always kept, because it is unknown whether another backup can
+    /// replace it.
     pub async fn prune(
         &self,
         inventory: &Inventory,
@@ -98,8 +99,8 @@ impl Repository {
     ) -> Vec<&'a StoredBackup> {
         let (now, cautious) = (Timestamp::now(), inventory.with_incomplete_failed());
         let mut expired = policy.expired(inventory, history, now);
-        // An incomplete backup must not cause another backup to expire. It must not expire early itself either, in case the listing is
-        // wrong.
+        // Remove a backup only if it also expires when incomplete backups count as failed. An incomplete backup then cannot cause
+        // another backup to expire. It does not expire early itself either, in case the listing is wrong.
         let dispensable = policy.expired(&cautious, history, now);
         expired.retain(|backup| dispensable.iter().any(|other| other.manifest == backup.manifest));
         if expired.iter().all(|backup| backup.manifest.cut.is_empty()) {
@@ -107,7 +108,8 @@ impl Repository {
         }
         match self.cut_members(inventory, history).await {
             Ok(members) => {
-                // A partner cluster's backup that is currently unreadable may belong to the last complete consistent cut.
+                // Keep a consistent cut if a partner cluster's backup from that cut is currently unreadable, because it may be the last
+                // complete cut.
                 let unreadable: Vec<_> = members.iter().flat_map(|(_, theirs)| &theirs.unreadable).collect();
                 expired.retain(|StoredBackup { manifest, .. }| {
                     manifest.cut.is_empty() || unreadable.iter().all(|(folder, _)| folder.name != manifest.name)
@@ -121,7 +123,9 @@ impl Repository {
                 }
             }
             Err(error) => {
-                failures.push(error.about("cuts were kept, because the backups of a partner cannot be read"));
+                failures.push(
+                    error.about("consistent cuts were kept, because the backups of a partner cluster cannot be read"),
+                );
                 expired.retain(|backup| backup.manifest.cut.is_empty());
             }
         }
@@ -154,8 +158,8 @@ impl Repository {
         self.upload(file, manifest, progress).await.map_err(|error| error.about(notice))
     }
 
-    /// Deletes a backup by name, and returns the folders of its uploads. A backup that is unreadable but may be intact needs
-    /// `force`.
+    /// Deletes a backup by name, and returns the folders of its uploads. `force` is required to delete the last verified backup, or a
+    /// backup that is unreadable but may be intact.
     pub async fn delete_backup(&self, name: &str, history: Option<HistoryId>, force: bool) -> Result<Vec<String>> {
         let inventory = self.inventory().await?;
         let (mut history, mut folders) = (history, Vec::new());

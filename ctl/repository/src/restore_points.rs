@@ -26,7 +26,7 @@ pub struct RestoreSelector {
     /// The state at this time, with a time zone offset, such as 2027-01-31T12:00:00Z
     #[arg(long, value_name = "TIME")]
     pub to_time: Option<Timestamp>,
-    /// Consider only this history. Required if the repository has data of unrelated clusters
+    /// Consider only this backup history. Required if the repository has data of unrelated clusters
     #[arg(long)]
     pub history: Option<HistoryId>,
 }
@@ -37,7 +37,7 @@ pub enum RestorePoint<'a> {
     Archive(HistoryId, RestoreTarget),
 }
 
-/// Every revision and time in this range can be restored.
+/// A restore window of one backup history. Every revision and time in the window can be restored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HistoryWindow {
@@ -110,13 +110,14 @@ impl RestorePoints {
         self.listings.iter().flat_map(|(history, listing)| windows_of(*history, &listing.intact())).collect()
     }
 
-    /// The newest intact range of the log archive. If there is no such range, the window is the single point of the newest backup.
+    /// Returns the newest intact restore window of the log archive. If there is none, returns a window that contains only the newest
+    /// backup.
     pub fn window(&self, history: HistoryId) -> Option<HistoryWindow> {
         let intact = self.intact_windows().into_iter().rfind(|window| window.history == history);
         intact.or_else(|| self.inventory.newest(history).ok().map(HistoryWindow::of_backup))
     }
 
-    /// Returns warnings for a restore of `backup`: that it is not verified, or that newer data was skipped.
+    /// Returns the warnings for restoring a backup. A warning is given if the backup is not verified, or if newer data was skipped.
     pub fn cautions(
         &self,
         StoredBackup { manifest, health }: &StoredBackup,
@@ -153,7 +154,8 @@ impl RestorePoints {
         ))
     }
 
-    /// Fails if the archive has writes after this backup that a gap makes unrestorable, so that they are not lost silently.
+    /// Fails if the log archive has writes that are later than this backup but cannot be restored because of a gap. Restoring the
+    /// backup would otherwise lose those writes silently.
     fn ensure_no_gap_hides_writes(&self, manifest: &BackupManifest) -> Result<()> {
         let has_gap =
             |listing: &ArchiveListing| matches!(listing.plans(RestoreTarget::Latest), Err(ArchiveError::Gap { .. }));
@@ -198,15 +200,16 @@ impl RestorePoints {
     }
 
     fn at(&self, selector: &RestoreSelector, target: RestoreTarget) -> Result<RestorePoint<'_>> {
-        // This call fails if the repository contains unrelated clusters. A cluster is not chosen merely because its backup history
-        // covers the restore target.
+        // Choose the backup history first, which fails if the repository contains unrelated clusters. A cluster must not be chosen
+        // merely because its history covers the restore target.
         let newest = self.history(selector.history)?;
         let backups = self.inventory.backups.iter().filter(|backup| !backup.health.is_failed());
         let backups = backups.map(|backup| (HistoryWindow::of_backup(backup), RestorePoint::Backup(backup)));
         let archived = self.windows.iter().map(|window| (*window, RestorePoint::Archive(window.history, target)));
         let mut matching = backups.chain(archived).filter(|(window, _)| selector.is_within(window));
         let Some((best, point)) = matching.next_back() else {
-            // The replay explains whether the target is in a gap or outside the archive.
+            // No restore point covers the target. If there is a log archive, select it anyway, because the replay then reports whether
+            // the target is in a gap or outside the archive.
             let history = newest.filter(|history| self.archived(*history).is_some());
             return history.map(|history| RestorePoint::Archive(history, target)).ok_or_else(|| {
                 TargetOutsideWindow
@@ -245,7 +248,8 @@ impl Repository {
         Ok(ArchiveListing::new(objects.iter().map(|object| object.path.as_str())))
     }
 
-    /// A selector that names a backup, a history or a target never fails with `NoBackup`.
+    /// Selects the backup or the point in the log archive to restore. If the selector names a backup, a history or a target, this never
+    /// fails with `NoBackup`.
     pub async fn select<'a>(&self, points: &'a RestorePoints, selector: &RestoreSelector) -> Result<RestorePoint<'a>> {
         if let Some(name) = selector.backup.as_deref().filter(|name| *name != BackupName::LATEST) {
             return points.inventory.named(name, selector.history).map(RestorePoint::Backup);

@@ -10,8 +10,8 @@ use crate::manifest::HistoryId;
 
 /// An upload that has added no part for this long is abandoned. A running upload adds parts far more often.
 const ABANDONED_AFTER: SignedDuration = SignedDuration::from_hours(1);
-/// The largest assumed error of the local clock. A full bucket gets no new objects that would show the storage's current time, so the
-/// local clock must eventually decide that an upload is abandoned.
+/// The largest assumed error of the local clock. After this additional time, the local clock alone decides that an upload is abandoned.
+/// This is needed because a full bucket gets no new objects whose timestamps would show the storage's current time.
 const CLOCK_ERROR_MAX: SignedDuration = SignedDuration::from_hours(23);
 
 // The retention policy. A backup is kept if either `--keep` or `--keep-for` retains it. Without these flags, all backups are kept.
@@ -36,12 +36,14 @@ impl RetentionPolicy {
             return Vec::new();
         }
         let all: Vec<_> = inventory.of_history(history).collect();
-        // Below cluster version 0.2, a decrease in revision between two backups is the only sign that the cluster was replaced.
+        // Consider only the backups since the last decrease in revision. Below cluster version 0.2, such a decrease is the only sign
+        // that the cluster was replaced.
         let backups = all.chunk_by(|a, b| a.manifest.revision <= b.manifest.revision).next_back().unwrap_or_default();
         let newest = |count, matches: fn(&StoredBackup) -> bool| {
             (0..backups.len()).rev().filter(move |index| matches(backups[*index])).take(count)
         };
-        // After volumes are rolled back, the latest backup does not have the highest revision.
+        // Also find the latest backup by its time. After the cluster's volumes are rolled back, the latest backup does not have the
+        // highest revision.
         let last_taken = |matches: fn(&StoredBackup) -> bool| {
             let time = |index: &usize| backups[*index].manifest.created_at;
             (0..backups.len()).filter(|index| matches(backups[*index]) && time(index) <= now).max_by_key(time)
@@ -84,8 +86,8 @@ mod tests {
         Timestamp::from_second(number * 3_600).unwrap()
     }
 
-    /// Builds one backup per hour. Each character selects its kind: verified, unverified, failed, empty, registers only, part of a cut,
-    /// or from another history. A capital letter is an unverified backup of that kind.
+    /// Builds one backup per hour from the characters of `kinds`: `v` verified, `u` unverified, `f` failed, `e` empty, `r` registers
+    /// only, `c` part of a consistent cut, and `o` from another backup history. A capital letter is an unverified backup of that kind.
     fn hourly(kinds: &str) -> Inventory {
         let backup = |(revision, kind): (i64, char)| StoredBackup {
             manifest: BackupManifest {
@@ -134,7 +136,7 @@ mod tests {
             ("rRvv", 1, None, &[1, 2]),
             ("cCvv", 1, None, &[1, 2]),
             ("ffff", 2, None, &[0, 1, 2]),
-            // The last three are dated in the future.
+            // The last three backups are dated in the future.
             ("vvvvvvvv", 1, Some(1), &[0, 1, 2]),
             ("vvvvvvvv", 1, None, &[0, 1, 2, 3, 5, 6]),
         ] {
@@ -171,7 +173,7 @@ mod tests {
 
     #[test]
     fn an_upload_counts_as_abandoned_once_an_hour_has_passed_on_both_local_and_storage_clocks() {
-        // The upload last changed in hour 0.
+        // The upload last changed in hour 0. Each case gives the current hour on the storage service's clock and on the local clock.
         for (storage, local, is_abandoned) in [
             (2, 2, true),
             (1, 1, false),

@@ -1,8 +1,8 @@
 //! Finds missing and damaged backups from a listing, without downloading them.
 //!
-//! A manifest gives the number and the total size of its parts. The parts are written first and never change, so a part that is newer
-//! than the manifest was overwritten or copied, and the scan reads it. Only verification finds damage that changes neither a size nor a
-//! time.
+//! A manifest gives the number and the total size of its parts. The parts are written before the manifest and never change. A part that
+//! is newer than its manifest was therefore overwritten or copied, and the scan reads it. Damage that changes neither a size nor a time
+//! is found only by verification.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -46,7 +46,8 @@ impl BackupScanner {
         objects: &[StoredObject],
     ) -> Result<BTreeMap<String, BackupState>> {
         let mut uploads: Vec<_> = folders(history, objects).into_iter().filter(|f| f.manifest().is_some()).collect();
-        // If several uploads have the same name, the upload that sorts last is reported, because a restore would select it.
+        // If several uploads have the same name, report the upload with the best verification result, because a restore would select
+        // it. That upload sorts last.
         uploads.sort_by_key(|upload| (upload.health.is_verified(), !upload.health.is_failed()));
         let known = &self.known;
         let examined = stream::iter(uploads).map(|upload| async move {
@@ -80,7 +81,7 @@ impl BackupScanner {
 }
 
 impl Repository {
-    /// The states of these backups, in the same order. It takes one listing and one read of each manifest.
+    /// Returns the states of the backups in `names`, in the same order. This takes one listing, and one read of each manifest.
     pub async fn scan_backups(&self, history: HistoryId, names: &[&str]) -> Result<Vec<BackupState>> {
         let mut objects = self.list(&history.backups_prefix()).await?;
         objects.retain(|object| object.path.split('/').nth(2).is_some_and(|name| names.contains(&name)));

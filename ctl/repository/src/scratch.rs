@@ -13,7 +13,7 @@ use crate::error::Result;
 const PREFIX: &str = ".quorate-scratch-";
 const LOCK: &str = "lock";
 
-/// Removed when it is dropped.
+/// A private temporary directory, which is removed when this value is dropped.
 #[derive(Debug)]
 pub struct Scratch {
     dir: TempDir,
@@ -42,7 +42,8 @@ impl Scratch {
             tempfile::Builder::new().prefix(PREFIX).permissions(Permissions::from_mode(0o700)).tempdir_in(parent)?;
         let unlocked = dir.path().join("lock.new");
         let lock = File::create(&unlocked)?;
-        // Other processes see the lock file only after it is locked. On a file system without locks, they never see it.
+        // Give the lock file its final name only after locking it, so that other processes never find it unlocked while this directory
+        // is in use. On a file system without locks, the file keeps its temporary name.
         if lock.try_lock().is_ok() {
             fs::rename(unlocked, dir.path().join(LOCK))?;
         }

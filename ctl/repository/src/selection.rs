@@ -20,7 +20,7 @@ pub(crate) struct HistoryEnd {
     /// [`UNKNOWN_REVISION`] for a backup that cannot be read.
     pub revision: i64,
     pub time: Timestamp,
-    /// Writes to registers do not raise the revision.
+    /// Whether the cluster had any quorum registers. This is tracked separately because register writes do not raise the revision.
     pub has_registers: bool,
 }
 
@@ -58,8 +58,8 @@ pub(crate) fn newest_history(ends: &[HistoryEnd]) -> Result<Option<HistoryId>> {
     }
 }
 
-/// Fails if the cluster's volumes appear to have been rolled back, because the state with the highest revision then lacks the latest
-/// writes.
+/// Fails if the cluster's volumes appear to have been rolled back. After a rollback, the state with the highest revision does not
+/// contain the latest writes.
 pub(crate) fn ensure_not_rolled_back(source: &str, chosen: HistoryWindow, ends: &[HistoryEnd]) -> Result<()> {
     let later = ends.iter().rfind(|end| {
         end.history == chosen.history
@@ -104,7 +104,8 @@ impl Inventory {
 
     /// The newest backup of a history that has not failed verification.
     pub fn newest(&self, history: HistoryId) -> Result<&StoredBackup> {
-        // Below cluster version 0.2, a cluster that was recreated empty has the same backup history ID as the original cluster.
+        // Prefer backups that contain writes. Below cluster version 0.2, a cluster that was recreated empty has the same backup history
+        // ID as the original cluster.
         let is_written = |backup: &StoredBackup| backup.manifest.revision > 1;
         let unreadable = self.unreadable.iter().filter(|(folder, _)| folder.history == history);
         let unreadable = unreadable.max_by_key(|(folder, _)| folder.stored_at());
@@ -130,7 +131,8 @@ impl Inventory {
         })
     }
 
-    /// Finds a backup by name. A retried upload can leave several backups with one name, and a verified backup is then preferred.
+    /// Finds a backup by name. A retried upload can leave several backups with the same name, in which case a verified backup is
+    /// preferred.
     pub fn named(&self, name: &str, history: Option<HistoryId>) -> Result<&StoredBackup> {
         let matches = |other: &str, id| other == name && history.is_none_or(|history| history == id);
         let found = self.backups.iter().filter(|backup| matches(&backup.manifest.name, backup.manifest.history));
@@ -185,7 +187,7 @@ mod tests {
 
     #[test]
     fn the_newest_backup_history_is_selected_only_if_it_descends_from_all_others() {
-        // Dataset, incarnation and revision, in the order of time.
+        // Each point is a dataset ID, an incarnation and a revision. The points of a case are in chronological order.
         for (case, points, expected) in [
             ("restored", [(7, 1, 10), (7, 99, 99)], Some(1)),
             ("upgraded from 0.1", [(0, 0, 10), (7, 1, 20)], Some(1)),

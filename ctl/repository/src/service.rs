@@ -57,7 +57,7 @@ impl StorageService {
         Ok(request)
     }
 
-    /// Fails if the identity provider issues no credentials. Valid credentials are cached, so they cost no request.
+    /// Fails if the identity provider issues no credentials. If valid credentials are cached, this sends no request.
     pub async fn check_credentials(&self) -> Result<()> {
         self.signed_get(&self.bucket).await.map(drop).map_err(|error| {
             let cause = describe(&*error);

@@ -1,4 +1,5 @@
-//! Whole objects: atomic, checksummed or encrypted, and with a time limit on every request.
+//! Reads and writes whole objects. Writes are atomic, objects are checksummed and optionally encrypted, and every request has a time
+//! limit.
 
 mod deletion;
 mod pages;
@@ -26,9 +27,10 @@ use crate::service::StorageService;
 pub(crate) use deletion::RefusedDeletions;
 pub(crate) use pages::LISTING_PAGE;
 
-/// Concurrent requests for small objects.
+/// The maximum number of concurrent requests for small objects.
 pub(crate) const CONCURRENCY: usize = 8;
-/// Bounds the memory used for reading an unexpectedly large object. Larger data is stored in [parts](crate::PartWriter).
+/// The size limit for reading one object, which bounds the memory that an unexpectedly large object can use. Larger data is stored in
+/// [parts](crate::PartWriter).
 const OBJECT_BYTES_MAX: u64 = 256 << 20;
 
 /// The backups and the archived log of one cluster. All paths are relative to its prefix.
@@ -114,7 +116,8 @@ impl Repository {
             return Err(InvalidConfiguration.error(format!("{path} exceeds {OBJECT_BYTES_MAX} bytes")));
         }
         let Err(error) = self.put_sealed(&self.locate(path)?, object.into()).await else { return Ok(()) };
-        // A write-once bucket refuses the retry of an upload that succeeded although its response was late or lost.
+        // Treat a denied upload as successful if the object already has this payload. A write-once bucket refuses the retry of an
+        // upload that succeeded but whose response was late or lost.
         let is_stored = error.reason == AccessDenied && self.find(path).await == Ok(Some(payload));
         if is_stored { Ok(()) } else { Err(error) }
     }
@@ -130,7 +133,7 @@ impl Repository {
             return put(checksummed).await;
         }
         match put(&self.store).await {
-            // A bucket with Object Lock responds to an upload without a checksum with status 400.
+            // Retry with a checksum. A bucket with Object Lock rejects an upload without a checksum with status 400.
             Err(error) if error.reason == InvalidConfiguration => {
                 put(checksummed).await.inspect(|()| needs_checksums.store(true, Ordering::Relaxed))
             }
@@ -148,7 +151,7 @@ impl Repository {
         let read = async {
             match self.store.get(&location).await {
                 Err(error) if is_absent(&error) => Ok(None),
-                // Skip the download of an oversized object. The empty result fails the checksum.
+                // Do not download an oversized object. Return empty data instead, which then fails the checksum test.
                 Ok(found) if found.meta.size > OBJECT_BYTES_MAX => Ok(Some(Bytes::new())),
                 found => found?.bytes().await.map(Some),
             }
@@ -170,7 +173,7 @@ impl Repository {
         self.request(head).await
     }
 
-    /// Reads one byte of an object, to find out whether the storage serves it. A missing or empty object passes.
+    /// Reads one byte of an object to check that the storage serves it. A missing or empty object is not an error.
     pub(crate) async fn probe(&self, path: &str) -> Result<()> {
         let location = self.locate(path)?;
         let read = self.request(self.store.get_range(&location, 0..1)).await;
@@ -216,7 +219,7 @@ impl Repository {
         self.find_version(folder, |_| true).await.is_ok_and(|found| found.is_some())
     }
 
-    /// The histories that have a folder, in ascending order.
+    /// Returns the backup histories that have a folder in the repository, in ascending order.
     pub async fn histories(&self) -> Result<Vec<HistoryId>> {
         let folders: Vec<String> = if let Some(root) = &self.directory {
             let prefix = self.prefix.clone();
@@ -256,7 +259,8 @@ impl Repository {
     ) -> Result<T> {
         self.limited(async {
             let result = request.await.map_err(|error| RepositoryError::of_storage(&error));
-            // `object_store` reports the response of an identity provider as if the storage had sent it.
+            // Check whether the real cause is a failure to obtain credentials. `object_store` reports an identity provider's response
+            // as if the storage had sent it.
             if let (Err(error), Some(service)) = (&result, &self.extras.service)
                 && matches!(error.reason, AccessDenied | BucketNotFound | InvalidConfiguration)
             {

@@ -1,6 +1,7 @@
-//! Verifies a backup by downloading it, restoring it into a scratch member, and comparing that member's data with the backup.
+//! Verifies a backup by downloading it, restoring it into the data directory of a temporary ("scratch") member, and comparing that
+//! member's data with the backup.
 //!
-//! The scratch member never opens a socket. If it ran, it would expire leases, and it would contact the real
+//! The scratch member never starts serving and opens no socket. A running member would expire leases, and would contact the real
 //! participants of the transactions that were open at the time of the backup.
 
 use std::collections::BTreeMap;
@@ -25,7 +26,7 @@ use crate::restore_points::RestorePoints;
 use crate::scratch::Scratch;
 use crate::store::Repository;
 
-/// A step is considered hung if it takes longer than this plus one second per MiB.
+/// The base time limit for each step of the verification. One second per MiB of the backup is added.
 const STEP_TIMEOUT: Duration = Duration::from_mins(10);
 const REQUIREMENTS: &str = "verification needs as much memory as a member, and disk space for two copies of the data";
 
@@ -60,7 +61,8 @@ impl Verifier {
     ) -> Result<()> {
         let checked = self.check(repository, &backup.manifest, progress).await;
         let checked = checked.map_err(|error| error.about(format!("cannot verify backup {}", backup.manifest.name)));
-        // The new result must sort last, even if an earlier result was written by a machine whose clock was ahead.
+        // Give the new result a later time than the previous result, even if that result was written by a machine whose clock was
+        // ahead.
         let previous = backup.health.checked_at().unwrap_or_default().as_millisecond();
         let now =
             Timestamp::from_millisecond(Timestamp::now().as_millisecond().max(previous + 1)).unwrap_or(Timestamp::MAX);
@@ -118,7 +120,7 @@ impl Verifier {
     }
 }
 
-/// Loads a data directory and reads its state back from a backup, which is written to `file`.
+/// Exports the data directory to a backup at `file`, and returns the state that is read back from that backup.
 fn export(data_dir: &Path, file: &Path) -> anyhow::Result<RestoredState> {
     let contents = quorate_backup::write(&Survivor::read(data_dir)?.into_backup(), file)?;
     Ok(RestoredState::of(&BackupFile::open(file, true)?, contents.key_hash.to_string()))
@@ -127,9 +129,10 @@ fn export(data_dir: &Path, file: &Path) -> anyhow::Result<RestoredState> {
 async fn run(command: &mut Command, data_dir: &Path, limit: Duration) -> Result<()> {
     let program = command.as_std().get_program().display().to_string();
     let failed = |why: String| VerificationFailed.error(format!("{program} {why}; {REQUIREMENTS}"));
-    // The scratch member opens no socket, so it can keep the participant settings, which are then compared.
+    // Keep the transaction participant settings, so that they are compared too. This is safe because the scratch member opens no
+    // socket.
     command.arg("--data-dir").arg(data_dir).arg("--confirm-participants");
-    // Variables such as ETCD_NAME would configure the scratch member.
+    // Clear the environment, because variables such as ETCD_NAME would configure the scratch member.
     let output = command.env_clear().stdin(Stdio::null()).kill_on_drop(true).output();
     let output =
         tokio::time::timeout(limit, output).await.map_err(|_| failed(format!("did not finish in {limit:?}")))?;

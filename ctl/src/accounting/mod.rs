@@ -15,7 +15,7 @@ use crate::invocation::Invocation;
 pub use du::DuArgs;
 pub use top::TopArgs;
 
-/// The output of a command. The notes go to standard error in both formats.
+/// The output of a command. The notes are written to standard error, for both text and JSON output.
 #[derive(Debug)]
 struct Printout {
     lines: Vec<String>,

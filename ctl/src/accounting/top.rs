@@ -61,7 +61,7 @@ fn load_json(load: Option<Load>) -> Value {
     json!({"requests": requests, "bytes": bytes, "keys_visited": keys_visited})
 }
 
-/// `describe` adds the fields that identify a row.
+/// Converts a ranking to JSON. `describe` adds the fields that identify a row.
 fn ranking_json(ranking: &Option<Ranking>, describe: fn(&TopRow, &mut Value)) -> Value {
     let row_json = |row: &TopRow| {
         let mut json = load_json(row.load);
@@ -120,8 +120,8 @@ impl TopArgs {
         };
         let (load, total) = (load.unwrap_or_default(), response.total.unwrap_or_default());
         let rate = load.requests as f64 * 1_000.0 / response.window_ms.max(1) as f64;
-        // For a restricted user, the total excludes other users' requests but the key rows include them, so a percentage would be
-        // wrong.
+        // Omit the percentage for a user with restricted permissions. That user's total excludes other users' requests, but the rows
+        // for keys include them, so the percentage would be wrong.
         let share = if response.is_restricted { "-".to_owned() } else { share(measure(load), measure(total)) };
         vec![
             load.requests.to_string(),

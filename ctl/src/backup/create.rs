@@ -16,7 +16,7 @@ use super::report::CommandReport;
 use super::save::{SnapshotRefused, save_with_progress};
 use crate::ConnectionArgs;
 
-/// Enough attempts to outlast an election or the restart of one member.
+/// The number of attempts to download a snapshot. It is enough to outlast an election or the restart of one member.
 const SNAPSHOT_ATTEMPTS: usize = 3;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -26,7 +26,7 @@ pub struct CreateBackupArgs {
     /// time]
     #[arg(long)]
     name: Option<BackupName>,
-    /// Do not restore the backup into a scratch member
+    /// Skip verification, which restores the backup into a temporary member
     #[arg(long)]
     no_verify: bool,
     #[command(flatten)]
@@ -42,7 +42,8 @@ impl CreateBackupArgs {
         let verifier = (!self.no_verify).then(|| Verifier::new(self.job.scratch_dir())).transpose()?;
         let inventory = repository.inventory_for_upload().await?;
 
-        // Write the snapshot to a local file first, so that slow object storage cannot make the member retain old state.
+        // Write the snapshot to a local file first. The member retains old state during the download, so the download must not wait for
+        // slow object storage.
         let scratch = Scratch::create(&self.job.scratch_dir())?;
         let (file, started) = (scratch.join("backup.db"), Timestamp::now());
         let name = self.name.clone().unwrap_or_else(|| BackupName::generate(started));

@@ -1,4 +1,5 @@
-//! The `backup cut` command, which backs up several clusters at one consistent cut.
+//! The `backup cut` command, which takes mutually consistent backups of several clusters. Such a set of backups is called a consistent
+//! cut.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -17,7 +18,8 @@ use super::job::{BackupJobArgs, progress};
 use super::report::{CommandReport, ReportedBackup};
 use crate::ConnectionArgs;
 
-/// The pauses between the attempts add up to 15 seconds, which outlasts an election in each cluster.
+/// The number of attempts to read a consistent cut. The pauses between them add up to 15 seconds, which outlasts an election in each
+/// cluster.
 const CUT_ATTEMPTS: u64 = 6;
 
 #[derive(clap::Args, Debug)]
@@ -29,7 +31,7 @@ pub struct CutBackupArgs {
     /// Name of the backups. If all clusters already have a cut of this name, that cut is reused [default: the current time]
     #[arg(long)]
     name: Option<BackupName>,
-    /// Do not restore the backups into scratch members
+    /// Skip verification, which restores each backup into a temporary member
     #[arg(long)]
     no_verify: bool,
     #[command(flatten)]
@@ -157,7 +159,7 @@ impl CutBackupArgs {
         self.source.iter().map(cluster).collect()
     }
 
-    /// The backups of one cut share their name and creation time.
+    /// Takes a consistent cut and stores one backup for each cluster. These backups share their name and creation time.
     async fn store(
         &self,
         root: &Repository,
@@ -196,7 +198,8 @@ impl CutBackupArgs {
             ));
             return Ok(existing.into_iter().flatten().cloned().collect());
         }
-        // Backups left by an interrupted attempt must not be restored together with backups from this attempt.
+        // An interrupted attempt may have left backups with this name, which must not be restored together with the new backups. Fail
+        // if any of them is verified, and otherwise delete them.
         if existing.iter().flatten().any(|old| old.health.is_verified()) {
             let message = format!(
                 "--name {} belongs to a consistent cut that is only partly usable: choose another name",
@@ -211,7 +214,7 @@ impl CutBackupArgs {
         }
         for ((cluster, manifest), inventory) in clusters.iter().zip(&manifests).zip(&inventories) {
             let repository = root.child(&cluster.name);
-            // Abandoned uploads may occupy the space that this cut needs.
+            // Remove abandoned uploads first, because they may occupy the space that these backups need.
             repository.prune(inventory, manifest.history, RetentionPolicy::default(), false).await;
             // Record the partner clusters before uploading. Otherwise, if the uploads are interrupted, this cluster's empty folder
             // would be mistaken for that of a new cluster.

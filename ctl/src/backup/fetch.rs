@@ -31,7 +31,7 @@ pub struct FetchBackupArgs {
 
 #[derive(clap::Args, Debug)]
 pub struct RestoreBackupArgs {
-    /// The file, or a directory of backup files to take the newest from. Omit it to restore from --repository
+    /// A backup file, or a directory whose newest backup file is used. Omit it to restore from --repository
     #[arg(value_name = "FILE|DIRECTORY", required_unless_present = "repository", conflicts_with = "RestoreSelector")]
     file: Option<PathBuf>,
     /// Accept a file without a checksum, such as member/snap/db from a data directory of etcd
@@ -94,8 +94,8 @@ impl RestoreBackupArgs {
         Ok(CommandReport { text, keys: Some(restored.keys), revision, changes: restored.changes, ..report })
     }
 
-    /// Fails if the file has a prepared transaction that would change keys after the requested revision. Such a transaction can be in a
-    /// backup or at the end of the archive, and the target would complete it after the restore.
+    /// Fails if the file has a prepared transaction that would change keys after the requested revision. The target cluster would
+    /// complete that transaction after the restore. Such a transaction can come from a backup or from the end of the log archive.
     fn ensure_ends_at_revision(&self, backup: &BackupFile) -> Result<()> {
         let prepared = prepared_transactions(&backup.extension().transactions);
         if let Some((revision, id)) = self.selector.to_revision.zip(prepared.first()).filter(|_| self.options.overwrite)
@@ -110,7 +110,7 @@ impl RestoreBackupArgs {
     }
 }
 
-/// Writes the selected state to a backup file. The text of the report names the source.
+/// Writes the selected state to a backup file. The `text` field of the returned report says where the state came from.
 async fn download(
     job: &BackupJobArgs,
     selector: &RestoreSelector,
@@ -136,8 +136,8 @@ async fn download(
         }
         RestorePoint::Archive(history, target) => {
             note("replaying the log archive");
-            // A backup can include register writes made after the backup started. A restore to a specific revision or time must exclude
-            // them.
+            // Use the registers of the last backup only when restoring the latest state. A backup can include register writes made
+            // after it started, which a restore to a specific revision or time must exclude.
             let is_latest = selector.to_revision.is_none() && selector.to_time.is_none();
             let last_backup = points.inventory.newest(history).ok().filter(|_| is_latest).map(|last| &last.manifest);
             let replayed = repository.replay(history, target, last_backup, path).await?;

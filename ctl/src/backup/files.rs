@@ -13,7 +13,8 @@ use super::job::warn;
 use crate::usage::UsageError;
 use crate::{ConnectionArgs, OutputFormat};
 
-/// Bounds the file that `inspect` writes. The kubelet divides 12 KiB of termination messages among the containers of a pod.
+/// The size limit for the file that `inspect` writes as a termination message. The kubelet divides 12 KiB of termination messages among
+/// the containers of a pod.
 const OUTPUT_FILE_BYTES: usize = 2_000;
 
 #[derive(Args, Debug)]
@@ -21,7 +22,7 @@ pub struct SaveArgs {
     /// The file to write, or a directory in which to create a file that is named after the current time
     #[arg(value_name = "FILE|DIRECTORY")]
     to: PathBuf,
-    /// In a directory: keep this many backups of this cluster, and remove its older ones
+    /// When saving to a directory, keep this many backups of this cluster there and remove the older backups
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
     /// `linearizable` includes every acknowledged write and needs a quorum. `eventual` falls back to everything that the
@@ -38,7 +39,7 @@ pub struct SaveArgs {
 
 #[derive(Args, Debug)]
 pub struct FileArgs {
-    /// The file, or a directory of backups to take the newest from
+    /// A backup file, or a directory whose newest backup file is used
     #[arg(value_name = "FILE|DIRECTORY")]
     file: PathBuf,
     /// Accept a file without a checksum, such as member/snap/db from a data directory of etcd
@@ -56,7 +57,7 @@ pub struct InspectArgs {
     /// Also write the output to this file, shortened to fit a container's termination message
     #[arg(long, value_name = "FILE")]
     output_file: Option<PathBuf>,
-    /// If the data directory is damaged, show what remains up to the damage, and the keys that later writes changed
+    /// If the data directory is damaged, show the state before the damage, and list the keys that writes after the damage changed
     #[arg(long)]
     accept_data_loss: bool,
 }
@@ -157,7 +158,7 @@ async fn destination(to: &Path, format: OutputFormat) -> Result<PathBuf> {
     directory::reserve_next(to).await
 }
 
-/// `None` for a snapshot of etcd or of release 0.1.
+/// Returns the cluster version that the backup records. Returns `None` for a snapshot of etcd or of release 0.1.
 pub fn cluster_version(file: &BackupFile) -> Option<String> {
     file.extension().origin.as_ref().map(|origin| format!("{}.{}", origin.major, origin.minor))
 }

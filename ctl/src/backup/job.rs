@@ -74,7 +74,8 @@ pub fn warn(warnings: &[String]) {
     warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
 }
 
-/// Reports the bytes done and the total on standard error: at the first call, periodically, and at the end.
+/// Returns a callback that prints the bytes transferred and the total to standard error. It prints on the first call, then
+/// periodically, and at the end.
 pub fn progress(activity: &'static str) -> impl FnMut(u64, u64) {
     let mut due = Some(Instant::now());
     move |done, total| {

@@ -131,7 +131,7 @@ impl VerifyBackupArgs {
             let Some(history) = points.history(self.history)? else {
                 return Err(repository.explain_absence().await.into());
             };
-            // Unlike a restore, verification does not skip a backup that has failed before.
+            // Choose the newest backup even if it has failed an earlier verification. A restore would skip such a backup.
             let newest = points
                 .inventory
                 .of_history(history)
@@ -195,7 +195,7 @@ impl DeleteBackupArgs {
     }
 }
 
-/// A warning if the bucket still stores the data of the folders that were just removed.
+/// Returns a warning if the bucket keeps versions of the objects in the folders that were just removed.
 async fn versioning_warning(repository: &Repository, removed: &[String]) -> Option<String> {
     let warning =
         "the bucket keeps versions of the removed objects, so no space is freed until a lifecycle rule expires them";

@@ -25,7 +25,7 @@ pub use save::save;
 pub enum BackupCommand {
     /// Store a backup in a repository, verify it, and apply retention
     Create(create::CreateBackupArgs),
-    /// Back up clusters that share transactions at one consistent cut
+    /// Take mutually consistent backups of clusters that share transactions
     Cut(cut::CutBackupArgs),
     /// Archive the log continuously, for point-in-time restore
     Archive(archive::ArchiveLogArgs),

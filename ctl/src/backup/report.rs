@@ -7,10 +7,11 @@ use quorate_repository::{
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// The kubelet divides 12 KiB among the termination messages of a pod's containers. This size fits with up to six containers.
+/// The size limit for the JSON result in a termination message. The kubelet divides 12 KiB among the termination messages of a pod's
+/// containers, so this size fits with up to six containers.
 const COMPACT_BYTES: usize = 2_000;
-/// The size limit for the list of backups in a result. The result of a cut must list all its backups, so it may use almost all of the
-/// kubelet's limit of 4,096 bytes.
+/// The size limit for the list of backups in a result. The result of `backup cut` must list the backup of every cluster, so it may use
+/// almost all of the kubelet's limit of 4,096 bytes.
 const BACKUPS_BYTES: usize = 4_000;
 
 #[derive(Default, Debug, Serialize)]
@@ -26,7 +27,8 @@ pub struct CommandReport {
     pub last_verified: Option<ReportedBackup>,
     pub window: Option<HistoryWindow>,
     pub windows: Option<Vec<HistoryWindow>>,
-    /// The states of the backups in argument order. Omitting the names lets more than a hundred fit in a termination message.
+    /// The states of the backups, in the order of the command's arguments. The names are omitted so that more than a hundred states fit
+    /// in a termination message.
     pub states: Option<Vec<BackupState>>,
     pub found: Option<bool>,
     pub empty: Option<bool>,
@@ -36,7 +38,7 @@ pub struct CommandReport {
     pub time: Option<Timestamp>,
     pub keys: Option<usize>,
     pub pruned: Option<Value>,
-    /// The positions in the key file, from 1, of the keys that the repository no longer needs.
+    /// The encryption keys that the repository no longer needs, as 1-based positions in the key file.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unused_keys: Vec<usize>,
     /// The effects of a restore on its target.
@@ -49,7 +51,7 @@ pub struct CommandReport {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ReportedBackup {
-    /// Set if one command backs up several clusters.
+    /// The name of the cluster. It is set only if one command backs up several clusters.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
     pub name: String,
@@ -109,7 +111,7 @@ impl CommandReport {
         self.warnings.extend(points.inventory.warnings());
     }
 
-    /// `verb` distinguishes a dry run from a real run.
+    /// Adds the result of pruning to the report. `verb` begins each line, and distinguishes a dry run from a real run.
     pub fn add_pruned(&mut self, outcome: &PruneOutcome, verb: &str) {
         let PruneOutcome { backups, leftovers, histories, failures, .. } = outcome;
         let (removed, failed) = (backups.len(), failures.len());

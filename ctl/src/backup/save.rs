@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
-/// A member hashes and sorts its keys before it responds. It is assumed to do so at this rate or faster.
+/// The lowest assumed rate at which a member prepares a snapshot. A member hashes and sorts its keys before it responds.
 const PREPARED_BYTES_PER_SECOND: u64 = 16 << 20;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 

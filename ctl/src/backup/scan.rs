@@ -11,7 +11,7 @@ use super::report::CommandReport;
 
 #[derive(clap::Args, Debug)]
 pub struct ScanBackupsArgs {
-    /// A backup to check. FOLDER selects one cluster of a cut. Can be repeated
+    /// A backup to check. For a consistent cut, FOLDER selects one of its clusters. Can be repeated
     #[arg(long, value_name = "[FOLDER/]HISTORY/NAME", required_unless_present = "log")]
     backup: Vec<BackupPath>,
     /// Also report the newest intact window of this log archive

@@ -18,7 +18,8 @@ use crate::usage::UsageError;
 
 const HEADING: &str = "Repository";
 
-// In these commands `--prefix` selects keys, so the repository's flag of that name is renamed.
+// In the commands that use these flags, `--prefix` selects keys. The repository's `--prefix` flag is therefore renamed to
+// `--repository-prefix`.
 #[derive(Args, Clone, Debug)]
 #[command(mut_arg("prefix", |arg| arg.long("repository-prefix")))]
 pub(crate) struct ArchiveArgs {
@@ -32,7 +33,7 @@ pub(crate) struct ArchiveArgs {
     no_archive: bool,
 }
 
-/// Runs `quoratectl read-archive` in a place that has the archive's volume, network and credentials.
+/// Runs `quoratectl read-archive` remotely, in an environment that has the volume, network access and credentials for the archive.
 pub trait RemoteArchive: Debug {
     /// Sends each line that the command prints to `lines`. Returns false if the cluster has no archive.
     fn run<'a>(&'a self, command: &'a ArchiveCommand, lines: Sender<String>) -> LocalBoxFuture<'a, Result<bool>>;
@@ -43,8 +44,8 @@ pub trait RemoteArchive: Debug {
 pub struct ArchiveCommand(String);
 
 impl ArchiveCommand {
-    /// The program and its arguments. The repository's flags are taken from the archiver's arguments, which have the form
-    /// `--FLAG=VALUE`.
+    /// Returns the command line: the program and its arguments. The repository flags are copied from the archiver's arguments, which
+    /// have the form `--FLAG=VALUE`.
     pub fn words(&self, archiver_args: &[String]) -> Vec<String> {
         let flags = RepositoryOptions::augment_args(clap::Command::new("repository"));
         let is_repository_flag = |arg: &&String| {
@@ -62,7 +63,8 @@ pub(crate) enum ArchiveSource<'a> {
 }
 
 impl ArchiveArgs {
-    /// A repository on the command line or in the environment takes precedence over `remote`.
+    /// Chooses where to read the archive. A repository that is set on the command line or in the environment takes precedence over
+    /// `remote`.
     pub fn open<'a>(&self, remote: Option<&'a dyn RemoteArchive>) -> Result<Option<ArchiveSource<'a>>> {
         if self.no_archive {
             return Ok(None);

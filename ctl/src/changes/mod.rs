@@ -20,7 +20,7 @@ use self::archive::{ArchiveArgs, ArchiveSource, RemoteArchive};
 use crate::invocation::Invocation;
 use crate::usage::UsageError;
 
-/// An empty store is at revision 1.
+/// The revision of the first possible change. An empty store is at revision 1.
 pub(crate) const FIRST_CHANGE: i64 = 2;
 /// If the earliest and latest possible time of a write are further apart than this, its time is treated as unknown. A point-in-time
 /// restore uses the same limit.
@@ -61,7 +61,7 @@ pub(crate) struct Scan<F> {
     with_values: bool,
     /// A callback that receives each complete revision exactly once, in ascending order.
     deliver: F,
-    /// The revisions that no source has, in ascending order.
+    /// The ranges of revisions that neither the cluster nor the archive has, in ascending order.
     pub gaps: Vec<RangeInclusive<i64>>,
 }
 
@@ -83,7 +83,7 @@ impl<F: FnMut(RevisionChanges)> Scan<F> {
 pub(crate) struct LiveChanges {
     pub client: Client,
     pub keys: Keys,
-    /// The cluster's position at the last [`LiveChanges::refresh`], with the latest compact revision that a response reported.
+    /// The cluster's position at the last [`LiveChanges::refresh`]. Its compact revision is updated from later responses too.
     pub head: ChangesResponse,
 }
 
@@ -103,7 +103,7 @@ impl LiveChanges {
                 }
             }
         };
-        // The dataset ID is not compared, because the cluster's first backup assigns it.
+        // Do not compare the dataset ID. It can change while the command runs, because the cluster's first backup assigns it.
         let identity = |response: &ChangesResponse| response.history.map(|id| (id.cluster_id, id.incarnation));
         ensure!(
             identity(&self.head).is_none_or(|known| Some(known) == identity(&response)),
@@ -165,14 +165,14 @@ pub(crate) struct ChangeReader<'a> {
     pub live: LiveChanges,
     archive: Option<ArchiveSource<'a>>,
     pub history: HistoryId,
-    /// Whether `history` ended with a restore. Only the archive has such a history.
+    /// Whether `history` is a backup history from before a restore. Its changes are available only from the archive.
     pub is_earlier_history: bool,
     /// The last revision of `history` when the command began.
     pub last_revision: i64,
 }
 
 impl<'a> ChangeReader<'a> {
-    /// Asks the cluster first, so that the archive is read only for a caller who may read the keys.
+    /// Opens the reader. It queries the cluster first, so that the archive is read only if the caller has permission to read the keys.
     pub async fn open(
         invocation: &Invocation,
         (selection, args): (&KeySelection, &ArchiveArgs),
@@ -223,8 +223,8 @@ impl<'a> ChangeReader<'a> {
         Ok(known.map(|at| RevisionAtTime { revision: at.revision.min(self.last_revision), ..at }))
     }
 
-    /// Returns the last revision that must be read from the log archive instead of the cluster. With `needs_times`, this includes
-    /// revisions whose time and user the member no longer retains.
+    /// Returns the last revision that must be read from the log archive instead of the cluster. If `needs_times` is set, the archive is
+    /// also used for revisions whose time and user the member no longer retains.
     pub fn archived_until(&self, needs_times: bool) -> i64 {
         let head = &self.live.head;
         match self.archive {
@@ -241,7 +241,7 @@ impl<'a> ChangeReader<'a> {
         last: i64,
         needs_times: bool,
     ) -> Result<()> {
-        // A compaction can overtake the scan, which moves the boundary between the archive and the cluster.
+        // Recompute the boundary between the archive and the cluster in each iteration, because a compaction can overtake the scan.
         while scan.next <= last {
             let until = self.archived_until(needs_times).min(last);
             if scan.next <= until {
@@ -282,7 +282,7 @@ impl<'a> ChangeReader<'a> {
         fill(&mut self.live, is_earlier_history, scan, last).await
     }
 
-    /// Says why the revisions in `gap` are missing, and how to get them.
+    /// Returns a message that explains why the revisions in `gap` are missing, and how to get them.
     pub async fn explain(&self, gap: &RangeInclusive<i64>) -> Result<String> {
         let missing = format!("the changes of {} are not available", text::named_revisions(gap));
         let was_restored = self.history.incarnation > 1;

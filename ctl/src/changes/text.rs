@@ -37,19 +37,19 @@ pub(crate) fn parse_point(text: &str) -> Result<Point> {
     point.ok().with_context(|| format!("use a positive revision, or {TIME_FORM}"))
 }
 
-/// Like [`parse_point`], but also accepts a duration, which means that long ago.
+/// Like [`parse_point`], but also accepts a duration such as `10m`, which means that long before now.
 pub(crate) fn parse_point_or_age(text: &str) -> Result<Point> {
     let before_now = || Timestamp::now().checked_sub(quorate_duration::parse(text).ok()?).ok().map(Point::Time);
     let point = parse_point(text).ok().or_else(before_now);
     point.with_context(|| format!("use a positive revision, a duration such as 10m, or {TIME_FORM}"))
 }
 
-/// The result is at least 1, because 0 means that no time is given.
+/// Converts a time to Unix microseconds. The result is at least 1, because 0 means that no time is given.
 pub(crate) fn unix_us(time: Timestamp) -> u64 {
     time.as_microsecond().max(1).cast_unsigned()
 }
 
-/// The form that [`parse_revisions`] accepts.
+/// Formats a range of revisions in the form that [`parse_revisions`] accepts.
 pub(crate) fn revisions(range: &RangeInclusive<i64>) -> String {
     if range.start() == range.end() { range.start().to_string() } else { format!("{}-{}", range.start(), range.end()) }
 }
@@ -81,7 +81,8 @@ pub(crate) fn printable(bytes: &[u8]) -> String {
 
 /// Quotes a value for display. A long value is shortened and followed by its size.
 pub(crate) fn value(bytes: &[u8]) -> String {
-    // No character has more than four bytes, so a longer value always exceeds the limit.
+    // Escape only the start of the value. A character has at most four bytes, so this many bytes are enough to show whether the value
+    // exceeds the limit.
     let text = printable(&bytes[..bytes.len().min(4 * (VALUE_CHARS_MAX + 1))]);
     match text.char_indices().nth(VALUE_CHARS_MAX) {
         Some((end, _)) => format!("\"{}...\" ({} bytes)", &text[..end], bytes.len()),

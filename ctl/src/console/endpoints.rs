@@ -20,7 +20,7 @@ use super::MemberConnections;
 use crate::backup::list_repository;
 
 const CLUSTER_ID: &str = "cluster";
-/// If listing the members takes longer, the page gets the previous list.
+/// The time limit for listing the members. After a timeout, the page gets the previous list.
 const LIST_TIME_LIMIT: Duration = Duration::from_secs(1);
 /// The interval between requests for the member list. It is long because, if the user lacks permission, the member writes each refused
 /// request to its audit log.
@@ -117,8 +117,8 @@ impl ConsoleSource for EndpointSource {
     }
 }
 
-/// Returns one advertised URL for each member that is not among the `given` URLs. If a given URL uses TLS, the advertised URL must use
-/// TLS too.
+/// Returns one advertised client URL for each member that has no URL in `given`. If any URL in `given` uses TLS, only advertised URLs
+/// with TLS are returned.
 fn advertised_endpoints(members: &[Member], given: &[String]) -> Vec<ConsoleEndpoint> {
     let scheme = if given.iter().any(|url| url.starts_with("https://")) { "https://" } else { "http://" };
     let others = members.iter().filter(|member| !member.client_ur_ls.iter().any(|url| given.contains(url)));
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn advertised_urls_add_missing_members_and_never_drop_tls() {
+    fn advertised_urls_are_added_for_unlisted_members_without_downgrading_tls() {
         let member = |id, urls: &[&str]| Member {
             id,
             client_ur_ls: urls.iter().map(|url| (*url).to_owned()).collect(),

@@ -42,7 +42,7 @@ impl ConsoleArgs {
     }
 }
 
-/// Serves the console until the program is interrupted, and prints each new link.
+/// Serves the console until the program is interrupted, and prints each new one-time login link.
 pub async fn serve(port: Option<u16>, source: Arc<dyn ConsoleSource>, format: OutputFormat) -> Result<()> {
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let port = port.unwrap_or(0);
@@ -61,7 +61,7 @@ pub async fn serve(port: Option<u16>, source: Arc<dyn ConsoleSource>, format: Ou
             _ = interrupt.recv() => return Ok(()),
         }
         let link = links.borrow_and_update().clone();
-        // The console stays open if its output was closed after the first link, as by `head -1`.
+        // Ignore write errors, so that the console keeps running if standard output was closed after the first link, as `head -1` does.
         let _ = format.print(format!("The link was used. For another browser: {link}"), &json!({"link": link}));
     }
 }

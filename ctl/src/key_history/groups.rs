@@ -1,7 +1,7 @@
 //! Summarizes changes as the rows of `history`. This module does no I/O.
 //!
-//! Writes of the same kind by the same user are grouped into one row until there is a pause between them, even if other writes are
-//! interleaved. A busy application therefore occupies only a few rows, and does not push a mass deletion out of the list.
+//! Writes of the same kind by the same user are grouped into one row, even if other writes occur in between. A pause in these writes
+//! starts a new row. A busy application therefore occupies only a few rows, and does not push a mass deletion out of the list.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -13,9 +13,9 @@ use quorate_proto::quorate::v1::revision_changes::Cause;
 
 use crate::changes::UNCERTAINTY_MAX_US;
 
-/// A longer pause between two writes starts a new row.
+/// If two similar writes are further apart than this, the second write starts a new row.
 const PAUSE_MAX_US: u64 = 2_000_000;
-/// A write of at least this many keys never shares a row with smaller writes.
+/// A write that changes at least this many keys is never grouped into one row with smaller writes.
 pub(super) const BULK_KEYS: usize = 10;
 /// A new write can be merged into a row only if the row is among this many most recent rows.
 const OPEN_ROWS: usize = 256;
@@ -88,16 +88,16 @@ impl HistoryRow {
     }
 }
 
-/// Keeps the most recent rows of an ascending sequence of revisions.
+/// Builds the rows of `history` from revisions in ascending order, and keeps only the most recent rows.
 #[derive(Debug)]
 pub(super) struct HistoryRows {
     limit: usize,
     /// Whether there is one row per changed key instead of one per write or group of writes.
     lists_keys: bool,
-    /// The most recent rows without grouping, and the number of all such rows.
+    /// The most recent ungrouped rows. `single_count` counts all ungrouped rows, including those no longer kept.
     single: VecDeque<HistoryRow>,
     single_count: usize,
-    /// The most recent groups in the order of their last revision, and the number of all groups.
+    /// The most recent groups, ordered by their last revision. `group_count` counts all groups, including those no longer kept.
     groups: VecDeque<HistoryRow>,
     group_count: usize,
     /// The group that deleted the most keys, not counting expired leases. On a tie, it is the latest group.
@@ -146,7 +146,8 @@ impl HistoryRows {
         push_within(&mut self.groups, group, self.limit.max(OPEN_ROWS));
     }
 
-    /// Removes and returns the group that `write` continues. If times are unknown, only the latest group qualifies.
+    /// Removes and returns the group that `write` should be added to, if there is one. If the times are unknown, only the latest group
+    /// qualifies.
     fn take_group_for(&mut self, write: &HistoryRow) -> Option<HistoryRow> {
         let age = self.groups.iter().rev().take(OPEN_ROWS).position(|group| group.is_same_kind(write))?;
         let index = self.groups.len() - 1 - age;
@@ -177,7 +178,7 @@ mod tests {
 
     use super::*;
 
-    /// Builds a write whose time is `revision` tenths of a second. Version 0 deletes the keys.
+    /// Builds a write of `keys` at the time `revision` tenths of a second. With `version` 0, the write deletes the keys.
     fn write(
         revision: i64,
         user: &'static str,
@@ -224,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_within_the_limit_are_not_grouped_and_imprecise_times_are_shown_as_unknown() {
+    fn writes_within_the_row_limit_are_not_grouped_and_imprecise_times_are_shown_as_unknown() {
         let mut rows = HistoryRows::new(2, false);
         rows.add(&write(2, "app", 1, ["k".to_owned()]));
         rows.add(&RevisionChanges { earliest_us: 0, ..write(300, "app", 2, ["k".to_owned()]) });

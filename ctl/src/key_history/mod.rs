@@ -23,16 +23,16 @@ use crate::usage::UsageError;
 pub struct KeyHistoryArgs {
     #[command(flatten)]
     selection: KeySelection,
-    /// Begin at this revision, this time, or this long ago, such as 10m
+    /// Begin at a revision, at a time, or a duration before now, such as 10m
     #[arg(long, value_name = "REVISION|TIME", value_parser = text::parse_point_or_age)]
     since: Option<Point>,
-    /// End at this revision, this time, or this long ago
+    /// End at a revision, at a time, or a duration before now
     #[arg(long, value_name = "REVISION|TIME", value_parser = text::parse_point_or_age)]
     until: Option<Point>,
     /// With --prefix, list each changed key with its value instead of summarizing writes
     #[arg(long)]
     each: bool,
-    /// Show this many of the most recent rows. Similar writes are grouped if there are more
+    /// Show this many of the most recent rows. If there are more writes than rows, similar writes are grouped
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
     #[command(flatten)]
@@ -53,7 +53,8 @@ impl KeyHistoryArgs {
         let (first, last) = self.span(&reader).await?;
         let lists_keys = self.each || !self.selection.is_prefix;
         let (mut printed, mut largest, mut gaps, mut is_cut) = (0, None::<HistoryRow>, Vec::new(), false);
-        // The recent part is printed first, because a replay of the archive can take minutes.
+        // Print the revisions that the cluster still has before those from the log archive, because a replay of the archive can take
+        // minutes.
         let split = reader.archived_until(true).max(first - 1).min(last);
         for (first, last) in [(split + 1, last), (first, split)].into_iter().filter(|(first, last)| first <= last) {
             let limit = (self.limit as usize).saturating_sub(printed);
@@ -93,7 +94,8 @@ impl KeyHistoryArgs {
         Ok(())
     }
 
-    /// The first and the last revision to read. If the revision at a time is unknown, the span is not narrowed.
+    /// Returns the first and the last revision to read. If `--since` or `--until` is a time whose revision is unknown, that flag does
+    /// not narrow the range.
     async fn span(&self, reader: &ChangeReader<'_>) -> Result<(i64, i64)> {
         let mut bounds = [FIRST_CHANGE, reader.last_revision];
         // The first change after a given time is one revision above the revision that was current at that time.

@@ -1,4 +1,4 @@
-//! `migrate sync` and `migrate back`.
+//! The commands `migrate sync`, which replays Quorate's writes to etcd, and `migrate back`, which makes etcd the primary again.
 
 use std::time::{Duration, Instant};
 
@@ -18,9 +18,9 @@ use super::sync::EtcdSync;
 use super::{Migration, MigrationResult, ProgressNotes, fence, is_transient};
 use crate::replica::{FollowError, FollowReason, ReplicaCall};
 
-/// Quorate is demoted only when etcd is at most this many revisions behind, because writes pause while the backlog is replayed. After
-/// [`CATCH_UP_STEPS`] replay steps, revisions that arrive during a step no longer count, so that a high write rate cannot block the
-/// move.
+/// The number of revisions by which etcd may be behind when Quorate is demoted. It is small because writes are paused while this
+/// backlog is replayed. After [`CATCH_UP_STEPS`] replay steps, the revisions that arrive during a step are no longer counted, so that a
+/// high write rate cannot block the migration back to etcd.
 const BACKLOG_MAX: i64 = 20;
 const CATCH_UP_STEPS: usize = 100;
 /// If the backlog exceeds this many revisions, the user is advised to reduce the write rate. etcd replays one revision at a time, so it
@@ -41,8 +41,9 @@ fn with_remedy(error: anyhow::Error) -> anyhow::Error {
 }
 
 impl Migration {
-    /// Replays Quorate's writes to etcd until a move back to etcd is committed or the replay fails. `is_compared` is set directly after
-    /// the migration, which has already compared every key.
+    /// Replays Quorate's writes to etcd until a migration back to etcd is committed or the replay fails. It first compares every key in
+    /// both clusters, unless `is_compared` is true. The caller passes true directly after the migration, which has already made that
+    /// comparison.
     pub async fn keep_in_step(
         &self,
         guard: &mut Guard,
@@ -93,7 +94,8 @@ impl Migration {
                 .await?
                 .context("another command has already migrated back to etcd")?;
             if backlog <= BACKLOG_MAX && sync.has_current_users().await? && fence::fences(clusters).await?.is_empty() {
-                // A step that copies the users downloads snapshots, and Quorate may be far ahead again afterwards.
+                // Measure the backlog again. A step that copies the users has to download snapshots, and Quorate may have moved far
+                // ahead during that time.
                 let current_backlog = quorate.status().await?.revision - sync.revision();
                 if current_backlog <= BACKLOG_MAX || steps >= CATCH_UP_STEPS {
                     break;

@@ -17,13 +17,13 @@ const ETCD_VERSION_MIN: [u64; 3] = [3, 5, 22];
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Relation {
     Empty,
-    /// A replica of this etcd, or a replica that has no source yet.
+    /// The cluster is a replica of this etcd, or a replica that has no source yet.
     Following,
-    /// A primary that was promoted from this etcd.
+    /// The cluster was a replica of this etcd and has been promoted to primary.
     Promoted,
-    /// The cluster is fenced against writes because a move back to etcd is unfinished.
+    /// The cluster is fenced against writes because a migration back to etcd is unfinished.
     MovingBack,
-    /// A primary with data from elsewhere.
+    /// The cluster is a primary whose data did not come from this etcd.
     Unrelated,
     /// The cluster is a replica of another source, or is fenced for a switchover to another Quorate cluster.
     Occupied,
@@ -43,8 +43,8 @@ pub(super) fn relation(status: &ReplicaStatus, etcd_id: u64) -> Relation {
     }
 }
 
-/// Fails if it is unsafe to replace this cluster's data with a copy of etcd's data. The cluster would also refuse such a copy itself,
-/// but only after it has stopped accepting writes.
+/// Fails if it is unsafe to replace this cluster's data with a copy of etcd's data. The cluster itself would also refuse such a copy,
+/// but by then it would already have stopped accepting writes.
 pub(super) async fn ensure_can_replace(clusters: &Clusters, empty: &ReplicaStatus) -> Result<()> {
     let Clusters { etcd, quorate } = clusters;
     let revision = etcd.revision().await?;
@@ -84,7 +84,7 @@ pub(super) struct Checked {
 pub(super) async fn check(clusters: &Clusters) -> Result<Checked> {
     let Clusters { etcd, quorate } = clusters;
     let status = quorate.status().await?;
-    // Like a snapshot, this call needs the root role.
+    // Check that the user has the root role, which is needed later to download a snapshot. Listing roles requires the same role.
     etcd.check(call!(etcd, AuthClient::role_list, AuthRoleListRequest {}))?;
     match replica_status(&etcd.client).await {
         Err(error) if error.reason() == Reason::Unsupported => {}

@@ -13,7 +13,8 @@ const FIRST_PAGE_KEYS: i64 = 100;
 const PAGE_KEYS_MAX: i64 = 10_000;
 const PAGE_BYTES: i64 = 4 << 20;
 
-/// A comparison of all keys in pages. Each page may be read at a later revision, so that neither writes nor compactions disturb it.
+/// Compares all keys, one page at a time. Each page may be read at a later revision than the previous page, so that writes and
+/// compactions do not disturb the comparison.
 #[derive(Debug)]
 pub(super) struct Comparison {
     /// The first key of the next page, or `None` after the last page.
@@ -43,7 +44,7 @@ impl Comparison {
     }
 }
 
-/// Compares the given keys and the total key count. The count detects differences in deleted keys.
+/// Compares the given keys and the total number of keys in both clusters. The total reveals a key that was deleted in only one cluster.
 pub(super) async fn compare_keys(clusters: &Clusters, revision: i64, keys: Vec<Bytes>) -> Result<()> {
     let count = RangeRequest { key: ZERO, range_end: ZERO, count_only: true, ..RangeRequest::default() };
     let requests = keys.into_iter().map(|key| RangeRequest { key, ..RangeRequest::default() });

@@ -19,7 +19,8 @@ use tonic::metadata::MetadataValue;
 use super::store::{ClusterConnection, ClusterKind, Result, ZERO};
 use crate::replica::FollowReason;
 
-/// The feed reads ahead by this much, so that a compaction during a long download does not remove changes that are still needed.
+/// The size of the read-ahead buffer. Reading ahead keeps a compaction during a long download from removing changes that are still
+/// needed.
 const BUFFER_BYTES: u32 = 256 << 20;
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_REVISIONS: usize = 1_000;
@@ -40,8 +41,8 @@ impl Revision {
     }
 }
 
-/// Groups the events of a watch response by revision. Every revision changes a key, so revisions must be consecutive from `first`.
-/// Otherwise the error contains the expected revision and the received revision.
+/// Groups the events of a watch response by revision. Every revision changes a key, so the revisions must be consecutive from `first`.
+/// If they are not, returns `Err` with the expected revision and the received revision.
 fn split(first: i64, events: Vec<Event>) -> Result<Vec<Revision>, (i64, i64)> {
     let mut revisions: Vec<Revision> = Vec::new();
     for event in events {
@@ -58,7 +59,7 @@ fn split(first: i64, events: Vec<Event>) -> Result<Vec<Revision>, (i64, i64)> {
 
 type Buffered = Result<(Revision, OwnedSemaphorePermit)>;
 
-/// Reads in the background, and reconnects by itself.
+/// Delivers a cluster's changes in revision order. It reads the watch in a background task, and reconnects automatically.
 #[derive(Debug)]
 pub(super) struct ChangeFeed {
     side: ClusterKind,
@@ -71,7 +72,7 @@ pub(super) struct ChangeFeed {
 }
 
 impl ChangeFeed {
-    /// Starts with the revision that follows `after`.
+    /// Opens a feed whose first revision is the revision after `after`.
     pub fn open(store: &ClusterConnection, after: i64) -> ChangeFeed {
         let (sender, receiver) = mpsc::unbounded_channel();
         let space = Arc::new(Semaphore::new(BUFFER_BYTES as usize));
@@ -84,7 +85,8 @@ impl ChangeFeed {
         self.position
     }
 
-    /// Waits until [`ChangeFeed::next_batch`] has a result, for at most `limit`. This method is cancel safe.
+    /// Waits for at most `limit` until [`ChangeFeed::next_batch`] has a result, and returns whether it has one. This method is cancel
+    /// safe.
     pub async fn wait(&mut self, limit: Duration) -> bool {
         if self.peeked.is_none() {
             self.peeked = timeout(limit, self.receiver.recv()).await.ok().flatten();
@@ -129,7 +131,8 @@ impl FeedReader {
     async fn run(mut self) {
         loop {
             let Err(error) = self.watch().await;
-            // Forward only these errors. An unreachable cluster or rejected credentials are reported by the consumer's own calls.
+            // Forward only these two errors. If the cluster is unreachable or rejects the credentials, the consumer's own calls report
+            // that.
             if matches!(error.reason, FollowReason::LogGap | FollowReason::SourceChanged) {
                 let _ = self.sender.send(Err(error));
                 return;
@@ -143,8 +146,8 @@ impl FeedReader {
         let create = WatchCreateRequest { key: ZERO, range_end: ZERO, start_revision: self.next, ..Default::default() };
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let mut request = Request::new(stream::iter([create]).chain(stream::pending()));
-        // Send this header only to etcd. With it, a fenced Quorate cluster would end the watch before the last revisions have been
-        // read.
+        // Send the `hasleader` header only to etcd. With this header, a fenced Quorate cluster would end the watch before the last
+        // revisions have been read.
         if side == ClusterKind::Etcd {
             request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         }

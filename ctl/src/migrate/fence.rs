@@ -1,8 +1,9 @@
-//! The write fence on etcd: a CORRUPT alarm for a member ID that no member has.
+//! Blocks writes on etcd during a migration. This write fence is a CORRUPT alarm that is raised for a member ID that belongs to no
+//! member.
 //!
-//! The alarm stops writes, compactions, lease grants and lease expiry, and it survives restarts. It does not stop reads, watches,
-//! lease renewals or changes of users. The member ID identifies the target cluster and the attempt, so that a late or duplicate
-//! process can lift only its own fence, and never an alarm that etcd raised itself.
+//! The alarm stops writes, compactions, lease grants and lease expiry, and it survives restarts. It does not stop reads, watches, lease
+//! renewals or changes to users. The alarm's member ID encodes the target cluster and the migration attempt. A late or duplicate
+//! process can therefore lift only its own fence, and never an alarm that etcd raised itself.
 
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -35,7 +36,7 @@ impl EtcdFence {
     }
 
     pub async fn raise(self, etcd: &ClusterConnection) -> Result<()> {
-        // This read confirms that the endpoint still points to etcd.
+        // Read first, to confirm that the endpoint still leads to etcd before the alarm is raised.
         etcd.revision().await?;
         alarm(etcd, AlarmAction::Activate, self.0).await.map(drop)
     }
@@ -98,13 +99,15 @@ pub(super) async fn lift_all(etcd: &ClusterConnection, fences: &[EtcdFence]) -> 
     Ok(())
 }
 
-/// Starts a new cutover attempt, and returns the attempt number that the promotion request must include. Afterwards, no earlier attempt
-/// can promote the replica, even if its request is still in flight. Fails if the replica has been promoted.
+/// Starts a new attempt to cut over from etcd to Quorate, and returns the attempt number that the promotion request must include.
+/// Afterwards, no earlier attempt can promote the replica, even if its request is still in flight. Fails if the replica has already
+/// been promoted.
 pub(super) async fn new_cutover(quorate: &ClusterConnection) -> Result<u64> {
     Ok(quorate.send(ReplicaCall::Decline(ReplicaDeclineRequest::default())).await?.cutover)
 }
 
-/// Lifts the fences of unfinished attempts, and returns whether there were any. Fails if the replica has been promoted.
+/// Cancels the unfinished cutover attempts and lifts their write fences on etcd. Returns whether there were any fences. Fails if the
+/// replica has already been promoted.
 pub(super) async fn cancel_cutovers(clusters: &Clusters) -> Result<bool> {
     // List the fences before cancelling, so that the list cannot contain the fence of an attempt that starts after the cancellation.
     let fences = fences(clusters).await?;
@@ -131,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_real_alarm_or_the_fence_of_another_target_stops_the_migration() {
+    fn a_real_corrupt_alarm_or_a_fence_for_another_target_cluster_stops_the_migration() {
         let problem = |id| CorruptAlarms(vec![EtcdFence::new(TARGET, 7).0, id]).ensure_only_fences_for(TARGET).err();
         assert!(problem(EtcdFence::new(TARGET, 8).0).is_none());
         assert!(problem(EtcdFence::new(1, 7).0).unwrap().message.contains("another cluster"));

@@ -17,7 +17,8 @@ const COMPARISON_INTERVAL: Duration = Duration::from_secs(3_600);
 /// failed.
 const FENCE_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// Follows etcd until an error occurs. Returns at once if the cluster has taken over from this etcd.
+/// Copies etcd's changes to the replica cluster until an error occurs. Returns immediately if the cluster has already been promoted
+/// from this etcd.
 pub(crate) async fn follow_etcd(
     source: &ClientConfig,
     replica: &Client,
@@ -49,7 +50,7 @@ pub(crate) async fn follow_etcd(
 
 async fn follow(clusters: &Clusters, reseed: bool, progress: &FollowerProgress) -> Result<()> {
     let mut follower = EtcdFollower::start(clusters, reseed, progress).await?;
-    // The first comparison detects an etcd that was restored while no follower ran.
+    // Compare all keys at startup. This detects an etcd that was restored from a backup while no follower was running.
     let (mut comparison, mut compared_at) = (Comparison::new(), Instant::now());
     let (mut seen, mut seen_at) = (Vec::<EtcdFence>::new(), Instant::now());
     loop {

@@ -1,7 +1,7 @@
 //! Keeps a replica cluster in sync with etcd.
 //!
-//! A watch conveys only keys. Leases, users and compactions are polled. The replica holds all state, so a follower can stop at any
-//! moment, and several can run at once.
+//! A watch delivers only key changes, so the follower polls etcd for leases, users and compactions. All replication state is stored in
+//! the replica cluster. A follower process can therefore stop at any moment, and several followers can run at once.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant, SystemTime};
@@ -20,11 +20,12 @@ use crate::replica::{FollowError, FollowReason, FollowerProgress, ReplicaCall, u
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
-/// Limits the rate of reads on etcd while changes keep arriving.
+/// The pause between two replication steps. It limits the rate of reads on etcd while changes keep arriving.
 const STEP_INTERVAL: Duration = Duration::from_millis(10);
-/// A revision must fit into one log entry of the replica.
+/// The size limit for the changes of one revision, because a revision must fit into one log entry of the replica.
 const REVISION_BYTES_MAX: usize = 14 << 20;
-/// The TTL given to a lease that a key refers to but that has already ended in etcd. The watch later delivers the deletion of the key.
+/// The TTL for a lease that has already ended in etcd, but that a key being copied still refers to. The watch later delivers the
+/// deletion of that key.
 pub(super) const ENDED_LEASE_TTL: i64 = 60;
 
 #[derive(Debug)]
@@ -37,13 +38,13 @@ pub(super) struct EtcdFollower<'a> {
     leases: BTreeMap<i64, i64>,
     source_revision: i64,
     polled_at: Option<Instant>,
-    /// The keys that were written since they were last compared, if they are being recorded.
+    /// The keys that were written since they were last compared. `None` until [`EtcdFollower::record_written`] is called.
     written: Option<BTreeSet<Bytes>>,
 }
 
 impl<'a> EtcdFollower<'a> {
-    /// Attaches the replica to etcd, and copies etcd's data if the replica is empty. With `reseed`, it also replaces the data of a
-    /// replica that can no longer follow etcd.
+    /// Makes the cluster a replica of etcd, and copies etcd's data if the replica is empty. With `reseed`, it also replaces the data of
+    /// a replica that can no longer follow etcd.
     pub async fn start(
         clusters: &'a Clusters,
         reseed: bool,
@@ -87,7 +88,7 @@ impl<'a> EtcdFollower<'a> {
         self.feed.position()
     }
 
-    /// The version of etcd's users that the replica has.
+    /// Returns the version of etcd's users and roles that was last copied to the replica.
     pub fn auth_version(&self) -> u64 {
         self.status.auth_revision
     }
@@ -99,7 +100,8 @@ impl<'a> EtcdFollower<'a> {
         self.record_halt(result).await
     }
 
-    /// Like [`EtcdFollower::step`], but also reads the TTL of every lease again, because an ID may have been reused between two polls.
+    /// Like [`EtcdFollower::step`], but also reads the TTL of every lease again, because a lease ID may have been reused between two
+    /// polls.
     pub async fn refresh(&mut self) -> Result<()> {
         let result = self.poll(true).await;
         self.record_halt(result).await
@@ -118,12 +120,12 @@ impl<'a> EtcdFollower<'a> {
         }
     }
 
-    /// Starts to record the keys for [`EtcdFollower::compare_written`].
+    /// Starts recording which keys are written, for [`EtcdFollower::compare_written`].
     pub fn record_written(&mut self) {
         self.written = Some(BTreeSet::new());
     }
 
-    /// Compares the keys that were written since the last call, and returns their number.
+    /// Compares, in both clusters, the keys that were written since the last call. Returns the number of those keys.
     pub async fn compare_written(&mut self) -> Result<usize> {
         let keys: Vec<Bytes> = self.written.iter().flatten().cloned().collect();
         let count = keys.len();
@@ -144,7 +146,8 @@ impl<'a> EtcdFollower<'a> {
         (self.status, self.leases) = quorate.status_with_leases().await?;
         self.poll(false).await?;
         self.compare_written().await?;
-        // The replica keeps a lease that still has keys, so compare with the replica's own list of leases.
+        // Compare etcd's leases with a fresh list from the replica, because the replica does not drop a lease while the lease still has
+        // keys.
         let (etcd_leases, (_, leases)) = tokio::try_join!(etcd.lease_ids(), quorate.status_with_leases())?;
         match etcd_leases.iter().find(|id| !leases.contains_key(id)) {
             Some(id) => Err(ClusterKind::Quorate.unavailable(format_args!("lease {id:x} has not been copied"))),
@@ -216,12 +219,13 @@ impl<'a> EtcdFollower<'a> {
     /// Applies pending changes, and then copies the leases, users and compactions, which a watch does not deliver.
     async fn poll(&mut self, rereads_ttls: bool) -> Result<()> {
         let etcd = &self.clusters.etcd;
-        // etcd lists leases from a member's local state. This call goes through etcd's Raft log, which brings the member up to date
-        // first.
+        // Read the auth version before listing the leases. An etcd member lists leases from its local state, and this call goes through
+        // etcd's Raft log, which brings the member up to date.
         let auth_revision = etcd.auth_version().await?;
         let listed = etcd.lease_ids().await?;
         let ended_leases: Vec<i64> = self.leases.keys().filter(|id| !listed.contains(id)).copied().collect();
-        // Catch up again, so that the keys of the ended leases are deleted. Those deletions precede the revision that this call reads.
+        // Catch up again, so that the replica deletes the keys of the ended leases. etcd has already deleted those keys, so this call
+        // includes the deletions.
         self.catch_up().await?;
         let unread = listed.into_iter().filter(|id| rereads_ttls || !self.leases.contains_key(id));
         let ttls = etcd.leases(unread.collect()).await?.into_iter().map(|(id, lease)| (id, lease.granted_ttl));
@@ -252,7 +256,8 @@ impl<'a> EtcdFollower<'a> {
         }
     }
 
-    /// Returns false if the replica was at another position, so that the caller must build the changes again.
+    /// Sends changes to the replica. Returns false if the replica's position had changed, in which case the caller must build the
+    /// changes again.
     async fn apply(&mut self, changes: Vec<EtcdChange>, complete_us: u64) -> Result<bool> {
         let (quorate, request) =
             (&self.clusters.quorate, ReplicaApplyRequest { changes, complete_us, ..self.request() });
@@ -280,7 +285,8 @@ impl<'a> EtcdFollower<'a> {
     }
 }
 
-/// Explains why a replica did not accept changes. Returns `None` if another follower was merely faster.
+/// Returns the error that explains why the replica did not accept changes. Returns `None` if the only reason is that another follower
+/// applied changes first.
 fn refusal(status: &ReplicaStatus, has_moved: bool) -> Option<FollowError> {
     match (status.role(), status.halt()) {
         (Role::Primary | Role::Fenced, _) => {

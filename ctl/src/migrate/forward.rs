@@ -1,4 +1,4 @@
-//! The move from etcd to Quorate, and `migrate check`.
+//! The migration from etcd to Quorate, and the `migrate check` command.
 
 use std::time::{Duration, Instant};
 
@@ -25,14 +25,15 @@ use super::{Migration, MigrationResult, ProgressNotes, store};
 use crate::replica::{FollowReason, FollowerProgress, ReplicaCall};
 
 const COPY_ATTEMPTS: usize = 5;
-/// etcd is fenced once a round of comparing recently written keys covers at most this many keys, or after [`ROUNDS_MAX`] rounds.
+/// Before etcd is fenced, the migration repeatedly compares the keys that were written since the previous comparison. It fences etcd
+/// once a comparison covers at most this many keys, or after [`ROUNDS_MAX`] comparisons.
 const ROUND_KEYS_MAX: usize = 100;
 const ROUNDS_MAX: usize = 10;
 
 #[derive(Debug)]
 struct Promotion {
     revision: i64,
-    /// When writes stopped.
+    /// The instant at which writes were paused for the cutover.
     paused_at: Instant,
     auth_version: u64,
 }
@@ -101,7 +102,7 @@ impl Migration {
                     is_replayed,
                     "Quorate has taken over from this etcd, but etcd is not fenced: stop etcd, or run `migrate sync` to compare the clusters"
                 );
-                return Ok(MigrationResult::new("Quorate is already the primary, and etcd is being kept in step."));
+                return Ok(MigrationResult::new("Quorate is already the primary, and etcd is being kept in sync."));
             }
             guard.has_moved = true;
             monitor = RenewalMonitor::start(clusters, self.sync);
@@ -116,8 +117,8 @@ impl Migration {
             let Promotion { revision, paused_at, auth_version } = Box::pin(self.copy_and_promote(guard)).await?;
             monitor = RenewalMonitor::start(clusters, self.sync);
             report = self.complete(guard, ClusterKind::Quorate, revision, paused_at).await?;
-            // Check whether users changed during the move, because the fence does not prevent that. Ignore errors, because the switch
-            // command may have stopped etcd.
+            // Check whether etcd's users changed during the migration, because the write fence does not prevent that. Ignore errors,
+            // because `--switch-command` may have stopped etcd.
             if clusters
                 .etcd
                 .with_timeout(Duration::from_secs(1))
@@ -128,7 +129,8 @@ impl Migration {
                 note("warning: users or roles were changed on etcd during the move: repeat that change on Quorate");
             }
         }
-        // A client may have renewed a lease on etcd after the promotion, but before the monitor first read its TTL.
+        // Renew all leases in Quorate once. A client may have renewed a lease on etcd after the promotion but before the renewal
+        // monitor first read its TTL, and the monitor would miss that renewal.
         if let Ok((_, leases)) = clusters.quorate.status_with_leases().await {
             let _ = clusters.quorate.renew(&Vec::from_iter(leases.into_keys())).await;
         }
@@ -158,7 +160,7 @@ impl Migration {
             attempt += 1;
             sleep(Duration::from_secs(1)).await;
         };
-        // Start the guard process after the copy, because it logs in with the users that were copied from etcd.
+        // Start the guard process only after the copy, because the guard logs in to Quorate as a user that is copied from etcd.
         guard.start().await?;
         follower.refresh().await?;
         for _ in 0..ROUNDS_MAX {

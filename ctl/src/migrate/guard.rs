@@ -1,8 +1,8 @@
 //! The guard process, which runs recovery if the migration process is killed.
 //!
-//! The migration process starts a second copy of its own command line as the guard. Before each migration step, it writes the step to
-//! the guard's standard input. If the input closes while a step is unfinished, the guard runs recovery. Because the command line is the
-//! same, the guard has the same connections, including the port forwards of the kubectl plugin.
+//! The migration process starts the guard by running its own command line a second time. Before each migration step, it writes the step
+//! to the guard's standard input. If that input closes while a step is unfinished, the guard runs recovery. Because the command line is
+//! the same, the guard has the same connections, including the port forwards of the kubectl plugin.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -33,12 +33,12 @@ pub(super) fn is_guard() -> bool {
 pub(super) struct Guard {
     process: Option<(Child, ChildStdin)>,
     pub unfinished: Unfinished,
-    /// This process has committed a move.
+    /// Whether this process has committed a migration, in either direction.
     pub has_moved: bool,
 }
 
 impl Guard {
-    /// Starts the process unless it is running, and waits until it has connected to both clusters.
+    /// Starts the guard process unless it is already running, and waits until it has connected to both clusters.
     pub async fn start(&mut self) -> Result<()> {
         if let Some((child, _)) = &mut self.process
             && child.try_wait()?.is_none()
@@ -74,7 +74,7 @@ impl Guard {
         self.unfinished = unfinished;
     }
 
-    /// If the guard has died, the step is not recorded, and the caller must not take it.
+    /// Sends the unfinished work to the guard process. Fails if the guard has exited, and the caller must then not begin the step.
     async fn send(&mut self, unfinished: Unfinished) -> Result<()> {
         let (_, input) = self.process.as_mut().context("the guard process has not been started")?;
         let line = format!("{}\n", serde_json::to_string(&unfinished)?);
@@ -94,8 +94,8 @@ pub(super) async fn serve(clusters: &Clusters, switch_command: Option<&str>, max
         match timeout(max_pause + OVERRUN, lines.next_line()).await {
             Ok(Ok(Some(line))) => unfinished = serde_json::from_str(&line)?,
             Ok(_) => break,
-            // The migration process is frozen and may resume. The guard may therefore take only actions that go through Quorate's log,
-            // which orders them relative to the migration's commit.
+            // The migration process is frozen but may resume. The guard may therefore take only actions that go through Quorate's log,
+            // because the log orders them relative to the migration's commit.
             Err(_) => match unfinished.step {
                 MigrationStep::Idle => {}
                 MigrationStep::Fencing(cutover) | MigrationStep::Promoting(cutover) => {

@@ -1,4 +1,4 @@
-//! `quoratectl migrate`: moves from a running etcd to Quorate and back, with the same revisions, leases and users.
+//! The `quoratectl migrate` command, which migrates from a running etcd to Quorate and back. It preserves revisions, leases and users.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -68,7 +68,7 @@ enum MigrateAction {
     Sync,
     /// Move back to etcd
     Back,
-    /// Cancel an unfinished move, and lift its fence
+    /// Cancel an unfinished migration, and lift its write fence
     Abort,
 }
 
@@ -77,7 +77,8 @@ enum MigrateAction {
 pub struct MigrateArgs {
     /// What to do [default: move from etcd to Quorate]
     action: Option<MigrateAction>,
-    /// Shell command that points the clients at the new primary. QUORATE_MIGRATE_TO is quorate or etcd. It may run more than once
+    /// Shell command that points the clients at the new primary. It may run more than once, with QUORATE_MIGRATE_TO set to quorate or
+    /// etcd
     #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     switch_command: Option<String>,
     /// After the move, continue with `migrate sync`
@@ -89,13 +90,13 @@ pub struct MigrateArgs {
     /// How long to watch for clients that still renew a lease on etcd. If such a client is found, the command waits until it stops
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = quorate_duration::parse)]
     drain_timeout: Duration,
-    /// Replace the data of a replica that cannot continue from its earlier copy
+    /// If the replica can no longer follow etcd, replace its data with a new copy
     #[arg(long)]
     reseed: bool,
-    /// With back: move even if Quorate has registers, which etcd cannot hold
+    /// For `migrate back`: proceed even if Quorate has registers, which etcd cannot store
     #[arg(long)]
     leave_registers: bool,
-    /// With abort: lift etcd's fence without asking Quorate. Writes that only Quorate has are lost
+    /// For `migrate abort`: lift etcd's write fence without contacting Quorate. Writes that only Quorate has are lost
     #[arg(long)]
     force: bool,
     #[command(flatten)]

@@ -1,7 +1,8 @@
 //! Recovers from a migration that stopped in the middle of a step.
 //!
-//! Each direction has one commit point in Quorate's log: the promotion, or the attachment to etcd. Recovery undoes a move that has not
-//! reached that point, and completes a move that has. Every action is idempotent, even while the migration process is still running.
+//! Each direction has one commit point in Quorate's log. A migration to Quorate commits when Quorate is promoted, and a migration back
+//! commits when Quorate becomes a replica of etcd. Recovery undoes a migration that has not committed, and completes a migration that
+//! has committed. Every action is idempotent, even while the migration process is still running.
 
 use std::time::Duration;
 
@@ -17,19 +18,19 @@ use super::store::{ClusterConnection, ClusterKind, Clusters, call};
 use super::switch::switch_clients;
 use crate::replica::ReplicaCall;
 
-/// The ID of an etcd lease that acts as a lock and has no keys. Only its holder replays revisions to etcd. The ID is "QUORATE" in
-/// ASCII.
+/// The ID of the replay lease, an etcd lease that has no keys and acts as a lock. Only the process that holds it replays Quorate's
+/// revisions to etcd. The ID is "QUORATE" in ASCII.
 pub(super) const REPLAY_LEASE: i64 = 0x51_55_4F_52_41_54_45;
 
-/// A request whose sender has stopped may still take effect during this time.
+/// How long a request may still take effect after the process that sent it has stopped.
 const IN_FLIGHT: Duration = Duration::from_secs(2);
 
-/// The step that a process has announced. The step may or may not have taken effect.
+/// The step that the migration process has announced to the guard process. The step may or may not have taken effect.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub(super) enum MigrationStep {
     #[default]
     Idle,
-    /// Fencing etcd for this cutover. No promotion has been requested.
+    /// etcd is being fenced for the cutover attempt with this number. No promotion has been requested yet.
     Fencing(u64),
     Promoting(u64),
     /// Demoting Quorate and moving back to etcd.
@@ -46,19 +47,19 @@ pub(super) struct Unfinished {
 /// The cluster that accepts writes after a recovery.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Recovered {
-    /// The move was undone, and the cluster that the clients were using serves as before.
+    /// The migration was undone, and the cluster that the clients were using continues to serve them.
     Undone,
-    /// The move had been committed, and the clients have been switched to this side.
+    /// The migration had already been committed, and the clients have been switched to the given cluster.
     Completed(ClusterKind),
 }
 
 impl Unfinished {
-    /// Call this only if the process that announced the step can no longer continue it.
+    /// Undoes or completes the unfinished step. Call this only if the process that announced the step can no longer continue it.
     pub async fn recover(self, clusters: &Clusters, switch_command: Option<&str>) -> Result<Recovered> {
         let Clusters { etcd, quorate } = clusters;
         let primary = match self.step {
             MigrationStep::Idle => None,
-            // This step does not contact Quorate, so an outage of Quorate cannot keep etcd fenced.
+            // Lift the fence without contacting Quorate, so that an outage of Quorate cannot keep etcd fenced.
             MigrationStep::Fencing(cutover) => {
                 EtcdFence::new(quorate.cluster_id, cutover).lift(etcd).await.map(|()| None)?
             }
@@ -73,8 +74,8 @@ impl Unfinished {
         Ok(Recovered::Completed(side))
     }
 
-    /// Waits and then undoes the migration step a second time, because its fence or demotion request may still have been in flight
-    /// during the first recovery.
+    /// Waits and then undoes the migration step a second time. The request that fences etcd or demotes Quorate may still have been in
+    /// flight during the first recovery.
     pub async fn undo_late_request(self, clusters: &Clusters) -> Result<()> {
         let fence = match self.step {
             MigrationStep::Idle | MigrationStep::Promoting(_) => return Ok(()),
@@ -105,12 +106,14 @@ impl Unfinished {
     }
 }
 
-/// Returns the new primary if the promotion took effect. Otherwise makes sure that it never will, and lifts the fence.
+/// Returns the new primary if Quorate's promotion took effect. Otherwise prevents the promotion from ever taking effect, and lifts
+/// etcd's write fence.
 pub(super) async fn settle_promotion(clusters: &Clusters, cutover: u64) -> Result<Option<ClusterKind>> {
     let Clusters { etcd, quorate } = clusters;
     let mut status = quorate.status().await?;
     if relation(&status, etcd.cluster_id) == Relation::Following && status.cutover == cutover {
-        // This call fails if the promotion was committed first. The status then shows which of the two took effect.
+        // Cancel the promotion by starting a new cutover attempt. This fails if the promotion was committed first, so read the status
+        // to learn whether the promotion or the cancellation took effect.
         let cancelled = fence::new_cutover(quorate).await;
         status = quorate.status().await?;
         if relation(&status, etcd.cluster_id) == Relation::Following {
@@ -124,7 +127,7 @@ pub(super) async fn settle_promotion(clusters: &Clusters, cutover: u64) -> Resul
     }
 }
 
-/// Returns the new primary if Quorate has been attached to etcd. Otherwise makes Quorate the primary again.
+/// Returns etcd as the new primary if Quorate has become its replica. Otherwise makes Quorate the primary again.
 pub(super) async fn settle_demotion(clusters: &Clusters) -> Result<Option<ClusterKind>> {
     let Clusters { etcd, quorate } = clusters;
     let related = |status: &ReplicaStatus| relation(status, etcd.cluster_id);
@@ -151,7 +154,8 @@ pub(super) async fn release_replay_lease(etcd: &ClusterConnection) -> super::sto
     }
 }
 
-/// Prepares etcd for clients after the move back. Once the replay lease is revoked, [`stop_replaying`] no longer leaves etcd fenced.
+/// Prepares etcd for clients after a migration back, by revoking the replay lease. Without that lease, [`stop_replaying`] does not
+/// leave etcd fenced.
 pub(super) async fn open_etcd(clusters: &Clusters) -> Result<()> {
     if release_replay_lease(&clusters.etcd).await.is_err() {
         fence::cancel_cutovers(clusters).await?;
@@ -160,7 +164,7 @@ pub(super) async fn open_etcd(clusters: &Clusters) -> Result<()> {
     Ok(())
 }
 
-/// Fences etcd, so that no lease expires and no client writes there until the replay resumes.
+/// Fences etcd, so that no lease expires and no client writes there until the replay of Quorate's writes resumes.
 async fn stop_replaying(clusters: &Clusters) -> Result<()> {
     let etcd = &clusters.etcd;
     let fence = EtcdFence::new(clusters.quorate.cluster_id, 0);

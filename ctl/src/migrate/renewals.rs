@@ -1,8 +1,8 @@
 //! Monitors etcd's leases for renewals by clients that should have moved to Quorate.
 //!
-//! A fenced etcd still renews leases. A client that remains connected to etcd would believe that it holds its lock, while the lease
-//! expires in Quorate and another client takes the lock. The monitor detects such a renewal from the increase in the remaining TTL,
-//! renews the lease in Quorate too, and prints a warning.
+//! A fenced etcd still renews leases. A client that remains connected to etcd would therefore believe that it holds its lock, while the
+//! lease expires in Quorate and another client takes the lock. The monitor detects such a renewal from the increase in the remaining
+//! TTL. It then renews the lease in Quorate too, and prints a warning.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -32,7 +32,7 @@ fn seconds(ttl: i64) -> Duration {
 struct TtlReading {
     asked_at: Instant,
     answered_at: Instant,
-    /// Whole seconds, rounded down.
+    /// The remaining TTL in whole seconds, rounded down.
     remaining: i64,
     raft_term: u64,
 }
@@ -45,11 +45,12 @@ struct ExpiryBound {
 }
 
 impl ExpiryBound {
-    /// Returns the new bound, and whether the reading proves a renewal.
+    /// Updates the expiry bound with a new TTL reading. Returns the new bound, and whether the reading proves that the lease was
+    /// renewed.
     fn after(before: Option<ExpiryBound>, reading: TtlReading) -> (ExpiryBound, bool) {
         let TtlReading { asked_at, answered_at, remaining, raft_term } = reading;
         let latest = answered_at + seconds(remaining + 1);
-        // A new leader resets every TTL.
+        // Discard a bound from another Raft term, because a new leader resets every TTL.
         match before.filter(|before| before.raft_term == raft_term) {
             Some(before) if remaining > 0 && asked_at + seconds(remaining) > before.latest => {
                 (ExpiryBound { latest, raft_term }, true)
@@ -73,7 +74,7 @@ struct WatchedLease {
 #[derive(Clone, Default, Debug)]
 struct Observed {
     leases: BTreeMap<i64, WatchedLease>,
-    /// The start time of the last polling round that read every lease that was due.
+    /// The start time of the last polling round in which all the leases that were due for a check were read successfully.
     as_of: Option<Instant>,
     error: Option<String>,
 }
@@ -89,7 +90,8 @@ impl Observed {
         let Some(as_of) = self.as_of.filter(|as_of| *as_of >= start) else { return false };
         self.of_clients().all(|lease| {
             let ttl = seconds(lease.ttl);
-            // Clients renew three times in each TTL.
+            // A lease that was renewed recently counts as still in use. Clients renew three times per TTL, so wait at least half a TTL
+            // after the last renewal.
             let is_left = lease.renewed_at.is_some_and(|at| as_of < at + ttl.min(limit.max(ttl / 2)));
             as_of >= start + ttl.min(limit) && !is_left
         })
@@ -104,7 +106,8 @@ pub(super) struct RenewalMonitor {
 }
 
 impl RenewalMonitor {
-    /// With `keeps_alive`, the monitor also renews every lease on etcd, because an expiry there would consume a revision number.
+    /// Starts the monitor. With `keeps_alive`, the monitor also renews every lease on etcd, because an expiry there would use up a
+    /// revision number and make etcd diverge from Quorate.
     pub fn start(clusters: &Clusters, keeps_alive: bool) -> RenewalMonitor {
         let (etcd, quorate) = (clusters.etcd.with_timeout(CALL_TIMEOUT), clusters.quorate.with_timeout(CALL_TIMEOUT));
         let (sender, observed) = watch::channel(Observed::default());
@@ -120,7 +123,7 @@ impl RenewalMonitor {
         let is_over = |observed: &Observed| observed.error.is_some() || observed.is_quiet(start, limit);
         let observed = self.observed.wait_for(is_over).await.expect("the monitor runs until it is dropped");
         let unchecked = observed.of_clients().filter(|lease| seconds(lease.ttl) / 2 > limit).count();
-        let reason = || format!("the TTL of {unchecked} of them is too long for --drain-timeout");
+        let reason = || format!("the TTL of {unchecked} leases is too long for --drain-timeout");
         observed.error.clone().or_else(|| (unchecked > 0).then(reason))
     }
 }
@@ -183,7 +186,7 @@ async fn poll(clusters: &Clusters, keeps_alive: bool, id: i64, mut lease: Watche
 
 async fn relay(clusters: &Clusters, id: i64, lease: &mut WatchedLease) {
     let relayed = clusters.quorate.client.renew_lease(id).await;
-    // Quorate refuses renewals once a move back to etcd has begun. That move renews every lease on etcd.
+    // Do not warn if a migration back to etcd has begun. Quorate then refuses renewals, and that migration renews every lease on etcd.
     let is_moving_back = relayed.as_ref().is_err_and(|error| error.reason() == quorate_client::Reason::Replica);
     if is_moving_back || lease.warned_at.is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
         return;
@@ -205,7 +208,8 @@ async fn relay(clusters: &Clusters, id: i64, lease: &mut WatchedLease) {
 mod tests {
     use super::*;
 
-    /// Feeds readings of (milliseconds, remaining seconds, term), and returns the times of those that prove a renewal.
+    /// Processes TTL readings given as (time in milliseconds, remaining seconds, Raft term). Returns the times of the readings that
+    /// prove a renewal.
     fn renewals(readings: &[(u64, i64, u64)]) -> Vec<u64> {
         let (start, mut bound, mut found) = (Instant::now(), None, Vec::new());
         for &(millis, remaining, raft_term) in readings {
@@ -239,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn the_drain_wait_covers_short_leases_and_is_extended_while_a_client_renews() {
+    fn waiting_for_clients_to_leave_etcd_covers_short_leases_and_continues_while_a_client_renews() {
         let start = Instant::now();
         let is_quiet = |now, ttl, renewed: Option<i64>| {
             let lease =

@@ -8,8 +8,8 @@ use quorate_proto::mvccpb::event::EventType;
 
 use super::feed::Revision;
 
-/// etcd's default for `--max-txn-ops`. A nested transaction may use only what the enclosing transactions leave of this limit, so four
-/// levels of [`NESTED_WIDTH`] operations fit.
+/// etcd's default for `--max-txn-ops`. The operations of the enclosing transactions count toward this limit for a nested transaction,
+/// so four levels of [`NESTED_WIDTH`] operations fit.
 const OPERATIONS_MAX: usize = 128;
 const NESTED_WIDTH: usize = 32;
 
@@ -17,15 +17,15 @@ fn kv(event: &Event) -> KeyValue {
     event.kv.clone().unwrap_or_default()
 }
 
-/// The keys of a revision in key order. A deletion has version 0.
+/// Returns the keys that a revision changed, in key order. A deleted key has version 0.
 pub(super) fn changed_keys(revision: &Revision) -> Vec<KeyValue> {
     let mut keys: Vec<KeyValue> = revision.events.iter().map(kv).collect();
     keys.sort_by(|a, b| a.key.cmp(&b.key));
     keys
 }
 
-/// For a revision that deletes many keys and writes none, the range that spans the keys. If that range has no other keys, one
-/// operation can delete them all.
+/// If a revision deletes many keys and writes none, returns a request that counts the keys in the range spanning them. If that range
+/// has no other keys, one operation can delete them all.
 pub(super) fn deleted_span(revision: &Revision) -> Option<RangeRequest> {
     let events = &revision.events;
     if events.len() <= OPERATIONS_MAX || events.iter().any(|event| event.r#type() == EventType::Put) {
@@ -36,7 +36,8 @@ pub(super) fn deleted_span(revision: &Revision) -> Option<RangeRequest> {
     Some(RangeRequest { key: keys().min()?.clone(), range_end, count_only: true, ..RangeRequest::default() })
 }
 
-/// The conditions fail once the revision has been applied, so the transaction can be retried.
+/// Builds the etcd transaction for one revision. Its conditions are false once the revision has been applied, so the transaction is
+/// safe to retry.
 pub(super) fn transaction(revision: &Revision, whole_span: Option<RangeRequest>) -> TxnRequest {
     let operations = match whole_span {
         Some(RangeRequest { key, range_end, .. }) => {
@@ -100,7 +101,7 @@ mod tests {
         Revision { number: 9, events: (0..count).map(|n| event(format!("k{n:06}"), version)).collect() }
     }
 
-    /// Applies etcd's limit, and returns the operations in the order of execution.
+    /// Asserts that the transaction respects etcd's operation limit, and returns its operations in the order of execution.
     fn flatten(transaction: &TxnRequest, limit: usize) -> Vec<Request> {
         let used = transaction.compare.len().max(transaction.success.len());
         assert!(used <= limit, "{used} operations exceed the remaining limit of {limit}");
@@ -112,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_of_any_size_keeps_its_order_within_the_operation_limit() {
+    fn a_revision_of_any_size_becomes_a_txn_that_keeps_its_order_and_respects_the_operation_limit() {
         for count in [1, 128, 129, 1_024, 1_025, 40_000] {
             let revision = revision(count, 1);
             let expected: Vec<Request> = revision.events.iter().map(operation).collect();

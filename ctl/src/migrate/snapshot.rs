@@ -1,4 +1,5 @@
-//! Downloads a snapshot, which is the only way to read password hashes and the cheapest way to read old versions.
+//! Downloads a cluster's snapshot. A snapshot is the only way to read password hashes, and the cheapest way to read old versions of
+//! keys.
 
 use std::io::Write;
 
@@ -42,7 +43,7 @@ async fn download(store: &ClusterConnection) -> Result<BackupFile> {
     opened.map_err(|error| unreadable(side, error))?.map_err(|error| unreadable(side, error))
 }
 
-/// Reads the users and roles. It downloads a snapshot only if there are any.
+/// Reads the users and roles. A snapshot is downloaded only if the cluster has any users or roles.
 pub(super) async fn users(store: &ClusterConnection) -> Result<AuthImage> {
     let users = store.check(call!(store, AuthClient::user_list, AuthUserListRequest {}))?.users;
     let roles = store.check(call!(store, AuthClient::role_list, AuthRoleListRequest {}))?.roles;

@@ -119,8 +119,8 @@ impl ClusterConnection {
         result.map_err(|error| self.side.error(&error.into()))
     }
 
-    /// Fails if the response came from a different cluster. That happens if the configured endpoint is the client address that the
-    /// migration redirects.
+    /// Fails if the response came from a different cluster. That happens if the configured endpoint is the address that clients use,
+    /// and the migration has redirected that address.
     pub fn check_header(&self, header: Option<ResponseHeader>) -> Result<ResponseHeader> {
         let header = header.unwrap_or_default();
         if header.cluster_id == self.cluster_id {
@@ -212,10 +212,10 @@ impl ClusterConnection {
         if ids.is_empty() { Ok(()) } else { self.check(self.client.call_read(attempt).await) }
     }
 
-    /// A number that rises with every change of users, roles or passwords, and when authentication is turned on or off.
+    /// Returns a number that increases whenever users, roles or passwords change, and whenever authentication is enabled or disabled.
     pub async fn auth_version(&self) -> Result<u64> {
         let status = self.check(call!(self, AuthClient::auth_status, AuthStatusRequest {}))?;
-        // etcd does not raise its auth revision when it enables authentication.
+        // Include the enabled flag, because etcd does not raise its auth revision when it enables authentication.
         Ok(2 * status.auth_revision + u64::from(status.enabled))
     }
 

@@ -9,11 +9,12 @@ use tokio::time::timeout;
 
 use super::store::ClusterKind;
 
-/// Set for the guard process. A switch command that calls `quoratectl` must not inherit it.
+/// The environment variable that marks a process as the migration's guard process. `--switch-command` must not inherit it, because that
+/// command may itself run `quoratectl`.
 pub(super) const GUARD_VARIABLE: &str = "QUORATE_MIGRATE_GUARD";
 const TIME_LIMIT: Duration = Duration::from_secs(120);
 
-/// The move is committed, but the clients may still be on the old cluster.
+/// The error for a failed `--switch-command`. The migration is committed, but the clients may still be using the old cluster.
 #[derive(thiserror::Error, Debug)]
 #[error(
     "{to} is the primary, but --switch-command failed: {cause:#}. Point the clients at {to}, or run the command again"
@@ -23,7 +24,7 @@ pub(super) struct SwitchFailed {
     cause: anyhow::Error,
 }
 
-/// Without a command, asks the user to switch the clients.
+/// Runs `command` to point the clients at the cluster `to`. If there is no command, asks the user to switch the clients.
 pub(super) async fn switch_clients(command: Option<&str>, to: ClusterKind) -> Result<(), SwitchFailed> {
     let Some(command) = command else {
         quorate_process::note(&format!(
@@ -34,7 +35,7 @@ pub(super) async fn switch_clients(command: Option<&str>, to: ClusterKind) -> Re
     let run = async {
         let mut shell = Command::new("sh");
         shell.args(["-c", command]).env("QUORATE_MIGRATE_TO", to.to_string().to_lowercase()).env_remove(GUARD_VARIABLE);
-        // Standard output is reserved for the result.
+        // Send the command's output to standard error, because standard output is reserved for the migration's result.
         let status = shell.stdin(Stdio::null()).stdout(std::io::stderr()).kill_on_drop(true).status();
         let status =
             timeout(TIME_LIMIT, status).await.with_context(|| format!("it did not finish within {TIME_LIMIT:?}"))??;

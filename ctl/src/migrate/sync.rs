@@ -4,8 +4,8 @@
 //! revision as one transaction and receives no other writes. A watch on etcd confirms every revision, so that a direct client write to
 //! etcd is detected immediately.
 //!
-//! Only the process that holds the replay lease writes to etcd. Any other process only verifies etcd's revisions, and takes over if the
-//! lease ends.
+//! Only one process writes to etcd: the process that holds a dedicated etcd lease, the replay lease. Any other process only verifies
+//! etcd's revisions, and takes over if that lease ends.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -39,7 +39,7 @@ pub(super) struct EtcdSync<'a> {
     migration: &'a Migration,
     quorate_feed: ChangeFeed,
     etcd_feed: ChangeFeed,
-    /// Revisions of Quorate that the watch on etcd has not delivered yet.
+    /// The revisions that were read from Quorate, and that the watch on etcd has not confirmed yet.
     unconfirmed: VecDeque<Revision>,
     /// The newest revision that etcd is known to have.
     etcd_revision: i64,
@@ -53,7 +53,7 @@ pub(super) struct EtcdSync<'a> {
 }
 
 impl<'a> EtcdSync<'a> {
-    /// Starts to read the changes of both clusters from the revision of etcd.
+    /// Starts watching both clusters from etcd's current revision.
     pub async fn start(migration: &'a Migration, monitor: Option<RenewalMonitor>) -> Result<EtcdSync<'a>> {
         let (clusters, etcd) = (&migration.clusters, &migration.clusters.etcd);
         let revision = etcd.revision().await?;
@@ -82,7 +82,7 @@ impl<'a> EtcdSync<'a> {
     pub async fn compare(&self) -> Result<()> {
         let (clusters, mut comparison) = (&self.migration.clusters, Comparison::new());
         while !comparison.is_done() {
-            // If another process is replaying writes to etcd, each page is read at etcd's newest revision, so that the revision is not
+            // Read each page at etcd's newest revision. Another process may be replaying writes to etcd, so an older revision could be
             // compacted during the comparison.
             let revision = clusters.etcd.revision().await?;
             if let Err(error) = comparison.next_page(clusters, revision).await
@@ -107,7 +107,7 @@ impl<'a> EtcdSync<'a> {
     /// Replays one batch. Returns Quorate's revision, or `None` if a move back has made etcd the primary.
     pub async fn step(&mut self, guard: &mut Guard) -> Result<Option<i64>> {
         let clusters = &self.migration.clusters;
-        // Read etcd before Quorate, so that etcd can be ahead only if a client has written to it.
+        // Read etcd's revision before Quorate's. In this order, etcd can appear ahead only if a client has written to it directly.
         let etcd_revision = clusters.etcd.revision().await?;
         let status = clusters.quorate.status().await?;
         match relation(&status, clusters.etcd.cluster_id) {
@@ -117,7 +117,7 @@ impl<'a> EtcdSync<'a> {
         }
         self.etcd_revision = self.etcd_revision.max(etcd_revision);
         let is_due = self.polled_at.is_none_or(|at| at.elapsed() >= POLL_INTERVAL);
-        // Verify the revisions that etcd already has before lifting its fence.
+        // Take over only after verifying all the revisions that etcd already has, because taking over lifts etcd's write fence.
         if is_due && !self.is_writer && self.revision() >= etcd_revision {
             self.take_over(guard).await?;
         }
@@ -138,7 +138,8 @@ impl<'a> EtcdSync<'a> {
         }
     }
 
-    /// Brings etcd up to the last revision of a demoted Quorate cluster, with the same leases at their full TTL.
+    /// Replays the remaining revisions of the demoted Quorate cluster to etcd, up to `last`. etcd then has the same leases as Quorate,
+    /// each at its full TTL.
     pub async fn finish(&mut self, last: i64) -> Result<()> {
         let etcd = &self.migration.clusters.etcd;
         while self.revision() < last {
@@ -174,7 +175,7 @@ impl<'a> EtcdSync<'a> {
         guard.start().await?;
         if !fences.is_empty() {
             fence::lift_all(&clusters.etcd, &fences).await?;
-            // Revoke the lease of an earlier writer explicitly, because leases cannot expire while etcd is fenced.
+            // Revoke the replay lease of an earlier process explicitly, because that lease could not expire while etcd was fenced.
             release_replay_lease(&clusters.etcd).await?;
         }
         self.is_writer = grant(&clusters.etcd, REPLAY_LEASE, REPLAY_LEASE_TTL).await?;
@@ -214,7 +215,7 @@ impl<'a> EtcdSync<'a> {
         let etcd = &self.migration.clusters.etcd;
         let pending: Vec<Revision> =
             self.unconfirmed.iter().filter(|next| next.number > self.etcd_revision).cloned().collect();
-        // If etcd has revisions that this process did not write, they are confirmed first.
+        // If etcd has revisions that this process did not write, write nothing until those revisions are confirmed.
         if self.revision() < self.etcd_revision {
             return Ok(());
         }
@@ -300,7 +301,8 @@ impl<'a> EtcdSync<'a> {
 
     async fn copy_leases(&mut self) -> Result<()> {
         let (etcd, quorate) = (&self.migration.clusters.etcd, &self.migration.clusters.quorate);
-        // List etcd's leases first, so that the list cannot contain a lease that was granted to a client after a move back to etcd.
+        // List etcd's leases before reading Quorate's status, so that the list cannot contain a lease that a client was granted after a
+        // migration back to etcd.
         self.etcd_leases = etcd.lease_ids().await?;
         self.etcd_leases.remove(&REPLAY_LEASE);
         let (status, wanted) = quorate.status_with_leases().await?;
@@ -313,8 +315,8 @@ impl<'a> EtcdSync<'a> {
             self.etcd_leases.insert(id);
         }
         for id in ended {
-            // The replay deletes the keys of a lease that has ended in Quorate. Revoking the lease on etcd before then would consume a
-            // revision number.
+            // Revoke the lease on etcd only after the replay has deleted its keys. Revoking a lease that still has keys would use up a
+            // revision number and make etcd diverge from Quorate.
             if etcd.lease(id, true).await?.is_some_and(|lease| lease.keys.is_empty()) {
                 match call!(etcd, LeaseClient::lease_revoke, LeaseRevokeRequest { id }) {
                     Err(error) if error.reason() == Reason::LeaseNotFound => {}

@@ -20,7 +20,8 @@ pub(super) fn changes(from: &AuthImage, to: &AuthImage) -> Vec<AuthCommand> {
     for (role, wanted) in &to.roles {
         let present = from.roles.get(role).map_or(&[][..], Vec::as_slice);
         commands.extend((!from.roles.contains_key(role)).then(|| AuthCommand::AddRole { role: role.clone() }));
-        // A revocation removes every permission for its range, and a grant does not always replace an older permission.
+        // Revoke the outdated permissions first, because a grant does not always replace an older permission. One revocation removes
+        // every permission for its key range.
         let mut revoked: Vec<_> =
             present.iter().filter(|old| !wanted.contains(old)).map(|old| old.range.clone()).collect();
         revoked.sort_by_key(|range| (range.key.clone(), range.range_end.clone()));
@@ -108,7 +109,7 @@ pub(super) async fn apply(etcd: &ClusterConnection, command: AuthCommand) -> Res
             let (role, key, range_end) = (text(&role), range.key, range.range_end);
             send!(role_revoke_permission, pb::AuthRoleRevokePermissionRequest { role, key, range_end })
         }
-        // etcd issues its own tokens.
+        // Token signing keys are not copied, because etcd issues its own tokens.
         AuthCommand::AddTokenKey { .. } => Ok(()),
     }
 }

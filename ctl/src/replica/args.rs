@@ -29,7 +29,7 @@ pub struct ReplicaSourceArgs {
     /// Name to expect in the source's certificates [default: the endpoint's host]
     #[arg(long, help_heading = HEADING, env = "QUORATE_SOURCE_TLS_SERVER_NAME", value_name = "NAME")]
     source_tls_server_name: Option<String>,
-    /// User of the source with the root role
+    /// A user that has the root role on the source cluster
     #[arg(long, help_heading = HEADING, env = "QUORATE_SOURCE_USER", hide_env_values = true, value_name = "NAME[:PASSWORD]")]
     source_user: Option<String>,
     /// Password of --source-user
@@ -52,7 +52,8 @@ impl ReplicaSourceArgs {
             || self.source_endpoints.iter().chain(&self.source_secret_dir).any(|text| !text.is_empty())
     }
 
-    /// Validates the flags and reads the files that they name. Unlike the connection flags, they have no default endpoint.
+    /// Validates the `--source-*` flags and reads the files that they name. Unlike the ordinary connection flags, these flags have no
+    /// default endpoint.
     pub fn config(&self) -> Result<ClientConfig> {
         if !self.is_given() {
             return Err(UsageError::new("the source is missing: set --source-endpoints or --source-secret-dir").into());
@@ -68,7 +69,8 @@ impl ReplicaSourceArgs {
             password: self.source_password.clone(),
             ..ConnectionArgs::default()
         });
-        // `ConnectionArgs::config` falls back to QUORATE_ENDPOINTS, which names the other cluster.
+        // Use only the endpoints given for the source. `ConnectionArgs::config` would fall back to QUORATE_ENDPOINTS, which names the
+        // replica cluster.
         let endpoints = connection.endpoints.iter().filter(|url| !url.is_empty()).cloned().collect();
         let config = ClientConfig { endpoints, ..connection.config()? };
         config.urls().map_err(|error| UsageError::new(format!("source: {error}")))?;

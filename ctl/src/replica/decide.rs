@@ -117,13 +117,14 @@ pub(super) fn follow_step(
     }
     let is_attached = follows(replica, source.id);
     let position = replica.position.filter(|_| is_attached);
-    // If the source was demoted, the replica may still need the source's log up to the point of the demotion.
+    // Reject a source that is itself a replica. The exception is a source that was demoted while this replica was following it, because
+    // this replica may still need the log up to the demotion.
     if source_role == Role::Replica && (position.is_none() || !replica.token.is_empty()) {
         return Err(FollowReason::InvalidConfiguration
             .error(format!("the source is itself a replica of cluster {upstream:x}: follow the primary instead")));
     }
     let Some(position) = position else {
-        // The source may have been demoted again before this cluster could rejoin it.
+        // This cluster may rejoin a source that took over from it in a switchover, even if that source has since been demoted too.
         let can_rejoin = source.status.as_ref().is_some_and(|status| has_succeeded(status, replica));
         return Ok(match source_role {
             _ if is_attached => FollowStep::Seed { reseed: false },
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_is_accepted_as_a_source_only_up_to_its_own_demotion() {
+    fn a_demoted_source_can_be_followed_only_by_a_replica_that_still_needs_its_log() {
         let (policy, refused) = (FollowPolicy::default(), Err(FollowReason::InvalidConfiguration));
         assert_eq!(step(&replica(3, 1), replica(1, 2), policy), Ok(FollowStep::Stream(POSITION)));
         assert_eq!(step(&ReplicaStatus { token: "t".into(), ..replica(3, 1) }, replica(1, 2), policy), refused);

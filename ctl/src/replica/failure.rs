@@ -5,7 +5,7 @@ use quorate_proto::quorate::v1::replica_status::Halt;
 use quorate_repository::{FailureReason, RepositoryError};
 use serde::Serialize;
 
-/// The names are part of the follower's status and metrics.
+/// The variant names appear in the follower's status and metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub enum FollowReason {
     SourceUnavailable,

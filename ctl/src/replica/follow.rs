@@ -1,4 +1,4 @@
-//! `replica follow`, the process that keeps a replica cluster current.
+//! `replica follow`, the process that keeps a replica cluster up to date with its source.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -59,7 +59,7 @@ pub struct FollowArgs {
     /// to be ready for a switchover
     #[arg(long)]
     standby: bool,
-    /// Take a new copy if the source no longer has the changes that the replica lacks
+    /// Take a new copy of the source's data if the source has discarded changes that the replica still needs
     #[arg(long)]
     reseed: bool,
     /// Replace the data of a former primary or a halted replica, provided that it is at this revision
@@ -71,7 +71,7 @@ pub struct FollowArgs {
     /// The kind of server at --source-endpoints
     #[arg(long, value_name = "KIND", default_value = "quorate", ignore_case = true)]
     source_kind: SourceKind,
-    /// Follow this history of the repository [default: the history that the replica follows, or the newest]
+    /// Follow this backup history in the repository [default: the history that the replica already follows, or else the newest]
     #[arg(long)]
     history: Option<HistoryId>,
     #[command(flatten)]
@@ -173,7 +173,8 @@ async fn record_problem(client: &Client, replica: &ReplicaStatus, problem: &str,
 }
 
 impl Follower {
-    /// Follows the source. Unless `keeps_running` is set, it returns the first error that needs an administrator.
+    /// Follows the source. Unless `keeps_running` is set, this function returns at the first error that requires an administrator's
+    /// action.
     async fn run(&self, keeps_running: bool) -> FollowError {
         let (mut previous, mut pause) = (None, POLL_INTERVAL);
         loop {
@@ -181,7 +182,8 @@ impl Follower {
             let earlier = std::mem::replace(&mut previous, result.as_ref().err().map(|error| error.reason));
             match result {
                 Ok(()) => pause = POLL_INTERVAL,
-                // The two statuses are read at different times, so a switchover can cause one spurious error.
+                // Do not report the first error. The statuses of the two clusters are read at different times, so a switchover can
+                // cause one spurious error.
                 Err(_) if earlier.is_none() => {}
                 Err(error) => {
                     self.report(&error).await;
@@ -257,7 +259,8 @@ impl Follower {
 
     async fn stand_by(&self, client: &Client, replica: &ReplicaStatus) -> Result<(), FollowError> {
         self.progress.standby();
-        // A fenced cluster does not wait here, because it must notice the promotion of the source at once.
+        // Skip the wait if this cluster is fenced (demoted for a switchover), because the follower must then detect the source's
+        // promotion at once.
         for _ in (0..STANDBY_POLLS).filter(|_| replica.role() != Role::Fenced) {
             sleep(STANDBY_POLL_INTERVAL).await;
             if replica_status(client).await.map_err(|error| FollowError::of_replica(&error))?.role != replica.role {
@@ -313,7 +316,7 @@ impl Follower {
             }
         }
         let copy = source.copy(id, self.seed_before_us()).await?;
-        // Read the log during the upload, because a busy source may discard it before the upload ends.
+        // Read the source's log during the upload, because a busy source may discard those entries before the upload ends.
         let position = ReplicaPosition { index: copy.mark.index, term: copy.mark.term };
         let stream = self.stream(client, id, PendingLog::after(position, copy.mark.data_hash));
         let applying = async {

@@ -42,7 +42,7 @@ pub enum ReplicaSubcommand {
     Status,
     /// Make this replica the primary and its source a replica, without losing a write
     Switchover(Box<SwitchoverArgs>),
-    /// Stop the writes of this primary for a switchover, and print the token
+    /// Stop this primary from accepting writes, and print the switchover token
     Demote(roles::DemoteArgs),
     /// Make this replica the primary once it has every write of its demoted source
     Promote(roles::PromoteArgs),
@@ -50,7 +50,7 @@ pub enum ReplicaSubcommand {
     Decline(roles::DeclineArgs),
     /// Make a demoted cluster, or a replica that has no data yet, the primary again
     Resume(roles::ResumeArgs),
-    /// Make this replica the primary without its source, which can lose writes
+    /// Make this replica the primary without contacting its source. Writes that the replica has not received are lost
     Failover(FailoverArgs),
 }
 

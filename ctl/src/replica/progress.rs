@@ -10,7 +10,8 @@ use serde::Serialize;
 use super::failure::FollowError;
 use super::locked;
 
-/// A source status older than this is not reported, because the operator uses that status to decide on a demotion.
+/// The follower omits the source's status from its report once that status is older than this, because the operator uses the status to
+/// decide on a demotion.
 const SOURCE_AGE_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize)]
@@ -38,7 +39,7 @@ pub struct FollowerStatus {
     pub error: Option<FollowError>,
 }
 
-/// The part of the source's own status that the operator needs for a switchover.
+/// The fields of the source's status that the operator needs for a switchover.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SourceSummary {
@@ -88,7 +89,7 @@ impl FollowerProgress {
         FollowerProgress::logging(delay, |_| ())
     }
 
-    /// Creates a tracker that also passes each change of the phase or of the error's reason to `log`.
+    /// Creates a tracker that also calls `log` whenever the follower's phase or error reason changes.
     pub(super) fn logging(delay: Duration, log: fn(&str)) -> FollowerProgress {
         let status = FollowerStatus { delay_seconds: delay.as_secs_f64(), ..FollowerStatus::default() };
         FollowerProgress { state: Mutex::new((status, None)), log }

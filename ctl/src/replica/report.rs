@@ -80,7 +80,7 @@ pub(super) fn possible_loss(status: &ReplicaStatus, now_us: u64) -> Vec<String> 
     let mut lines =
         vec![format!("a failover loses every write that the source accepted after revision {}", status.revision)];
     lines.push(match status.lag_ms {
-        Some(ms) => format!("these are at most the writes of the last {:.1}s", seconds(ms)),
+        Some(ms) => format!("the loss is limited to the writes of the last {:.1}s", seconds(ms)),
         None => "the age of the replica's data is unknown".to_owned(),
     });
     if status.source_revision > status.revision {

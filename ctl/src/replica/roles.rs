@@ -1,4 +1,4 @@
-//! The commands that change the role of one cluster, for sites that cannot reach each other.
+//! The commands that change the role of a single cluster. They are for cases in which the two sites cannot reach each other.
 
 use std::time::{Duration, Instant};
 
@@ -28,7 +28,7 @@ pub struct DemoteArgs {
     /// The replica ID of the only cluster that may take over, from `replica status` on that cluster
     #[arg(long, value_name = "REPLICA_ID", value_parser = hex_id)]
     successor: u64,
-    /// Demote although the cluster has registers, which are not replicated
+    /// Demote the cluster even if it has registers, which are not replicated
     #[arg(long)]
     leave_registers: bool,
 }
@@ -67,7 +67,8 @@ pub struct ResumeArgs {
     force: bool,
 }
 
-/// Demotes the primary. The demotion is refused if, since reporting `status`, the cluster has been demoted and made the primary again.
+/// Demotes the primary. `status` is a status that the cluster reported earlier. The cluster refuses the call if it has been demoted and
+/// made the primary again since that report.
 pub(super) async fn demote(
     primary: &Client,
     status: &ReplicaStatus,
@@ -79,7 +80,8 @@ pub(super) async fn demote(
     ReplicaCall::Demote(request).status_after(primary).await
 }
 
-/// Waits until the replica has every write of its demoted source, and promotes it. It never falls back to a failover.
+/// Waits until the replica has every write of its demoted source, and then promotes the replica. This function never falls back to a
+/// failover.
 pub(super) async fn promote(replica: &Client, token: Option<&str>, limit: Duration) -> Result<ReplicaStatus> {
     // Try an explicit token immediately, so that a wrong token fails fast. After that, poll the status instead of retrying, which keeps
     // refusals out of the log.

@@ -56,7 +56,7 @@ impl ReplicaCall {
             return Box::pin(client.call_read(attempt)).await;
         }
         match Box::pin(client.call_write(attempt)).await {
-            // Every call is idempotent, so the response to a retry determines the outcome.
+            // Retry a call whose outcome is unknown. Every call is idempotent, so the response to the retry determines the outcome.
             Err(first) if first.outcome() == Outcome::Unknown => {
                 let repeated = Box::pin(client.call_read(attempt)).await;
                 repeated.map_err(|second| if Refusal::of(&second).is_some() { second } else { first })

@@ -17,7 +17,7 @@ use super::service::{connect, identity, replica_status};
 
 #[derive(Debug)]
 pub(super) enum LogSource {
-    /// The repository, if there is one, supplies the entries that the cluster no longer has.
+    /// A running cluster, with an optional backup repository that supplies the log entries that the cluster has discarded.
     Cluster(Box<SourceCluster>, Option<Repository>),
     /// A log archive as the only source, with the history that `--history` selects.
     Archive(Repository, Option<HistoryId>),
@@ -44,9 +44,9 @@ fn source_of(HistoryId { dataset_id, incarnation, cluster_id }: HistoryId) -> Re
     ReplicaSource { kind: Kind::Quorate.into(), cluster_id, incarnation, dataset_id }
 }
 
-/// Whether the backup history `found` has replaced the history `followed` through a restore, a failover or the loss of all data. An
-/// unrelated cluster does not count, because it may be the source's successor or a misconfigured address, which must not halt the
-/// replica.
+/// Whether the backup history `found` has replaced the history `followed` through a restore, a failover or the loss of all data.
+/// Returns false for the history of an unrelated cluster. Such a cluster may be the source's successor, or the address may be
+/// misconfigured, and neither case should halt the replica.
 pub(super) fn is_restored(followed: HistoryId, found: HistoryId) -> bool {
     found != followed
         && (found.cluster_id == followed.cluster_id
@@ -74,8 +74,8 @@ pub(super) fn display_name(config: &ClientConfig) -> String {
 }
 
 impl LogSource {
-    /// Reads the source's identity and role without changing anything. If the source is a log archive, `seed_before_us` is the latest
-    /// time of the base to use for the initial copy.
+    /// Reads the source's identity and role without changing anything. If the source is a log archive, the initial copy uses a base
+    /// snapshot that was taken no later than `seed_before_us`.
     pub async fn inspect(&self, replica: &ReplicaStatus, seed_before_us: u64) -> Result<SourceState, FollowError> {
         match self {
             LogSource::Cluster(cluster, _) => {
@@ -95,7 +95,8 @@ impl LogSource {
         }
     }
 
-    /// Returns the identity that a replica records. A cluster receives its dataset ID when its log is first read.
+    /// Returns the source identity for the replica to record. It can differ from `inspected`, because a cluster receives its dataset ID
+    /// only when its log is first read.
     pub async fn final_identity(&self, inspected: ReplicaSource) -> Result<ReplicaSource, FollowError> {
         match self {
             LogSource::Cluster(cluster, _) => Ok(source_of(cluster.log.survey().await?.0)),
@@ -141,7 +142,8 @@ async fn usable_base(
     Ok(base)
 }
 
-/// Returns the backup history that has replaced `followed` in the repository through a restore, or `followed` if there is none.
+/// Returns the newest backup history in the repository that has replaced `followed` through a restore. Returns `followed` if no history
+/// has replaced it, or if `is_pinned` is set.
 pub(super) async fn newest_successor(
     repository: &Repository,
     followed: HistoryId,

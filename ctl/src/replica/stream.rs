@@ -1,7 +1,8 @@
 //! Copies the source's log to the replica.
 //!
-//! The reader and the applier run concurrently and share a buffer, so a slow link adds latency but does not limit throughput. Both retry
-//! their own failures, because the buffer of a delayed follower can hold entries that the source has already discarded.
+//! A reader fetches entries from the source into a buffer while an applier sends them to the replica, so a slow link adds latency but
+//! does not limit throughput. Each task retries its own failures and keeps the buffer, because the buffer of a delayed follower can
+//! hold entries that the source has already discarded.
 
 use std::ops::ControlFlow;
 use std::sync::Mutex;
@@ -63,7 +64,7 @@ struct StreamState {
     has_contact: bool,
     /// The reader's current failure.
     problem: Option<FollowError>,
-    /// Set once the reader has failed permanently. The replica records this halt state after the buffer is applied.
+    /// Set once the reader has failed permanently. The replica records this halt state after it has applied all buffered entries.
     ending: Option<Halt>,
 }
 
@@ -95,7 +96,7 @@ impl<'a> LogStream<'a> {
         LogStream { replica, id, timing, progress, state, received: Notify::new() }
     }
 
-    /// Runs `applying` while the reader fills the buffer. `applying` must end with [`LogStream::apply`].
+    /// Runs `applying` while the reader fills the buffer. The last step of `applying` must be a call to [`LogStream::apply`].
     pub async fn read_during<T>(&self, source: &LogSource, applying: impl Future<Output = T>) -> T {
         let reading = async {
             let (error, halt) = match source {
@@ -117,7 +118,7 @@ impl<'a> LogStream<'a> {
         }
     }
 
-    /// Keeps the source's revision and role current, also while the reader is far behind.
+    /// Polls the source's revision and role, so that they stay up to date even while the reader is far behind.
     async fn observe(&self, cluster: &SourceCluster) -> std::convert::Infallible {
         loop {
             sleep(STATUS_INTERVAL).await;
@@ -171,7 +172,7 @@ impl<'a> LogStream<'a> {
             let earlier = std::mem::replace(&mut previous, result.as_ref().err().map(|error| error.reason));
             match result {
                 Ok(()) => sleep(self.timing.poll_interval.saturating_sub(started.elapsed())).await,
-                // Do not report the first failure. The reader only switches to another member of the source.
+                // Do not report the first failure. Retry immediately with another member of the source.
                 Err(_) if earlier.is_none() => {}
                 Err(error) if earlier == previous && error.reason.halt() != Halt::None => {
                     let halt = error.reason.halt();
@@ -189,8 +190,8 @@ impl<'a> LogStream<'a> {
         let asked_us = unix_us();
         let (history, mark) = if is_full { cluster.log.full_survey().await } else { cluster.log.survey().await }?;
         let mut state = locked(&self.state);
-        // This estimate is imprecise because the poll includes logins and the wait for slow members. Use it only until a log read has
-        // compared the clocks.
+        // This estimate of the clock offset is imprecise, because the poll includes logins and the wait for slow members. Use the
+        // estimate only until a log read has measured the offset.
         if state.clock_offset_us == (0, 0) {
             state.compare_clocks(asked_us, mark.complete_us, unix_us());
         }
@@ -217,7 +218,8 @@ impl<'a> LogStream<'a> {
         };
         let after = LogMark { index, term, ..LogMark::default() };
         let flow = cluster.log.read_entries(history_of(self.id), after, MESSAGE_TIMEOUT, receive).await?;
-        // The last mark of a complete response has the time at which the member received the request.
+        // Measure the clock offset. In a complete response, the last log mark carries the time at which the source member received the
+        // request.
         if let Some(answered_us) = answered_us.filter(|_| flow.is_continue()) {
             locked(&self.state).compare_clocks(asked_us, source_us, answered_us);
         }
@@ -267,7 +269,8 @@ impl<'a> LogStream<'a> {
     /// Returns the next apply request for the replica, and the reader failure that the request reports, if any.
     fn next_request(&self) -> (ReplicaApplyRequest, Option<FollowError>) {
         let state = locked(&self.state);
-        // Use the conservative bound in each case, so that the lag is never understated and no entry is released early.
+        // Use the upper bound of the clock offset for the delay, so that no entry is applied early. Use the lower bound for the lag, so
+        // that the lag is never understated.
         let (offset_min_us, offset_max_us) = state.clock_offset_us;
         let delay_us = u64::try_from(self.timing.delay.as_micros()).unwrap_or(u64::MAX);
         let due_us = unix_us().saturating_add_signed(-offset_max_us).saturating_sub(delay_us);

@@ -31,7 +31,7 @@ const LAG_MAX_SECONDS: f64 = 1.0;
 
 #[derive(Args, Debug)]
 pub struct SwitchoverArgs {
-    /// Switch over although the source has registers, which are not replicated
+    /// Switch over even if the source has registers, which are not replicated
     #[arg(long)]
     pub leave_registers: bool,
     /// Cancel the switchover if the replica takes longer than this to catch up, or if writes are paused for longer than this
@@ -55,7 +55,7 @@ struct Switchover<'a> {
     log: LogSource,
     source: Client,
     successor: Client,
-    /// Whether the source may still execute a demotion whose response has not arrived.
+    /// Whether a demotion request is still unanswered, so that the source may yet execute it.
     is_demotion_in_doubt: AtomicBool,
 }
 
@@ -73,7 +73,8 @@ impl SwitchoverArgs {
             let old = replica_status(&switchover.source).await.map_err(|error| FollowError::of_source(&error))?;
             let new = replica_status(&switchover.successor).await.map_err(|error| FollowError::of_replica(&error))?;
             let step = switchover_step(&old, &new);
-            // A successor that can no longer take over, for example because it has diverged, can still decline the switchover token.
+            // Allow the cancellation even if the successor can no longer take over, for example because it has diverged. Such a
+            // successor can still decline the switchover token.
             if self.cancel && (step.is_ok() || old.role() == Role::Fenced) {
                 if new.role() == Role::Primary {
                     bail!("too late to cancel: cluster {:x} is already a primary", new.cluster_id);
@@ -129,7 +130,7 @@ impl Switchover<'_> {
         new: &ReplicaStatus,
         position: ReplicaPosition,
     ) -> Result<Option<Duration>> {
-        // The command copies the log itself, so it needs no running follower and ignores a follower's delay.
+        // This command copies the log itself, so it does not need a running follower and is not affected by a follower's `--delay`.
         let progress = FollowerProgress::new(Duration::ZERO);
         let timing = StreamTiming { delay: Duration::ZERO, poll_interval: RETRY_INTERVAL };
         let stream = LogStream::new(

@@ -1,4 +1,4 @@
-//! `tx watch`, which resumes on another member.
+//! `tx watch`, which prints transaction states and resumes on another member after an interruption.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ type StateStream = (Streaming<pb::Transaction>, Isolation);
 
 const RESUME_DELAY: Duration = Duration::from_millis(200);
 
-/// Prints states until the transaction `id` finishes. An empty `id` means all transactions, and never finishes.
+/// Prints each state of the transaction `id` until it finishes. If `id` is empty, prints the states of all transactions indefinitely.
 pub(super) async fn run(client: &Client, id: String, format: OutputFormat) -> Result<()> {
     let request = pb::WatchTransactionsRequest { id };
     let (mut states, mut isolation) = open(client, &request).await?;
@@ -55,14 +55,14 @@ fn is_interruption(status: &Status) -> bool {
     match status.code() {
         // tonic reports a stream that ends inside a message as an internal error.
         Code::Internal => true,
-        // The member installed a snapshot, or this reader fell behind. Do not resume after a restore, because transaction IDs then
-        // refer to other transactions.
+        // `Aborted` means that the member installed a snapshot or that this client fell behind, so the watch can resume. The exception
+        // is a restore, after which the same transaction IDs refer to different transactions.
         Code::Aborted => Error::from(status.clone()).reason() != Reason::Restored,
         _ => Error::from(status.clone()).is_transient(),
     }
 }
 
-/// The stream begins with the current states.
+/// Opens the watch stream, which begins with the current state of each watched transaction.
 async fn open(client: &Client, request: &pb::WatchTransactionsRequest) -> Result<StateStream, Error> {
     let states = client.call_read(|via| async { stub(via).watch(request.clone()).await }).await?;
     Ok((states, client.connection().isolation().await?))

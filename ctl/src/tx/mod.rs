@@ -35,10 +35,10 @@ pub(crate) enum TxCommand {
         /// Use three-phase commit, in which a majority of the participants can decide without the coordinator
         #[arg(long)]
         three_phase: bool,
-        /// How long to wait for keys that other transactions have locked, below 10s
+        /// How long to wait for keys that other transactions have locked. Must be less than 10s
         #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = quorate_duration::parse)]
         lock_wait: Duration,
-        /// A version 7 UUID that makes it safe to run this command again
+        /// A version 7 UUID that identifies the transaction, so that this command can be repeated safely
         #[arg(long, value_name = "UUID")]
         client_id: Option<String>,
         /// Succeed only once every participant has applied the commit
@@ -56,23 +56,23 @@ pub(crate) enum TxCommand {
         #[arg(long, default_value_t = 100)]
         limit: u32,
     },
-    /// Show a transaction, with its operations while it is open
+    /// Show a transaction. Its operations are included while it is open
     #[command(visible_alias = "get")]
     Show { id: String },
     /// Wait until every participant has applied a transaction, for at most --command-timeout
     Wait { id: String },
-    /// Follow the state of one transaction, or of all
+    /// Print the state changes of one transaction, or of all transactions
     Watch { id: Option<String> },
     /// Abort an undecided transaction, or apply the coordinator's decision to an in-doubt transaction
     Resolve {
         id: String,
-        /// Force an outcome that the coordinator cannot know. Compare the clusters' data first
+        /// Force this outcome if the coordinator cannot determine it. Compare the clusters' data first
         #[arg(long)]
         decision: Option<ForcedDecision>,
-        /// Declare the coordinating cluster destroyed. Rejected if it responds
+        /// Declare that the coordinating cluster has been destroyed. Rejected if that cluster responds
         #[arg(long)]
         coordinator_is_gone: bool,
-        /// Declare a participant destroyed. May be repeated
+        /// Declare that this participant has been destroyed. May be repeated
         #[arg(long, value_name = "NAME")]
         gone: Vec<String>,
     },
@@ -144,7 +144,7 @@ impl TxCommand {
     }
 }
 
-/// Watches without resuming, for `quorate-tx`. Returns the outcome of the last transaction that it printed.
+/// Watches transactions for `quorate-tx`, without resuming after an interruption. Returns the outcome of the last transaction printed.
 async fn watch(connection: Connection, id: String, format: OutputFormat) -> Result<Option<Outcome>> {
     let mut states =
         stub(connection).watch(pb::WatchTransactionsRequest { id }).await.map_err(Error::from)?.into_inner();

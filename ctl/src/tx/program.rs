@@ -1,4 +1,4 @@
-//! The command line of `quorate-tx`, which makes one attempt at one endpoint.
+//! The command line of `quorate-tx`, a program that sends each request once, to a single endpoint.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -50,22 +50,22 @@ pub struct QuorateTx {
     /// Use three-phase commit, in which a majority of the participants can decide without the coordinator.
     #[arg(long)]
     three_phase: bool,
-    /// Milliseconds to wait for locks of other transactions, below 10000.
+    /// Milliseconds to wait for the locks of other transactions. Must be less than 10000.
     #[arg(long, default_value_t = 0)]
     lock_wait: u64,
     /// A version 7 UUID that makes retries of this transaction idempotent.
     #[arg(long, default_value = "")]
     client_id: String,
-    /// Commit only while this lock of the coordinating cluster is held: the value of the lock's quorate-fence trailer.
+    /// Commit only while this lock is held in the coordinating cluster. Pass the value of the lock's quorate-fence trailer.
     #[arg(long, value_name = "FENCE")]
     fence: Option<AsciiMetadataValue>,
     /// Wait, without a time limit, until every participant has applied the commit.
     #[arg(long)]
     wait: bool,
-    /// With resolve: declare the coordinating cluster destroyed. Rejected if it responds.
+    /// With resolve: declare that the coordinating cluster has been destroyed. Rejected if that cluster responds.
     #[arg(long)]
     coordinator_is_gone: bool,
-    /// With resolve: declare a participant destroyed. May be repeated.
+    /// With resolve: declare that this participant has been destroyed. May be repeated.
     #[arg(long, value_name = "NAME")]
     gone: Vec<String>,
     #[arg(required = true, value_name = "COMMAND")]

@@ -11,7 +11,7 @@ use super::ledger::{Decision, PlannedKey};
 
 /// The size limit of a batch. It is below the default of the members' `--max-request-bytes`.
 const BATCH_BYTES: usize = 5 << 18;
-/// An upper bound on the encoding of one guarded write without its key and value.
+/// An upper bound on the encoded size of one guarded write, excluding its key and value.
 const WRITE_OVERHEAD_BYTES: usize = 48;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,8 +45,8 @@ pub(super) fn encoded_bytes(write: &PlannedKey) -> usize {
     2 * write.key.len() + write.target.as_ref().map_or(0, |target| target.value.len()) + WRITE_OVERHEAD_BYTES
 }
 
-/// Returns the writes of `plan` in execution order. Puts of keys that the mistaken write changed come first, because a repeated command
-/// uses those puts to recognize an interrupted undo.
+/// Returns the writes of `plan` in execution order. The puts that restore keys changed by the mistaken write come first. If the undo is
+/// interrupted and run again, those puts let it recognize the earlier attempt.
 pub(super) fn write_queue(plan: &[PlannedKey]) -> VecDeque<PlannedKey> {
     let mut writes: Vec<_> = plan.iter().filter(|planned| planned.decision == Decision::Write).cloned().collect();
     writes.sort_by_key(|write| (!write.is_mistaken, write.target.is_none()));
@@ -56,8 +56,8 @@ pub(super) fn write_queue(plan: &[PlannedKey]) -> VecDeque<PlannedKey> {
 /// Builds one transaction that applies each write only if its key is unchanged since the undo was planned.
 ///
 /// Each key has its own nested transaction, so a concurrent write makes the undo skip only that key and never forces a retry.
-/// `--max-txn-ops` applies to the sum of the list lengths along each nesting path, so three levels of nesting can hold thousands of
-/// keys.
+/// `--max-txn-ops` limits the sum of the operation list lengths along each nesting path, not the total number of operations. Three
+/// levels of nesting can therefore hold thousands of keys.
 pub(super) fn transaction(batch: &[PlannedKey]) -> TxnRequest {
     let fanout = (2..).find(|fanout: &usize| fanout.pow(3) >= batch.len()).expect("the range is unbounded");
     nest(batch, fanout).into()

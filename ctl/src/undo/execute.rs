@@ -54,7 +54,7 @@ impl UndoRun {
     pub async fn read_keys(&mut self) -> Result<()> {
         self.live.refresh().await?;
         let (position, mut existing) = (self.live.head.revision, BTreeMap::new());
-        // A read of a given revision does not wait for prepared transactions.
+        // Read at an explicit revision, because such a read does not wait for prepared transactions.
         let mut request = RangeRequest { revision: position, limit: KEYS_PER_PAGE, ..self.live.keys.clone().into() };
         loop {
             let page = match self.live.client.range(request.clone()).await {
@@ -96,7 +96,8 @@ impl UndoRun {
     /// Executes the planned writes through `writer`. If the cluster refuses individual keys, the other keys are still written, and the
     /// error is returned at the end.
     pub async fn execute(&mut self, writer: &Client) -> Result<()> {
-        // A comparison cannot detect that a missing key was created and deleted again, so read the latest history before every batch.
+        // Read the latest change history before every batch. A transaction's compare cannot detect that a missing key was created and
+        // then deleted again.
         self.catch_up().await?;
         let mut queue = batch::write_queue(&self.plan());
         let (total, mut written, mut progress_due) = (queue.len(), 0, Instant::now());
@@ -134,7 +135,8 @@ impl UndoRun {
                 }
                 Ok(())
             }
-            // The transaction was executed, even if the error's outcome does not report its nested writes as applied.
+            // Treat a lost response as success. The transaction was executed, even if the error does not report its nested writes as
+            // applied.
             Err(error) if error.reason() == Reason::ResponseLost => Ok(()),
             Err(error) => Err(error),
         };
@@ -157,7 +159,8 @@ impl UndoRun {
         let bytes: usize = writes.iter().map(batch::encoded_bytes).sum();
         Ok(match error.reason() {
             Reason::LeaseNotFound => self.check_leases().await?.then(Vec::new),
-            // The client has already waited for the prepared transaction until its timeout.
+            // Skip the keys that a prepared transaction has locked. The client has already waited for that transaction until the
+            // client's timeout.
             Reason::KeyLocked => {
                 let locked: BTreeSet<_> = self.live.head.locked_keys.iter().collect();
                 let keys = writes.iter().chain(queue).map(|write| &write.key).filter(|key| locked.contains(key));

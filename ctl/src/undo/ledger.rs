@@ -1,7 +1,8 @@
 //! Decides what an undo does with each key. This module does no I/O.
 //!
-//! The ledger tracks the changes of each key from the mistaken write up to the present. It is derived only from the change history, so
-//! a repeated command reaches the same decisions, except that it recognizes its own earlier writes and skips those keys.
+//! The ledger tracks the changes of each key from the mistaken write up to the present. The ledger is derived only from the change
+//! history, so a repeated command reaches the same decisions. The only difference is that the repeated command skips the keys that the
+//! earlier attempt has restored.
 
 #[cfg(test)]
 mod tests;
@@ -22,9 +23,10 @@ pub(super) enum Mistake {
     Revisions { revisions: RangeInclusive<i64>, only_deletions: bool },
     /// The first write after this revision. Keys that were changed only by later writes count as conflicts.
     NextWrite { after: i64 },
-    /// All deletions in every write that deleted a key which, at revision `after`, existed and had no lease. The search stops at the
-    /// first write that restores a deleted key, because that write may be the start of an earlier undo. With `keeps_newer_values`, a
-    /// key is restored to the value that it had when it was deleted, instead of its value at `after`.
+    /// The deletions after revision `after`. A write is selected if it deleted a key that existed without a lease at `after`, and all
+    /// deletions in that write are undone. The search stops at the first write that restores a deleted key, because that write may be
+    /// the start of an earlier undo. With `keeps_newer_values`, a key is restored to the value that it had when it was deleted, instead
+    /// of its value at `after`.
     Deletions { after: i64, keeps_newer_values: bool },
 }
 
@@ -45,7 +47,7 @@ pub(super) struct Contents {
 }
 
 impl Contents {
-    /// `None` for a deletion.
+    /// Returns the value and lease of `kv`, or `None` if `kv` represents a deletion.
     fn of(kv: &KeyValue) -> Option<Contents> {
         (kv.version > 0).then(|| Contents { value: kv.value.clone(), lease: kv.lease })
     }
@@ -65,8 +67,8 @@ struct KeyRecord {
     is_mistaken: bool,
     /// Whether the key's last change came from a write other than the write that is being undone.
     changed_later: bool,
-    /// The contents that this command has sent for the key. They are kept until the key's next change shows whether that write took
-    /// effect.
+    /// The contents that this command has tried to write to the key. They are kept until the key's next change shows whether that write
+    /// took effect.
     sent: Option<Option<Contents>>,
     written_at: Option<i64>,
 }
@@ -80,7 +82,7 @@ impl KeyRecord {
         self.is_mistaken |= is_mistake;
     }
 
-    /// Whether an undo could have written `contents`, with or without the key's lease.
+    /// Whether changing the key to `contents` restores its state from before the mistake, with or without its lease, as an undo would.
     fn is_put_back_by(&self, contents: &Option<Contents>) -> bool {
         let without_lease = self.before.clone().map(|before| Contents { lease: 0, ..before });
         *contents != self.current && (*contents == self.before || *contents == without_lease)
@@ -118,8 +120,9 @@ impl KeyRecord {
         }
     }
 
-    /// Whether writing the key would take it from the owner of its current lease, who may be using it as a lock or a registration. This
-    /// does not apply if the mistaken write itself attached a permanent key to a lease, because the lease would delete the key.
+    /// Whether the key is now attached to a different lease than before the mistake. Writing the key would take it from that lease's
+    /// owner, who may be using it as a lock or a registration. Returns false if the mistaken write itself attached a permanent key to
+    /// the lease, because the key would otherwise be deleted when the lease ends.
     fn belongs_to_other_lease(&self) -> bool {
         let Some(current) = self.current.as_ref().filter(|current| current.lease != 0) else { return false };
         self.before
@@ -143,13 +146,14 @@ pub(super) enum Decision {
     Write,
     /// This command has written the key.
     Written,
-    /// A later write, such as an interrupted undo, has already put the key back.
+    /// A later write, such as an interrupted undo, has already restored the key.
     AlreadyUndone,
     /// The key already equals its earlier state, because the changes since the mistaken write cancel out.
     Unchanged,
     /// The key was changed by a write that is not part of the mistake.
     Conflict,
-    /// The key is a contender for a lock or an election. Writing it would take the lock from its holder or block the next holder.
+    /// The key represents a holder or waiter of a lock or an election. Writing the key would take the lock from its holder or block the
+    /// next holder.
     Lock,
     /// The key now belongs to another lease.
     Leased,
@@ -161,7 +165,7 @@ pub(super) enum Decision {
 pub(super) struct PlannedKey {
     pub key: Bytes,
     pub decision: Decision,
-    /// `None` deletes the key.
+    /// The contents to write. `None` deletes the key.
     pub target: Option<Contents>,
     pub current: Option<Contents>,
     pub changed_at: i64,
@@ -172,7 +176,8 @@ pub(super) struct PlannedKey {
 pub(super) struct UndoLedger {
     pub mistake: Mistake,
     keys: BTreeMap<Bytes, KeyRecord>,
-    /// The first and the last revision with a change that belongs to the mistake, and the number of such revisions.
+    /// The first and the last revision that contain a change to undo. `mistaken_writes` counts the revisions that contain such a
+    /// change.
     pub mistaken_revisions: Option<RangeInclusive<i64>>,
     pub mistaken_writes: usize,
     pub includes_transaction: bool,
@@ -241,7 +246,8 @@ impl UndoLedger {
     /// Records one change of a key, and returns whether it is one of the changes to undo.
     fn apply_change(&mut self, revision: i64, is_suspect: bool, kv: &KeyValue, previous: Option<Contents>) -> bool {
         let (contents, known) = (Contents::of(kv), self.keys.get(&kv.key));
-        // After `observe`, the ledger can be ahead of the history.
+        // Skip a change that the ledger already reflects. `observe` reads the current keys, so it can move the ledger ahead of the
+        // change history.
         if known.is_some_and(|record| revision <= record.changed_at) {
             return false;
         }
@@ -260,12 +266,12 @@ impl UndoLedger {
         let new_record = || KeyRecord { before: previous.clone(), ..KeyRecord::default() };
         let record = self.keys.entry(kv.key.clone()).or_insert_with(new_record);
         if is_mistake && record.changed_later && keeps_newer_value {
-            // A valid write preceded this mistaken deletion, so restore the value of that write.
+            // A valid write changed the key before this mistaken deletion, so restore the value from that write.
             self.newer_values += usize::from(is_open_ended && record.before != previous);
             record.before = previous;
         }
-        // If the range to undo is open-ended, a deletion is not evidence of an earlier undo, because an application may have consumed a
-        // key that the first write created.
+        // If the undo has no end revision, a deletion is not evidence of an earlier undo attempt. The mistaken write may have created
+        // the key, and an application may have consumed and deleted it.
         let is_put_back = record.is_put_back_by(&contents) && (contents.is_some() || !is_open_ended);
         if is_mistake {
             self.undo_began_at = None;
@@ -284,8 +290,8 @@ impl UndoLedger {
         self.keys.contains_key(key)
     }
 
-    /// Updates the ledger across a gap in the change history. `existing` contains those of the ledger's keys that existed at `revision`
-    /// or later.
+    /// Updates the ledger from the current keys when part of the change history is unavailable. `existing` contains the tracked keys
+    /// that were found by reads at `revision` or later.
     pub fn observe(&mut self, existing: &BTreeMap<Bytes, KeyValue>, revision: i64) {
         for (key, record) in &mut self.keys {
             let found = existing.get(key);
@@ -293,14 +299,16 @@ impl UndoLedger {
             if contents != record.current || found.is_some_and(|kv| kv.mod_revision != record.changed_at) {
                 record.change(found.map_or(revision, |kv| kv.mod_revision), contents, false);
             } else if found.is_none() {
-                // A deletion from before a restore can have a revision that this cluster has not reached.
+                // Cap the recorded revision. A deletion that happened before a restore can have a revision that the restored cluster
+                // has not reached yet.
                 record.changed_at = record.changed_at.min(revision);
             }
         }
     }
 
-    /// Returns the revision up to which `--overwrite` without a value replaces later changes. The limit is the start of any earlier
-    /// undo attempt, so that repeating the command never overwrites a write that followed that attempt.
+    /// Returns the last revision whose changes `--overwrite` replaces when the flag has no value. This is the current revision or, if
+    /// an earlier undo attempt exists, the revision just before that attempt. A repeated command therefore never overwrites a write
+    /// that followed the earlier attempt.
     pub fn default_overwrite_limit(&self, current_revision: i64) -> i64 {
         self.undo_began_at.map_or(current_revision, |revision| current_revision.min(revision - 1))
     }

@@ -34,7 +34,8 @@ use crate::invocation::Invocation;
 use crate::options::WritePolicy;
 use crate::usage::UsageError;
 
-/// A target time whose uncertainty exceeds this causes a warning, as in a restore.
+/// A warning is printed if the mapping from a target time to a revision is more uncertain than this. A restore prints the same kind of
+/// warning.
 const UNCERTAINTY_WARNING_US: u64 = 2_000_000;
 
 #[derive(Args, Clone, Debug)]
@@ -50,20 +51,20 @@ pub struct UndoArgs {
     #[arg(long, value_name = "REVISION", value_parser = text::parse_revision)]
     to_revision: Option<i64>,
     /// Like --to-revision, for a time such as 2027-01-31T12:00:00Z
-    // A duration is not accepted, because a repeated command would then select other writes.
+    // A relative duration is not accepted, because it would select different writes each time the command is repeated.
     #[arg(long, value_name = "TIME", value_parser = text::parse_time)]
     to_time: Option<Timestamp>,
     /// Undo all changes after --to-revision or --to-time, up to this revision or time
     #[arg(long, value_name = "REVISION|TIME", conflicts_with = "revision", value_parser = text::parse_point)]
     until: Option<Point>,
-    /// Undo only the deletions in the range, and keep the other writes between them
+    /// Undo only the deletions in the range, and keep all other writes
     #[arg(long)]
     only_deletions: bool,
     /// Also overwrite keys that changed after the mistake, if they changed no later than this revision [default: now, or the start of
     /// an earlier attempt]
     #[arg(long, value_name = "REVISION", num_args = 0..=1, require_equals = true, value_parser = text::parse_revision)]
     overwrite: Option<Option<i64>>,
-    /// Bring back keys whose lease has ended, as permanent keys
+    /// Restore keys whose lease has ended, as permanent keys
     #[arg(long)]
     without_lease: bool,
     /// Print the preview and write nothing
@@ -78,7 +79,7 @@ pub struct UndoArgs {
     /// Write at most this many keys in one transaction
     #[arg(long, value_name = "COUNT", default_value_t = 16_384, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     batch_keys: u32,
-    /// Save the changes to this file, or read them from it if it exists, so that the undo can resume after a compaction
+    /// Save the changes to this file, so that the undo can resume after a compaction. If the file exists, read the changes from it
     #[arg(long, value_name = "FILE")]
     changes_file: Option<PathBuf>,
     #[command(flatten)]
@@ -87,7 +88,7 @@ pub struct UndoArgs {
     archive: ArchiveArgs,
 }
 
-/// Marks the error of an undo that has written some of its keys.
+/// Error context that indicates that the undo failed after writing some of its keys.
 #[derive(Debug, thiserror::Error)]
 #[error("the undo did not finish; remove the cause, then run the command again")]
 pub(crate) struct PartlyUndone;
@@ -202,15 +203,16 @@ impl UndoArgs {
         Ok(run)
     }
 
-    /// Reads the changes into the ledger. Fails if any of the changes to undo are unavailable. Returns the later revisions that are
-    /// unavailable.
+    /// Reads the changes into the ledger. Fails if any of the changes to undo are unavailable. Otherwise returns the ranges of later
+    /// revisions whose changes could not be read.
     async fn read_changes(
         &self,
         reader: &mut ChangeReader<'_>,
         mistake: &Mistake,
         search: &mut MistakeSearch,
     ) -> Result<Vec<RangeInclusive<i64>>> {
-        // The dataset ID in the history's name can change between two attempts, when the first backup assigns it.
+        // Omit the dataset ID from the backup history's name. The first backup assigns that ID, so it can change between two attempts
+        // of the undo.
         let history = format!("{:x}-{}", reader.history.cluster_id, reader.history.incarnation);
         let query = ChangeQuery { history, first_revision: mistake.first_revision(), ..reader.query() };
         let loaded = self.changes_file.as_ref().map(|path| saved::load(path, &query)).transpose()?.flatten();
@@ -286,8 +288,8 @@ impl UndoArgs {
         let failed_call = result.as_ref().err().and_then(|error| error.downcast_ref::<quorate_client::Error>());
         let (outcome, reason) =
             (failed_call.map(quorate_client::Error::outcome), failed_call.map(quorate_client::Error::reason));
-        // A transaction that waits for a lock can time out with an unknown outcome, but the history has since shown whether it was
-        // applied.
+        // A transaction that waits for a locked key can time out with an unknown outcome. That case does not count as unknown here,
+        // because the change history has since shown whether the transaction was applied.
         let is_unknown = outcome == Some(Outcome::Unknown) && reason != Some(Reason::KeyLocked);
         let mut printed = Ok(());
         if !is_unknown && !run.has_uncounted_writes {

@@ -11,7 +11,7 @@ use crate::output::{base64, hex};
 /// Without `--all`, the text lists this many keys of each kind.
 const LISTED_KEYS: usize = 10;
 
-/// The decisions that leave a key different from its earlier state, each with its name in JSON and its heading.
+/// The decisions for which the undo does not restore a key. Each entry also has the decision's JSON field name and its text heading.
 const KEPT: [(Decision, &str, &str); 4] = [
     (Decision::Conflict, "conflicts", "Conflicts, kept because a write outside the mistake changed them"),
     (Decision::Lock, "locks", "Skipped because they belong to a lock or an election"),
@@ -78,7 +78,7 @@ fn kept_json(plan: &[PlannedKey]) -> Value {
     json
 }
 
-/// A sentence about the kept keys, with a leading space. Empty if every key was restored.
+/// Returns a sentence about the keys that were not restored, with a leading space. The result is empty if every key was restored.
 fn kept_summary(plan: &[PlannedKey]) -> String {
     match KEPT.iter().map(|(decision, ..)| with_decision(plan, *decision).count()).sum() {
         0 => String::new(),
@@ -133,7 +133,8 @@ pub(super) fn preview_json(run: &UndoRun, plan: &[PlannedKey]) -> Value {
     json
 }
 
-/// `previewed` and `plan` are the decisions before and after the writes, for the same keys.
+/// Formats the result of an undo. `previewed` holds the decision for each key before the writes, and `plan` holds the decisions for the
+/// same keys afterwards.
 pub(super) fn result(
     run: &UndoRun,
     previewed: &[PlannedKey],

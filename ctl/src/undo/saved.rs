@@ -1,6 +1,6 @@
 //! The file written by `undo --changes-file`, which lets an undo continue after the cluster has compacted the revisions to undo.
 //!
-//! It has two lines: the query, and one page with all of its changes.
+//! The file has two lines. The first is the change query, and the second is a single page with all changes that match the query.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Write};
@@ -29,7 +29,8 @@ pub(super) fn load(path: &Path, query: &ChangeQuery) -> Result<Option<ChangePage
     page.map(Some).ok_or_else(|| UsageError::new(message).into())
 }
 
-/// The file appears only when it is complete and durable. It contains values, so only its owner may read it.
+/// Writes the changes file. The file appears at `path` only when it is complete and durable. It contains the keys' values, so only its
+/// owner may read it.
 pub(super) fn store(path: &Path, query: &ChangeQuery, page: &ChangePage) -> Result<()> {
     let write = || {
         let path = std::path::absolute(path)?;

@@ -1,8 +1,8 @@
 //! Chooses the changes to undo if the user knows only the last good revision or time. This module does no I/O.
 //!
-//! The next write after that point may be the mistake, or it may be ordinary traffic that preceded a mistaken deletion. Each
-//! possibility is tracked in its own ledger, and the ledger that covers more keys is chosen. On a tie the deletions are chosen, because
-//! undoing them replaces no existing value.
+//! The mistake may be the first write after that point. Alternatively, that write may be ordinary traffic, and the mistake is a later
+//! deletion. Each possibility is tracked in its own ledger (a record of the affected keys), and the ledger that covers more keys is
+//! chosen. On a tie the deletions are chosen, because undoing them replaces no existing value.
 
 use quorate_proto::quorate::v1::RevisionChanges;
 
@@ -39,8 +39,9 @@ impl MistakeSearch {
     /// Returns the final ledger for the changes that were chosen to be undone.
     pub fn finish(self) -> UndoLedger {
         let next_write = &self.ledger;
-        // A repeated command must not select deletions that were made after its first attempt. A single key that returns to its earlier
-        // value is not evidence of an attempt, because ordinary traffic does that too.
+        // Find the start of any earlier undo attempt, because a repeated command must not select deletions made after that attempt. A
+        // mistake that changed only one key gives no evidence of an attempt, because ordinary traffic can also return a key to its
+        // earlier value.
         let attempted_at = next_write.undo_began_at.filter(|_| next_write.mistaken_keys() > 1);
         let deletions = self.deletions.filter(|deletions| {
             let first = deletions.mistaken_revisions.as_ref().map(|revisions| *revisions.start());

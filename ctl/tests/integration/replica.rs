@@ -81,7 +81,7 @@ impl Site {
     /// Checks that the command exits with 1 and that its output has `expected`.
     #[track_caller]
     fn fail(&self, words: &str, expected: &str) {
-        // A follower that misses the expected error would run forever.
+        // Enforce a time limit, because a follower that does not hit the expected error would run forever.
         let mut child = self.command(words).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let started = Instant::now();
         while child.try_wait().unwrap().is_none() && started.elapsed() < LONG {
@@ -124,7 +124,7 @@ impl Application {
         let endpoints: Vec<String> = sites.iter().flat_map(|site| site.cluster.endpoints()).collect();
         let config = ClientConfig { endpoints, ..ClientConfig::from_secret(&sites[0].secret) };
         let client = Client::connect(config.clone()).await.unwrap().with_timeout(LONG);
-        // The watch has a client of its own, so that the writer's failures do not move it to the other site.
+        // The watch uses its own client, so that a failed write does not switch the watch to the other site.
         let watcher = Client::connect(config).await.unwrap().watch("count").await.unwrap();
         let (lock, is_stopped) = (client.lock("lock", LONG).await.unwrap(), Arc::new(AtomicBool::new(false)));
         let stop = is_stopped.clone();
@@ -196,7 +196,7 @@ async fn a_writer_a_watch_and_a_lock_survive_a_switchover_and_a_switchback() {
     application.expect_progress().await;
     drop(follower);
 
-    // An interrupted switchover can be cancelled, and its token is then useless.
+    // An interrupted switchover can be cancelled, after which its token is no longer valid.
     let token =
         a.succeed(&format!("replica demote --successor={}", b.status()["replica_id"].as_str().unwrap()))["token"]
             .clone();
@@ -239,7 +239,7 @@ async fn a_replica_fills_a_log_gap_from_the_archive_and_can_then_fail_over() {
     b.fail("replica failover", "at least 50 revisions");
     drop((follower, archiver));
 
-    // After a restart, the member has only the end of its log.
+    // After a restart, the source member retains only its most recent log entries, so the replica cannot catch up from it.
     a.cluster.members[0].kill();
     a.cluster.members[0].start();
     a.cluster.members[0].wait_ready();
@@ -275,8 +275,8 @@ async fn ten_switchovers_lose_nothing_while_commands_followers_and_members_are_k
         let (watched, role) = [(old, "fenced"), (new, "primary"), (old, "replica")][round % 3];
         let command = sites[new].spawn(&format!("replica switchover --timeout=90s {}", sites[old].as_source()));
         wait_for("a step of the switchover", || {
-            // If the successor is a primary, and the source is still a primary when it is checked afterwards, both accepted writes at
-            // the same time.
+            // Read the successor's role first and the source's role second. If both reads return "primary", the two clusters accepted
+            // writes at the same time.
             let roles = [new, old].map(|site| sites[site].status()["role"].clone());
             assert_ne!(roles, ["primary", "primary"]);
             (roles[usize::from(watched == old)] == role || roles == ["primary", "replica"]).then_some(())

@@ -1,4 +1,5 @@
-//! The libFuzzer program. libFuzzer owns the command line, so `cargo xtask fuzz` controls it through the environment.
+//! The libFuzzer program. libFuzzer parses the command line itself, so `cargo xtask fuzz` controls the program through environment
+//! variables.
 //!
 //! | `QUORATE_FUZZ_ACTION` | Effect |
 //! |---|---|

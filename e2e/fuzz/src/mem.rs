@@ -65,7 +65,8 @@ impl Disk for MemDisk {
         Ok(())
     }
     fn close(&mut self, _: FileId) {}
-    /// Handles refer to files by name, so open handles are renamed too. The log relies on this only for new segments.
+    /// Renames a file. Handles refer to files by name, so the names in open handles are updated too. The log renames an open file only
+    /// when it creates a segment.
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
         let content = self.files.remove(from).ok_or(io::ErrorKind::NotFound)?;
         self.files.insert(to.to_owned(), content);

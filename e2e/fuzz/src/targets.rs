@@ -1,5 +1,5 @@
-//! The fuzz targets and the properties that they check. Where a checksum would reject every mutation, the target recomputes it first, so
-//! that the input reaches the decoder.
+//! The fuzz targets and the properties that they check. If a checksum would reject every mutated input, the target first recomputes the
+//! checksum, so that the input reaches the decoder.
 
 use std::sync::OnceLock;
 
@@ -158,7 +158,7 @@ fn register_records(data: &[u8]) {
 
 const REGISTER_OWNER: RegisterOwner = RegisterOwner { cluster_id: 1, member_id: 2, salt: 3 };
 
-/// Builds the directory of a replica with two registers. Returns the disk and the number of registers.
+/// Builds the directory of a register replica that stores two registers. Returns the disk and the number of registers.
 fn registers() -> (MemDisk, usize) {
     let mut durable_replica = DurableReplica::open(MemDisk::default(), REGISTER_OWNER, 1 << 20, true)
         .expect("the in-memory disk does not fail");
@@ -180,7 +180,7 @@ fn register_file(data: &[u8]) {
     }
 }
 
-/// Corrupts the log without fixing checksums. It must either fail to open or have its original contents.
+/// Corrupts the log without fixing checksums. The log must either fail to open or open with its original contents.
 fn log_directory(data: &[u8]) {
     BASE.with(|(disk, held)| {
         if let Ok((_, found)) = Log::open(damaged(disk, data), options(3), Some(&ID)) {

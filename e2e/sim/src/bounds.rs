@@ -10,17 +10,21 @@ const CHECK_INTERVAL_US: u64 = 250_000;
 /// The longest allowed gap between acknowledged writes while no fault is active: ten election timeouts plus one client timeout.
 const OUTAGE_US: u64 = 10 * 300_000 + 1_500_000;
 const OUTAGE_MIXED_US: u64 = 10 * 600_000 + 1_500_000;
-/// Window over which term growth is measured. With pre-vote, a term starts only if a majority would vote for the candidate.
+/// The time window over which the number of new terms is measured. With pre-vote, a term starts only if a majority would vote for the
+/// candidate.
 const TERM_WINDOW_US: u64 = 10_000_000;
-/// A member cannot start a new term until its vote in the previous term is durable, which limits the rate.
+/// The maximum number of new terms in one window. The rate is limited because a member cannot start a new term until its vote in the
+/// previous term is durable.
 const TERMS_PER_WINDOW: u64 = 60;
-/// An oversized log must have been compacted by the time this many further checkpoints have completed.
+/// Once a log exceeds its size limit, it must be compacted within this many checkpoints.
 const CUTS_MISSED_MAX: u64 = 3;
-/// Allowance for segments without live entries: the active segment, a spare, and segments awaiting deletion.
+/// The number of extra log segments allowed beyond those with live entries. It covers the active segment, a spare, and segments
+/// awaiting deletion.
 const EXTRA_SEGMENTS: u64 = 8;
 /// Every batch occupies at least one block.
 const BLOCK_BYTES: u64 = 4096;
-/// Allowance for batches without entries (terms, votes, markers) between two log compactions.
+/// The number of log batches without entries that are allowed between two log compactions. Such batches hold only terms, votes or
+/// markers.
 const OTHER_BATCHES: u64 = 400;
 
 impl World {
@@ -42,7 +46,8 @@ impl World {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         let Some(process) = member.process.as_mut() else { return Ok(()) };
         let status = process.member.node().status();
-        // Entries after the checkpoint must stay in the log. Earlier entries are retained only for slow followers.
+        // Count only the retained entries that the checkpoint covers, which are kept for slow followers. Entries after the checkpoint
+        // must stay in the log, so the limit does not apply to them.
         let kept = member.storage.engine.0.index.min(status.durable).saturating_sub(status.compacted);
         let limit = shape.keep_entries + shape.keep_entries / 8 + shape.persist_every + 2;
         // A snapshot transfer can start and finish between two checks, and it delays compaction while it runs.
@@ -51,14 +56,15 @@ impl World {
             has_sent || status.progress.iter().any(|peer| peer.is_snapshotting) || process.installing.is_some();
         let persisted = member.storage.engine.0.index;
         let is_over = kept > limit && !is_sending;
-        // The log is compacted only at the next checkpoint.
+        // Allow the log to stay over the limit for a few checkpoints, because it is compacted only when a checkpoint completes.
         process.over_since = is_over.then(|| process.over_since.unwrap_or(persisted));
         let due = process.over_since.map(|since| since + CUTS_MISSED_MAX * shape.persist_every);
         hold!(
             due.is_none_or(|due| persisted < due),
             "I17 {id} retains {kept} log entries that its checkpoint covers; the limit is {limit}"
         );
-        // Entries appended as leader are excluded, because the limit on uncommitted entries already bounds them.
+        // Exclude the entries that this member appended while it was leader, because the limit on uncommitted entries already bounds
+        // them.
         let followed = process.to_write.iter().filter(|(seq, _)| *seq > process.led_upto);
         let waiting: usize = followed.map(|(_, record)| record_bytes(record)).sum();
         let largest = process.member.node().entries().map(Entry::size_bytes).max().unwrap_or_default();

@@ -1,8 +1,8 @@
 //! Simulated clients. Each has one call in flight at a time, caches the leader's ID, and learns about the cluster only from responses.
 //!
-//! Every call is recorded in a history that is checked at the end of the run. The consistency level of a read is checked at
-//! once (`levels`). A client with a session retries a write whose outcome is unknown, and the write must still be executed only
-//! once.
+//! Every call is recorded in a history that is checked at the end of the run. Each read is also checked against its consistency level
+//! as soon as it returns (see `levels`). A client with a session retries a write whose outcome is unknown, and the write must still be
+//! executed only once.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ const IGNORED_CLIENT: u64 = 1_000;
 const SENT_AGAIN_MAX: u64 = 4;
 /// The TTL of a client's session in seconds, which is longer than any run.
 const SESSION_TTL: i64 = 1_000_000;
-/// Revisions kept by a compaction.
+/// The number of recent revisions that a compaction keeps.
 const KEPT_REVISIONS: i64 = 20;
 
 /// Identifies one client call by the number of its request token.
@@ -45,7 +45,8 @@ pub(crate) struct Client {
     leader_hint: Option<MemberId>,
     /// The key and mod revision that the client last saw, which its next compare-and-set expects.
     seen: Option<(String, i64)>,
-    /// The log index of the client's session token, and the revision at that index.
+    /// The log index in the client's session token, which marks the newest state that the client has seen, and the revision at that
+    /// index.
     pub(crate) newest: (Index, i64),
     /// Whether the client's session is open.
     has_session: bool,
@@ -83,7 +84,7 @@ pub struct Calls {
     open: BTreeMap<Ticket, OpenCall>,
     /// The time of each acknowledged write, and the highest revision acknowledged by that time.
     acknowledged: Vec<(u64, i64)>,
-    /// Authentication may be enabled during this run. See [`World::as_system`].
+    /// Whether authentication may be enabled during this run. See [`World::as_system`].
     pub(crate) has_users: bool,
     pub(crate) unreported: UnreportedWrites,
 }
@@ -141,7 +142,8 @@ fn session_of(client: u64) -> i64 {
 }
 
 impl World {
-    /// Wraps the command of a client without a login, so that it passes the permission checks.
+    /// Marks a command as sent by the system if this run may enable authentication. The command then passes the permission checks
+    /// without a login.
     pub(crate) fn as_system(&self, command: Command) -> Command {
         if self.calls.has_users { command.on_behalf_of(Caller::System) } else { command }
     }
@@ -150,14 +152,15 @@ impl World {
         self.clients.get_mut(usize::try_from(client).ok()?)
     }
 
-    /// Starts a client's next call. It goes to the member that the client believes to be the leader, or else to any member.
+    /// Starts a client's next call. The call is sent to the member that the client believes to be the leader, or else to any member.
     pub(crate) fn client(&mut self, client: u64) -> Result<(), SimViolation> {
         if self.clients_stopped {
             return Ok(());
         }
         let mut up = self.up();
         if up.iter().any(|id| self.config().contains(*id)) && !self.rng.chance(50) {
-            // Clients find members through discovery, which is occasionally out of date.
+            // Usually choose only among current members. Skipping this filter occasionally simulates service discovery that is out of
+            // date.
             up.retain(|id| self.oracle.config.contains(*id));
         }
         self.values += 1;
@@ -215,7 +218,7 @@ impl World {
         self.propose(ticket, target).map(|()| ticket)
     }
 
-    /// Starts a read at the requested consistency level, using the member's own rules.
+    /// Starts a read at the requested consistency level. The production member code decides when to serve the read.
     fn read(&mut self, client: u64, ticket: Ticket, call: Call, leader: MemberId) -> Result<(), SimViolation> {
         let (level, pending_replies) = self.draw_level(client);
         let is_latest = matches!(level, ReadLevel::Latest(_));
@@ -226,7 +229,7 @@ impl World {
         }
         let mut up = self.up();
         if up.iter().any(|id| self.config().contains(*id)) {
-            // A member that has not learned of its removal would wait for a leader until the timeout.
+            // Exclude removed members. A member that has not learned of its removal would wait for a leader until the timeout.
             up.retain(|id| self.oracle.config.contains(*id));
         }
         let target = if is_latest { leader } else { self.rng.pick(&up).copied().unwrap_or(leader) };
@@ -260,7 +263,8 @@ impl World {
         }
     }
 
-    /// Opens a client's session. The request is refused until the cluster version supports leases, and also while the store is full.
+    /// Opens a client's session. The cluster refuses the request if its cluster version does not support leases yet, or if the store is
+    /// full.
     fn open_session(&mut self, client: u64, target: MemberId) -> Result<(), SimViolation> {
         let token = self.token();
         self.ask(target, token, TokenPurpose::Session(client));
@@ -362,7 +366,7 @@ impl World {
         }
         let revision = applied.revision();
         match applied.into_answer() {
-            // A lock client uses its lease as its session.
+            // A lock client uses its lease as its session, so this error is expected once that lease has ended.
             Err(StateError::SessionNotFound) if client >= LOCKERS => {
                 self.not_executed(ticket);
                 Ok(())
@@ -384,7 +388,7 @@ impl World {
                 self.answered(id, ticket, answer);
                 Ok(())
             }
-            // The history treats a rolled-back write as refused, so no read may show it.
+            // Record a rolled-back write as refused in the call history, so that the history check fails if any read returns its value.
             Err(StateError::RolledBack) => {
                 self.check_rolled_back(id, &call, revision)?;
                 self.count("writes rolled back");
@@ -395,8 +399,8 @@ impl World {
         }
     }
 
-    /// Checks invariant I10: if a put was rolled back at `revision`, no attempt of that put has taken effect. Each put has a unique
-    /// value.
+    /// Checks invariant I10: if a put is reported as rolled back at `revision`, no attempt of that put took effect up to that revision.
+    /// Each put has a unique value, which identifies its attempts in the store.
     fn check_rolled_back(&mut self, id: MemberId, call: &Call, revision: Option<i64>) -> Result<(), SimViolation> {
         let (Call::Put { key, value }, Some(process)) = (call, self.process(id)) else { return Ok(()) };
         let versions = process.machine.view().versions();
@@ -407,7 +411,7 @@ impl World {
         Ok(())
     }
 
-    /// Answers the reads whose index this member has applied.
+    /// Answers the waiting reads whose read index this member has applied.
     pub(crate) fn answer_reads(&mut self, id: MemberId) -> Result<(), SimViolation> {
         loop {
             let Some(process) = self.process(id) else { return Ok(()) };

@@ -124,8 +124,8 @@ enum Fault {
     Lie,
     CopyVolume,
     OldCopy,
-    /// Removes the tail of a member's log but keeps the data directory's identity, so that the peers' identity check cannot detect the
-    /// loss.
+    /// Removes the tail of a member's log but keeps the data directory's identity. The peers' identity check therefore cannot detect
+    /// the loss.
     ForgetTail,
     LostVolume,
     Twin,
@@ -155,7 +155,7 @@ enum Fault {
     BadChange,
 }
 
-/// The fault classes that a run over many seeds must trigger at least once.
+/// The fault classes. A run over many seeds must trigger each class at least once.
 pub const CLASSES: [&str; 81] = [
     "lost messages",
     "duplicated messages",
@@ -368,7 +368,7 @@ pub struct Faults {
     weights: Vec<(Fault, u64)>,
     profile: Profile,
     pub until: u64,
-    /// Members whose disk was filled.
+    /// Members whose disks were filled by an injected fault.
     full: Vec<MemberId>,
     /// Sequence numbers of faults to skip. Skipping a fault does not change the others.
     skip: BTreeSet<u64>,
@@ -423,8 +423,9 @@ impl Faults {
         let Some(one) = rng.pick(&up).copied() else { return Ok(()) };
         // Bias faults toward the leader.
         let target = world.leader().filter(|_| rng.chance(400)).unwrap_or(one);
-        // A member with a corrupt disk will not restart. If the leader removed another voter before noticing, every quorum could require
-        // the failed member, and the cluster would correctly be unable to elect a leader.
+        // Do not shrink the voter set while a voter has a corrupt disk, because that voter will never restart. If the leader removed
+        // another voter before detecting the failure, every quorum could require the failed voter. The cluster would then be unable to
+        // elect a leader, which is correct behavior.
         let shrinks = matches!(
             fault,
             Fault::Demote | Fault::Remove | Fault::Swap | Fault::JointCut | Fault::BadChange | Fault::LostChange
@@ -476,7 +477,7 @@ impl Faults {
                 }
             }
             Fault::Bridge => {
-                // Every member can reach only the target.
+                // Cut every link that does not involve the target, so that the other members can reach only the target.
                 world.count("bridge");
                 for a in &ids {
                     for b in &ids {
@@ -629,7 +630,8 @@ impl Faults {
                 }
             }
             Fault::Twin => {
-                // The volume is copied while the original member is down, and the original starts before its duplicate.
+                // `start_twin` needs a copy of the volume from the member's previous boot. If there is none, copy the volume and
+                // restart the original member before starting the duplicate.
                 if !world.start_twin(target)? {
                     world.copy_volume(target);
                     world.crash(target, false)?;
@@ -770,10 +772,12 @@ impl Faults {
                 if let (Some(new), Some(old)) = (rng.pick(&learners).copied(), rng.pick(&others).copied()) {
                     world.count("joint and cut");
                     if world.shape.leases.is_some() {
-                        // Slow the leader's clock, so that the outgoing voters' lease grants expire as early as possible relative to it.
+                        // Slow the leader's clock, so that the outgoing voters' lease grants expire as early as possible relative to
+                        // the leader's clock.
                         world.set_clock_rate(leader, LEASE_RATES[0]);
                     }
-                    // Cut the links first: replicating the entry would count as leader contact for the outgoing voters.
+                    // Cut the links before proposing the change. Otherwise the outgoing voters would receive the configuration entry
+                    // and count it as contact with the leader.
                     for peer in others {
                         world.net.cut(leader, peer);
                         world.net.cut(peer, leader);
@@ -811,8 +815,8 @@ fn bad_change(world: &mut World, leader: MemberId, rng: &mut Rng) -> Result<(), 
         2 => {
             let members: Vec<MemberId> = config.members.keys().copied().collect();
             let Some(id) = rng.pick(&members) else { return Ok(()) };
-            // The entry that removes this ID may still be uncommitted. The leader may then no longer list the ID as a member, but must
-            // still refuse to reuse it.
+            // Try to add a member ID that is already in use. If an uncommitted entry removes this ID, the leader may no longer list it
+            // as a member, but the leader must still refuse to reuse it.
             world.change_wrongly(leader, None, World::add_learner(*id))
         }
         _ => {

@@ -28,7 +28,7 @@ pub(crate) struct Fed {
 }
 
 impl World {
-    /// Checks that an outgoing append does not resend entries too often.
+    /// Checks whether an outgoing append resends entries, and fails if the leader has resent entries to this follower too often.
     pub(crate) fn check_fed(&mut self, from: MemberId, to: MemberId, msg: &Msg) -> Result<(), SimViolation> {
         let Msg::Append { term, entries, .. } = msg else { return Ok(()) };
         let (Some(calm_since), false) = (self.calm_since, entries.is_empty()) else { return Ok(()) };

@@ -1,10 +1,10 @@
 //! Simulates a log that loses acknowledged entries while the data directory keeps its identity, so that the peers' identity check
 //! cannot detect the loss.
 //!
-//! The volume is rolled back to a copy taken since the member last started. The leader detects from the member's responses that the
-//! member's log is too short and notifies the member, which then halts permanently before it can vote. The product guarantees nothing
-//! beyond that. Therefore no other fault is injected until the member is notified, and if an election starts anyway, the member is
-//! treated as replaced.
+//! The volume is rolled back to a copy taken since the member last started. The leader detects from the member's responses that the log
+//! is too short, and notifies the member. The member then halts permanently before it can vote. Quorate guarantees nothing beyond this
+//! sequence, so no other fault is injected until the member is notified. If an election starts before the notification, the simulator
+//! treats the member as replaced.
 
 use quorate_raft::types::{Index, MemberId};
 
@@ -60,7 +60,7 @@ impl World {
         self.members.values().any(|member| member.forgot.is_some() && !member.is_dead)
     }
 
-    /// Halts the member that lost log entries when an election starts, because a new leader cannot detect the loss.
+    /// Halts the member that lost log entries. This is called when an election starts, because a new leader cannot detect the loss.
     pub(crate) fn give_up_forgetful(&mut self) {
         let forgetful = self.members.iter().find(|(_, member)| member.forgot.is_some() && !member.is_dead);
         if let Some(id) = forgetful.map(|(id, _)| *id) {

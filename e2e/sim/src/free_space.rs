@@ -1,4 +1,4 @@
-//! Checks that the leader rejects writes that grow the store while no majority has free disk space.
+//! Checks that the leader rejects writes that grow the store unless a majority of members has free disk space.
 //!
 //! The production code in `quorate_member::disk_space` makes the decision. Each member measures its simulated volume, and the oracle
 //! inspects the disks independently.
@@ -24,7 +24,8 @@ impl World {
         // to do here.
         let Ok(space) = process.log.space() else { return Ok(()) };
         if !space.is_low {
-            // Small segments are created and deleted often, so a volume near the threshold can cross it repeatedly.
+            // Restart the low-space timer. Small segments are created and deleted often, so a volume near the threshold can cross it
+            // repeatedly.
             process.low_since = None;
         }
         let mut versions = PeerVersions::default();
@@ -38,8 +39,8 @@ impl World {
         self.check_lease_expiry(id)
     }
 
-    /// Checks entries that a leader appends. They must not grow the store if the leader has had time to learn that its own volume is nearly
-    /// full, or that no majority has free space.
+    /// Checks the entries that a leader appends. An entry must not grow the store if the leader's own volume is nearly full, or if no
+    /// majority has free space. The check applies only once the leader has had time to learn of the shortage.
     pub(crate) fn check_growth(&mut self, id: MemberId, entries: &[Entry]) -> Result<(), SimViolation> {
         let now = self.now;
         let is_known = |since: Option<u64>| since.is_some_and(|since| since + KNOWN_US <= now);
@@ -74,7 +75,7 @@ impl World {
         Ok(())
     }
 
-    /// Measures the volumes independently of the members.
+    /// Measures the free space of each volume directly, without relying on the members' reports.
     pub(crate) fn measure_volumes(&mut self) {
         let now = self.now;
         self.net_calm_since = self.net.is_calm(now).then(|| self.net_calm_since.unwrap_or(now));

@@ -1,7 +1,7 @@
 //! Checks member identity against stale, cloned, empty and swapped data directories (I14).
 //!
-//! The rule under test is the production code, `quorate_member::check_identity`. A copy is installed only when every other member can
-//! detect it, because the product makes no guarantee about a copy that is indistinguishable from the original.
+//! The check under test is the production function `quorate_member::check_identity`. A member is restarted on a copy of its volume only
+//! if every other member can detect the copy. Quorate makes no guarantee about a copy that is indistinguishable from the original.
 
 use quorate_log::Boot;
 use quorate_member::check_identity;
@@ -16,7 +16,8 @@ const COPIES_MAX: usize = 3;
 impl World {
     /// Whether `to` accepts messages from this boot of `from`.
     pub(crate) fn admits(&mut self, to: MemberId, from: MemberId, boot: Boot) -> Result<bool, SimViolation> {
-        // A connection from an earlier boot is rejected by its generation alone.
+        // Fetch the sender's boot lineage only if `boot` is its current boot. A connection from an earlier boot is rejected by its
+        // generation number alone, so it needs no lineage.
         let before = self.members.get(&from).and_then(|member| member.process.as_ref());
         let before = before.filter(|process| process.boot == boot).map(|process| *process.log.lineage());
         let before = before.unwrap_or_default();
@@ -72,7 +73,7 @@ impl World {
         let seed = self.rng.next_u64();
         let Some(member) = self.members.get_mut(&id).filter(|member| member.lost.is_none()) else { return };
         let Some(process) = member.process.as_ref() else { return };
-        // The copy may include writes that are still in flight.
+        // The copy may include writes that are not durable yet, so use the higher of the durable and in-memory last indexes.
         let status = process.member.node().status();
         let last_index = member.durable.last_index().max(status.last_index);
         let needs_others = status.committed_config.config.voters.iter().any(|voter| *voter != id)
@@ -85,7 +86,8 @@ impl World {
         }
     }
 
-    /// Whether every other live member has seen a newer start of `id`, and would therefore reject a start with this generation.
+    /// Whether every other live member has seen `id` start with at least this generation (boot count), and would therefore reject a new
+    /// start with this generation.
     fn all_know_better(&self, id: MemberId, generation: u64) -> bool {
         let knows = |seen: Option<&Boot>| seen.is_some_and(|seen| seen.generation >= generation);
         let others = self.members.iter().filter(|(other, member)| **other != id && !member.is_dead);
@@ -96,7 +98,7 @@ impl World {
     /// skipped: such a member elects itself without contacting a peer, so the rollback cannot be detected.
     pub fn restore_copy(&mut self, id: MemberId) -> Result<bool, SimViolation> {
         let Some(copy) = self.members.get(&id).and_then(|member| member.copies.first()) else { return Ok(false) };
-        // The next boot increments the generation.
+        // Add 1, because starting from the copy increments its generation (boot count).
         if !copy.needs_others || !self.all_know_better(id, copy.generation + 1) {
             return Ok(false);
         }
@@ -109,8 +111,9 @@ impl World {
 
     /// Restarts a member with its old ID on an empty disk, and returns whether it did.
     pub fn lose_volume(&mut self, id: MemberId) -> Result<bool, SimViolation> {
-        // A new directory has generation 1 when created and 2 when opened. A member that bootstrapped the cluster alone would bootstrap
-        // again without contacting a peer. The node prevents that with `--await-activation`, which is not simulated.
+        // An empty disk starts with generation 2: a new data directory has generation 1, and opening it adds 1. Skip a member that
+        // bootstrapped the cluster alone, because it would bootstrap again without contacting a peer. A real node prevents that with
+        // `--await-activation`, which is not simulated.
         let founded = self.members.get(&id).is_some_and(|member| member.storage.founded_alone());
         if founded || !self.all_know_better(id, 2) {
             return Ok(false);
@@ -134,7 +137,8 @@ impl World {
         self.schedule_restart(id, back);
     }
 
-    /// Starts a duplicate process from a copy taken during the previous boot. Every peer must reject it.
+    /// Starts a duplicate of a running member from a volume copy taken during that member's previous boot. Every peer must reject the
+    /// duplicate.
     pub fn start_twin(&mut self, id: MemberId) -> Result<bool, SimViolation> {
         let nonce = self.rng.next_u64();
         let Some(member) = self.members.get_mut(&id).filter(|member| member.lost.is_none()) else { return Ok(false) };

@@ -10,7 +10,7 @@ use quorate_raft::types::MemberId;
 use crate::oracle::SimViolation;
 use crate::world::{World, WorldEvent};
 
-/// The inputs that wait for a driver, by priority.
+/// The queued inputs of a member's driver, grouped by priority.
 #[derive(Default, Debug)]
 pub(crate) struct Waiting {
     urgent: VecDeque<WorldEvent>,
@@ -37,7 +37,7 @@ impl Waiting {
 }
 
 impl World {
-    /// Returns the event if its receiver can handle it at once, and otherwise queues it.
+    /// Returns the event if the receiving member can handle it at once. Otherwise queues the event and returns `None`.
     pub(crate) fn on_time(&mut self, event: WorldEvent) -> Option<WorldEvent> {
         let Some(id) = event.receiver() else { return Some(event) };
         let Some(member) = self.members.get_mut(&id) else { return Some(event) };

@@ -1,6 +1,6 @@
-//! The seed ledger, which records the seeds that were run, the commit of the Raft and log code, and the result.
+//! The seed ledger, a file that records each range of seeds that was run, the Git commit of the Raft and log code, and the result.
 //!
-//! Only rows with the same commit are summed, because a seed that passed at one commit may fail at another.
+//! Only rows with the same Git commit are summed, because a seed that passed at one commit may fail at another.
 
 use std::fmt::Write;
 
@@ -30,7 +30,7 @@ pub struct Row {
     pub speed: f64,
 }
 
-/// Totals over the rows of one commit.
+/// Totals over the ledger rows of one Git commit.
 #[derive(Clone, Copy, PartialEq, Default, Debug)]
 pub struct Total {
     pub seeds: u64,
@@ -78,7 +78,7 @@ pub fn append(ledger: &str, row: &Row) -> String {
     text
 }
 
-/// Adds up the rows of one commit. Seeds that were run twice count once.
+/// Adds up the ledger rows of one Git commit. A seed that was run twice is counted once.
 pub fn total(ledger: &str, commit: &str) -> Total {
     let mut rows: Vec<Row> = ledger.lines().filter_map(Row::parse).filter(|row| row.commit == commit).collect();
     rows.sort_by_key(|row| row.seeds);

@@ -1,7 +1,8 @@
 //! Read consistency levels: draws the level of each read and computes the oldest revision that it may return.
 //!
-//! The member under test decides when to serve a read. The simulator computes the oldest permitted revision independently, from the
-//! state that the client has already seen and from the writes acknowledged before the read's staleness limit.
+//! The member under test decides when to serve a read. The simulator independently computes the oldest revision that the read may
+//! return. That revision depends on the state that the client has already seen, and on the acknowledged writes that are older than the
+//! read's staleness limit.
 
 use quorate_member::{Consistency, ReadDefaults, ReadLevel, RequestedConsistency};
 
@@ -31,7 +32,7 @@ impl World {
         let level = draw_wish(&mut self.rng, newest.0).level(ReadDefaults::default());
         let seen_at = |from| if from > 0 { newest.1 } else { 1 };
         let pending_replies = match level {
-            // The linearizability check at the end of the run covers these reads.
+            // Accept any revision here, because the linearizability check at the end of the run covers these reads.
             ReadLevel::Latest(_) => 1,
             ReadLevel::From { from } => seen_at(from),
             ReadLevel::Within { from, .. } if !self.are_clocks_true => seen_at(from),

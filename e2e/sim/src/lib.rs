@@ -1,10 +1,10 @@
 //! Deterministic simulation of whole clusters, running the production Raft and log code.
 //!
 //! A run is single-threaded and takes all randomness from its seed, so equal seeds give equal trace hashes. `quorate_raft::Node` and
-//! `quorate_log::Log`, including its recovery, are the production code. The network, disk, clocks and storage engine are simulated.
-//! Invariants are checked throughout the run (`oracle` and `watch`; `promises` lists them). At the end, faults are healed and a quorum must
-//! serve requests and converge. One seed in twenty runs cross-cluster transactions (`transactions`), one in ten uses registers
-//! (`registers`), and one in twenty moves the primary role between replica clusters (`switchover`).
+//! `quorate_log::Log`, including its recovery, are the production code. The network, disk, clocks and storage engine are simulated. The
+//! `promises` module lists the invariants, and the `oracle` and `watch` modules check them throughout the run. At the end, faults are
+//! healed and a quorum must serve requests and converge. One seed in twenty runs cross-cluster transactions (`transactions`), one in
+//! ten uses registers (`registers`), and one in twenty moves the primary role between replica clusters (`switchover`).
 
 mod bounds;
 mod clients;

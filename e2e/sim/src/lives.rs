@@ -31,8 +31,8 @@ const REPAIR_ROUNDS_MAX: u32 = 3;
 const TIME_ALLOWED: RequestTimeouts = RequestTimeouts { whole_us: 1_200_000, leaderless_us: 600_000 };
 
 impl SimMember {
-    /// Treats a member that runs on a stale copy of its volume, or on a truncated log, as replaced. Otherwise, after enough restarts,
-    /// its peers could no longer distinguish it from the original member.
+    /// Marks the member as permanently failed if it runs on a stale copy of its volume or on a truncated log. If such a member
+    /// restarted often enough, its peers could no longer distinguish it from the original member.
     fn give_up_copy(&mut self) {
         self.is_dead |= self.lost.is_some() || self.forgot.is_some();
     }
@@ -94,7 +94,7 @@ impl Process {
 }
 
 impl World {
-    /// Rebuilds a corrupt log from its intact parts and from peers' entries. The next start verifies the result.
+    /// Rebuilds a corrupt log from its intact parts and from the entries of peers. The member's next start verifies the rebuilt log.
     fn repair(&mut self, id: MemberId) -> Result<(), SimViolation> {
         let Some(member) = self.members.get(&id) else { return Ok(()) };
         let mut repair = member.storage.repair();
@@ -148,7 +148,8 @@ impl World {
         found
     }
 
-    /// Kills a process. With `power`, unflushed writes may be lost. Otherwise they survive in the page cache.
+    /// Kills a process. If `power` is set, the machine also loses power, and unflushed writes may be lost. Otherwise those writes
+    /// survive in the page cache.
     pub fn crash(&mut self, id: MemberId, power: bool) -> Result<(), SimViolation> {
         let now = self.now;
         self.disturb();
@@ -161,8 +162,9 @@ impl World {
         member.is_behind = false;
         let was_lying = std::mem::take(&mut member.is_lying);
         if was_lying {
-            // Before the crash, persist the flushes that the disk only pretended to complete. Recovery can detect a dropped flush only
-            // if the newest metadata slot records it as durable.
+            // If the disk has been reporting flushes as complete without performing them, persist that data before the crash. Recovery
+            // can detect a dropped flush only if the log's newest metadata slot records the flush as durable, which is not guaranteed
+            // here.
             member.storage.disk.persist_false_flushes();
         }
         member.storage.disk.fake_flushes_of(None);
@@ -203,7 +205,7 @@ impl World {
         let adopted = recovered.entries.is_empty() && recovered.snapshot == member.storage.engine.0;
         let is_impostor = member.lost.is_some() || member.forgot.is_some();
         if is_impostor || adopted && member.durable.snapshot != recovered.snapshot {
-            // The previous log contents no longer apply: either the checkpoint is ahead of the log or the volume was replaced.
+            // Reset the expected durable records, because either the checkpoint is ahead of the log or the volume was replaced.
             member.durable = crate::oracle::DurableRecords {
                 hard: recovered.hard,
                 snapshot: recovered.snapshot.clone(),
@@ -311,7 +313,7 @@ impl World {
         }
         member.wake_up(now);
         self.work_off(id);
-        // Reschedule, because a wakeup computed while the clock was stopped lies far in the future.
+        // Reschedule the member's wakeup, because a wakeup time that was computed while the clock was stopped lies far in the future.
         self.plan_wake(id);
         Ok(())
     }
@@ -365,7 +367,8 @@ impl World {
         }
     }
 
-    /// Exposes a dropped flush: records it as durable in the newest metadata slot, then cuts power. The member must refuse to start.
+    /// Makes a dropped flush detectable. The log records the flush as durable in its newest metadata slot, and the machine then loses
+    /// power. The member must refuse to start.
     pub(crate) fn lie_shows(&mut self, id: MemberId) -> Result<(), SimViolation> {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         let Some(process) = member.process.as_mut() else { return Ok(()) };
@@ -416,12 +419,13 @@ impl World {
         }
     }
 
-    /// Corrupts durable data on a member's disk and restarts it. The member must either refuse to start or have lost nothing.
+    /// Corrupts durable data on a member's disk and restarts the member. The member must either refuse to start or start with all of
+    /// its data.
     pub fn rot(&mut self, id: MemberId) -> Result<bool, SimViolation> {
         let Some(member) = self.members.get_mut(&id) else { return Ok(false) };
         let Some(process) = member.process.as_mut() else { return Ok(false) };
-        // Corruption of a last batch that is not yet recorded as durable looks like a torn write, so recovery discards the batch. This
-        // is a known limitation.
+        // Skip this fault while a flush is in flight. If the last batch is corrupted before it is recorded as durable, recovery treats
+        // it as a torn write and discards it. This is a known limitation.
         if process.flushing.is_some() {
             return Ok(false);
         }

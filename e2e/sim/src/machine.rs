@@ -12,7 +12,7 @@ use quorate_state::{
     View,
 };
 
-/// An applied command. It is converted to the history's types only on demand.
+/// The result of an applied command. It is converted to the types of the call history only on demand.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AppliedCommand {
     pub origin: MemberId,
@@ -49,7 +49,7 @@ impl AppliedCommand {
     pub fn into_answer(self) -> Result<Answer, StateError> {
         let deleted = i64::try_from(self.events.len()).unwrap_or(i64::MAX);
         match self.outcome? {
-            // The history records the end of a lease as a deletion of the lease's keys.
+            // The call history records a lease's revocation or expiry as a deletion of the lease's keys.
             Response::Nothing { revision } => Ok(Answer::DeleteRange { revision, deleted }),
             Response::Decided(decided) => decided.outcome.map(answer),
             response => Ok(answer(response)),
@@ -57,7 +57,7 @@ impl AppliedCommand {
     }
 }
 
-/// A complete state. Cloning takes constant time and returns an independent copy.
+/// The complete state of one member's store. Cloning takes constant time and returns an independent copy.
 #[derive(Debug)]
 pub struct SimMachine {
     state: StateWriter,
@@ -136,7 +136,7 @@ impl SimMachine {
         applied
     }
 
-    /// Returns the events of a range from the revision `from`, and the revision at which to continue.
+    /// Returns the events of a key range starting at revision `from`, and the revision at which to continue reading.
     ///
     /// # Errors
     /// Fails with the compacted revision if the requested events were compacted.
@@ -216,7 +216,7 @@ fn answer(response: Response) -> Answer {
             responses: txn.responses.into_iter().map(answer).collect(),
         },
         Response::Decided(_) => unreachable!("the caller unwraps the outcome of a decided write"),
-        // The history omits these responses, because they change nothing that a client sees.
+        // The call history omits these responses, because their commands change nothing that a client sees.
         Response::Compact { revision }
         | Response::Transaction { revision, .. }
         | Response::Nothing { revision }
@@ -272,7 +272,7 @@ pub fn guarded(write: Command, guard: Guard) -> Command {
     if guard == Guard::default() { write } else { Command::Guarded { guard, write: Box::new(write) } }
 }
 
-/// Whether this error is normal for a lock client, because it means that the lock, the lease or the leader was lost.
+/// Whether the error means that the lock, the lease or the leader was lost. Such errors are expected for a lock client.
 pub fn is_too_late(error: StateError) -> bool {
     matches!(
         error,

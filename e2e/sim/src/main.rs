@@ -77,7 +77,7 @@ struct Cli {
     /// Minimize the run of this failing seed: fewer faults, less time and fewer clients
     #[arg(long, value_name = "SEED", conflicts_with_all = ["seeds", "start", "seed"])]
     shrink: Option<u64>,
-    /// Append a row about this run to a ledger
+    /// Append a summary of this run to the given seed ledger file
     #[arg(long, value_name = "FILE", conflicts_with_all = ["profile", "seed", "shrink"])]
     ledger: Option<PathBuf>,
     /// Number of threads
@@ -282,7 +282,7 @@ fn shrunk(cli: &Cli, seed: u64) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Appends a row to the ledger and prints the totals for this commit.
+/// Appends a row to the seed ledger, and prints the totals for the current Git commit of the Raft and log code.
 fn enter(file: &Path, sum: &Sum, first: u64, count: u64, seconds: f64) -> Result<(), String> {
     let commit = core_and_log_commit()?;
     let row = Row {
@@ -311,7 +311,8 @@ fn enter(file: &Path, sum: &Sum, first: u64, count: u64, seconds: f64) -> Result
     Ok(())
 }
 
-/// Returns the last commit that touched the Raft or log code. Uncommitted changes are flagged, because such a run is not reproducible.
+/// Returns the last Git commit that changed the Raft or log code. The result is marked if that code has uncommitted changes, because
+/// the run is then not reproducible.
 fn core_and_log_commit() -> Result<String, String> {
     let git = |args: &[&str]| {
         let output = Command::new("git").args(args).args(["--", "node/raft", "node/log"]).output();

@@ -90,7 +90,8 @@ pub struct Net {
     remembered: VecDeque<Remembered>,
     /// Arrival time of the last message on each link, used to detect reordering.
     arrivals: BTreeMap<(MemberId, MemberId), u64>,
-    /// For each link, when it finishes transmitting the queued appends and when the last of them arrives.
+    /// For each link, the time at which the link finishes transmitting its queued appends, and the time at which the last append
+    /// arrives.
     busy_until: BTreeMap<(MemberId, MemberId), (u64, u64)>,
     pub wire: Option<Wire>,
     pub weather: NetworkConditions,
@@ -238,12 +239,12 @@ impl Net {
         (0..count).filter_map(|_| self.rng.pick(kept).cloned()).collect()
     }
 
-    /// Whether to corrupt the next frame.
+    /// Decides at random whether to corrupt the next frame.
     pub fn is_damaging(&mut self) -> bool {
         self.weather.corrupt_per_mille > 0 && self.rng.chance(self.weather.corrupt_per_mille)
     }
 
-    /// Encodes a message, corrupts the bytes and decodes them as a peer would. `trusting` skips the checksum.
+    /// Encodes a message, corrupts the bytes and decodes them as a peer would. If `trusting` is set, the checksum is not verified.
     pub fn damage(&mut self, msg: &Msg, trusting: bool) -> (Damaged, Option<Msg>) {
         let mut bytes = framed(msg);
         match self.rng.below(4) {

@@ -22,7 +22,7 @@ macro_rules! hold {
 
 pub(crate) use hold;
 
-/// The data that is guaranteed to be on a member's disk: exactly the records whose flush was reported complete.
+/// The data that is guaranteed to be on a member's disk. It consists of exactly the records whose flush was reported complete.
 #[derive(Clone, Debug, Default)]
 pub struct DurableRecords {
     pub hard: HardState,
@@ -107,8 +107,8 @@ impl DurableRecords {
         self.hard == found.hard && self.snapshot == found.snapshot && self.entries == found.entries
     }
 
-    /// Checks that recovery found exactly the durable records, plus all or none of the batch in flight (I1, I5, I14). Updates `self` to
-    /// match the recovered state.
+    /// Checks that recovery found all durable records and nothing else, except possibly the entire batch that was in flight (I1, I5,
+    /// I14). Updates `self` to match the recovered state.
     pub fn check_recovered(
         &mut self,
         who: MemberId,
@@ -155,7 +155,7 @@ fn summary(hard: HardState, snapshot: &SnapshotMeta, entries: &[Entry]) -> Strin
     )
 }
 
-/// Facts about the whole cluster, gathered from every member as they happen.
+/// The cluster-wide record of leaders, votes, log entries and configurations, collected from every member during the run.
 #[derive(Debug, Default)]
 pub struct Oracle {
     leaders: BTreeMap<Term, MemberId>,
@@ -164,7 +164,8 @@ pub struct Oracle {
     /// The term in which each committed entry was first seen to be committed.
     committed_in: Vec<Term>,
     hashes: BTreeMap<Index, u64>,
-    /// For the log matching check: the fingerprint and preceding term of every entry ever stored, by index and term.
+    /// The fingerprint of every entry ever stored, and the term of the entry before it, keyed by index and term. The log matching check
+    /// uses this map.
     stored: BTreeMap<(Index, Term), (u64, Term)>,
     /// Every configuration ever stored, by index and term.
     configs: BTreeMap<(Index, Term), Membership>,
@@ -190,11 +191,12 @@ impl Oracle {
         Ok(())
     }
 
-    /// I5: leader completeness, and election by a majority of the newest configuration. Source: Raft thesis §3.6.3, figure 3.2.
+    /// Checks invariant I5 for a new leader: its log has every committed entry, and a majority of its newest configuration voted for
+    /// it. Source: Raft thesis §3.6.3, figure 3.2.
     pub fn elected(&self, node: &Node) -> Result<(), SimViolation> {
         let (id, term) = (node.id(), node.term());
-        // Use the term in which each entry was committed, not the entry's own term: a stale leader may lack an older entry that was
-        // committed in a later term.
+        // Require only the entries that were committed before this leader's term. Compare the term of the commit, not the entry's own
+        // term, because a stale leader may lack an old entry that was committed in a later term.
         let before = self.committed_in.partition_point(|committed_in| *committed_in < term);
         if let Some(last) = self.committed[..before].last() {
             let held = node.term_at(last.index);
@@ -241,7 +243,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// Records a configuration that a leader appended. It takes effect immediately, even before it is durable.
+    /// Records a configuration that a leader appended. The configuration takes effect immediately, even before it is durable.
     pub fn config_placed(&mut self, at: (Index, Term), config: &Membership) {
         self.configs.entry(at).or_insert_with(|| config.clone());
     }

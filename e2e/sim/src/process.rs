@@ -25,8 +25,8 @@ use crate::storage::SimLog;
 use crate::watch::{self, Watch};
 use crate::world::{World, WorldEvent};
 
-/// A snapshot transfer takes five message delays. This is the upper limit on four of them, so that the wait for a stalled receiver is
-/// counted only once.
+/// A snapshot transfer takes five times the message delay. The first delay counts in full, and each of the other four is capped at this
+/// value, so that the wait for a stalled receiver is counted only once.
 const SNAPSHOT_STEP_US_MAX: u64 = 100_000;
 
 /// Delay before a connection retransmits a lost message.
@@ -35,7 +35,7 @@ const RESEND_US: (u64, u64) = (20_000, 300_000);
 /// How long a read waits for the log entry that it needs. A real member uses the same timeout.
 const ENTRY_WITHIN_US: u64 = 5_000_000;
 
-/// A flush older than this is reported as a stall.
+/// A flush that takes longer than this is reported as a disk stall.
 const STALL_US: u64 = 500_000;
 /// Delay before retrying a batch that failed because the disk was full.
 const NOSPACE_RETRY_US: u64 = 50_000;
@@ -50,20 +50,21 @@ const CODEC_EVERY: u64 = 8;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum TokenPurpose {
     Write(Ticket),
-    /// A read, with the cluster-wide commit index at the time of the request, or `None` if stale data is acceptable.
+    /// A read. The index is the cluster-wide commit index at the time of the request, or `None` if the read may return stale data.
     Read(Ticket, Option<Index>),
     /// The grant of a client's session lease.
     Session(u64),
-    /// The grant of a lock client's lease, with the deadline that applies if the grant succeeds.
+    /// The grant of a lock client's lease. The fields are the lease ID and the time before which the lease must not expire if the grant
+    /// succeeds.
     Lease(i64, u64),
     Leader(LeaderQuery),
-    /// An update of the leases' remaining times, or a renewal.
+    /// A log entry that records the remaining TTLs of leases, or that renews a lease.
     Remainders,
     Compaction,
     RegisterEpoch,
     /// A call from another cluster, with its call number.
     Transaction(u64),
-    /// The entry that stages the pending write with this token. A later entry commits it or rolls it back.
+    /// The log entry that stages the pending write with this token. A later entry commits the write or rolls it back.
     Kept(Token),
     /// A query for the replicas that hold this entry.
     Replicas(Index),
@@ -82,7 +83,7 @@ pub(crate) struct Process {
     pub(crate) log: SimLog,
     pub(crate) machine: SimMachine,
     pub(crate) watch: Watch,
-    /// Configuration and term at the applied index, for snapshots.
+    /// The term at the applied index. Snapshots record this term together with `applied_config`.
     pub(crate) applied_term: Term,
     pub(crate) applied_config: (ConfigId, Membership),
     pub(crate) to_apply: VecDeque<Entry>,
@@ -104,9 +105,9 @@ pub(crate) struct Process {
     pub(crate) installing: Option<(SnapshotMeta, SimMachine)>,
     /// Whether the engine is writing a checkpoint.
     pub(crate) persisting: bool,
-    /// The latest clock reading. If the clock jumps back, the process sees time stand still.
+    /// The highest clock reading so far. If the clock jumps back, the process keeps using this value until the clock catches up.
     pub(crate) latest: Time,
-    /// The checkpoint index when the in-memory log first exceeded its limit.
+    /// The index of the checkpoint that was current when the in-memory log first exceeded its size limit.
     pub(crate) over_since: Option<Index>,
     /// Whether a snapshot transfer started since the last check of the bounds.
     pub(crate) has_sent_snapshot: bool,
@@ -114,7 +115,7 @@ pub(crate) struct Process {
     pub(crate) next_wake: Option<u64>,
     /// Outstanding requests, with their start times.
     pub(crate) asked: BTreeMap<Token, (u64, TokenPurpose)>,
-    /// Abandoned requests. A slow driver may still answer them before it processes the cancellation.
+    /// Requests that their senders have abandoned. A slow driver may still answer such a request before it processes the cancellation.
     pub(crate) given_up: BTreeSet<Token>,
     pub(crate) reads_ready: Vec<(Index, Ticket)>,
     /// Queries for which a quorum has confirmed the leader.
@@ -189,7 +190,8 @@ impl World {
             process.watch.before(time, latest, &input, process.member.node());
             let is_tick = matches!(input, MemberInput::Tick);
             if is_tick {
-                // Check the lease first, because a read that arrives at this instant is handled before the tick.
+                // Check the leader lease before delivering the tick, because a read that arrives at this instant would be handled
+                // before the tick.
                 self.check_lease(id)?;
             }
             let Some(process) = self.process(id) else { return Ok(()) };
@@ -355,7 +357,7 @@ impl World {
             };
             let Some(arrival) = arrival else {
                 self.count("append dropped from a full queue");
-                // The dropped entries may legitimately be resent.
+                // Reset the resend tracking for this follower, because the leader may legitimately resend the dropped entries.
                 self.process(from).and_then(|process| process.fed.remove(&to));
                 return Ok(false);
             };
@@ -364,7 +366,8 @@ impl World {
         Ok(true)
     }
 
-    /// Sends a peer message, which arrives at most once after an arbitrary delay. Only some send failures are reported to the sender.
+    /// Sends a non-Raft message to a peer. The message arrives at most once, after an arbitrary delay. Only some send failures are
+    /// reported to the sender.
     fn send_peer(&mut self, from: MemberId, to: MemberId, message: PeerMessage, inputs: &mut VecDeque<MemberInput>) {
         let Some(boot) = self.process(from).map(|process| process.boot) else { return };
         let kind = match message {
@@ -377,7 +380,7 @@ impl World {
         match self.net.deliveries(from, to, self.now).first() {
             Some(delay) => self.at(self.now + delay, WorldEvent::Peer { from, to, boot, message }),
             None if !is_cut => {
-                // The connection retransmits the message.
+                // The message was lost but the link is up, so the connection retransmits it after a delay.
                 let delay = self.rng.between(RESEND_US.0, RESEND_US.1);
                 self.at(self.now + delay, WorldEvent::Peer { from, to, boot, message });
             }
@@ -393,7 +396,7 @@ impl World {
         }
     }
 
-    /// Corrupts a frame in transit. The receiver must reject it, and then resets the connection.
+    /// Corrupts a frame in transit. The receiver must reject the frame, after which it resets the connection.
     fn damaged(&mut self, from: MemberId, to: MemberId, msg: &Msg) -> Result<(), SimViolation> {
         let (damaged, read) = self.net.damage(msg, false);
         hold!(damaged != Damaged::Accepted, "I13 {to} decodes a corrupted frame of {msg:?} as {read:?}");
@@ -481,7 +484,7 @@ impl World {
         self.ask_replicas(id, written)
     }
 
-    /// Checks that a committed entry is durable on a quorum. Runs at the first member that reports the entry as committed.
+    /// Checks that a committed entry is durable on a quorum. The check runs when the first member reports the entry as committed.
     fn check_quorum(&mut self, id: MemberId, entry: &Entry) -> Result<(), SimViolation> {
         let Some(process) = self.members.get(&id).and_then(|m| m.process.as_ref()) else { return Ok(()) };
         hold!(
@@ -627,7 +630,8 @@ impl World {
         self.crash(id, false)
     }
 
-    /// Starts a checkpoint when one is due, never beyond the local durable index. The member keeps running while it is written.
+    /// Starts a checkpoint if one is due and every applied entry is durable in the local log. The member keeps running while the
+    /// checkpoint is written.
     fn maybe_persist(&mut self, id: MemberId) -> Result<(), SimViolation> {
         let every = self.shape.persist_every;
         let (low, high) = self.shape.persist_us;
@@ -660,7 +664,7 @@ impl World {
         process.persisting = false;
         let meta = image.0.clone();
         if process.installing.is_some() || meta.index < member.storage.engine.0.index {
-            // An installed snapshot supersedes this checkpoint.
+            // Discard this checkpoint, because a snapshot that is installed or being installed supersedes it.
             return Ok(());
         }
         let disk_term = member.durable.term_at(meta.index);
@@ -744,8 +748,8 @@ impl World {
         };
         hold!(machine.applied() == meta.index, "I3 a snapshot at {} holds {}", meta.index, machine.applied());
         let arrived = match self.process(to) {
-            // If a snapshot is already being installed, that installation keeps its staged state, and the Raft node ignores the new
-            // snapshot.
+            // Stage the received snapshot. If another snapshot is already being installed, that installation keeps its own staged
+            // state, and the Raft node ignores the new snapshot.
             Some(process) => {
                 process.staged = Some((meta.clone(), machine));
                 true
@@ -944,7 +948,8 @@ impl World {
     pub fn check_answered(&self, age_us: u64) -> Result<(), SimViolation> {
         for (id, member) in &self.members {
             let Some(process) = member.process.as_ref() else { continue };
-            // A read may be waiting for an entry that a member without a leader never receives.
+            // Allow extra time for a read that accepts stale data. Such a read may wait for a log entry that the member cannot receive
+            // while it has no leader.
             let wait_us =
                 |asked: &TokenPurpose| if matches!(asked, TokenPurpose::Read(_, None)) { ENTRY_WITHIN_US } else { 0 };
             let is_lost = |(at, asked): &(u64, TokenPurpose)| at + age_us + wait_us(asked) < self.now;

@@ -10,7 +10,7 @@ use quorate_state::{KeyRange, KeyValue, KeyValueFields, Machine, Range, RestoreP
 use crate::oracle::{SimViolation, hold};
 use crate::world::{SimMember, World};
 
-/// Returns the keys as a client sees them at a revision. Revision 0 means the newest.
+/// Returns the keys as a client sees them at `revision`. Revision 0 selects the current revision.
 fn keys_at(view: &View, revision: i64) -> Result<Vec<KeyValue>, StateError> {
     let found = view.range(&Range { range: KeyRange::all(), revision, ..Range::default() })?;
     Ok(found.kvs.iter().map(|kv| KeyValue::new(KeyValueFields { sub_revision: 0, ..kv.fields() })).collect())

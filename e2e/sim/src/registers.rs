@@ -1,5 +1,5 @@
-//! Simulates registers alongside Raft. Each member stores its replica on a separate disk, clients read and write through any member, and
-//! epochs are entries in the Raft log.
+//! Simulates quorum registers alongside Raft. Each member stores its register replica on a separate disk, and clients read and write
+//! through any member. Each register epoch, which defines the set of replicas, is an entry in the Raft log.
 //!
 //! The code under test is `quorate_register`. This module drives it as the node's `registers` module does, with a separate random
 //! generator. At the end, the history must be linearizable (I2) and every register must be readable (I18).
@@ -30,7 +30,7 @@ const CLIENTS: usize = 3;
 /// Index of the client that performs the final reads.
 const READER: usize = CLIENTS;
 const PAUSE_US: (u64, u64) = (5_000, 100_000);
-/// Interval at which a member checks whether the epoch is current.
+/// The range of intervals at which a member checks whether its register epoch is up to date.
 const CHECK_INTERVAL_US: (u64, u64) = (100_000, 400_000);
 const FLUSH_US: (u64, u64) = (100, 4_000);
 const CALL_US: u64 = 3_000_000;
@@ -52,7 +52,7 @@ pub(crate) enum RegisterEvent {
     Wake { call: u64, member: MemberId },
 }
 
-/// A request in flight from the member that coordinates a call to a replica.
+/// An in-flight request to a register replica, sent by the member that coordinates the call.
 #[derive(Clone, Debug)]
 pub(crate) struct AskUnderway {
     call: u64,
@@ -61,15 +61,15 @@ pub(crate) struct AskUnderway {
     ask: Ask,
 }
 
-/// The replica of one member.
+/// The register replica of one member.
 #[derive(Debug)]
 struct SimRegisterWorker {
     disk: FaultyDisk,
-    /// `None` while the member is down, and permanently once its volume has been replaced.
+    /// `None` while the member is down. It stays `None` permanently once the member's volume has been replaced.
     durable_replica: Option<DurableReplica<FaultyDisk>>,
-    /// Whether the replica's file exists, in which case it may have acknowledged requests.
+    /// Whether the replica's file exists. If it does, the replica may have acknowledged requests.
     has_file: bool,
-    /// The newest epoch that this member knows.
+    /// The newest register epoch that this member knows.
     epoch: Arc<Epoch>,
     /// The newest register epoch from the Raft log that this replica has stored durably.
     durable_epoch: u64,
@@ -103,7 +103,7 @@ pub(crate) struct SimRegisters {
     numbers: u64,
     order: u64,
     history: Vec<RegisterCall>,
-    /// The number of committed entries scanned so far, and the newest epoch among them.
+    /// The number of committed log entries scanned so far, and the newest register epoch found in those entries.
     newest: (usize, Arc<Epoch>),
 }
 
@@ -328,7 +328,7 @@ impl World {
 
     // Register epochs.
 
-    /// Returns the number of committed entries and the newest epoch among them.
+    /// Returns the number of committed log entries, and the newest register epoch in those entries.
     fn newest_epoch(&self) -> (usize, Arc<Epoch>) {
         let (scanned, mut newest) =
             self.registers.as_ref().map(|registers| registers.newest.clone()).unwrap_or_default();
@@ -351,8 +351,8 @@ impl World {
         self.registers.is_none() || self.newest_epoch().1.outlives(&left.map(|(id, _)| *id).collect())
     }
 
-    /// Returns the expected configuration to send with a membership change, or `None` if the change would remove too many register
-    /// replicas during a handover.
+    /// Returns the expected configuration to send with a membership change. Returns `None` if the change must wait, because the
+    /// remaining voters would not include enough replicas of the newest register epoch.
     pub(crate) fn after_registers(
         &self,
         leader: MemberId,
@@ -368,7 +368,8 @@ impl World {
         self.newest_epoch().1.outlives(&left).then(|| Some(expect.unwrap_or(committed.at)))
     }
 
-    /// Persists the log's current epoch on a member. The leader also proposes the next epoch and copies registers to new members.
+    /// Persists the newest register epoch from the Raft log on a member. If the member is the leader, it also proposes the next epoch
+    /// and copies registers to new members.
     fn follow_epochs(&mut self, id: MemberId, life: u64) -> Result<(), SimViolation> {
         let latest_epoch = self.newest_epoch();
         let Some(process) = self.alive(id, life) else { return Ok(()) };
@@ -430,7 +431,7 @@ impl World {
         let Some(worker) = registers.workers.get_mut(&id) else { return Ok(()) };
         let Some((epoch, handover)) = worker.handover.as_mut() else { return Ok(()) };
         let Ok(done) = outcome else {
-            // The next check restarts the handover.
+            // The copy of the registers to the new replicas has failed. The next epoch check restarts it.
             worker.handover = None;
             registers.calls.retain(|_, call| call.at != id || call.purpose != CallPurpose::Handover);
             return Ok(());
@@ -453,7 +454,7 @@ impl World {
         let (wait, at) = (registers.rng.between(PAUSE_US.0, PAUSE_US.1), registers.rng.pick(&up).copied());
         let key = registers.rng.pick(&KEYS).copied().unwrap_or_default();
         let writes = registers.rng.chance(500);
-        // A paused member can delay a call for a long time.
+        // Treat the client as free again after `CALL_US`, because a paused member can delay a call for a long time.
         let is_busy = registers.clients[client].is_some_and(|(_, since)| now - since <= CALL_US);
         self.register_later(wait, RegisterEvent::Client { client });
         at.filter(|_| !is_busy).map_or(Ok(()), |at| self.call_register(client, at, key, writes))
@@ -495,7 +496,7 @@ impl World {
         self.advance_register_call(number)
     }
 
-    /// Sends a call's pending requests and handles its outcome, if it has one.
+    /// Sends the pending requests of a register call. If the call has finished, handles its outcome.
     fn advance_register_call(&mut self, number: u64) -> Result<(), SimViolation> {
         let now = self.now;
         let call = self.registers.as_mut().and_then(|registers| registers.calls.get_mut(&number));
@@ -530,7 +531,7 @@ impl World {
 
     /// I18 and I2: after all faults are healed, every register is readable and its history is linearizable.
     pub(crate) fn check_registers(&mut self) -> Result<(), SimViolation> {
-        // Registers are unavailable until all members support them.
+        // Skip the check if no register epoch exists. Registers are unavailable until all members support them.
         if self.newest_epoch().1.number == 0 {
             return Ok(());
         }

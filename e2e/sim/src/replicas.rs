@@ -17,11 +17,11 @@ use crate::oracle::{SimViolation, hold};
 use crate::process::TokenPurpose;
 use crate::world::{SimMember, World};
 
-/// One write in this many stays pending until the required replicas acknowledge it.
+/// One write in this many is proposed as a pending write, which takes effect only after the required replicas acknowledge it.
 const PENDING_EVERY: u64 = 5;
-/// For one in this many applied entries, the member queries which replicas have the entry.
+/// After applying an entry, a member queries which replicas have it. This happens for one entry in this many.
 const ASKED_EVERY: u64 = 4;
-/// The replication timeout. Many faults last longer.
+/// The replication timeout. Many injected faults last longer than this timeout.
 const WITHIN_US: u64 = 400_000;
 /// How long a member waits for the decision to commit or roll back a pending write. The client's timeout is much shorter.
 const DECIDED_US: u64 = 8_000_000;
@@ -40,18 +40,19 @@ fn demand(number: u64) -> ReplicationDemand {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum AttemptResult {
     Written,
-    /// A `Txn` whose compare failed. The clients' failure branches only read.
+    /// The write was a `Txn` whose compare failed. It changed nothing, because the simulated clients put only reads in the failure
+    /// branch.
     OnlyRead,
     RolledBack,
     Refused,
 }
 
-/// Executed writes whose outcome depends on the leader's report, by member and log index.
+/// Executed writes whose outcome depends on the leader's replication report, keyed by member and log index.
 #[derive(Debug, Default)]
 pub(crate) struct UnreportedWrites(BTreeMap<(MemberId, Index), (ExecutedWrite, AttemptResult)>);
 
-/// Invariant I10: a client gets "applied but not replicated" only if its request wrote data. It gets success only if the replication
-/// policy is met or the request wrote nothing.
+/// Checks invariant I10. A client may receive "applied but not replicated" only if its request wrote data. A client may receive success
+/// only if the replication policy is met or the request wrote nothing.
 fn check_outcome(outcome: &WriteOutcome, result: AttemptResult, is_met: bool) -> Result<(), SimViolation> {
     let is_true = match outcome {
         WriteOutcome::Done { .. } | WriteOutcome::ResponseLost { .. } => {
@@ -85,7 +86,7 @@ impl World {
     pub(crate) fn write(&mut self, target: MemberId, token: Token, command: Command) -> Result<(), SimViolation> {
         let can_keep =
             self.process(target).is_some_and(|process| process.machine.version() >= ClusterVersion::SUPPORTED);
-        // Lease commands are never pending.
+        // Only key-value writes can be proposed as pending writes. Lease commands cannot.
         let is_kept =
             matches!(command, Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::Guarded { .. });
         let command = self.as_system(command);
@@ -122,7 +123,8 @@ impl World {
         }
     }
 
-    /// If a newly applied write has a replication policy, lets the member decide which outcome to report to the client.
+    /// Lets the member decide which outcome to report to the client for a newly applied write. Does nothing if the write has no
+    /// replication policy.
     pub(crate) fn report_outcome(
         &mut self,
         id: MemberId,
@@ -164,7 +166,8 @@ impl World {
         Ok(())
     }
 
-    /// I10: every replica that a report names has the entry, and a report that meets `ALL` names every voter.
+    /// Checks invariant I10: every replica named in a replication report has the entry, and a report that meets the `ALL` policy names
+    /// every voter.
     pub(crate) fn replicated(
         &mut self,
         id: MemberId,

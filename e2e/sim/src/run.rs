@@ -1,4 +1,4 @@
-//! Runs one seed: a period with faults, after which a healed quorum must serve requests again.
+//! Runs one seed. The run injects faults for a period and then heals them, after which a quorum must serve requests again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +33,7 @@ pub struct RunOutcome {
     pub profile: &'static str,
     pub simulated_us: u64,
     pub operations: u64,
-    /// Whether the run had enough calls and faults for its simulated time to be counted.
+    /// Whether the run had enough calls and faults for its simulated time to be included in the totals.
     pub is_under_load: bool,
     pub counts: BTreeMap<&'static str, u64>,
     pub trace_hash: u64,
@@ -59,11 +59,11 @@ pub struct Options {
     pub faults_until_us: Option<u64>,
     /// The maximum number of clients.
     pub clients_max: Option<u64>,
-    /// Forces transactions across several clusters. Otherwise one in [`TRANSACTIONS_EVERY`] seeds has them.
+    /// Forces the run to simulate transactions across several clusters. Otherwise one seed in [`TRANSACTIONS_EVERY`] simulates them.
     pub transactions: bool,
-    /// Forces registers. Otherwise one in [`REGISTERS_EVERY`] seeds has them.
+    /// Forces the run to simulate registers. Otherwise one seed in [`REGISTERS_EVERY`] simulates them.
     pub registers: bool,
-    /// Forces replica clusters. Otherwise one in [`SWITCHOVERS_EVERY`] seeds has them.
+    /// Forces the run to simulate replica clusters. Otherwise one seed in [`SWITCHOVERS_EVERY`] simulates them.
     pub switchovers: bool,
 }
 
@@ -213,8 +213,8 @@ pub(crate) fn heal(world: &mut World, rng: &mut Rng) -> Result<(), SimViolation>
     // Pauses and restarts that are already scheduled end within this time.
     let settle = world.now + 3_000_000;
     world.run(settle, &mut |_| Ok(()))?;
-    // Crash a member only after the membership has settled, because a change in flight could make that member necessary for a quorum.
-    // If one of three voters is removed while another dies, no leader can be elected.
+    // Crash a member permanently only after the membership has settled, because a change in flight could make that member necessary for
+    // a quorum. For example, if one of three voters is removed while another fails, no leader can be elected.
     let config = world.config().clone();
     let dead = config.voters.iter().filter(|id| world.is_dead(**id)).count();
     let may_spare = config.voters.len() >= 3 && !config.is_joint() && dead == 0 && world.is_config_settled();

@@ -8,7 +8,8 @@ use crate::machine::SimMachine;
 use crate::rng::Rng;
 
 const CLUSTER_ID: u64 = 0x51;
-/// Maximum disk operations per append: writing and flushing the batch and metadata slot, a rotation, and deletions.
+/// The maximum number of disk operations in one log append. It covers writing and flushing the batch and the metadata slot, rotating
+/// the segment, and deleting old segments.
 const OPS_PER_APPEND: u64 = 9;
 /// Approximate number of disk operations at startup.
 const OPS_PER_START: u64 = 12;
@@ -84,11 +85,12 @@ impl Storage {
     /// Whether a process with the identity `expected` refuses to open this volume.
     pub fn is_refused_as(&self, expected: DirectoryOwner) -> bool {
         let opened = Log::open(self.disk.clone(), Options::new(1), Some(&expected));
-        // A volume that was lost stays empty until its member rejoins. Opening an empty volume also fails, so it counts as refused.
+        // A missing log also counts as refused. A member that lost its volume has an empty one until it rejoins, and opening an empty
+        // volume fails too.
         matches!(opened, Err(LogError::ForeignIdentity { .. } | LogError::Missing))
     }
 
-    /// Inspects a corrupt log. Supply any missing entries with [`Repair::offer`].
+    /// Inspects a corrupt log and reports whether it can be repaired. The caller supplies any missing entries with [`Repair::offer`].
     ///
     /// # Errors
     /// Fails if the log cannot be rebuilt, even with entries from peers.
@@ -104,7 +106,7 @@ impl Storage {
         repair.write(&mut self.disk)
     }
 
-    /// Creates a repair that knows the log positions of the bootstrap state and the last checkpoint.
+    /// Creates a `Repair` that is initialized with the log positions of the bootstrap state and the last checkpoint.
     pub fn repair(&self) -> Repair {
         Repair::new(self.options(1), vec![self.bootstrap.clone(), self.engine.0.clone()])
     }
@@ -143,7 +145,8 @@ impl Storage {
             if !self.disk.is_crashed() {
                 self.disk.crash_at(self.disk.op_count() + 1 + rng.below(OPS_PER_APPEND));
             }
-            // The batch was never acknowledged. The next start determines whether it survived.
+            // Ignore the result, because the batch was never acknowledged. Recovery at the next start determines whether the batch
+            // survived.
             let _ = log.append(batch);
         }
         drop(log);
@@ -175,7 +178,8 @@ impl Storage {
         let Some(bytes) = self.disk.medium(name) else { return "rot" };
         let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64;
         let anywhere = rng.below(used + 1);
-        // Batches start at block boundaries, and most of each block is unused padding.
+        // Usually corrupt a byte near the start of a block. Batches start at block boundaries, and most of the rest of each block is
+        // unused padding.
         let at = if rng.chance(700) { anywhere / BLOCK_BYTES * BLOCK_BYTES + rng.below(300) } else { anywhere };
         let at = usize::try_from(at).expect("simulated file offsets fit in usize");
         match rng.below(10) {

@@ -1,10 +1,10 @@
 //! Simulates three clusters that pass the primary role between them, under load.
 //!
-//! The other scenarios check that Raft gives each cluster one durable log. This scenario therefore models a cluster as just that log,
+//! The other scenarios check that Raft gives each cluster one durable log. This scenario therefore models a cluster as only that log,
 //! with the production state machine, lessor and [`quorate_member::PushPlan`]. Followers (the processes that copy a primary to a
-//! replica) and administrators keep no state between their steps, as if each were killed after every call, and several act at once.
-//! Their proposals are lost, repeated, reordered, or delayed until several switchovers later. Clusters crash, change leaders and
-//! truncate their logs.
+//! replica) and administrators keep no state between their steps, as if each were killed after every call. Several followers and
+//! administrators act at the same time. Their proposals can be lost, repeated, reordered, or delayed across several switchovers.
+//! Clusters crash, change leaders and truncate their logs.
 
 mod actors;
 mod cluster;
@@ -36,7 +36,8 @@ enum Reaction {
     Ignore,
     /// Record the writer's request with this number as acknowledged.
     Acknowledge(u64),
-    /// If the target cluster declines the switchover, an administrator may make the cluster with this index the primary again.
+    /// Once the target cluster has declined the switchover, send `Resume` with the token to the cluster at this index, so that it
+    /// becomes the primary again.
     Resume(usize, HandoverToken),
 }
 
@@ -54,7 +55,7 @@ pub(crate) struct Sites {
     acknowledged: Vec<i64>,
     /// The time before which each renewed lease must not expire.
     promised_us: BTreeMap<i64, u64>,
-    /// The events of each revision, from the first cluster that applied it.
+    /// The events of each revision, as produced by the first cluster that applied the revision.
     events: BTreeMap<i64, Vec<Event>>,
     /// The nonces of the demotions that have taken effect.
     demotions: BTreeSet<u64>,
@@ -150,7 +151,7 @@ impl Sites {
         Ok(())
     }
 
-    /// Sends the commands as one request.
+    /// Sends the commands to the cluster `site` as one request. Faults can duplicate or delay the request, or drop individual commands.
     fn send(&mut self, site: usize, commands: Vec<Command>, reaction: &Reaction) {
         let copies = if self.has_faults { 1 + u64::from(self.rng.chance(100)) } else { 1 };
         for _ in 0..copies {

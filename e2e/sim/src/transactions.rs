@@ -3,8 +3,8 @@
 //!
 //! Each cluster is a [`World`] with its own faults. Its leaders coordinate transactions and resolve in-doubt transactions with the
 //! production code of `quorate_patterns`, in the same order as the member's `transactions` module. Messages between clusters may be
-//! delayed, lost or duplicated. At the end, the total balance must be unchanged, no transaction may be open, each must have committed
-//! in all of its clusters or in none, and the history must be strictly serializable.
+//! delayed, lost or duplicated. At the end, the total balance must be unchanged and no transaction may be open. Each transaction must
+//! have committed in all of its clusters or in none, and the history of calls must be strictly serializable.
 
 mod calls;
 mod combined;
@@ -47,7 +47,7 @@ const CLUSTERS: usize = 3;
 const ACCOUNT_PREFIX: &str = "account/";
 const ACCOUNTS: u64 = 12;
 const OPENING_BALANCE: i64 = 100;
-/// The length of a tick.
+/// The length of one tick of the multi-cluster simulation.
 const CHECK_INTERVAL_US: u64 = 5_000;
 /// The timeout of a call between clusters.
 const ANSWER_US: u64 = 2_500_000;
@@ -91,9 +91,9 @@ impl World {
     }
 }
 
-/// Identifies a leader by its member ID, its process start and its term.
+/// Identifies a leader by its member ID, the member's start count and its term.
 type Leadership = (MemberId, u64, Term);
-/// A placeholder sender for requests whose responses are not awaited by any leader.
+/// A placeholder sender, used for a request if no leader is waiting for the response.
 const NO_LEADERSHIP: Leadership = (MemberId(0), 0, 0);
 /// Identifies a process by its cluster, its member ID and the member's start count.
 type ProcessId = (usize, MemberId, u64);
@@ -135,7 +135,8 @@ struct Federated {
 #[derive(Clone, Debug)]
 enum FederationRequest {
     Write(Box<Command>),
-    /// Asks for the outcome of a transaction that the given incarnation of a participant has prepared.
+    /// Asks for the outcome of a transaction. The second field identifies the participant cluster, and its incarnation, that prepared
+    /// the transaction.
     Fate(TransactionId, ClusterHistory),
     Inspect(TransactionId),
 }
@@ -200,7 +201,7 @@ pub(crate) struct Federation {
     calls: BTreeMap<u64, FederationCall>,
     /// For each ordered pair of clusters, the time until which messages from the first to the second are dropped.
     cuts: BTreeMap<(usize, usize), u64>,
-    /// The operations of each participant, with the history timestamp at which their transaction was invoked.
+    /// The operations of each transaction participant, paired with the time in the call history at which the transaction was invoked.
     shares: Vec<(Txn, u64)>,
     skew_ms: u64,
     next_cut: u64,
@@ -567,8 +568,8 @@ impl Federation {
         match call_kind {
             RemoteCallKind::Question { number, ask } => {
                 let word = word_of(answer)?;
-                // Simulate a database that asks to be prepared last. Discarding the real vote is harmless, because Prepare can be
-                // repeated.
+                // Occasionally replace the vote with `Deferred`, to simulate an external database that asks to be prepared last.
+                // Discarding the real vote is harmless, because Prepare can be repeated.
                 let word = if ask.may_defer && random % 16 == 0 { ParticipantResponse::Deferred } else { word };
                 let Some(driven) = leader.drives.get_mut(&number) else { return Ok(()) };
                 if let Some(victim) = driven.drive.hear(ask, word, &mut leader.waits, now_ms, random) {
@@ -652,7 +653,7 @@ impl Federation {
         for number in numbers {
             let record = view.catalog().transaction(number).map(|(record, _)| record);
             if record.as_ref().is_some_and(|record| record.decision() == Some(true)) {
-                // From now on `Get` reports the transaction as committed, so it counts as complete in the history.
+                // Record the transaction as complete in the call history, because `Get` reports it as committed from this point on.
                 self.history.complete(HistoryCall::Transaction(TransactionId { coordinator: history(at), number }));
             }
             let Some(driven) = leader.drives.get_mut(&number) else { continue };
@@ -739,7 +740,8 @@ impl Federation {
         leader.seen_in_doubt = in_doubt;
     }
 
-    /// Runs one round of deciding a transaction without its coordinator. Returns whether this takeover has ended.
+    /// Runs one round of a takeover, in which the participants decide a transaction without its coordinator. Returns whether the
+    /// takeover has ended.
     fn ask_acceptors(&mut self, from: (usize, Leadership), id: TransactionId, deciding: &Deciding) -> bool {
         let Deciding { takeover, acceptors, .. } = deciding;
         let ballot = takeover.ballot;
@@ -766,8 +768,8 @@ impl Federation {
         false
     }
 
-    /// Aborts transactions that have waited too long for locks. This runs far more often than in a real member, to provoke races with
-    /// short time windows.
+    /// Aborts transactions that have waited too long for locks. This runs far more often than in a real member, to trigger races that
+    /// have only a short time window.
     fn forget_waiting(&mut self, at: usize, by: Leadership, view: &View) {
         let own = history(at);
         let wall_ms = self.wall_ms(at, by.0);

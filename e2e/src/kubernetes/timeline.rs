@@ -1,4 +1,5 @@
-//! Builds a timeline from the API server's audit log and the members' logs. Other modules check it. No I/O.
+//! Builds a timeline from the API server's audit log and the members' logs. Other modules check the timeline. This module performs no
+//! I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +11,7 @@ use super::audit::AuditedRequest;
 /// The annotation that lists the fenced members.
 pub const ANNOTATION_FENCE: &str = "quorate.dev/fence";
 
-/// Incarnation, term and index of a configuration.
+/// Identifies a Raft configuration by the cluster's incarnation and by the term and index of its log entry.
 pub type ConfigAt = (u64, u64, u64);
 
 /// A leadership or membership event from a member's log.
@@ -47,7 +48,7 @@ pub enum MemberEvent {
     Ended,
 }
 
-/// One line of a member's log. Members are named `namespace/StatefulSet name`.
+/// One line of a member's log. A member's name has the form `NAMESPACE/STATEFULSET`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberLogLine {
     pub at: Timestamp,
@@ -226,7 +227,7 @@ pub fn asked(requests: &[AuditedRequest]) -> Vec<SpecEdit> {
     all
 }
 
-/// The requested state of a cluster at one time.
+/// The state that the spec edits request for a cluster at a given point in time.
 #[derive(Debug, Default)]
 pub struct SpecHistory<'a> {
     /// Whether all members should stop, because the cluster is scaled to zero or deleted.

@@ -1,4 +1,4 @@
-//! Clients that a migration must not disturb: a writer, and etcd's own client with a watch and a lock.
+//! Clients that must keep working during a migration: a writer, and etcdctl processes that run a watch and hold a lock.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -61,7 +61,8 @@ impl SequenceWriter {
         poll::until("the writer", HANG_LIMIT, POLL, has_progressed).await
     }
 
-    /// The longest time between two acknowledgements, from write number `first` on.
+    /// Returns the longest time between two consecutive acknowledgements. Only gaps that end at write number `first` or later are
+    /// counted.
     pub fn longest_gap_ms(&self, first: usize) -> u128 {
         self.times()[first.saturating_sub(1)..]
             .windows(2)
@@ -70,7 +71,7 @@ impl SequenceWriter {
             .unwrap_or(0)
     }
 
-    /// Returns the number of acknowledged writes.
+    /// Stops the writer and returns the number of acknowledged writes.
     pub async fn stop(&mut self) -> usize {
         self.task.shutdown().await;
         self.count()
@@ -95,7 +96,7 @@ pub struct AddressClients {
     pub writer: SequenceWriter,
     client: Client,
     watch: LoggedProcess,
-    /// The writes that earlier watches have delivered.
+    /// The sequence numbers that the watch delivered before it was last restarted.
     watched: Vec<usize>,
     holder: LoggedProcess,
     lock: KeyValue,
@@ -118,8 +119,8 @@ impl AddressClients {
         Ok(AddressClients { writer, client, watch, watched: Vec::new(), holder, lock })
     }
 
-    /// Restarts the watch from its last event. Call this after killing a server, because etcdctl ends its watch if a member has no
-    /// leader.
+    /// If the watch has ended, restarts it after the last event that it delivered. Call this after killing a server, because etcdctl
+    /// ends its watch if a member has no leader.
     pub async fn resume_watch(&mut self, rig: &MigrationRig) -> Result<()> {
         if self.watch.is_running() {
             return Ok(());

@@ -1,7 +1,8 @@
 //! Kills each process at several points of a migration, in both directions.
 //!
-//! While writes are paused, the test counts the chunks of data that `quoratectl` sends to Quorate. The test kills the victim just
-//! before it forwards a chosen chunk, so that the request is in flight and takes effect after the kill.
+//! While writes are paused, a proxy delays and counts the chunks of data that `quoratectl` sends to Quorate. At a chosen chunk, the
+//! test kills the process and only then lets the proxy forward the chunk. The request is therefore in flight during the kill, and takes
+//! effect afterward.
 
 use anyhow::{Context, Result, ensure};
 use quorate_client::Client;
@@ -70,7 +71,8 @@ impl KillRun {
         }
     }
 
-    /// Runs one migration and kills the victim at the given chunk of data. Returns false if the migration committed before that chunk.
+    /// Runs one migration, and kills `victim` when `quoratectl` sends chunk number `piece` during the write pause. Returns false if the
+    /// migration committed before that chunk.
     async fn disturbed_move(&mut self, is_forward: bool, victim: KillVictim, piece: usize) -> Result<bool> {
         let words: &[&str] = if is_forward { &[] } else { &["back"] };
         let (mut held, mut command, mut count) = (self.rig.to_quorate.hold(), self.rig.migrate(words)?, 0);
@@ -101,8 +103,8 @@ impl KillRun {
 
     async fn finish_move(&self, words: &[&str], earlier: &LoggedProcess) -> Result<()> {
         let mut again = self.rig.migrate(words)?;
-        // The guard process of the killed command runs its recovery once more, which can cancel this new attempt. If that happens,
-        // retry.
+        // The killed `quoratectl migrate` leaves a guard process that recovers from the interrupted migration. That recovery can also
+        // cancel this new attempt. If it does, retry.
         if !again.wait().await?.success() {
             let context = || format!("after:\n{}\nand:\n{}", earlier.output(), again.output());
             self.rig.migrate(words)?.exits_with(0, "").await.with_context(context)?;

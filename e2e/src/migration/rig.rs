@@ -38,7 +38,7 @@ pub async fn connect(url: &str) -> Result<Client> {
     Ok(Client::connect(ClientConfig { endpoints: vec![url.to_owned()], ..ClientConfig::default() }).await?)
 }
 
-/// Sends a transaction once, without Quorate's request IDs.
+/// Sends a transaction once, as a plain etcd client would, without a Quorate request ID.
 pub async fn transact(client: &Client, request: impl Into<TxnRequest>) -> Result<()> {
     KvClient::new(client.connection()).txn(request.into()).await?;
     Ok(())
@@ -112,8 +112,8 @@ impl MigrationRig {
         self.spawn(command.args(words))
     }
 
-    /// Starts `quoratectl migrate`. By default, passes flags that switch the proxy and that set time limits suitable for a slow
-    /// machine. `words` can override those flags.
+    /// Starts `quoratectl migrate` with the arguments `words`. Adds default flags that switch the proxy and set time limits for a slow
+    /// machine, unless `words` already contains those flags.
     pub fn migrate(&self, words: &[&str]) -> Result<LoggedProcess> {
         let switch = self.switch_command();
         let defaults = [["--switch-command", switch.as_str()], ["--max-pause", "60s"], ["--drain-timeout", "0s"]];
@@ -129,7 +129,7 @@ impl MigrationRig {
         )
     }
 
-    /// Runs etcdctl with the words of `line`, and returns its output.
+    /// Runs etcdctl with the space-separated arguments in `line`, and returns its output.
     pub async fn etcdctl(&self, url: &str, line: &str) -> Result<String> {
         self.start_etcdctl(url, &line.split(' ').collect::<Vec<_>>())?.exits_with(0, "").await
     }
@@ -165,7 +165,7 @@ impl LoggedProcess {
         Ok(kill_process(pid, signal)?)
     }
 
-    /// Kills the child processes of the process that this value represents.
+    /// Kills the children of this process, but not the process itself.
     pub fn kill_children(&self) -> Result<()> {
         for thread in std::fs::read_dir(format!("/proc/{}/task", self.child.id().context("the process has exited")?))? {
             let children = std::fs::read_to_string(thread?.path().join("children")).unwrap_or_default();
@@ -181,7 +181,8 @@ impl LoggedProcess {
         Ok(status.with_context(|| format!("{} does not exit:\n{}", self.name, self.output()))??)
     }
 
-    /// Waits for the exit, checks the status and the output, and returns the output.
+    /// Waits for the process to exit, checks that its exit status is `code` and that its output contains `text`, and returns the
+    /// output.
     pub async fn exits_with(mut self, code: i32, text: &str) -> Result<String> {
         let (status, output) = (self.wait().await?, self.output());
         let is_expected = status.code() == Some(code) && output.contains(text);

@@ -12,7 +12,7 @@ use crate::poll;
 
 const FOLLOW: [&str; 4] = ["replica", "follow", "--source-kind", "etcd"];
 
-/// Waits until etcdctl's output for `line` contains `text`.
+/// Runs etcdctl with the arguments in `line` repeatedly, until its output contains `text`.
 async fn shows(rig: &MigrationRig, url: &str, line: &str, text: &str) -> Result<()> {
     let probe = async || {
         let output = rig.etcdctl(url, line).await?;
@@ -48,7 +48,7 @@ pub async fn refusals(args: &MigrationArgs) -> Result<String> {
     rig.migrate(&["sync"])?.exits_with(1, "key a is only in etcd").await?;
     ensure!(rig.etcdctl(quorate, "del own").await?.trim() == "1", "the target lost its key");
 
-    // Copying etcd's data must not lower the revision of the target cluster.
+    // The migration must be rejected, because copying etcd's data would lower the revision of the target cluster.
     rig.migrate(&[])?.exits_with(1, "revision").await?;
     etcdctl_all(&rig, etcd, "", &["put b 1", "put c 1"]).await?;
     rig.migrate(&["--max-pause", "1us"])?.exits_with(1, "etcd serves as before").await?;
@@ -67,8 +67,8 @@ pub async fn refusals(args: &MigrationArgs) -> Result<String> {
     rig.etcdctl(etcd, "put a 7").await.map(|_| String::new())
 }
 
-/// A follower of etcd resumes after it is killed and after an etcd outage. History, leases and users are copied, and survive the
-/// migration back to etcd.
+/// A `quoratectl` process that replicates etcd into Quorate must resume after it is killed and after an etcd outage. The revision
+/// history, leases and users must be copied, and must survive the migration back to etcd.
 pub async fn following(args: &MigrationArgs) -> Result<String> {
     let mut rig = MigrationRig::start(args, 1, 1).await?;
     let (etcd, quorate, root) = (&rig.etcd_url().to_owned(), &rig.quorate_url().to_owned(), "--user root:pw");
@@ -100,7 +100,7 @@ pub async fn following(args: &MigrationArgs) -> Result<String> {
     };
     poll::until("the compaction", HANG_LIMIT, POLL, is_compacted).await?;
 
-    // The follower keeps running during the migration.
+    // The process that replicates etcd into Quorate keeps running during the migration.
     let mut sync = rig.migrate(&["--sync", "--source-user", "root:pw"])?;
     sync.prints("Moved to Quorate").await?;
     shows(&rig, quorate, &format!("lease keep-alive --once {lease} {root}"), "TTL(600)").await?;
@@ -125,8 +125,8 @@ pub async fn following(args: &MigrationArgs) -> Result<String> {
     rig.quoratectl(&follow)?.prints("Diverged").await.map(|()| String::new())
 }
 
-/// A client that stays connected to etcd keeps its lock in Quorate, and the migration reports that client. A direct write to etcd while
-/// it is being synchronized from Quorate is also reported.
+/// If a client stays connected to etcd, its lock must remain held in Quorate, and the migration must report that client. While `migrate
+/// sync` copies Quorate's writes to etcd, it must also report any write made directly to etcd.
 pub async fn left_behind(args: &MigrationArgs) -> Result<String> {
     const TTL: Duration = Duration::from_secs(9);
     let rig = MigrationRig::start(args, 3, 1).await?;
@@ -143,7 +143,7 @@ pub async fn left_behind(args: &MigrationArgs) -> Result<String> {
     drop(holder);
     migrate.exits_with(0, "Moved to Quorate").await?;
 
-    // The lease now expires in Quorate, and also in the fenced etcd.
+    // The lease now expires in Quorate. It also expires in etcd, although etcd is fenced against writes.
     shows(&rig, quorate, "lease list", "found 0 leases").await?;
     rig.fill(quorate, "/new/", 200).await?;
     let mut sync = rig.migrate(&["sync"])?;

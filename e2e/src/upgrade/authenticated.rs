@@ -16,7 +16,7 @@ use crate::chaos::members::Program;
 
 const USER: &str = "shop";
 const ALLOWED_KEY: &str = "shop/key";
-/// Indexes of the member that is upgraded first and of the member that is upgraded last.
+/// `NEW` is the index of the member that is upgraded first. `OLD` is the index of the member that is upgraded last.
 const NEW: usize = 0;
 const OLD: usize = 2;
 

@@ -14,7 +14,7 @@ use super::{WAIT_LIMIT, eventually};
 use crate::chaos::judge::current_revision;
 use crate::chaos::members::Program;
 
-/// Begins a new incarnation by restoring a backup of the cluster into itself. Revisions continue without a gap.
+/// Restores the cluster from its own backup, which begins a new incarnation. Revisions continue without a gap.
 pub async fn restore_in_place(cluster: &MixedCluster, programs: &Path) -> Result<()> {
     let file = cluster.dir.join("in-place.db");
     let mut kv = KvClient::new(cluster.connect_as_root(0).await?);
@@ -33,8 +33,8 @@ pub async fn restore_on_0_1(args: &RollingArgs, source: &MixedCluster) -> Result
     Ok(format!("{} keys", restored.len()))
 }
 
-/// Backs up `source`, restores the backup into a cluster whose cluster version is pinned to the previous release, and checks that the
-/// previous release can still run that cluster.
+/// Backs up `source` and restores the backup into a new cluster. That cluster runs the current build, with its cluster version pinned
+/// to the previous release. Then checks that the previous release can still run that cluster.
 pub async fn restore_under_hold(args: &RollingArgs, source: &MixedCluster, held: &Program) -> Result<String> {
     let (first, second) = (args.work.join("previous.db"), args.work.join("held.db"));
     let expected = contents::of_cluster(source).await?;
@@ -55,8 +55,8 @@ pub async fn restore_under_hold(args: &RollingArgs, source: &MixedCluster, held:
     Ok(format!("{} keys", restored.len()))
 }
 
-/// Checks that a backup made at the current cluster version is rejected by the previous release, and by the current build pinned to the
-/// previous cluster version. The backup may contain data that the previous version cannot represent.
+/// Checks that a backup made at the current cluster version is rejected in two cases: by the previous release, and by the current build
+/// when it is pinned to the previous cluster version. The backup may contain data that the previous version cannot represent.
 pub async fn refuse_new_backup(args: &RollingArgs, source: &MixedCluster, held: &Program) -> Result<String> {
     let file = args.work.join("current.db");
     source.backup(&args.programs, &["save"], &file).await?;

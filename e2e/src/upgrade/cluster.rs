@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 use super::{CALL_LIMIT, WAIT_LIMIT, eventually, output};
 use crate::chaos::members::{Home, Kind, Members, Program, channel};
 
-/// Addresses are fixed because the committed data directories contain them.
+/// The addresses are fixed, because the fixture data directories that are checked into the repository contain them.
 const HOST: &str = "127.0.81.1";
 const PORT_OFFSET: u16 = 21_000;
 /// Log entries between two checkpoints.
@@ -110,7 +110,7 @@ impl MixedCluster {
         eventually("a linearizable read", probe).await
     }
 
-    /// The cluster ID and the incarnation of the data, which rises with every restore.
+    /// Returns the cluster ID and the incarnation number as text. The incarnation increases with every restore.
     pub async fn history(&self, at: usize) -> Result<String> {
         let mut client = ParticipantClient::new(self.connect_as_root(at).await?);
         let history = client.identify(IdentifyRequest {}).await?.into_inner();
@@ -178,7 +178,7 @@ impl MixedCluster {
         Ok((head.split(' ').nth(1).context("no HTTP status")?.parse()?, body.to_owned()))
     }
 
-    /// The sum over all series of a counter.
+    /// Returns the sum of all series of the counter metric `name` on member `at`.
     pub async fn counter(&self, at: usize, name: &str) -> Result<u64> {
         let (_, page) = self.http_get(at, "/metrics").await?;
         let series = page.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));

@@ -11,7 +11,7 @@ use tonic::transport::Channel;
 use super::cluster::{MixedCluster, node};
 use super::users;
 
-/// The port slot for temporary clusters that are started only to list a backup's contents.
+/// Selects the port range of the temporary clusters that are started only to list a backup's contents.
 const SCRATCH_SLOT: u16 = 3;
 
 pub async fn all_keys(channel: &Channel, revision: i64) -> Result<Vec<KeyValue>, tonic::Status> {
@@ -41,8 +41,8 @@ pub async fn of_cluster(cluster: &MixedCluster) -> Result<Vec<String>> {
 /// Restores a backup into a running cluster with `quorate-backup restore`, and returns the contents.
 pub async fn after_restore(programs: &Path, file: &Path, dir: PathBuf) -> Result<Vec<String>> {
     let cluster = MixedCluster::launch(dir, SCRATCH_SLOT, &[&node(programs, &[])]).await?;
-    // Release 0.1 reports ready before it has a cluster version. It accepts settings only once it has a cluster version, so write a
-    // setting to wait for that.
+    // Release 0.1 reports ready before it has a cluster version. Wait for the cluster version by writing a setting, because the member
+    // accepts settings only once it has that version.
     cluster.configure("synchronous", "").await?;
     cluster.backup(programs, &["restore"], file).await?;
     list_and_end(cluster).await

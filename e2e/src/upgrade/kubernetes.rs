@@ -20,7 +20,7 @@ const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const MUTATING_POLICIES: &str = "/apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicies";
 const POLICY: &str = "quorate-crd-downgrade";
 const OPERATOR_NAMESPACE: &str = "--namespace=quorate-system";
-/// Part of the message with which the policy denies a request.
+/// Part of the message with which the admission policy denies a CRD downgrade.
 const DENIED: &str = "would erase";
 
 #[derive(Args, Debug)]
@@ -92,7 +92,8 @@ impl InstallSuite {
         self.cluster.plugin(&["status", NAME]).await?;
         let old_crds = format!("{}/crds", self.args.baseline_source);
         expect_denial(self.kubectl(&["apply", "-f", &old_crds]).await)?;
-        // Server-side apply leaves the release annotation in place, so only the schema shows the downgrade.
+        // Server-side apply keeps the CRD's current release annotation, so the admission policy can detect this downgrade only from the
+        // schema.
         let forced = ["apply", "--server-side", "--force-conflicts", "--field-manager=other", "-f", "-"];
         expect_denial(self.cluster.kubectl(&forced, Some(&crd_without_hold(Path::new(&old_crds))?)).await)?;
         self.kubectl(&["apply", "-f", &self.args.install_yaml]).await?;
@@ -126,14 +127,14 @@ impl InstallSuite {
     }
 
     async fn roll_back_chart(&self) -> Result<String> {
-        // The CRD of 0.1 lacks maxClusterVersion. Pause the cluster, so that neither operator restarts the members because of that
-        // field.
+        // Set `maxClusterVersion`, which the CRD of release 0.1 lacks. Also pause the cluster, so that neither the old nor the new
+        // operator restarts the members because of that field.
         let hold = self.args.previous_version.as_str();
         self.cluster.edit(json!({"paused": true, "maxClusterVersion": hold})).await?;
         let crds = self.crds().await?;
         let check = async |timeout: &str| {
-            // The API server prunes unknown fields only on a write, so edit the spec and wait for the previous operator to write the
-            // status too.
+            // The API server prunes unknown fields only when an object is written. To cause writes, edit the spec and then wait for the
+            // operator of the previous release to write the status.
             self.cluster.edit(json!({"progressDeadline": timeout})).await?;
             until("the operator to write the status", LIMIT, POLL, async || self.cluster.status().await).await?;
             ensure!(self.crds().await? == crds, "the rollback changed or deleted a CRD");
@@ -259,7 +260,8 @@ impl InstallSuite {
         Ok(self.cluster.api.get_opt(MUTATING_POLICIES).await?.is_some())
     }
 
-    /// The release and the spec of each of Quorate's CRDs. Two releases can have equal specs.
+    /// Returns the release annotation and the spec of each of Quorate's CRDs. The annotation is included because two releases can have
+    /// equal specs.
     async fn crds(&self) -> Result<Vec<Value>> {
         let crds = self.cluster.api.items(CRDS).await?.into_iter().filter(|crd| crd["spec"]["group"] == "quorate.dev");
         Ok(crds.map(|crd| json!([crd["metadata"]["annotations"]["quorate.dev/release"], crd["spec"]])).collect())

@@ -1,4 +1,4 @@
-//! Compatibility with earlier versions, tested against their real programs and the files they wrote.
+//! Tests compatibility with earlier releases, using their real programs and the files that they wrote.
 
 mod authenticated;
 mod backups;

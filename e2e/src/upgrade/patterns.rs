@@ -16,7 +16,8 @@ use tonic::{Code, Request, Response, Status};
 use super::users;
 use crate::transfers;
 
-/// The lease TTL. Leases are not revoked but left to expire, so that the replication of expiry between releases is tested too.
+/// The lease TTL. The test lets leases expire instead of revoking them, so that it also tests how expiry is replicated between members
+/// of different releases.
 const LEASE_SECONDS: i64 = 15;
 /// The time limit of one round of requests. It is shorter than the lease TTL, so a round is abandoned before its lease can expire.
 pub const ROUND_LIMIT: Duration = Duration::from_secs(12);
@@ -48,8 +49,8 @@ pub fn is_transient(error: &anyhow::Error) -> bool {
     matches!(code, Some(Aborted | Cancelled | DeadlineExceeded | Internal | Unavailable | Unknown))
 }
 
-/// One round of requests that writes through one member and observes the result through another. The round stores `key` as both key and
-/// value.
+/// One round of test requests. The round writes through one member and reads the results through another member. It uses `key` as both
+/// the key and the value.
 pub struct PatternRound {
     pub writer: Channel,
     pub reader: Channel,
@@ -71,7 +72,8 @@ impl PatternRound {
         self.synchronous_writes(lease).await
     }
 
-    /// Exercises the features added in cluster versions 0.2 and 0.3. `participant` is the cluster's own participant name.
+    /// Exercises the features added in cluster versions 0.2 and 0.3. `participant` is the name under which this cluster takes part in
+    /// cross-cluster transactions.
     pub async fn run_additions(&self, participant: &str) -> Result<()> {
         self.fenced_transaction(participant, self.grant_lease().await?).await?;
         self.replace_keys().await?;
@@ -84,8 +86,8 @@ impl PatternRound {
         Ok(LeaseClient::new(self.writer.clone()).lease_grant(grant).await?.into_inner().id)
     }
 
-    /// Commits a transaction under a lock, reads the result with the transaction's session token, and then checks that the same fence
-    /// is rejected after the unlock.
+    /// Acquires a lock, and commits a transaction that carries the lock's fencing token. Reads the result with the transaction's
+    /// session token. Then releases the lock, and checks that the fencing token is now rejected.
     pub async fn fenced_transaction(&self, participant: &str, lease: i64) -> Result<()> {
         let mut locks = LockClient::new(self.writer.clone());
         let lock = locks.lock(LockRequest { name: format!("lock/fenced/{}", self.key).into(), lease }).await?;
@@ -114,7 +116,7 @@ impl PatternRound {
         }
     }
 
-    /// Puts a key directly after a delete with an open-ended range that covers that key.
+    /// Runs one transaction that deletes an open-ended key range and then puts a key inside that range.
     pub async fn replace_keys(&self) -> Result<()> {
         let delete = pb::DeleteRangeRequest { key: "~".into(), range_end: "\0".into(), ..Default::default() };
         let delete = pb::RequestOp { request: Some(pb::request_op::Request::RequestDeleteRange(delete)) };
@@ -133,7 +135,7 @@ impl PatternRound {
         ensure!(revision(&first) == revision(&retry), "request {id} was applied twice");
         locks.unlock(UnlockRequest { key: lock.into_inner().key }).await?;
         match reader.put(with_headers(put(&self.key, "stale"), &headers[..1])?).await {
-            Ok(_) => bail!("fence {fence} was accepted after the unlock"),
+            Ok(_) => bail!("fencing token {fence} was accepted after the unlock"),
             Err(status) if status.code() == Code::FailedPrecondition => Ok(first),
             Err(status) => Err(status.into()),
         }

@@ -1,5 +1,5 @@
-//! Checks that quotas require cluster version 0.4. A member of an earlier release would otherwise apply a write that the other members
-//! refuse.
+//! Checks that quotas require cluster version 0.4. Without this requirement, a member of an earlier release would apply an over-quota
+//! write that the other members reject.
 
 use anyhow::{Result, ensure};
 use quorate_proto::etcdserverpb::PutRequest;
@@ -14,7 +14,8 @@ use super::eventually;
 const PREFIX: &str = "limited/";
 const LIMIT_BYTES: usize = 1_000;
 
-/// The reason of a refusal, or `None` for a success. A failure without a reason, such as a timeout, has an empty reason.
+/// Returns the `quorate-reason` header of a failed request, or `None` if the request succeeded. Returns an empty string if the failure
+/// has no such header, as with a timeout.
 fn reason(result: &Result<(), Status>) -> Option<&str> {
     let status = result.as_ref().err()?;
     Some(status.metadata().get("quorate-reason").and_then(|reason| reason.to_str().ok()).unwrap_or_default())
@@ -26,7 +27,8 @@ async fn set_quota(cluster: &MixedCluster, at: usize) -> Result<Result<(), Statu
     Ok(QuotasClient::new(cluster.connect(at).await?).set(SetQuotaRequest { quota }).await.map(drop))
 }
 
-/// Waits until a put above the quota's limit fails with the `expected` reason on every member, or succeeds if `expected` is `None`.
+/// Waits until a put that exceeds the quota fails with the reason `expected` on every member. If `expected` is `None`, waits until the
+/// put succeeds instead.
 async fn expect_large_puts(cluster: &MixedCluster, key: &str, expected: Option<&str>) -> Result<()> {
     let (key, value) = (format!("{PREFIX}{key}").into(), vec![0; LIMIT_BYTES].into());
     let request = PutRequest { key, value, ..PutRequest::default() };

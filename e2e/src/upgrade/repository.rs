@@ -54,7 +54,7 @@ impl DirectoryRepository {
         Ok(RunningArchiver { child, log })
     }
 
-    /// The ranges of the log that can be restored.
+    /// Returns the recovery windows, which are the ranges of the archived log that can be restored.
     pub async fn windows(&self) -> Result<Vec<Value>> {
         Ok(self.run(&["list"]).await?["windows"].as_array().cloned().unwrap_or_default())
     }
@@ -69,15 +69,15 @@ impl DirectoryRepository {
         .await
     }
 
-    /// Writes the state that `selector` chooses to a backup file. If this replays the log, the replay verifies the recorded state
-    /// hashes.
+    /// Runs `backup fetch` with the flags in `selector`, and returns the path of the resulting backup file. If the command replays the
+    /// log, it also verifies the recorded state hashes.
     pub async fn fetch(&self, selector: &[&str]) -> Result<PathBuf> {
         let file = self.dir.with_extension("db");
         output(self.command(&["fetch"]).arg(&file).args(selector)).await?;
         Ok(file)
     }
 
-    /// Starts a member from the state that `selector` chooses, and returns its contents.
+    /// Starts a member from the backup that `backup fetch` produces with the flags in `selector`, and returns the member's contents.
     pub async fn restore(&self, selector: &[&str]) -> Result<Vec<String>> {
         let dir = self.dir.with_extension(uuid::Uuid::now_v7().to_string());
         contents::after_start_from(&self.programs, &self.fetch(selector).await?, dir).await

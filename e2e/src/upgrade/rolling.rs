@@ -42,7 +42,7 @@ struct RollingUpgrade {
     workload: UpgradeWorkload,
     old: Program,
     new: Program,
-    /// The current build, held at the previous cluster version.
+    /// The current build, with its cluster version pinned to that of the previous release.
     held: Program,
     previous_version: &'static str,
 }
@@ -115,7 +115,8 @@ async fn bootstrap(args: &RollingArgs, name: &str, programs: [&Program; 3], old:
 }
 
 impl RollingUpgrade {
-    /// Checks that clients make progress, a compaction succeeds and audits pass while each of `leaders` is the leader.
+    /// Makes each member in `leaders` the leader in turn. Each time, checks that clients make progress, a compaction succeeds and
+    /// audits pass.
     async fn serve(&mut self, leaders: &[usize], version: &str) -> Result<String> {
         for &leader in leaders {
             self.cluster.elect(leader).await?;
@@ -241,7 +242,8 @@ pub(super) async fn audit(cluster: &MixedCluster, leader: usize) -> Result<()> {
     Ok(())
 }
 
-/// Checks a member's log. Unlike the member's metrics, the log also covers the time before the member's last restart.
+/// Fails if a member's log records an audit violation or a panic. The log is used because, unlike the metrics, it also covers the time
+/// before the member's last restart.
 fn check_log(member: &ChaosMember) -> Result<()> {
     let log = member.log_since(0);
     let failure = log.lines().find(|line| line.contains("found a violation") || line.contains("panicked"));

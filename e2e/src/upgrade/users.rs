@@ -73,7 +73,7 @@ pub async fn login(channel: &Channel, name: &str) -> Result<String> {
     Ok(response.with_context(|| format!("{name} cannot log in"))?.into_inner().token)
 }
 
-/// Requires that a put with `token` ends with the status `expected`.
+/// Checks that a put with the auth token `token` returns the status code `expected`.
 pub async fn expect_put(channel: &Channel, token: &str, key: &str, expected: Code) -> Result<()> {
     let result = KvClient::new(channel.clone()).put(with_headers(put(key, key), &[("token", token)])?).await;
     let code = result.as_ref().map_or_else(tonic::Status::code, |_| Code::Ok);
@@ -81,7 +81,7 @@ pub async fn expect_put(channel: &Channel, token: &str, key: &str, expected: Cod
     Ok(())
 }
 
-/// Whether authentication is enabled, and every user and role.
+/// Returns lines of text that state whether authentication is enabled and describe every user and role.
 pub async fn describe(root: &Channel) -> Result<Vec<String>> {
     let mut auth = AuthClient::new(root.clone());
     let mut lines =

@@ -18,7 +18,7 @@ use crate::transfers::{Bank, NOTES};
 use crate::writer::{ClientTlsArgs, read_all};
 
 const PATTERN_PREFIX: &str = "pattern/";
-/// The names of the clusters as participants.
+/// The participant names of the three clusters in cross-cluster transactions.
 const NAMES: [&str; 3] = ["upgraded", "previous", "current"];
 const ACCOUNTS: usize = 10;
 
@@ -39,7 +39,8 @@ pub struct UpgradeWorkload {
 }
 
 impl UpgradeWorkload {
-    /// The first cluster is the one under test. Each cluster coordinates two- and three-phase transactions.
+    /// Starts the clients. The first of `clusters` is the cluster under test. Each cluster coordinates both two-phase and three-phase
+    /// transactions.
     pub async fn start(clusters: [&MixedCluster; 3], from: EarlierRelease) -> Result<UpgradeWorkload> {
         let names = NAMES.map(String::from);
         let endpoints = clusters.map(|cluster| cluster.members.endpoints());
@@ -75,7 +76,7 @@ impl UpgradeWorkload {
         self.keys.answers_everywhere(WAIT_LIMIT).await
     }
 
-    /// Stops the clients and reads everything back.
+    /// Stops the clients, and checks that the clusters contain every acknowledged write.
     pub async fn verify(mut self, clusters: [&MixedCluster; 3]) -> Result<String> {
         self.advance().await?;
         self.patterns.shutdown().await;

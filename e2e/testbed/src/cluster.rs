@@ -39,7 +39,7 @@ impl Testbed {
         Testbed::configure(size, "https", &flags).launch()
     }
 
-    /// Allocates ports and directories without starting any member. `scheme` is that of the client URLs.
+    /// Allocates ports and directories without starting any member. `scheme` is the scheme of the client URLs.
     pub fn configure(size: usize, scheme: &str, extra: &[&str]) -> Testbed {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let member = |index| {

@@ -1,7 +1,7 @@
 //! Starts real member processes for tests, benchmarks, fault suites and examples.
 //!
-//! [`Testbed`] is a ready cluster on loopback, and panics on failure. A caller that needs other hosts, programs or
-//! timeouts, or errors instead of panics, builds its cluster from [`TestbedMember`].
+//! [`Testbed`] starts a cluster on loopback, waits until it is ready, and panics on failure. To use other hosts, programs or timeouts,
+//! or to get errors instead of panics, build the cluster from [`TestbedMember`].
 
 mod certificates;
 mod cluster;

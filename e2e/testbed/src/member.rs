@@ -23,7 +23,7 @@ pub struct TestbedMember {
     pub data_dir: PathBuf,
     /// The file to which the process appends its output.
     pub log: PathBuf,
-    /// The program and flags of the next start.
+    /// The program and the flags to use the next time the member is started.
     pub program: PathBuf,
     pub flags: Vec<String>,
     /// A wrapper command that executes the program under the same process ID, such as `ip netns exec NAME`.

@@ -18,12 +18,13 @@ pub struct MemberPorts {
 }
 
 impl MemberPorts {
-    /// Unused loopback ports, without a metrics port.
+    /// Allocates unused loopback ports for a member. No metrics port is allocated.
     pub fn free() -> MemberPorts {
         MemberPorts { client: free_port(), peer: free_port(), admin: free_port(), metrics: None }
     }
 
-    /// Three consecutive ports, for members whose addresses are documented or stored.
+    /// Returns consecutive client, peer and admin ports, starting at `client`. This is for members whose addresses are fixed, because
+    /// they are documented or stored.
     pub fn starting_at(client: u16) -> MemberPorts {
         MemberPorts { client, peer: client + 1, admin: client + 2, metrics: None }
     }
@@ -57,7 +58,7 @@ impl PortAllocator {
     }
 }
 
-/// A loopback port that no other caller receives, in this process or another.
+/// Allocates a loopback port. No other caller, in this process or in another, is given the same port.
 pub fn free_port() -> u16 {
     static ALLOCATOR: Mutex<Option<PortAllocator>> = Mutex::new(None);
     ALLOCATOR.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_default().allocate()

@@ -84,7 +84,8 @@ impl Postgres {
 
     fn start(&mut self) {
         wait_for("PostgreSQL to start", || {
-            // Start the server again if it has exited. It exits at startup while a killed backend still holds the shared memory.
+            // Start the server again if it has exited. PostgreSQL exits at startup if a killed backend is still attached to its shared
+            // memory.
             if self.server.as_mut().is_none_or(|server| server.try_wait().unwrap().is_some()) {
                 let mut command = self.command("postgres");
                 command.args(["-D", "data", "-k"]).arg(self.dir.path());

@@ -1,4 +1,4 @@
-//! A real S3 server on loopback: MinIO.
+//! Runs MinIO on loopback as a real S3 server for tests.
 
 use std::env::var_os;
 use std::fs::{self, File};
@@ -23,7 +23,7 @@ pub const ENVIRONMENT: [(&str, &str); 5] = [
     ("MINIO_BROWSER", "off"),
 ];
 
-/// The `minio` program: `QUORATE_MINIO`, or the one that xtask installs.
+/// Returns the path of the `minio` program: the value of `QUORATE_MINIO` if it is set, and otherwise the copy that xtask installs.
 pub fn program() -> PathBuf {
     var_os("QUORATE_MINIO").map_or_else(|| crate::tool("minio"), PathBuf::from)
 }

@@ -11,7 +11,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 pub const PAGE_BYTES: usize = 4096;
 /// A page header holds the page number, the page type, the element count and the overflow page count.
 pub const PAGE_HEADER_BYTES: usize = 16;
-/// An element holds a key's offset and length, and either the value's length or the child page number.
+/// The size of a page element. An element holds a key's offset and length, and either the value's length (in a leaf page) or the
+/// child's page number (in a branch page).
 pub const ELEMENT_BYTES: usize = 16;
 /// A bucket header holds the root page number and a sequence counter, which is unused here.
 pub const BUCKET_BYTES: usize = 16;
@@ -31,10 +32,11 @@ const META_BYTES: usize = 56;
 
 /// The first data page. It follows the two meta pages and the empty freelist.
 const FIRST_FREE_PAGE: u64 = 3;
-/// Maximum number of children of a branch page. They fit in one page if the keys are revisions; longer keys overflow.
+/// Maximum number of children of a branch page. This many children fit in one page if the keys are revisions. Longer keys require
+/// overflow pages.
 const CHILDREN_MAX: usize = (PAGE_BYTES - PAGE_HEADER_BYTES) / (ELEMENT_BYTES + 18);
 
-/// A bucket's entries in ascending key order. Each entry is visited twice: to plan the layout, and to write it.
+/// A bucket's entries in ascending key order. Each entry is visited twice: first to plan the page layout, and then to write the pages.
 pub trait BucketEntries: Send + Sync + std::fmt::Debug {
     fn len(&self) -> usize;
 
@@ -75,7 +77,7 @@ struct PagePlan {
 }
 
 impl Database {
-    /// Plans the layout. The buckets must be sorted by name and few enough to be listed on one page.
+    /// Plans the page layout. The buckets must be sorted by name, and the list of buckets must fit on one page.
     pub fn new(buckets: Vec<Bucket>) -> Database {
         let mut database = Database { buckets, pages: Vec::new(), roots: Vec::new(), page_count: FIRST_FREE_PAGE };
         for bucket in 0..database.buckets.len() {
@@ -256,7 +258,7 @@ fn meta_page(number: u64, page_count: u64) -> Bytes {
     out.put_u32_le(VERSION);
     out.put_u32_le(to_u32(PAGE_BYTES));
     out.put_u32_le(0);
-    // Root page, root sequence counter, freelist page, page count and transaction ID.
+    // The fields are the root page, the root sequence counter, the freelist page, the page count and the transaction ID.
     for field in [page_count - 1, 0, 2, page_count, number] {
         out.put_u64_le(field);
     }

@@ -1,5 +1,5 @@
-//! A directory of backup files whose names contain a timestamp. Several clusters may write to the same directory, so each file's origin
-//! is checked before the file is restored or removed.
+//! A directory of backup files whose names contain a timestamp. Several clusters may write to the same directory. Before a file is
+//! restored or removed, its recorded origin (the cluster that it came from) is therefore checked.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -47,7 +47,8 @@ fn origin_of(path: &Path) -> Result<BackupOrigin> {
     }
 }
 
-/// Whether the backup `newer` may be a later state of the data in the backup `older`, even if the cluster was restored in between.
+/// Whether the backup `newer` could be a later state of the same data as the backup `older`. This can also be true if the cluster was
+/// restored between the two backups.
 fn may_descend(newer: &BackupOrigin, older: &BackupOrigin) -> bool {
     let is_restored = newer.incarnation > older.incarnation.max(1);
     let is_related = match older.dataset_id {
@@ -106,7 +107,8 @@ pub async fn reserve_next(directory: &Path) -> Result<PathBuf> {
     }
 }
 
-/// Removes the partial files of interrupted backups. A backup in progress either writes within [`PIECE_WITHIN`] or fails.
+/// Removes the partial files of interrupted backups. A file counts as abandoned once it has been unmodified for twice [`PIECE_WITHIN`],
+/// because a running backup either writes within that timeout or fails.
 ///
 /// # Errors
 /// Fails if the directory cannot be read or changed.
@@ -127,7 +129,8 @@ pub fn remove_unfinished(directory: &Path, mut report: impl FnMut(String)) -> Re
 /// Keeps the newest `keep` backups that have the same cluster ID, incarnation and dataset ID as `saved`, and removes the older ones.
 ///
 /// # Errors
-/// Fails if a backup that `saved` supersedes has a later timestamp in its name than `saved`, or if a file cannot be removed.
+/// Fails if a file cannot be removed. Also fails if a backup holds the same or an earlier revision of this data, but its file name has
+/// a later timestamp than that of `saved`.
 pub fn prune(directory: &Path, saved: &Path, keep: usize, mut report: impl FnMut(String)) -> Result<()> {
     let (mut newer, mut count) = (origin_of(saved)?, 1);
     if !newer.warnings.is_empty() {
@@ -169,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restored_cluster_descends_from_its_source_but_does_not_supersede_it() {
+    fn backup_of_a_restored_cluster_descends_from_the_source_backup_but_does_not_supersede_it() {
         let origin = |(cluster_id, incarnation, dataset_id, revision)| BackupOrigin {
             cluster_id,
             incarnation,

@@ -38,7 +38,8 @@ pub struct BackupOrigin {
     /// Warnings about data that may be missing from the backup.
     #[prost(string, repeated, tag = "8")]
     pub warnings: Vec<String>,
-    /// The time at which a running member took the backup, in Unix microseconds. 0 for other backups and before release 0.4.
+    /// The time at which a running member took the backup, in Unix microseconds. It is 0 if the backup was not taken by a running
+    /// member, or was taken before release 0.4.
     #[prost(uint64, tag = "9")]
     pub time_us: u64,
 }
@@ -101,7 +102,7 @@ impl BackupExtension {
     pub(crate) fn read_entry(&mut self, page: u64, key: &Bytes, value: Bytes) -> Result<(), BackupError> {
         let damaged = |what| BackupError::Damaged { page, what };
         if key == ORIGIN {
-            let origin = BackupOrigin::decode(value).map_err(|_| damaged("the origin cannot be decoded"))?;
+            let origin = BackupOrigin::decode(value).map_err(|_| damaged("the backup's origin cannot be decoded"))?;
             let ClusterVersion { major, minor } = ClusterVersion::SUPPORTED;
             if origin.format > FORMAT || (origin.major, origin.minor) > (major.into(), minor.into()) {
                 let (version, format) = (format!("{}.{}", origin.major, origin.minor), origin.format);

@@ -64,7 +64,7 @@ pub struct BackupFile {
     omitted: Vec<String>,
 }
 
-/// The live keys of a backup, that is, the state that a restore produces.
+/// The keys that exist at the latest revision of a backup. These are the keys that a restore produces.
 #[derive(Debug)]
 pub struct Living<'a> {
     file: &'a BackupFile,
@@ -107,7 +107,7 @@ impl Living<'_> {
         ImageSource { revision: self.revision, incarnation, dataset_id }
     }
 
-    /// Reads everything but the registers into memory.
+    /// Reads the state to be restored into memory, except for the registers (the values stored outside the Raft log).
     ///
     /// # Errors
     /// Fails if the file is damaged or cannot be read.
@@ -201,8 +201,8 @@ impl BackupFile {
             leases.insert(lease.id, lease.ttl);
         }
         let (mut extension, mut omitted) = (BackupExtension::default(), Vec::new());
-        // Only etcd snapshots list members. Ignore the `quorate` bucket in such a file: an etcd cluster that was restored from a
-        // Quorate backup keeps that bucket but never updates it.
+        // Read the `quorate` bucket only if the file lists no members. A file that lists members is an etcd snapshot, and its `quorate`
+        // bucket may be stale. An etcd cluster that was restored from a Quorate backup keeps that bucket but never updates it.
         if pages.entries_of("members")?.is_empty() {
             for TreeEntry { page, key, value, .. } in pages.entries_of(extension::BUCKET)? {
                 extension.read_entry(page, &key, value)?;
@@ -228,7 +228,8 @@ impl BackupFile {
         &self.leases
     }
 
-    /// The revision of the last compaction that was started, or 0. Older versions may remain if it had not finished.
+    /// The revision of the last compaction that was started, or 0. If that compaction had not finished, the file may still contain key
+    /// versions older than this revision.
     pub fn compact_revision(&self) -> i64 {
         self.compact_revision
     }
@@ -296,7 +297,7 @@ pub fn users_warning<'a>(users: impl Iterator<Item = &'a Bytes>) -> Option<Strin
     let names: Vec<_> = users.map(|name| name.escape_ascii().to_string()).collect();
     (!names.is_empty()).then(|| {
         format!(
-            "these users have the passwords and roles of the backup, even if they were changed or deleted since: {}",
+            "these users get the passwords and roles stored in the backup, even if the users were changed or deleted since: {}",
             names.join(", ")
         )
     })

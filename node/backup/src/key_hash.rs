@@ -1,5 +1,5 @@
-//! A hash of the current keys. A restore does not change this hash. The state hash cannot serve this purpose, because it includes older
-//! key versions.
+//! A hash of the current keys that stays the same across a backup and restore. The state machine's own hash cannot be used for this
+//! comparison, because it also covers older key versions.
 
 use std::fmt;
 
@@ -18,7 +18,7 @@ impl KeyHash {
     /// `quorate-` prefix, because older members reject unknown headers with that prefix.
     pub const HEADER: &str = "snapshot-key-hash";
 
-    /// Hashes the current keys of `view`, and calls `hashed` with the size of each key and value.
+    /// Hashes the current keys of `view`. After each key, calls `hashed` with the combined size of the key and its value.
     pub fn of(view: &View, mut hashed: impl FnMut(usize)) -> KeyHash {
         let keys = view.image(0).keys;
         keys.iter().fold(KeyHash::default(), |hash, kv| {

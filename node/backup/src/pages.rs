@@ -10,7 +10,8 @@ use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use crate::bolt::{BRANCH, BUCKET_BYTES, ELEMENT_BYTES, IS_BUCKET, LEAF, MetaPage, PAGE_HEADER_BYTES};
 use crate::file::BackupError;
 
-/// The size of a database is a multiple of this value, so a remainder of 32 bytes indicates an appended checksum.
+/// The size of a bbolt database is a multiple of this value. A file that is 32 bytes longer than such a multiple therefore ends with a
+/// checksum.
 const SECTOR_BYTES: u64 = 512;
 /// The accepted page sizes. bbolt uses the memory page size of the machine that wrote the file.
 const PAGE_BYTES: std::ops::RangeInclusive<u32> = 1024..=16 << 20;
@@ -20,7 +21,7 @@ const HEIGHT_MAX: usize = 24;
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 const CHECKSUM_READ_BYTES: usize = 1 << 20;
 
-/// A file, or bytes in memory.
+/// The source from which pages are read: a file, or bytes in memory.
 pub trait PageSource: std::fmt::Debug + Send + Sync {
     fn fill(&self, buffer: &mut [u8], position: u64) -> io::Result<()>;
 }
@@ -84,7 +85,7 @@ impl Pages {
         Ok(None)
     }
 
-    /// The entries of a top-level bucket, or none if it does not exist.
+    /// Returns the entries of a top-level bucket, or an empty list if the bucket does not exist.
     pub fn entries_of(&self, name: &str) -> Result<Vec<TreeEntry>, BackupError> {
         self.bucket(name)?.into_iter().flat_map(|root| self.entries(root)).collect()
     }
@@ -126,8 +127,8 @@ fn root_of(page: u64, mut bucket: Bytes) -> Result<Root, BackupError> {
     Ok(if root == 0 { Root::Inline(bucket) } else { Root::Page(root) })
 }
 
-/// Returns the newer of the valid meta pages. The offset of the second meta page equals the page size, so if the first meta page is
-/// damaged, every possible page size is tried.
+/// Returns the newer of the valid meta pages. The second meta page is at an offset equal to the page size, which is read from the first
+/// meta page. If the first meta page is damaged, every possible page size is tried.
 fn read_meta(file: &dyn PageSource) -> Result<MetaPage, BackupError> {
     let at = |position: u64| {
         let mut page = [0; 256];

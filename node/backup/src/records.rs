@@ -1,4 +1,4 @@
-//! etcd's bucket layout, and the conversion of a state view to it.
+//! Defines etcd's bucket layout, and converts a view of the state machine to that layout.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -29,7 +29,7 @@ const DELETED: u8 = b't';
 /// The storage version that is written. etcd 3.5 and later can read it.
 pub const STORAGE_VERSION: &str = "3.6.0";
 
-/// A backup of a view, generated as it is streamed.
+/// A backup of a view of the state machine. The file's contents are generated on demand while the backup is streamed.
 #[derive(Debug)]
 pub struct Backup {
     database: Database,
@@ -43,7 +43,7 @@ impl Backup {
             let stored = SavedLease { id, ttl: lease.ttl, remaining_ttl: 0 };
             (id.to_be_bytes().to_vec(), stored.encode_to_vec().into())
         });
-        // Sort by the encoded key, in which negative lease IDs come last.
+        // Sort the leases by their encoded bucket key. In that order, negative lease IDs come last.
         let mut leases: Vec<_> = leases.collect();
         leases.sort_unstable();
         let bucket = |name, entries: Few| Bucket { name, entries: Box::new(entries) };
@@ -179,8 +179,8 @@ pub fn stored(version: &KeyValue) -> mvccpb::KeyValue {
     }
 }
 
-/// Returns the integer fields of the [`stored`] message with their protobuf field numbers. The writer encodes them directly, because
-/// building the message would copy the key and the value.
+/// Returns the integer fields of the [`stored`] message with their protobuf field numbers. The writer encodes these fields directly,
+/// because building the message would copy the key and the value.
 fn integer_fields(version: &KeyValue) -> [(u32, i64); 4] {
     let mod_revision = if version.is_tombstone() { 0 } else { version.mod_revision() };
     [(2, version.create_revision()), (3, mod_revision), (4, version.version()), (6, version.lease())]

@@ -1,4 +1,4 @@
-//! Backups round-trip, and damaged files are rejected without hanging the reader.
+//! Tests that a backup can be written and read back unchanged, and that the reader rejects damaged files without hanging.
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 use std::io::Write;
@@ -22,7 +22,7 @@ enum Change {
 }
 
 fn change() -> impl Strategy<Value = Change> {
-    // Mostly small values, some close to the page size, and a few that span many pages.
+    // Generate mostly small values, some values close to the page size, and a few values that span many pages.
     let value_bytes = prop_oneof![8 => 0..200_usize, 2 => 3_900..4_200_usize, 1 => 0..40_000_usize];
     let put = (any::<u8>(), value_bytes, 0..3_i64);
     prop_oneof![

@@ -15,7 +15,7 @@ type History = (u64, u64, u64);
 const OWN: History = (1, 1, 7);
 const RESTORED: History = (2, 99, 7);
 const RECREATED: History = (1, 1, 8);
-/// The backup origin of a cluster below version 0.2, which has no dataset ID.
+/// The backup origin of a cluster below cluster version 0.2. Such a cluster has no dataset ID.
 const UNIDENTIFIED: History = (1, 1, 0);
 /// The placeholder origin for files written by etcd or by release 0.1, neither of which records an origin.
 const NO_ORIGIN: History = (0, 0, 0);
@@ -55,7 +55,7 @@ fn prune(dir: &TempDir, saved: usize, keep: usize) -> anyhow::Result<Vec<String>
 }
 
 #[test]
-fn only_earlier_backups_of_the_same_history_are_counted_and_removed() {
+fn pruning_counts_and_removes_only_earlier_backups_of_the_same_cluster_incarnation() {
     for (backups, keep, remaining) in [
         (&[(OWN, 2), (OWN, 3), (OWN, 3), (OWN, 4)][..], 1, &[4][..]),
         (&[(OWN, 2), (OWN, 3), (OWN, 3), (OWN, 4)], 3, &[2, 3, 4]),
@@ -63,7 +63,7 @@ fn only_earlier_backups_of_the_same_history_are_counted_and_removed() {
         (&[(OWN, 2), (OWN, 3), (RECREATED, 3), (OWN, 4)], 2, &[2, 3, 4]),
         (&[(OWN, 2), (RESTORED, 3), (RESTORED, 4)], 1, &[1, 3]),
         (&[((2, 1, 7), 2), ((1, 2, 7), 2), (UNIDENTIFIED, 2), (NO_ORIGIN, 2), (OWN, 3)], 1, &[1, 2, 3, 4, 5]),
-        // The revision decreased, so the first backup has writes that the others lack.
+        // The revision decreased after the first backup. That backup is kept, because it has writes that the later backups lack.
         (&[(OWN, 5), (OWN, 2), (OWN, 6)], 1, &[1, 3]),
         (&[(NO_ORIGIN, 5), (NO_ORIGIN, 2), (NO_ORIGIN, 3)], 1, &[1, 3]),
     ] {
@@ -120,7 +120,7 @@ fn files_with_custom_names_are_neither_selected_for_restore_nor_pruned() {
 }
 
 #[test]
-fn the_newest_backup_is_restored_if_it_descends_from_all_others() {
+fn the_newest_backup_is_restored_only_if_it_may_be_a_later_state_of_all_other_backups() {
     for (backups, is_chosen) in [
         (&[][..], false),
         (&[(OWN, 2), (OWN, 2), (OWN, 3)], true),

@@ -27,8 +27,9 @@ const GROUP_AND_OTHERS: u32 = 0o077;
 const RESERVE_FILE: &str = "room";
 const RESERVE_FILE_BYTES: usize = 64 << 10;
 
-/// Creates the data directory and restricts the member's files to its user, including files from earlier releases. If
-/// the directory also has other files, those and the directory itself keep their permissions.
+/// Creates the data directory, and makes the member's files accessible only to the user that runs the member. This includes files
+/// written by earlier releases. If the directory also contains unrelated files, the permissions of those files and of the directory are
+/// left unchanged.
 pub fn keep_private(data_dir: &Path) -> io::Result<()> {
     fs::create_dir_all(data_dir)?;
     let mut is_shared = false;
@@ -49,7 +50,7 @@ pub fn keep_private(data_dir: &Path) -> io::Result<()> {
 /// Recursively restricts access to a path to its owner.
 fn close(path: &Path) {
     close_one(path);
-    // A directory that cannot be listed causes an error later, when it is used.
+    // Ignore a failure to list the directory. It causes an error later, when the directory is used.
     for entry in fs::read_dir(path).into_iter().flatten().flatten() {
         match entry.file_type() {
             Ok(kind) if kind.is_dir() => close(&entry.path()),
@@ -75,7 +76,8 @@ fn close_one(path: &Path) {
     }
 }
 
-/// Reserves space in a data directory. If that fails, small files can be written only while the volume has free space.
+/// Reserves disk space in a data directory by creating the reserve file. If that fails, small files can be written only while the
+/// volume has free space.
 pub fn reserve_space(data_dir: &Path) {
     let file = data_dir.join(RESERVE_FILE);
     if fs::metadata(&file).is_ok_and(|found| found.len() == RESERVE_FILE_BYTES as u64) {
@@ -90,8 +92,8 @@ pub fn reserve_space(data_dir: &Path) {
     }
 }
 
-/// Atomically and durably replaces a file. On a full volume it uses the reserved space, because peer identities and the reason for
-/// halting the member must be recorded even then.
+/// Atomically and durably replaces a file. If the volume is full, this deletes the reserve file to free space and tries again. Peer
+/// identities and the reason for halting the member must be recorded even on a full volume.
 pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let written = write_at_once(path, bytes);
     let is_full = |error: &io::Error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);

@@ -42,7 +42,8 @@ pub struct Loss {
     pub first_index: Index,
     /// The index of the last lost entry, or `None` if the damage makes it unknown.
     pub last_index: Option<Index>,
-    /// The keys and ranges that are written or deleted by those lost entries that are still readable. Non-ASCII bytes are escaped.
+    /// The keys and key ranges that the lost entries write or delete, as far as those entries are still readable. Non-ASCII bytes are
+    /// escaped.
     pub keys: BTreeSet<String>,
     readable_entries: u64,
     places: String,
@@ -86,8 +87,8 @@ pub(crate) struct Findings {
 }
 
 impl Findings {
-    /// Returns what is lost if only the entries up to `recovered` are recovered. A snapshot from the leader can be ahead of the log, so
-    /// an unreadable checkpoint can cause a loss even if the log is intact.
+    /// Returns the writes that are lost if recovery stops at log index `recovered`. An unreadable checkpoint can cause a loss even if
+    /// the log is intact, because a snapshot from the leader can be ahead of the log.
     pub(crate) fn loss(&self, recovered: Index, in_log: Option<LogLoss>) -> Option<Loss> {
         let is_checkpoint_lost = self.checkpoint_index > recovered;
         let in_checkpoint = || LogLoss {

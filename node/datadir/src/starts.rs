@@ -1,8 +1,8 @@
-//! The complete record of the process starts on a data directory.
+//! A file that records every start of the member process on a data directory.
 //!
-//! The log records only the last [`LINEAGE_MAX`] process starts. Before a start is evicted from the log, all recorded starts are copied
-//! to this file, so that the member can still prove its identity to a peer that last saw it long ago. Each line has a generation, a
-//! nonce and a checksum.
+//! The write-ahead log records only the last [`LINEAGE_MAX`] process starts. Before the log drops a start, all recorded starts are
+//! copied to this file. The member can therefore still prove its identity to a peer that last saw it long ago. Each line describes one
+//! start with its generation (a start counter), its random nonce and a checksum.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};

@@ -39,7 +39,7 @@ impl Survivor {
         path.join(LOG).is_dir() || swap::is_interrupted(path)
     }
 
-    /// Like [`Survivor::read_with`], but refuses to lose data.
+    /// Like [`Survivor::read_with`], but fails if damage has caused data loss.
     pub fn read(data_dir: &Path) -> Result<Survivor> {
         Survivor::read_with(data_dir, DataLoss::Refuse)
     }
@@ -138,7 +138,8 @@ impl Survivor {
             "member_id": format!("{:x}", self.owner.member_id),
             "name": name(&MemberId(self.owner.member_id)),
             "cluster_version": view.cluster_version().to_string(),
-            // Use the log's incarnation, because a restore command near the end of the log may never have been committed.
+            // Report the incarnation recorded as the log's owner, not that of the recovered state. A restore command near the end of
+            // the log may never have been committed.
             "incarnation": self.owner.incarnation,
             "last_term": last_term,
             "last_index": last_index,
@@ -168,8 +169,8 @@ fn registers(data_dir: &Path, owner: DirectoryOwner) -> Result<(BTreeMap<Bytes, 
     })
 }
 
-/// Applies the rest of this running member's log to the state `applied`. A concurrent append can make the read fail, but cannot produce
-/// a wrong result, because every batch has a checksum.
+/// Reads the log of a running member, and applies the entries that follow the state `applied`. A concurrent append can make the read
+/// fail. It cannot produce a wrong result, because every batch has a checksum.
 pub fn salvage_running(data_dir: &Path, applied: &View) -> Result<Salvaged> {
     let machine = applied.to_machine();
     let read = salvage_log(&mut RealDisk::read_only(&data_dir.join(LOG))?, position(&machine))?;
@@ -179,7 +180,7 @@ pub fn salvage_running(data_dir: &Path, applied: &View) -> Result<Salvaged> {
     Ok(salvage(machine, &read.log)?)
 }
 
-/// Describes how one member's data may differ from what the cluster acknowledged.
+/// Returns warnings that describe how the data recovered from one member may differ from what the cluster acknowledged.
 pub fn warnings(salvaged: &Salvaged) -> Vec<String> {
     let Salvaged { last_term, last_index, pending_writes, .. } = salvaged;
     let mut warnings = vec![format!(

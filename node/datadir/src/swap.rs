@@ -25,7 +25,8 @@ pub(crate) fn is_interrupted(data_dir: &Path) -> bool {
     data_dir.join(READY).exists() || data_dir.join(MOVING).exists()
 }
 
-/// Calls `write` to fill an empty directory, then replaces the contents of `data_dir` with it. If `write` fails, nothing changes.
+/// Calls `write` to fill an empty staging directory, and then replaces the contents of `data_dir` with the staged files. If `write`
+/// fails, nothing changes.
 pub fn replace(data_dir: &Path, write: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     let staging = data_dir.join(INCOMPLETE);
     fs::create_dir(&staging).with_context(|| format!("cannot create {}", staging.display()))?;
@@ -33,7 +34,7 @@ pub fn replace(data_dir: &Path, write: impl FnOnce(&Path) -> Result<()>) -> Resu
     committed.and(resume(data_dir))
 }
 
-/// Completes a committed replacement, or discards an incomplete one.
+/// Completes an interrupted replacement if its staged files were fully written. Otherwise discards the staged files.
 pub fn resume(data_dir: &Path) -> Result<()> {
     while step(data_dir).with_context(|| format!("cannot complete the recovery in {}", data_dir.display()))? {}
     Ok(())

@@ -7,8 +7,9 @@ use quorate_state::ClusterVersion;
 
 use crate::durable_file::{checked_line, write_durably};
 
-/// The file that stores the last applied cluster version. The log also contains the version, but an older binary would reach that entry
-/// only after it had responded to peers, which would then rely on this member.
+/// The file that stores the last applied cluster version, so that an older binary can detect an unsupported version at startup. The log
+/// also records the version, but that is too late. By the time the binary reached that log entry, it would have responded to peers, and
+/// they would rely on this member.
 const FILE: &str = super::layout::CLUSTER_VERSION;
 
 /// Stores the cluster version. It is durable when this function returns.
@@ -46,7 +47,7 @@ pub fn why_too_old(agreed: ClusterVersion) -> Option<String> {
     })
 }
 
-/// The message for data that has a valid checksum but cannot be decoded.
+/// Returns the error message for data that has a valid checksum but cannot be decoded.
 pub fn why_undecodable(what: &str) -> String {
     format!(
         "cannot decode {what}: it was probably written by a release newer than {}; the data directory is intact, so start \

@@ -1,8 +1,8 @@
 //! Persists how long this member must refuse to vote after a restart. After hearing from its leader, a member does not vote for one
 //! election timeout, and lease reads rely on that guarantee.
 //!
-//! Restarting with a shorter election timeout must not shorten a refusal period that has already begun. The longest timeout that may
-//! still apply is therefore stored in a small file, and lowered only after it has elapsed.
+//! Restarting with a shorter election timeout must not shorten a period of refusing votes that has already begun. A small file
+//! therefore stores the longest election timeout that may still apply. The stored value is lowered only after that timeout has elapsed.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -46,7 +46,8 @@ impl VotePromise {
         self.longest_us
     }
 
-    /// Lowers the stored value to the current election timeout. Call it once the refusal period has elapsed.
+    /// Lowers the stored timeout to the current election timeout. Call this only after the member has refused votes for the whole
+    /// stored timeout.
     pub fn lower(&self) -> Result<()> {
         if self.longest_us > self.own_us { self.write(self.own_us) } else { Ok(()) }
     }
@@ -56,7 +57,7 @@ impl VotePromise {
     }
 }
 
-/// Formats the timeout with a checksum, so that a flipped bit cannot shorten the refusal period.
+/// Formats the timeout with a checksum, so that a flipped bit cannot shorten the period in which the member refuses to vote.
 fn line(us: u64) -> String {
     checked_line(&us.to_string())
 }
@@ -76,7 +77,7 @@ mod tests {
         let file = dir.path().join("promise");
         assert_eq!(VotePromise::begin(file.clone(), 1_000).unwrap().refusal_us(), 1_000);
         assert_eq!(VotePromise::begin(file.clone(), 150).unwrap().refusal_us(), 1_000);
-        // A restart before `lower` keeps the longer timeout.
+        // If the member restarts before `lower` is called, the longer timeout still applies.
         let again = VotePromise::begin(file.clone(), 150).unwrap();
         assert_eq!(again.refusal_us(), 1_000);
         again.lower().unwrap();

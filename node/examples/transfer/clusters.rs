@@ -51,7 +51,7 @@ impl Cluster {
     fn run(&mut self, at: usize) -> Result<()> {
         let initial = initial_cluster(&self.members);
         self.members[at].set_flags(&initial, None::<&str>);
-        // Ctrl-C must reach only this program, which then stops the members.
+        // Put the member in its own process group, so that Ctrl-C reaches only this program. This program then stops the members.
         self.members[at].spawn(|command| command.process_group(0))
     }
 

@@ -4,8 +4,8 @@
 //! cargo xtask up --example transfer --seconds 60
 //! ```
 //!
-//! Each transfer is one transaction across both clusters (see `money`). The total is read in a transaction too, so it never includes a
-//! partial transfer. The clusters are ordinary ones that find each other through a cluster setting (see `clusters`).
+//! Each transfer is one transaction across both clusters (see `money`). The total is also read in a transaction, so it never includes a
+//! partial transfer. Both are ordinary clusters, and each learns the other's endpoints from a cluster setting (see `clusters`).
 
 mod clusters;
 mod money;
@@ -50,7 +50,7 @@ struct Args {
     /// Seconds between leader kills; 0 disables them
     #[arg(long, default_value_t = 5)]
     kill_every: u64,
-    /// The members listen on this port and the 17 after it
+    /// The first of the 18 consecutive ports on which the members listen
     #[arg(long, default_value_t = 21_000)]
     first_port: u16,
 }

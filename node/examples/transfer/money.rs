@@ -1,4 +1,4 @@
-//! The accounts and their two transactions: a transfer, and a consistent read of all balances.
+//! Defines the accounts and two kinds of transaction on them: a transfer, and a consistent read of all balances.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ fn account(number: usize) -> String {
     format!("account/{number}")
 }
 
-/// Builds a compare-and-set that changes a balance only if it still equals `before`.
+/// Builds a transaction that adds `by` to a balance, but only if the balance still equals `before`.
 fn change(key: &str, before: i64, by: i64) -> Txn {
     Txn::new().if_value(key, before.to_string()).put(key, (before + by).to_string())
 }
@@ -59,7 +59,8 @@ impl Bank {
         Ok(FIRST_BALANCE * i64::try_from(2 * ACCOUNTS)?)
     }
 
-    /// Reads a balance outside a transaction. The transfer's comparison detects any later change.
+    /// Reads a balance outside a transaction. This is safe, because the transfer compares the balance again and so detects any later
+    /// change.
     async fn read(&self, cluster: usize, key: &str) -> Result<i64> {
         balance(&self.clusters[cluster].get(key).await?.with_context(|| format!("there is no {key}"))?)
     }

@@ -13,21 +13,22 @@ pub struct FileId(pub u32);
 /// One directory that holds one log.
 ///
 /// # Durability
-/// File contents are durable after [`Disk::datasync`]. Creations, renames and removals are durable after [`Disk::sync_dir`]. If
-/// either fails, the caller must acknowledge no further writes: the kernel marks pages clean after a failed flush, so a
-/// successful retry does not prove durability.
+/// File contents are durable after [`Disk::datasync`]. File creations, renames and removals are durable after [`Disk::sync_dir`]. If
+/// either call fails, the caller must not acknowledge any further write. The kernel marks pages clean after a failed flush, so a
+/// successful retry does not prove that the data is durable.
 pub trait Disk: fmt::Debug {
     /// Names of all files, sorted.
     fn list(&mut self) -> io::Result<Vec<String>>;
     /// Opens an existing file for reading and writing.
     fn open(&mut self, name: &str) -> io::Result<FileId>;
-    /// Creates a new file and writes `len_bytes` zeros to it, so that later writes change no metadata. Does not flush.
+    /// Creates a new file and fills it with `len_bytes` zeros, so that later writes to the file do not change file system metadata.
+    /// Does not flush.
     fn create(&mut self, name: &str, len_bytes: u64) -> io::Result<FileId>;
     /// Writes zeros over a range, extending the file when needed.
     fn zero_fill(&mut self, file: FileId, offset_bytes: u64, len_bytes: u64) -> io::Result<()>;
     /// Returns the length of the file.
     fn len_bytes(&mut self, file: FileId) -> io::Result<u64>;
-    /// Fills the whole buffer; a short file is `UnexpectedEof`.
+    /// Reads enough bytes to fill `buf`. Fails with `UnexpectedEof` if the file is too short.
     fn read_at(&mut self, file: FileId, offset_bytes: u64, buf: &mut [u8]) -> io::Result<()>;
     /// Writes the whole buffer.
     fn write_at(&mut self, file: FileId, offset_bytes: u64, bytes: &[u8]) -> io::Result<()>;
@@ -37,7 +38,7 @@ pub trait Disk: fmt::Debug {
     /// the device after a killed process or a failed flush.
     fn sync_and_forget(&mut self, file: FileId) -> io::Result<()>;
     fn close(&mut self, file: FileId);
-    /// Atomically replaces `to`.
+    /// Renames `from` to `to`, atomically replacing any existing file named `to`.
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()>;
     fn remove(&mut self, name: &str) -> io::Result<()>;
     /// Returns the free space on the volume that holds this directory, in bytes.

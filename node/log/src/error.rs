@@ -33,12 +33,13 @@ fn remedy(error: &io::Error) -> &'static str {
     }
 }
 
-/// The member that owns a data directory. This identity is recorded in every segment, batch and meta slot.
+/// The identity of the member that owns a data directory. It is recorded in every log segment, in every batch, and in both slots of the
+/// meta file.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct DirectoryOwner {
     pub cluster_id: u64,
     pub member_id: u64,
-    /// The incarnation of the log, which increases only with a restore or a forced recovery.
+    /// The incarnation number of the cluster that this log belongs to. It increases only with a restore or a forced recovery.
     pub incarnation: u64,
 }
 
@@ -69,7 +70,7 @@ pub enum LogError {
     /// Data that was durable is corrupt. The log is left unchanged.
     #[error("{file} is damaged at byte {offset_bytes}: {what}; replace this member under a new id")]
     Corrupt { file: String, offset_bytes: u64, what: String },
-    /// The newest copy of the term and vote may be unreadable, so this member must not vote.
+    /// The most recently stored term and vote may have been lost, so this member must not vote.
     #[error(
         "meta slot {slot} is unreadable and the log's tail was truncated, so the last vote may be lost; replace this member under a new id"
     )]

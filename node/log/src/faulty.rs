@@ -1,7 +1,7 @@
 //! A simulated disk with fault injection.
 //!
-//! All random choices come from a seed. The disk is single-threaded. Clones share one disk, so a test can keep a handle while the
-//! log owns another. It models:
+//! All random choices come from a seed. The disk is single-threaded. Clones of a handle share one disk, so a test can keep a handle
+//! while the log owns another. The disk simulates these faults:
 //!
 //! - process crashes, which the page cache survives;
 //! - power loss, after which any subset of unsynced sectors and directory entries survives, and sectors may be torn;
@@ -76,7 +76,7 @@ struct Inode {
     medium: Vec<u8>,
     /// Sectors that were written but not yet synced.
     dirty: BTreeSet<usize>,
-    /// Sectors that are marked clean but never reached the device.
+    /// Sectors that the page cache marks as clean although they never reached the device.
     lying: BTreeSet<usize>,
 }
 
@@ -282,7 +282,8 @@ impl FaultyDisk {
     pub fn op_count(&self) -> u64 {
         self.0.borrow().op_count
     }
-    /// Crashes the machine during operation number `op`, counted from 1 since the disk was created.
+    /// Makes the simulated machine crash during disk operation number `op`. Operations are numbered from 1, starting when the disk was
+    /// created.
     pub fn crash_at(&self, op: u64) {
         self.0.borrow_mut().crash_at = Some(op);
     }
@@ -315,7 +316,7 @@ impl FaultyDisk {
             }
         }
     }
-    /// Whether any sector is marked clean but has not reached the device.
+    /// Whether any sector is marked clean in the page cache although it has not reached the device.
     pub fn has_false_flushes(&self) -> bool {
         self.0.borrow().inodes.values().any(|inode| !inode.lying.is_empty())
     }
@@ -327,7 +328,7 @@ impl FaultyDisk {
     pub fn torn_count(&self) -> u64 {
         self.0.borrow().torn
     }
-    /// Cancels scheduled I/O errors, false flushes and the capacity limit.
+    /// Cancels all scheduled I/O errors, makes flushes persist their data again, and removes the capacity limit.
     pub fn heal(&self) {
         let mut state = self.0.borrow_mut();
         state.fail_next_sync = false;
@@ -337,7 +338,7 @@ impl FaultyDisk {
         state.capacity_bytes = None;
         state.refuses_late = false;
     }
-    /// Limits the sum of file lengths.
+    /// Sets the disk's capacity, which limits the sum of all file lengths. `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.0.borrow_mut().capacity_bytes = bytes;
     }
@@ -346,7 +347,7 @@ impl FaultyDisk {
     pub fn refuse_late(&self, is_late: bool) {
         self.0.borrow_mut().refuses_late = is_late;
     }
-    /// Sets the errno for lack of space, to simulate a quota or a process limit.
+    /// Sets the errno that is returned when the disk is out of space. Tests use this to simulate a disk quota or a process limit.
     pub fn name_shortage(&self, error: i32) {
         self.0.borrow_mut().shortage = Some(error);
     }

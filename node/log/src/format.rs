@@ -1,4 +1,4 @@
-//! Encoding of log segments, batches, records and meta slots. `FORMAT.md` describes the layout.
+//! Encodes and decodes log segments, batches, records and the slots of the meta file. `FORMAT.md` describes the layout.
 //!
 //! This module does no I/O. Decoders validate all input; `recover` decides whether invalid data is a torn write or corruption.
 
@@ -11,7 +11,8 @@ use quorate_raft::wire::{
 use crate::error::DirectoryOwner;
 use crate::identity::{Boot, LINEAGE_MAX, Lineage};
 
-/// Alignment of batches and meta slots. It equals the usual page size, so a torn write cannot damage an earlier, durable block.
+/// The alignment of batches and of the slots in the meta file. It equals the usual page size, so a torn write cannot damage an earlier
+/// block that is already durable.
 pub const BLOCK_BYTES: usize = 4096;
 /// Length of a batch header.
 pub const HEADER_BYTES: usize = 128;
@@ -20,8 +21,8 @@ pub const META_BYTES: usize = 2 * BLOCK_BYTES;
 /// The on-disk format version. Increase it for any change that an older reader would misread.
 pub const FORMAT_VERSION: u16 = 2;
 
-/// Upper bound on indexes, IDs and sequence numbers. No real log reaches it, so larger values are rejected even with a valid
-/// checksum. This keeps arithmetic on decoded values from overflowing.
+/// The upper bound on indexes, IDs and sequence numbers. Decoders reject larger values even if the checksum is valid, so that
+/// arithmetic on decoded values cannot overflow. No real log reaches this bound.
 const NUMBER_MAX: u64 = u64::MAX >> 1;
 
 const SEGMENT_MAGIC: u32 = u32::from_le_bytes(*b"QSEG");
@@ -64,7 +65,7 @@ fn get_identity(bytes: &mut &[u8]) -> DirectoryOwner {
     DirectoryOwner { cluster_id: bytes.get_u64_le(), member_id: bytes.get_u64_le(), incarnation: bytes.get_u64_le() }
 }
 
-/// Stores the CRC of the block, seeded with `seed`, in its last four bytes.
+/// Computes the block's CRC with the initial value `seed`, and stores the CRC in the last four bytes of the block.
 fn seal(block: &mut [u8], seed: u32) -> u32 {
     let (body, tail) = block.split_at_mut(block.len() - 4);
     let crc = crc32c::crc32c_append(seed, body);
@@ -87,8 +88,8 @@ fn is_number(number: u64) -> bool {
 pub struct SegmentHeader {
     pub identity: DirectoryOwner,
     pub segment_id: u64,
-    /// Seeds the CRCs of this segment's batch headers. Clients do not know the salt, so a stored value cannot be mistaken for a batch
-    /// header.
+    /// The salt that seeds the CRCs of this segment's batch headers. Clients do not know the salt, so a value that a client stores
+    /// cannot be mistaken for a batch header.
     pub salt: u64,
     /// The sequence number of the segment's first batch.
     pub first_seq: u64,
@@ -137,7 +138,7 @@ impl SegmentHeader {
         boot_nonce ^ segment_id.wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }
 
-    /// Reads the fields without checking the CRC. Used by repair, which verifies them separately.
+    /// Reads the header fields without checking the CRC. Log repair uses this function and verifies the fields separately.
     ///
     /// # Panics
     /// Panics if `block` is shorter than `BLOCK_BYTES`.
@@ -164,12 +165,12 @@ pub struct BatchEntries {
     pub first_index: Index,
     pub last_index: Index,
     pub last_term: Term,
-    /// CRC over the CRCs of the entries.
+    /// A CRC computed over the CRCs of the individual entries.
     pub entries_crc: u32,
 }
 
 impl BatchEntries {
-    /// Returns the summary after appending `entries`.
+    /// Returns this summary, extended to include `entries`.
     pub(crate) fn and(self, entries: &[Entry]) -> BatchEntries {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return self };
         let mut buffer = BytesMut::new();
@@ -180,7 +181,7 @@ impl BatchEntries {
         self.with(first.index, last, crc)
     }
 
-    /// Like `and`, with a precomputed CRC over the entries' CRCs.
+    /// Like `and`, but takes the first index, the last entry and the combined CRC of the new entries instead of the entries themselves.
     pub(crate) fn with(self, first_index: Index, last: &Entry, crc: u32) -> BatchEntries {
         let follows = self.first_index != 0 && self.last_index + 1 == first_index;
         BatchEntries {
@@ -192,7 +193,7 @@ impl BatchEntries {
     }
 }
 
-/// The header of a batch, which is the set of records made durable by one write and one flush.
+/// The header of a batch. A batch is a set of records that are made durable by one write and one flush.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BatchHeader {
     pub segment_id: u64,
@@ -209,7 +210,7 @@ pub struct BatchHeader {
     /// CRC of the previous batch's header.
     pub chain: u32,
     pub held: BatchEntries,
-    /// A summary of the previous batch's entries, which repair uses if that batch is damaged.
+    /// A summary of the previous batch's entries. Log repair uses this summary if the previous batch is damaged.
     pub held_before: BatchEntries,
 }
 
@@ -285,8 +286,8 @@ fn get_held(b: &mut &[u8]) -> BatchEntries {
     BatchEntries { first_index, last_index: first_index.saturating_add(span), last_term: b.get_u64_le(), entries_crc }
 }
 
-/// Recovers the CRC seed of the batch header at the start of `bytes` by running the CRC backwards. Any input yields a seed, so
-/// the caller must verify it by decoding the header.
+/// Recovers the CRC seed of the batch header at the start of `bytes` by running the CRC computation backward. This produces a seed even
+/// for invalid input, so the caller must verify the seed by decoding the header with it.
 pub(crate) fn first_batch_seed(bytes: &[u8]) -> Option<u32> {
     const POLYNOMIAL: u32 = 0x82f6_3b78;
     let header = bytes.get(..HEADER_BYTES)?;
@@ -307,21 +308,21 @@ pub fn batch_len_bytes(body_bytes: usize) -> usize {
     (HEADER_BYTES + body_bytes).next_multiple_of(BLOCK_BYTES)
 }
 
-/// A decoded log record. Unlike `Record`, it also stores whether the entries after a snapshot mark were kept.
+/// A decoded log record. Unlike `Record`, it also stores whether installing a snapshot kept the log entries after the snapshot's index.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StoredRecord {
     HardState(HardState),
     Append(Vec<Entry>),
     TruncateTo(Index),
-    /// A snapshot mark. `keeps` is true if the log contained the mark's (index, term) when the mark was written, in which case later
-    /// entries are kept.
+    /// A snapshot mark, which records that a snapshot covers the log up to `meta`. `keeps` is true if the log contained an entry with
+    /// the snapshot's index and term when this record was written. In that case the later entries are kept.
     Mark {
         meta: SnapshotMeta,
         keeps: bool,
     },
 }
 
-/// Appends one record to `buf` as its kind, length and payload.
+/// Appends the kind, length and payload of one record to `buf`.
 pub fn encode_record(record: &Record, keeps: bool, buf: &mut BytesMut) -> u32 {
     let start = buf.len();
     buf.extend_from_slice(&[0; 5]);
@@ -366,7 +367,7 @@ fn encode_stored_entry(entry: &Entry, running_crc: u32, buf: &mut BytesMut) -> u
     crc32c::crc32c_append(running_crc, &crc.to_le_bytes())
 }
 
-/// Decodes the records of a body whose CRC has been verified. The error describes the defect.
+/// Decodes the records of a batch body whose CRC has already been verified. On failure, returns a description of what is invalid.
 pub fn decode_records(mut body: Bytes) -> Result<Vec<StoredRecord>, String> {
     let mut records = Vec::new();
     while !body.is_empty() {
@@ -387,7 +388,7 @@ fn decode_record(kind: u8, payload: &mut Bytes) -> Result<StoredRecord, String> 
         KIND_HARD_STATE => Ok(StoredRecord::HardState(decode_hard_state(payload).map_err(bad)?)),
         KIND_APPEND => {
             let count = take(payload, 4, "entry count")?.get_u32_le() as usize;
-            // Each entry takes at least 8 bytes. Capping the capacity keeps a corrupt count from causing a huge allocation.
+            // Each entry takes at least 8 bytes. Cap the capacity accordingly, so that a corrupt count cannot cause a huge allocation.
             let mut entries = Vec::with_capacity(count.min(payload.len() / 8));
             for _ in 0..count {
                 entries.push(decode_entry_frame(payload)??);
@@ -410,8 +411,8 @@ fn decode_record(kind: u8, payload: &mut Bytes) -> Result<StoredRecord, String> 
     }
 }
 
-/// Consumes one stored entry. The outer error means that the entry's length is invalid. The inner error means that its contents are
-/// invalid, and `payload` then points to the next entry.
+/// Consumes one stored entry from `payload`. An error in the outer `Result` means that the entry's length is invalid. An error in the
+/// inner `Result` means that only the entry's contents are invalid; `payload` then points to the next entry.
 pub(crate) fn decode_entry_frame(payload: &mut Bytes) -> Result<Result<Entry, String>, String> {
     let len = take(payload, 4, "entry length")?.get_u32_le() as usize;
     let crc = take(payload, 4, "entry crc")?.get_u32_le();
@@ -439,7 +440,8 @@ pub(crate) fn take(buf: &mut Bytes, len: usize, field: &str) -> Result<Bytes, St
     Ok(buf.split_to(len))
 }
 
-/// One of the two copies of the member's identity, generation, term and vote in the meta file. The copies are written alternately.
+/// One slot of the meta file. A slot holds the member's identity, generation, term and vote. The file has two slots, which are written
+/// alternately.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MetaSlot {
     pub identity: DirectoryOwner,

@@ -1,10 +1,10 @@
-//! The history of process starts on a data directory. It distinguishes the original directory from a copy.
+//! The history of process starts on a data directory. Peers use this history to distinguish the original directory from a copy.
 //!
-//! Each start increments the generation and draws a nonce, and the directory records its earlier starts. Peers compare these
-//! histories; the log only stores them.
+//! Each process start increments the directory's generation number and generates a random nonce. The directory records the generation
+//! and nonce of its earlier starts. The log only stores this history; peers compare it with the history that they saw before.
 
-/// The number of earlier process starts that a directory records. A copy of the directory cannot be detected if it has been started
-/// more than this many times since peers last saw the original.
+/// The number of earlier process starts that a data directory records. Peers cannot detect a copy of the directory if the copy has been
+/// started more than this many times since they last saw the original.
 pub const LINEAGE_MAX: usize = 64;
 
 /// Identifies one process start on a data directory.
@@ -18,7 +18,7 @@ pub struct Boot {
 /// The earlier process starts on a data directory, newest first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Lineage {
-    /// Generations start at 1, so 0 marks an unused element.
+    /// The process starts, newest first. An element with generation 0 is unused, because generations start at 1.
     boots: [Boot; LINEAGE_MAX],
 }
 
@@ -29,7 +29,7 @@ impl Default for Lineage {
 }
 
 impl Lineage {
-    /// Builds a lineage from at most `LINEAGE_MAX` starts, given newest first.
+    /// Builds the history from at most `LINEAGE_MAX` process starts, which must be given newest first.
     pub fn of(boots: impl IntoIterator<Item = Boot>) -> Lineage {
         let mut lineage = Lineage::default();
         for (place, boot) in lineage.boots.iter_mut().zip(boots) {
@@ -38,7 +38,7 @@ impl Lineage {
         lineage
     }
 
-    /// Returns this lineage with `boot` added as its newest start.
+    /// Returns this history with `boot` added as the newest process start.
     #[must_use]
     pub fn after(&self, boot: Boot) -> Lineage {
         Lineage::of(std::iter::once(boot).chain(self.boots()))

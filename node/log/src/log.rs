@@ -27,18 +27,19 @@ pub(crate) use contents::{Segments, TermIndex};
 pub(crate) use preallocation::Spare;
 pub use preallocation::VolumeSpace;
 
-/// Name of the file with the two meta slots. It is created last, so a directory without it has no acknowledged write.
+/// Name of the meta file, which stores the member's identity, term and vote in two slots. This file is created last, so a directory
+/// that lacks it holds no acknowledged write.
 pub const META_NAME: &str = "meta";
 /// Files with this suffix are incomplete and are removed when the log is opened.
 pub(crate) const UNFINISHED_SUFFIX: &str = ".new";
 pub(crate) const SPARE_NAME: &str = "spare.new";
-/// The name of a zero-filled segment file that is kept for use when the volume is full. It lets the log store votes, truncations,
-/// snapshot marks and entries from the leader while client writes are rejected.
+/// The name of the reserve file, a zero-filled segment file that is used only when the volume is full. While client writes are
+/// rejected, it lets the log still store votes, truncations, snapshot positions and entries from the leader.
 pub(crate) const RESERVE_NAME: &str = "reserve";
 /// Default segment length. Preallocating a segment with zeros halves the flush latency.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
-/// The maximum number of obsolete segments that wait for [`Log::do_background_work`]. Beyond this limit, `append` removes a segment
-/// itself.
+/// The maximum number of obsolete segments that may be waiting for [`Log::do_background_work`] to remove them. Beyond this limit,
+/// `append` removes a segment itself.
 const REMOVALS_WAITING_MAX: usize = 4;
 /// Maximum length of a batch body, which the header stores in 32 bits. The Raft core's batch limits are far lower.
 const BODY_BYTES_MAX: usize = 1 << 30;
@@ -81,7 +82,7 @@ fn is_doubtful(error: &LogError) -> bool {
     !matches!(error, LogError::NoSpace { .. })
 }
 
-/// The position of the next batch and the values that its header needs.
+/// The write position of the next batch, and the values needed to build that batch's header.
 #[derive(Clone, Debug)]
 pub(crate) struct Tail {
     pub(crate) file: FileId,
@@ -111,7 +112,7 @@ pub struct Log<D> {
     before: Lineage,
     meta_file: FileId,
     meta_write_no: u64,
-    /// The last durable batch sequence number, as recorded in each meta slot.
+    /// For each of the two slots of the meta file, the sequence number of the last batch that the slot records as durable.
     meta_durable: [u64; 2],
     /// The index of the meta slot to write next.
     meta_slot: usize,
@@ -120,7 +121,7 @@ pub struct Log<D> {
     terms: TermIndex,
     segments: Segments,
     tail: Tail,
-    /// The end offset of any partial write that was left in the segment by a batch that ran out of space.
+    /// If a batch ran out of space and left a partial write in the segment, the offset at which that partial write ends.
     remains_end: u64,
     spare: Option<Spare>,
     /// The number of background work calls to skip before preallocation of the next segment is retried.
@@ -207,8 +208,8 @@ impl<D: Disk> Log<D> {
     /// Files are flushed and then read from the device, so data that exists only in the page cache is never trusted.
     ///
     /// # Errors
-    /// Returns `Missing`, `ForeignIdentity`, `Corrupt`, `LostVote` or `Io`. After such an error the member must not join the cluster.
-    /// No durable record has been changed.
+    /// Returns `Missing`, `ForeignIdentity`, `Corrupt`, `LostVote` or `Io`. After any of these errors, the member must not join the
+    /// cluster. A failed open does not change any durable record.
     ///
     /// # Durability
     /// On return, the returned contents, the new generation and the boot nonce are durable.
@@ -256,8 +257,8 @@ impl<D: Disk> Log<D> {
     /// Makes the records durable, in order, as one batch.
     ///
     /// # Errors
-    /// `NoSpace` means that the batch was rejected and may be retried, and `OutOfOrder` that the caller has a bug. After any other
-    /// error, part of the batch may be on disk and the log has stopped.
+    /// `NoSpace` means that the batch was rejected and may be retried. `OutOfOrder` means that the caller has a bug. After any other
+    /// error, part of the batch may be on disk, and the log has stopped.
     ///
     /// # Durability
     /// On `Ok`, every record is durable, and a `HardState` is durable in both the log and the meta file.
@@ -283,9 +284,10 @@ impl<D: Disk> Log<D> {
         result
     }
 
-    /// Reconciles the log with the checkpoint loaded at startup. If the checkpoint conflicts with the log or lies beyond its end, a
-    /// snapshot mark for the checkpoint is appended. This happens after a crash between installing a checkpoint and writing its mark.
-    /// Updates `recovered` to the state from which the Raft core must restart. `WriteSeq` still starts at 1.
+    /// Reconciles the log with the checkpoint that was loaded at startup. Installing a checkpoint is normally followed by a snapshot
+    /// mark, the log record that stores the checkpoint's position. After a crash between those two steps, the checkpoint can conflict
+    /// with the log or lie beyond its end. In that case, this method appends the missing mark, and updates `recovered` to the state
+    /// from which the Raft core must restart. The caller's `WriteSeq` numbers still start at 1.
     ///
     /// # Errors
     /// Returns `CheckpointBehind` if the log has dropped entries that the checkpoint does not contain.
@@ -301,7 +303,8 @@ impl<D: Disk> Log<D> {
         }
         let mut batch = Vec::new();
         if checkpoint.term > self.hard.term {
-            // The checkpoint was installed before the new term was durable, so no vote or acknowledgement was sent in that term.
+            // The checkpoint was installed before its term was stored durably. This member therefore sent no vote or acknowledgement in
+            // that term, and the term can be recorded without a vote.
             batch.push((WriteSeq(1), Record::HardState(HardState { term: checkpoint.term, vote: None })));
         }
         batch.push((WriteSeq(2), Record::SnapshotMark(checkpoint.clone())));
@@ -349,7 +352,8 @@ impl<D: Disk> Log<D> {
         self.buffer.resize(len_bytes, 0);
         let crc = header.encode_into(&mut self.buffer, &self.tail.header);
         let name = segment_name(self.tail.header.segment_id);
-        // Pad with zeros to overwrite any longer partial write left by a batch that ran out of space.
+        // An earlier batch that ran out of space may have left a partial write that is longer than this batch. Pad this batch with
+        // zeros to overwrite it.
         let end_bytes = self.tail.offset_bytes + len_bytes as u64;
         self.buffer.resize(len_bytes + self.remains_end.saturating_sub(end_bytes) as usize, 0);
         let buffer = std::mem::take(&mut self.buffer);
@@ -390,8 +394,8 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Overwrites bytes that are already allocated. On a copy-on-write file system this needs free space, so if the volume is full, the
-    /// preallocated spare segment and the reserve file are removed to free space.
+    /// Overwrites bytes that are already allocated. On a copy-on-write file system, even an overwrite needs free space. If the volume
+    /// is full, this therefore removes the preallocated next segment and then the reserve file, and retries after each removal.
     fn write_inside(&mut self, file: FileId, offset_bytes: u64, bytes: &[u8]) -> io::Result<()> {
         loop {
             match self.disk.write_at(file, offset_bytes, bytes) {
@@ -465,9 +469,9 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Records in the meta file that the last batch is durable, so that recovery treats damage to that batch as corruption instead of
-    /// discarding the batch as a torn write. Call this when the log is idle. It costs up to two flushes, or none if the batch is
-    /// already recorded.
+    /// Records in the meta file that the last batch is durable. Recovery then treats damage to that batch as corruption, instead of
+    /// discarding the batch as a torn write. Call this when the log is idle. It costs up to two flushes, or none if the meta file
+    /// already records the batch.
     pub fn seal_tail(&mut self) -> Result<(), LogError> {
         if self.stopped {
             return Err(LogError::Stopped);
@@ -500,7 +504,7 @@ impl<D: Disk> Log<D> {
     pub fn segment_count(&self) -> usize {
         self.segments.count()
     }
-    /// The index of the last entry, or of the snapshot mark if no entry follows it.
+    /// The index of the last entry. If the log has no entry after the last snapshot, this is the snapshot's index.
     pub fn last_index(&self) -> Index {
         self.terms.last
     }
@@ -562,7 +566,7 @@ struct StagedBatch {
     last_write: WriteSeq,
 }
 
-/// A change to the index ranges of the segments.
+/// A change to the range of log indexes that each segment holds.
 enum SegmentStep {
     Appended(Index),
     Truncated(Index),

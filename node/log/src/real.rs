@@ -51,8 +51,8 @@ impl RealDisk {
         })
     }
 
-    /// Opens a second handle to the directory in a process that already holds its lock. The scrubber uses this handle to read finished
-    /// segments.
+    /// Opens a second handle to the directory in a process that already holds its lock. The background corruption check (`Scrub`) uses
+    /// this handle to read finished segments.
     pub fn beside(dir: &Path) -> io::Result<RealDisk> {
         let dir_handle = File::open(dir)?;
         Ok(RealDisk {
@@ -167,7 +167,7 @@ impl Disk for RealDisk {
     }
 
     fn sync_and_forget(&mut self, file: FileId) -> io::Result<()> {
-        // Some read-only file systems refuse a flush.
+        // Skip the flush on a read-only handle, because some read-only file systems reject it.
         if self.is_read_only {
             return Ok(());
         }

@@ -38,7 +38,8 @@ struct Replay {
     hard: HardState,
     hard_seq: u64,
     mark: Option<SnapshotMeta>,
-    /// Contiguous entries. During replay they may start after a gap, if earlier entries were in removed segments.
+    /// The entries replayed so far, with consecutive indexes. During replay there may be a gap before the first entry, if earlier
+    /// entries were in segments that have been removed.
     entries: Vec<Entry>,
     segments: Segments,
 }
@@ -91,7 +92,8 @@ pub(crate) fn recover<D: Disk>(
     check_vote(&hard, replay.hard_seq, &newest)?;
     remove_leftovers(disk, &names, &ids)?;
     let has_reserve = keep_reserve(disk, options, &names)?;
-    // An unreadable meta slot may have been one generation ahead of the readable slot, so skip a generation.
+    // If a slot of the meta file is unreadable, it may have held a generation one higher than the readable slot. Skip a generation in
+    // that case, so that no generation is used twice.
     let step = if unreadable.is_some() { 2 } else { 1 };
     Ok(Found {
         hard,
@@ -128,7 +130,7 @@ pub(crate) fn read_meta<D: Disk>(disk: &mut D) -> Result<Meta, LogError> {
     Ok(Meta { file, slots })
 }
 
-/// Checks the directory's identity and returns the newest readable slot with its position.
+/// Checks the directory's identity. Returns the index and the contents of the newest readable slot of the meta file.
 pub(crate) fn check_meta(meta: &Meta, expected: Option<&DirectoryOwner>) -> Result<(usize, MetaSlot), LogError> {
     let readable = meta.slots.iter().enumerate().filter_map(|(at, slot)| slot.map(|slot| (at, slot)));
     let (at, newest) = readable
@@ -145,8 +147,9 @@ pub(crate) fn check_meta(meta: &Meta, expected: Option<&DirectoryOwner>) -> Resu
     Ok((at, newest))
 }
 
-/// Returns the consecutive segment IDs that end with the newest segment's ID. Segment removals are not flushed, so obsolete segments
-/// may reappear after a power loss. A missing segment that is still needed is detected at the end of the replay.
+/// Returns the longest sequence of consecutive segment IDs that ends at the newest segment. Segments before a gap are ignored, because
+/// segment removals are not flushed and obsolete segments can reappear after a power loss. If the gap is a missing segment that is
+/// still needed, the end of the replay detects that.
 pub(crate) fn live_segments(names: &[String]) -> Result<Vec<u64>, LogError> {
     let mut ids: Vec<u64> = names.iter().filter_map(|name| segment_id_of(name)).collect();
     ids.sort_unstable();
@@ -352,8 +355,8 @@ fn conclude(
     Ok((mark, entries, hard))
 }
 
-/// A meta slot is written only after the corresponding log record is durable, so a slot whose vote is ahead of the log indicates
-/// corruption.
+/// Fails if the term or vote in the meta file is newer than the one in the log. That indicates corruption, because the meta file is
+/// updated only after the corresponding log record is durable.
 fn check_vote(hard: &HardState, hard_seq: u64, newest: &MetaSlot) -> Result<(), LogError> {
     if newest.hard.term > hard.term
         || (newest.hard.term == hard.term && newest.durable_seq >= hard_seq && newest.hard != *hard)

@@ -1,9 +1,10 @@
 //! Rebuilds corrupt batches byte for byte, using their readable parts, the headers of neighboring batches, and entries from other
 //! members.
 //!
-//! A rebuilt batch is accepted only if it matches the checksum in its own header or in the next batch's chain field. Otherwise
-//! the log stays corrupt and cannot be opened. Repair therefore never invents a vote, mark or truncation and does not affect
-//! Raft's safety. This module only accesses the disk; the caller fetches entries from other members.
+//! A rebuilt batch is accepted only if it matches a stored checksum: either the checksum in its own header, or the copy in the `chain`
+//! field of the next batch's header. Otherwise the log stays corrupt and cannot be opened. Repair therefore never invents a vote, a
+//! snapshot position or a truncation, and does not affect Raft's safety. This module accesses only the disk; the caller fetches entries
+//! from other members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +27,8 @@ pub const ASIDE_SUFFIX: &str = ".damaged";
 const TRIES_MAX: u32 = 20_000;
 /// Maximum number of lost votes, truncations and snapshot marks that the repair infers for one batch.
 const INFERRED_MAX: u32 = 2;
-/// A candidate reconstruction counts as one extra try against `TRIES_MAX` for each multiple of this many bytes in its length.
+/// Limits the work spent on large batches. Checking a candidate batch body counts as one extra attempt toward `TRIES_MAX` for every
+/// `COST_BYTES` of its length.
 const COST_BYTES: usize = 64 << 10;
 /// The maximum number of terms to try when rebuilding a lost vote record that has been superseded by later votes.
 const TERMS_MAX: u64 = 64;
@@ -61,7 +63,8 @@ pub enum RepairStatus {
 #[derive(Debug)]
 pub struct Repair {
     options: Options,
-    /// Candidates for lost snapshot marks. The caller derives them from the initial configuration and the checkpoints.
+    /// Snapshot positions to try when a lost snapshot mark record must be rebuilt. The caller derives them from the initial
+    /// configuration and the checkpoints.
     hints: Vec<SnapshotMeta>,
     offered: BTreeMap<Index, Vec<Entry>>,
     rebuilt: Vec<(String, Vec<u8>)>,
@@ -261,7 +264,7 @@ struct KnownLog<'a> {
     slot_hards: Vec<HardState>,
     hints: &'a [SnapshotMeta],
     offered: &'a BTreeMap<Index, Vec<Entry>>,
-    /// All members that may have received this member's vote.
+    /// All members that this member may have voted for.
     voters: BTreeSet<MemberId>,
     state: RecordedState,
     /// The entries after the snapshot mark that have been read so far.
@@ -271,12 +274,12 @@ struct KnownLog<'a> {
     lost: Vec<Forgotten>,
 }
 
-/// A batch that could not be rebuilt. It is not needed if a later snapshot mark covers all of its entries.
+/// A batch that could not be rebuilt. The log can do without this batch if a later snapshot covers all of its entries.
 struct Forgotten {
     file: String,
     at: usize,
     seq: u64,
-    /// The highest index that the log could have contained after this batch.
+    /// An upper bound on the log's last index after this batch was written.
     last_index: Index,
     wanted: Option<MissingEntries>,
     why: String,
@@ -338,8 +341,9 @@ impl<'a> KnownLog<'a> {
         self.state.next = None;
     }
 
-    /// Whether the batch is obsolete: a later snapshot mark covers every entry up to the batch, and both meta slots have a term and
-    /// vote that are at least as recent.
+    /// Whether a batch that could not be rebuilt is no longer needed. Two conditions must hold. A later snapshot mark covers all
+    /// entries up to the end of the batch. In addition, both slots of the meta file are readable, and the file's term and vote are at
+    /// least as recent as the batch.
     fn is_dead(&self, forgotten: &Forgotten) -> bool {
         let mark = self.state.mark.as_ref().map_or(0, |mark| mark.index);
         self.mark_seq > forgotten.seq
@@ -379,8 +383,8 @@ impl<'a> KnownLog<'a> {
     }
 }
 
-/// A segment that replaces a damaged log. It contains the vote, a snapshot mark that discards all earlier entries, and every entry
-/// after the mark.
+/// A segment that replaces a damaged log. It contains the vote, a snapshot mark record that discards all earlier entries, and every
+/// entry after the snapshot's index.
 #[derive(Debug)]
 struct Rewrite {
     identity: DirectoryOwner,
@@ -411,7 +415,8 @@ impl Rewrite {
     }
 }
 
-/// The state of the log after a record. A field is `None` if its value is unknown.
+/// The next entry index, the term and vote, and the snapshot position, as they stand after a given record. A field is `None` if its
+/// value is unknown.
 #[derive(Clone, Debug, Default)]
 struct RecordedState {
     next: Option<Index>,
@@ -444,7 +449,7 @@ struct End {
     held: BatchEntries,
 }
 
-/// What the start of the next segment indicates about the end of the current segment.
+/// The information that the start of the next segment gives about the last batch of the current segment.
 enum After {
     Says {
         first_seq: u64,
@@ -492,7 +497,8 @@ fn find_header(bytes: &[u8], id: u64, known: &KnownLog<'_>, before: Option<&End>
             }
         }
     }
-    // No candidate matches the header's CRC. The first batch's CRC is seeded with the salt, so derive a salt from it.
+    // No candidate header matches the stored header CRC. Derive a salt from the first batch instead, because that batch's CRC is seeded
+    // with the segment's salt.
     let first = bytes.get(BLOCK_BYTES..)?;
     salts.extend(first_batch_seed(first).map(u64::from));
     salts.into_iter().find_map(|salt| {
@@ -521,10 +527,10 @@ struct Lost {
 }
 
 enum LostKind {
-    /// The header is intact and gives the length and CRC of the body.
+    /// The batch's body is damaged. Its header is intact and gives the length and CRC of the body.
     Body { header: BatchHeader, crc: u32 },
-    /// The header is damaged, but the next batch's header records its CRC and entries. `end` is the next batch's offset, if that batch
-    /// is in this segment.
+    /// The batch's header is damaged, but the next batch's header records the damaged header's CRC and a summary of the batch's
+    /// entries. `end` is the offset of the next batch, if that batch is in this segment.
     Header { end: Option<usize>, crc: u32, held: BatchEntries, term_max: Term },
 }
 
@@ -574,7 +580,8 @@ impl SegmentRepair<'_, '_> {
         Ok(end)
     }
 
-    /// Classifies the invalid data at `at`. Returns `None` for the end of the segment or a torn tail.
+    /// Classifies the invalid data at offset `at`. Returns the damaged batch that must be rebuilt, or `None` if the data is the end of
+    /// the segment or a torn last write.
     fn judge(
         &self,
         at: usize,
@@ -811,7 +818,8 @@ impl BodySearch<'_> {
         }
         if let Some((record, bytes)) = self.as_found(at) {
             let is_certain = matches!(&record, StoredRecord::Append(entries) if !entries.is_empty());
-            // Entries have their own checksums, so a readable append record is known to be correct. Other records have no checksum.
+            // Try no alternatives to a readable append record. It is known to be correct, because each entry has its own checksum.
+            // Other kinds of record have no checksum.
             if self.with(draft, &record, &bytes) || is_certain {
                 return self.answer.is_some();
             }
@@ -918,7 +926,8 @@ impl BodySearch<'_> {
         };
         as_found().or_else(|| {
             let given = self.offered.get(&index)?;
-            // Prefer the entry that matches the stored CRC. Otherwise use the last offered entry with a possible term.
+            // Prefer the offered entry that matches the stored CRC. Otherwise use the last offered entry whose term is possible at this
+            // position.
             let crc = self.found.get(at + 4..at + 8).and_then(|four| four.try_into().ok()).map(u32::from_le_bytes);
             let encoded = |entry: &Entry| {
                 let mut bytes = BytesMut::new();
@@ -962,8 +971,9 @@ impl BodySearch<'_> {
     }
 }
 
-/// Returns the candidate terms and votes for a lost vote record. Candidates other than the previous term and vote are tried only if
-/// both meta slots are readable and at least as recent as the batch, so that the rebuilt record cannot determine the current vote.
+/// Returns the candidate terms and votes for a lost vote record. The previous term and vote are always a candidate. Other candidates
+/// are added only if both slots of the meta file are readable and the file is at least as recent as the batch. This ensures that a
+/// guessed record never determines the member's current vote.
 fn hards(known: &KnownLog<'_>, seq: u64, (term_min, term_max): (Term, Term)) -> Vec<HardState> {
     let mut hards: Vec<HardState> = known.state.hard.into_iter().collect();
     if !known.has_both_slots || known.newest.durable_seq < seq {

@@ -1,6 +1,7 @@
 //! Verifies finished segments in the background, to find corruption while it can still be repaired.
 //!
-//! The caller sets the pace by calling `step`. A scrub writes nothing and holds at most part of one batch in memory.
+//! The caller controls the rate of verification by calling `step`. Verification writes nothing, and holds at most part of one batch in
+//! memory.
 
 use std::io;
 
@@ -13,7 +14,7 @@ use crate::recover::{corrupt, live_segments};
 /// Maximum number of bytes read per step.
 const STEP_BYTES: usize = 256 << 10;
 
-/// The result of one step.
+/// The result of one call to [`Scrub::step`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scrubbed {
     /// This many bytes were read, and the pass continues.

@@ -1,4 +1,5 @@
-//! Creates a segment from the preallocated spare file, from a new file or, on a full volume, from the reserve file.
+//! Creates log segments. A new segment uses the preallocated spare file if it is ready, and otherwise a new file. On a full volume it
+//! uses the reserve file.
 //!
 //! A file is not part of the log until it has its final name, so an attempt that runs out of space can be discarded and retried.
 
@@ -24,7 +25,7 @@ pub(crate) struct SegmentStart {
     pub(crate) held: BatchEntries,
 }
 
-/// Creates a segment whose first batch repeats the term, vote and snapshot mark, so that older segments can be removed.
+/// Creates a segment. Its first batch repeats the current term, vote and snapshot position, so that older segments can be removed.
 #[allow(clippy::too_many_arguments, reason = "callers keep these values in separate variables")]
 pub(crate) fn start_segment<D: Disk>(
     disk: &mut D,
@@ -86,8 +87,8 @@ pub(crate) fn start_segment<D: Disk>(
 /// Maximum bytes of entries per batch in a rewritten log.
 const REWRITE_BATCH_BYTES: usize = 16 << 20;
 
-/// Writes a segment that supersedes all earlier segments. It contains the term and vote, a snapshot mark that discards earlier entries,
-/// and the entries after the mark. The segment is durable on return.
+/// Writes a segment that supersedes all earlier segments. It contains the term and vote, a snapshot mark record that discards earlier
+/// entries, and the entries after the snapshot's index. The segment is durable on return.
 pub(crate) fn replace_log<D: Disk>(
     disk: &mut D,
     options: &Options,
@@ -139,8 +140,8 @@ pub(crate) fn replace_log<D: Disk>(
     disk.sync_dir().map_err(failed("flushing the directory after creating", &name))
 }
 
-/// Returns a flushed file that starts with `front` and still has a temporary name. A full volume may go unreported until the flush. In
-/// that case the file is removed and the reserve file is used instead.
+/// Writes `front` to the start of a file for a new segment, flushes the file, and returns it with its temporary name. A full volume may
+/// not be reported until the flush. In that case, the file is removed and the reserve file is used instead.
 fn begin_file<D: Disk>(
     disk: &mut D,
     options: &Options,

@@ -1,12 +1,12 @@
 //! Decides when queued writes are proposed or forwarded: immediately, or together with writes that are about to arrive.
 //!
-//! A batch costs one flush, one message per peer and one round of responses, whatever its size. Clients usually send their next write
-//! soon after a response, so waiting for most of those writes greatly reduces the number of batches. The number of writes to expect is
-//! estimated from the recent peak of outstanding writes, which is called the *concurrency*.
+//! Each batch costs one flush, one message per peer and one round of responses, whatever its size. Clients usually send their next
+//! write soon after they get a response. Waiting for most of those writes therefore greatly reduces the number of batches. The number
+//! of writes to expect is called the *concurrency*. It is estimated from the recent peak number of outstanding writes.
 //!
-//! Writes are never delayed while the concurrency is below [`CONCURRENCY_MIN`]. That covers a single client, two clients that respond
+//! Writes are never delayed while the concurrency is below [`CONCURRENCY_MIN`]. Examples are a single client, two clients that respond
 //! to each other through a watch, and a lock that passes from one holder to the next. If the wait for more writes times out, the
-//! estimate drops to the number of outstanding writes.
+//! concurrency estimate drops to the current number of outstanding writes.
 
 use quorate_raft::types::Time;
 
@@ -22,7 +22,7 @@ const DECAY_US: f64 = 100_000.0;
 pub struct BatchLimits {
     /// A batch with this many requests is sent without further waiting. A value of 1 disables waiting.
     pub requests_max: usize,
-    /// The maximum delay, measured from the previous batch.
+    /// The maximum time for which a batch waits for more writes, measured from when the previous batch was sent.
     pub delay_max_us: u64,
 }
 
@@ -37,7 +37,7 @@ impl Default for BatchLimits {
 pub struct BatchSizes {
     pub count: u64,
     pub sum: u64,
-    /// The count of each bucket in [`BATCH_SIZE_BUCKETS`]. The counts are not cumulative.
+    /// The number of batches in each bucket of [`BATCH_SIZE_BUCKETS`]. The counts are not cumulative.
     pub buckets: [u64; BATCH_SIZE_BUCKETS.len()],
 }
 
@@ -57,7 +57,7 @@ impl BatchSizes {
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Batches {
     limits: BatchLimits,
-    /// The peak number of outstanding writes, queued or sent, which decays over time.
+    /// The concurrency estimate: the recent peak number of outstanding writes, whether queued or sent. The estimate decays over time.
     concurrency: f64,
     decayed_at: Time,
     /// When the last batch was sent.
@@ -96,8 +96,8 @@ impl Batches {
         waiting >= self.enough()
     }
 
-    /// Returns how many more writes would complete the batch, and when it must be sent without them. `None` if the next write would
-    /// complete it.
+    /// Returns the number of further writes that would complete the batch, and the deadline for sending the batch if they do not
+    /// arrive. Returns `None` if the next write would complete the batch.
     pub(crate) fn lacks(&self, now: Time, waiting: usize) -> Option<(usize, Time)> {
         let (lacking, due) = (self.enough().saturating_sub(waiting), self.last.after(self.limits.delay_max_us));
         (lacking > 1 && now < due).then_some((lacking, due))
@@ -119,7 +119,7 @@ mod tests {
 
     use super::*;
 
-    /// The commit latency, and the time from a response to the client's next write.
+    /// `COMMIT_US` is the simulated commit latency. `BACK_US` is the time from a response to the client's next write.
     const COMMIT_US: u64 = 1_500;
     const BACK_US: u64 = 200;
 
@@ -127,7 +127,8 @@ mod tests {
     struct Clients {
         batches: Batches,
         now: u64,
-        /// The number of writes that arrive at each point in time. `answers` holds the number of responses in the same way.
+        /// `arrivals` maps each point in time to the number of writes that arrive then. `answers` maps each point in time to the number
+        /// of responses sent then.
         arrivals: BTreeMap<u64, usize>,
         answers: BTreeMap<u64, usize>,
         waiting: Vec<u64>,
@@ -155,7 +156,8 @@ mod tests {
             *self.arrivals.entry(self.now + after_us).or_default() += writes;
         }
 
-        /// Runs until `until`. `next` receives the size of each completed batch and schedules the clients' next writes.
+        /// Runs the simulation up to the time `until`. `next` is called with the size of each completed batch, and schedules the
+        /// clients' next writes.
         fn run(&mut self, until: u64, next: &mut dyn FnMut(&mut Clients, usize)) {
             loop {
                 let due = (!self.waiting.is_empty()).then(|| self.batches.due(self.waiting.len()).0.max(self.now));
@@ -186,7 +188,7 @@ mod tests {
         }
     }
 
-    /// Each client sends its next write soon after its response, slightly staggered.
+    /// Schedules the next write of each answered client shortly after its response. The writes are slightly staggered.
     fn at_once(clients: &mut Clients, answered: usize) {
         (0..answered as u64).for_each(|client| clients.send(BACK_US + client * 10, 1));
     }
@@ -220,7 +222,7 @@ mod tests {
             turn += 1;
             if clients.arrivals.is_empty() && clients.answers.is_empty() {
                 clients.send(BACK_US, 1);
-                // Every third time, a second write overlaps the first.
+                // On every third turn, send a second write while the first is still in flight.
                 if turn % 3 == 0 {
                     clients.send(BACK_US + 300, 1);
                 }
@@ -230,7 +232,8 @@ mod tests {
         assert_eq!(clients.longest_wait(), 0);
     }
 
-    /// Fifty clients request a lock at once. After that, each holder releases it and the next one writes.
+    /// Fifty clients request a lock at once. After that burst, writes arrive one at a time, as each holder releases the lock to the
+    /// next client.
     #[test]
     fn lock_handoffs_stop_waiting_for_a_batch_soon_after_a_burst_of_writes() {
         let mut clients = Clients::new();

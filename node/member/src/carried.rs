@@ -1,4 +1,5 @@
-//! The text form of values that clients pass from one call to the next: session tokens, fences and request IDs.
+//! Formats and parses the values that clients pass from one call to the next: session tokens, fences (the fencing tokens of locks) and
+//! request IDs.
 
 use std::fmt;
 use std::str::FromStr;
@@ -38,7 +39,8 @@ pub struct Malformed {
     column: usize,
 }
 
-/// Parses a value from left to right. Errors are 1-based column numbers, which count bytes because header values are ASCII.
+/// Parses a header value from left to right. An error is the 1-based column at which parsing failed. Columns count bytes, because
+/// header values are ASCII.
 struct CarriedText<'a> {
     text: &'a str,
     at: usize,
@@ -60,7 +62,7 @@ impl<'a> CarriedText<'a> {
     }
 }
 
-/// Parses a number without a sign, so that each number has only one text form.
+/// Parses a number. A leading sign is rejected, so that each number has only one text form.
 fn number((at, digits): (usize, &str), radix: u32) -> Result<u64, usize> {
     match digits.find(|letter: char| !letter.is_digit(radix)) {
         Some(wrong) => Err(at + wrong + 1),
@@ -119,9 +121,10 @@ impl FromStr for SessionToken {
 /// The state that a session token refers to, as interpreted by the cluster that receives the token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SeenState {
-    /// A member has this state once it has applied this index of its own log.
+    /// The token refers to this index of the receiving cluster's own log. A member has the state once it has applied that index.
     Own(Index),
-    /// The token is from the other cluster of a switchover. Only a linearizable read is certain to include that state.
+    /// The token was issued by the other cluster of a primary and replica pair, so its index does not refer to this cluster's log. Only
+    /// a linearizable read is certain to include the token's state.
     Unknown,
 }
 
@@ -132,8 +135,8 @@ impl SessionToken {
     /// Fails if the token is from an unrelated cluster or from another incarnation.
     pub fn seen_in(&self, cluster_id: u64, incarnation: u64, state: &Overview) -> Result<SeenState, CarriedError> {
         let site = state.catalog().site();
-        // A cluster that is not the primary accepts tokens from any cluster. It then rejects the resulting linearizable read, and that
-        // error redirects the client to the primary.
+        // A cluster that is not the primary accepts tokens from any cluster. Such a token turns the read into a linearizable read. This
+        // cluster rejects that read with an error that redirects the client to the primary.
         let is_related = self.cluster_id == site.peer_cluster_id || !site.is_primary();
         if self.cluster_id == cluster_id || !is_related {
             return self.index_in(cluster_id, incarnation).map(SeenState::Own);
@@ -153,7 +156,7 @@ impl SessionToken {
         if sent.cluster_id == self.cluster_id && is_ahead { sent } else { self }
     }
 
-    /// The token's log index.
+    /// Returns the token's log index.
     ///
     /// # Errors
     /// Fails if the token is from another cluster or incarnation.
@@ -165,7 +168,8 @@ impl SessionToken {
     }
 }
 
-/// Formats a fence as `LOCK-KEY@INCARNATION.TOKEN`. Key bytes that are not allowed in a header are percent-encoded.
+/// Formats a fence (a lock key with its fencing token) as `LOCK-KEY@INCARNATION.TOKEN`. Key bytes that are not allowed in a header are
+/// percent-encoded.
 pub fn fence_text(fence: &Fence, incarnation: u64) -> String {
     let key = percent_encode(&fence.lock_key, ESCAPED);
     format!("{key}@{incarnation}.{}", fence.token)

@@ -40,7 +40,7 @@ impl Member {
         self.step_core(now, core::Input::Change { token, expect, change }, out);
     }
 
-    /// Handles the result of a change, from the local core or from the leader.
+    /// Handles the result of a membership change. The result comes from the local Raft core or from the leader.
     pub(crate) fn on_change_answer(&mut self, token: Token, answer: ChangeAnswer, out: &mut Vec<MemberEffect>) {
         if !matches!(self.requests.get(&token), Some(Request::Change { .. })) {
             return;

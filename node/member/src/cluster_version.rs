@@ -1,9 +1,9 @@
 //! Raises the cluster version to the highest version that all members support.
 //!
-//! Each member announces the highest version that it supports when it connects. The announcement is valid only while that connection is
-//! open, so a member that restarts with an older build is detected. The leader proposes the lowest announced version once it knows the
-//! versions of all members, including members that have not joined yet. [`quorate_state::ClusterVersion`] describes which features
-//! depend on the version.
+//! When a member connects to a peer, it announces the highest version that it supports. The announcement is valid only while that
+//! connection is open, so peers notice if the member restarts with an older build. The leader waits until it knows the version of every
+//! member, including members that were added but have not joined yet. It then proposes the lowest of those versions.
+//! [`quorate_state::ClusterVersion`] describes which features depend on the version.
 //!
 //! A new cluster does not wait for an initial member that has never started: see [`PeerVersions::for_new_cluster`].
 
@@ -49,16 +49,17 @@ impl PeerVersions {
         self.versions.range((member, 0)..=(member, u64::MAX)).map(|(_, version)| *version).min()
     }
 
-    /// The lowest version of these members, or `None` if one of them is unknown.
+    /// Returns the lowest version among `members` and this member, or `None` if the version of any member is unknown.
     pub fn lowest<'a>(&self, own: MemberId, members: impl IntoIterator<Item = &'a MemberId>) -> Option<ClusterVersion> {
         let others = members.into_iter().filter(|member| **member != own).map(|member| self.of(*member));
         others.chain([Some(ClusterVersion::SUPPORTED)]).min().flatten()
     }
 
-    /// Returns the initial version of a new cluster, based on the versions of the connected members. Returns `None` if they are not a
-    /// majority of the voters.
+    /// Returns the initial version of a new cluster, based on the versions of the connected members. Returns `None` if fewer than a
+    /// majority of the voters are connected.
     ///
-    /// An absent member may run any release or be configured with a lower version, so it is assumed to support only the first release.
+    /// A member that is not connected is assumed to support only the first release, because it may run any release or be configured
+    /// with a lower version.
     pub fn for_new_cluster(&self, own: MemberId, config: &Membership) -> Option<ClusterVersion> {
         let of = |id: MemberId| if id == own { Some(ClusterVersion::SUPPORTED) } else { self.of(id) };
         let connected = config.voters.iter().filter_map(|id| of(*id)).count();
@@ -123,7 +124,8 @@ mod tests {
         assert_eq!(versions.for_new_cluster(OWN, &config), Some(ClusterVersion::SUPPORTED));
     }
 
-    /// An abandoned connection attempt can be accepted later than the connection that replaced it.
+    /// A peer can accept an abandoned connection attempt later than the connection that replaced it. The test therefore closes the two
+    /// connections in both orders.
     #[test]
     fn closing_one_connection_to_a_peer_keeps_the_version_reported_on_its_other_connection() {
         for ends_first in [0, 1] {

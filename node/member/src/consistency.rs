@@ -1,4 +1,4 @@
-//! Consistency levels: what a client can request for a read, and which state the member then needs.
+//! Defines the consistency levels that a client can request for a read, and the state that a member must have to serve each level.
 
 use std::sync::Arc;
 
@@ -56,7 +56,8 @@ impl Default for ReadDefaults {
 pub enum ReadLevel {
     /// The member must have applied every write that was acknowledged before the read began.
     Latest(ReadMode),
-    /// The member must have applied every write that was acknowledged `age_us` before the read began, and the entry at index `from`.
+    /// The member must have applied the entry at index `from`. It must also have applied every write that was acknowledged at least
+    /// `age_us` before the read began.
     Within { age_us: u64, from: Index },
     /// The member must have applied the entry at index `from`. If `from` is 0, any state suffices.
     From { from: Index },
@@ -75,7 +76,8 @@ impl ReadLevel {
         }
     }
 
-    /// Decides how to serve a read, given a view that meets this level. `now_ms` is called only if the read has to wait.
+    /// Decides how to serve a read, given a view of the state that is fresh enough for this level. `now_ms` is called only if the read
+    /// has to wait.
     pub fn start(
         self,
         query: ReadQuery<'_>,
@@ -85,7 +87,8 @@ impl ReadLevel {
     ) -> ReadStart {
         match (query.authorize(&view, caller), self) {
             (Err(denied), ReadLevel::Latest(_)) => ReadStart::Deny(denied),
-            // This member may not have applied the latest permission grant yet.
+            // Retry with the latest state instead of denying the read, because this member may not have applied a recent permission
+            // grant yet.
             (Err(_), _) => ReadStart::Escalate,
             (Ok(()), ReadLevel::From { from: 0 }) => ReadStart::Answer(view),
             (Ok(()), _) => match query.writers(view.catalog()) {
@@ -107,9 +110,9 @@ impl RequestedConsistency {
         self.is_serializable || !matches!(level, ReadLevel::Latest(_))
     }
 
-    /// Determines the consistency level of the read. A read that specifies no level is linearizable under all settings. The lock
-    /// recipes of etcd's clients rely on such reads: with stale reads from a lagging member, two clients could both conclude that they
-    /// hold the lock.
+    /// Determines the consistency level of the read. A read that specifies no level and is not marked `serializable` is linearizable,
+    /// whatever the cluster's settings are. The lock recipes of etcd's clients rely on this. With stale reads from a lagging member,
+    /// two clients could both conclude that they hold the lock.
     pub fn level(&self, defaults: ReadDefaults) -> ReadLevel {
         let unsaid = if self.is_serializable { defaults.serializable } else { Consistency::Linearizable };
         let latest = ReadLevel::Latest(ReadMode::Index);

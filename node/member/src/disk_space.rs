@@ -1,8 +1,8 @@
 //! Stops the data from growing when members run out of space.
 //!
-//! A follower cannot refuse entries, so only the leader can stop growth. Each member reports to the leader whether its
-//! disk or memory is nearly full and whether its state has reached its quota. While too few members have space, the
-//! leader refuses commands that add data. Deletions, compactions, votes and the leader's own entries continue.
+//! A follower cannot refuse log entries, so only the leader can stop the data from growing. Each member reports to the leader whether
+//! its disk or memory is nearly full, and whether its state has reached its quota. While too few members have space, the leader rejects
+//! commands that add data. Deletions, compactions, votes and the leader's own entries are still accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,8 +44,8 @@ impl DiskSpaceReports {
         config.members.keys().any(|id| self.is_low(*id))
     }
 
-    /// Whether the leader itself is low on space, or no majority of the voters has space. A member without a report
-    /// counts as having space.
+    /// Whether the leader must reject writes that add data. This is true if the leader itself is low on space, or if fewer than a
+    /// majority of the voters have space. A member that has sent no report counts as having space.
     pub fn must_refuse_growth(&self, leader: MemberId, config: &Membership) -> bool {
         let is_low = |id: &MemberId| self.is_low(*id);
         let lacks = |voters: &BTreeSet<MemberId>| {
@@ -72,7 +72,7 @@ impl Default for OwnSpace {
     }
 }
 
-/// The current limits on growth, for the status and alarms.
+/// The current restrictions on writes that add data. They are reported in the member's status and alarms.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct GrowthLimits {
     /// Whether this member is the leader and too many members' disks are nearly full.
@@ -94,7 +94,7 @@ pub(crate) struct Space {
     pub(crate) quota: StorageQuota,
     /// Whether this member was full at the last check.
     was_full: bool,
-    /// Whether this member's last report as the leader said that it rejects writes that add data.
+    /// Whether this member, as the leader, last reported to its peers that it rejects writes that add data.
     has_reported_full: bool,
     limits: GrowthLimits,
     pub(crate) report_due: Time,
@@ -124,8 +124,8 @@ impl Space {
 }
 
 impl Member {
-    /// Whether a command may be proposed or forwarded. The check runs before the command gets a log index, so a rejected command never
-    /// takes effect. On the leader, an admitted command is charged to the quota.
+    /// Whether there is enough space to propose or forward a command. The check runs before the command gets a log index, so a rejected
+    /// command never takes effect. On the leader, the size of an admitted command is counted against the quota.
     pub(crate) fn has_capacity_for(&mut self, token: Token, payload: &Bytes) -> bool {
         let Some(growth) = growth(&self.state, payload) else { return true };
         let is_leader = self.node().is_leader();
@@ -151,8 +151,8 @@ impl Member {
             })
             .collect();
         self.space.quota.inherit(coming);
-        // Discard the existing reports, which came from former leaders and describe the whole cluster. Followers report to a new leader
-        // immediately.
+        // Discard the existing reports. They came from former leaders, so they describe the whole cluster and not individual members.
+        // Followers send new reports to a new leader immediately.
         self.space.full = DiskSpaceReports::default();
         self.report_space(now, out);
     }
@@ -185,13 +185,14 @@ impl Member {
         }
     }
 
-    /// A follower reports its free space to the leader. The leader reports whether it rejects writes that add data, so that every
-    /// member can show that status.
+    /// Sends this member's space report. A follower reports to the leader whether it is low on space or has reached its quota. The
+    /// leader reports to the other members whether it rejects writes that add data, so that every member can show that status.
     pub(crate) fn report_space(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         self.space.report_due = now.after(DISK_SPACE_REPORT_EVERY_US);
         let (own, is_low) = (self.node().id(), self.space.is_low());
         self.space.low.note(now, own, is_low);
-        // Whether this member itself is full is tracked by `quota`. This call only expires the reports of other members.
+        // This call is made only to expire the old reports of other members. It always passes false, because `quota` tracks whether
+        // this member itself is full.
         self.space.full.note(now, own, false);
         self.space.quota.see(self.overview.applied_index(), self.overview.size_bytes());
         self.update_limits(out);

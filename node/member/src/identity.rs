@@ -1,12 +1,12 @@
 //! Detects stale and duplicated data directories.
 //!
-//! Each process start on a data directory increments the directory's generation and draws a nonce, and the directory records its
-//! earlier starts. Before peers accept messages from a member, they durably record its newest known start. Peers share these records
-//! with each other.
+//! Each time a member starts, it increments its data directory's generation number and generates a random nonce. The directory also
+//! records the generation and nonce of earlier starts. Before a peer accepts messages from the member, the peer durably records the
+//! member's newest known start. Peers share these records with each other.
 //!
-//! A generation below the recorded generation indicates an old copy of the directory. A different nonce at the recorded generation
-//! indicates a second copy, or a member that lost its disk and restarted under its old ID. Such a member must not vote, because it may
-//! have lost votes and acknowledgements.
+//! If a member presents a generation below the one that its peers recorded, it runs on an old copy of its directory. If it presents a
+//! different nonce for the recorded generation, it runs on a second copy, or it lost its disk and restarted under its old ID. In all
+//! these cases the member must not vote, because it may have lost votes and acknowledgements.
 
 use quorate_log::{Boot, LINEAGE_MAX, Lineage};
 
@@ -25,8 +25,9 @@ pub enum IdentityError {
     Duplicate { generation: u64 },
 }
 
-/// Whether the lineage `before` has reached its maximum length and the process start `seen` is older than every start in it. The member
-/// must then find `seen` in its complete record of starts.
+/// Whether the process start `seen` is too old to appear in the start history `before`. This is the case if the history has reached its
+/// maximum length and `seen` is older than every start in it. The member must then search for `seen` in the file that records all of
+/// its starts.
 pub fn is_beyond_lineage(seen: Boot, before: &Lineage) -> bool {
     before.boots().nth(LINEAGE_MAX - 1).is_some_and(|oldest| seen.generation < oldest.generation)
 }
@@ -35,13 +36,15 @@ pub fn is_beyond_lineage(seen: Boot, before: &Lineage) -> bool {
 /// recorded (`seen`).
 ///
 /// # Errors
-/// Fails if the directory is a copy. A copy is not detected if it was made after `seen`, or if `before` lacks that generation.
+/// Fails if the directory is a copy. A copy is not detected if it was made after the start `seen`, or if `before` has no entry for the
+/// generation of `seen`.
 pub fn check_identity(seen: Option<Boot>, claimed: Boot, before: &Lineage) -> Result<(), IdentityError> {
     let Some(seen) = seen else { return Ok(()) };
     if seen.generation > claimed.generation {
         return Err(IdentityError::StaleCopy { claimed: claimed.generation, seen: seen.generation });
     }
-    // A missing generation is not evidence of a copy, because a start whose meta slot was damaged is not in the lineage.
+    // Accept a history that lacks this generation, because that is not evidence of a copy. A start is also missing from the history if
+    // the meta file slot that recorded it was damaged.
     let then = if seen.generation == claimed.generation { Some(claimed) } else { before.at(seen.generation) };
     match then {
         Some(then) if then.nonce != seen.nonce => Err(IdentityError::Duplicate { generation: seen.generation }),
@@ -73,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_accepted_if_its_start_history_lacks_an_entry() {
+    fn a_member_is_accepted_if_its_start_history_lacks_the_start_that_its_peers_recorded() {
         assert_eq!(check_identity(None, boot(9, 1), &Lineage::default()), Ok(()));
         let with_a_gap = Lineage::of([boot(2, 20), boot(1, 10)]);
         assert_eq!(check_identity(Some(boot(3, 30)), boot(5, 50), &with_a_gap), Ok(()), "the slot of 3 was damaged");

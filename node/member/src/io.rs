@@ -29,8 +29,8 @@ use crate::replication::{ReplicationDemand, ReplicationReport};
 pub enum MemberInput {
     Tick,
 
-    // A write from one of this member's clients. Client request tokens are below [`crate::OWN_TOKENS`], always increase, and are not
-    // reused after a restart.
+    // A write from one of this member's clients. `token` identifies the request. The tokens of client requests are below
+    // [`crate::OWN_TOKENS`], always increase, and are not reused after a restart.
     /// `payload` is the command as encoded by [`crate::encode_proposal`].
     Write {
         token: Token,
@@ -57,15 +57,16 @@ pub enum MemberInput {
         demand: Arc<ReplicationDemand>,
         within_us: u64,
     },
-    /// Waits up to `within_us` for a pending write to be executed or discarded. `kept` is the token of the write request that logs the
-    /// pending write; its command contains `token`. This input must be passed before that request. If that request fails, `token` gets
-    /// no separate response.
+    /// Waits up to `within_us` for a pending write to be executed or discarded. A pending write is logged first, and is executed only
+    /// after enough replicas have stored it. `kept` is the token of the write request that logs the pending write, and that request's
+    /// command contains `token`. The caller must pass this input before it passes that write request. If the write request fails, no
+    /// separate response is sent for `token`.
     AwaitDecision {
         token: Token,
         kept: Token,
         within_us: u64,
     },
-    /// The caller no longer waits for this write or for its replicas.
+    /// The caller has stopped waiting for this write or for its replication.
     GiveUp {
         token: Token,
     },
@@ -79,7 +80,7 @@ pub enum MemberInput {
         from: MemberId,
         message: PeerMessage,
     },
-    /// The connection that carries appends to or from the given peer was lost.
+    /// The connection that carries Raft append messages to or from the given peer was lost.
     PeerGone {
         peer: MemberId,
     },
@@ -139,8 +140,8 @@ pub enum MemberEffect {
         msg: Msg,
         after: Option<WriteSeq>,
     },
-    /// Sends a message to a peer. If a `Forward` cannot be sent, the caller must pass back a `NotLeading` refusal. Other messages can
-    /// be lost silently.
+    /// Sends a message to a peer. If a `Forward` message cannot be sent, the caller must pass a `NotLeading` refusal back to this
+    /// member. Other messages may be dropped without notice.
     SendPeerMessage {
         to: MemberId,
         message: PeerMessage,
@@ -188,7 +189,8 @@ pub enum MemberEffect {
     End,
 }
 
-/// Messages between members, other than Raft's. Each is sent once and can be lost if its connection breaks.
+/// A message between members that is not part of the Raft protocol. Each message is sent once, and can be lost if its connection
+/// breaks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PeerMessage {
     /// A client's write. Only the leader of `term` may accept it.
@@ -285,7 +287,7 @@ pub enum CallError {
     NoLeader,
     #[error("this member is not the leader")]
     NotLeader,
-    /// The cluster is a replica or is fenced.
+    /// The cluster is not the primary: it is a replica cluster, or it has been fenced against writes.
     #[error("{}", .0.message())]
     NotPrimary(quorate_state::replica::ReplicaRefusal),
     #[error("the outcome is unknown: leadership changed before the request completed")]

@@ -1,7 +1,7 @@
 //! Decides when leases expire, given the time, the term and the state.
 //!
-//! Only the leader runs the countdowns. It confirms its leadership and calls [`Lessor::advance_clock`] before every other call. Three rules
-//! keep a lease from expiring early:
+//! Only the leader counts down the leases. Before any other call, it confirms its leadership and calls [`Lessor::advance_clock`]. Three
+//! rules keep a lease from expiring early:
 //!
 //! - A new leader does not know about earlier renewals, so it starts from the full TTL unless the log records a remainder.
 //! - Time counts only while the leader could receive renewals. After a pause of any length, the clock advances by at most a second.
@@ -9,8 +9,8 @@
 //!
 //! # Remainders
 //!
-//! If every leader restarted the countdowns, frequent leader changes would keep abandoned leases alive forever. The leader
-//! therefore records the remaining time of a lease in the log ([`Lessor::note`]) in two cases:
+//! If every new leader restarted the countdowns from the full TTL, frequent leader changes would keep abandoned leases alive forever.
+//! The leader therefore records the remaining time of a lease in the log ([`Lessor::note`]) in two cases:
 //!
 //! - The lease has not been renewed for half of its TTL, or for five minutes. Clients normally renew after a third of the TTL, so
 //!   their renewals write nothing.
@@ -18,9 +18,10 @@
 //!   previous term's duration, and then whenever the current term has grown by a quarter. Most of each term therefore counts,
 //!   however short the terms are, and a single failover of a stable cluster writes nothing.
 //!
-//! Once a lease's remaining time may be in the log, a renewal is acknowledged only after another log entry has cleared that time
-//! ([`Renewal::command`]). Otherwise the next leader could expire a lease that was renewed. The commands are numbered, so they can
-//! reach the log in any order ([`quorate_state::LeaseRemainders`]).
+//! Once the leader has issued a command that logs a lease's remaining time, a renewal of that lease needs a log entry that clears the
+//! logged time ([`Renewal::command`]). The renewal is acknowledged only after that entry is applied. Otherwise the next leader could
+//! expire a lease that was renewed. These commands carry sequence numbers, so they may reach the log in any order
+//! ([`quorate_state::LeaseRemainders`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,8 +35,8 @@ const SECOND_US: u64 = 1_000_000;
 const STEP_US_MAX: u64 = SECOND_US;
 /// An expiry command that has not taken effect after this time is assumed to be lost and is issued again.
 const LOST_AFTER_US: u64 = 10 * SECOND_US;
-/// If a lease's TTL is below this many seconds, its remaining time is logged only after a leader change, because clients often renew
-/// such leases late.
+/// If a lease's TTL is below this many seconds, its remaining time is logged only after a leader change. Clients often renew such short
+/// leases late, so the usual rule would log their remaining time too often.
 const NOTED_TTL_MIN: u64 = 5;
 /// The maximum delay before the remaining time of a lease is logged.
 const NOTE_US_MAX: u64 = 300 * SECOND_US;
@@ -45,7 +46,7 @@ const CHECK_INTERVAL_US: (u64, u64) = (20_000, 500_000);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Countdown {
     lease: Lease,
-    /// The lease's expiry time. Like `note_us`, it is measured on the lessor's clock.
+    /// The lease's expiry time. Like `note_us`, it is measured on the lease clock (`Lessor::clock_us`).
     ends_us: u64,
     is_expiring: bool,
     /// Whether the lease was granted in an earlier term and has not been renewed in the current term.
@@ -68,8 +69,8 @@ pub struct LeaseTime {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Renewal {
     pub time: LeaseTime,
-    /// A command that clears the logged remaining time. If present, it must be applied and passed to [`Lessor::renewed`] before the
-    /// renewal is acknowledged.
+    /// A command that clears the lease's logged remaining time. If there is such a command, the caller must wait until it is applied
+    /// and pass it to [`Lessor::renewed`] before acknowledging the renewal.
     pub command: Option<LeaseRemainders>,
 }
 
@@ -101,13 +102,14 @@ pub struct Lessor {
 }
 
 impl Lessor {
-    /// Advances the clock and picks up granted and revoked leases. Returns false if `term` is over, in which case the caller
-    /// must not act as the leader.
+    /// Advances the lease clock, and starts or stops the countdowns of leases that were granted or revoked in `overview`. Returns false
+    /// if `term` has ended, in which case the caller must not act as the leader.
     pub fn advance_clock(&mut self, now: Time, term: Term, overview: &Overview) -> bool {
         if term < self.term {
             return false;
         }
-        // [`Lessor::rest`] may already have set `self.term`, so `term` can equal `self.term` even on the first call of a term.
+        // Also test `applied` to detect the first call of a term. Comparing terms is not enough, because [`Lessor::rest`] may already
+        // have set `self.term` to the new term.
         if term > self.term || self.applied == 0 {
             let previous_term_us = self.followed.map_or(0, |(_, since)| now.since(since));
             *self =
@@ -143,7 +145,7 @@ impl Lessor {
         (term_age_us / 8).clamp(CHECK_INTERVAL_US.0, CHECK_INTERVAL_US.1)
     }
 
-    /// Records that this member has followed the leader of `term` from `since`.
+    /// Records that this member has been a follower in `term` since the time `since`.
     pub fn follow(&mut self, term: Term, since: Time) {
         if self.followed.is_none_or(|(followed, _)| followed < term) {
             self.followed = Some((term, since));
@@ -228,7 +230,8 @@ impl Lessor {
             let is_meant =
                 |countdown: &&mut Countdown| countdown.lease.granted_at == renewed.granted_at && !countdown.is_expiring;
             let Some(countdown) = self.countdowns.get_mut(&renewed.id).filter(is_meant) else { return false };
-            // If a later command logged the remaining time again, that time still has to be cleared.
+            // Keep `noted` if a command issued after this renewal logged the remaining time again. The next renewal must then clear
+            // that time.
             countdown.noted = countdown.noted.filter(|noted| !is_of_term || *noted > command.number);
             true
         })

@@ -1,8 +1,8 @@
-//! A member's decisions outside consensus: request handling, quota, cluster version, leases and shutdown.
+//! The logic of a member other than consensus: request handling, the storage quota, the cluster version, leases and shutdown.
 //!
-//! A [`Member`] owns the consensus core (`quorate_raft::Node`) and sits between it and a *shell*, the code that has threads, disks and
-//! sockets. It receives [`MemberInput`]s with the current time and returns [`MemberEffect`]s, so the node's driver and the simulator
-//! run the same code. [`io`] states the contract.
+//! A [`Member`] owns the consensus core (`quorate_raft::Node`). It sits between that core and a *shell*, which is the code that manages
+//! threads, disks and sockets. The member receives [`MemberInput`]s together with the current time, and returns [`MemberEffect`]s. The
+//! node's driver and the simulator can therefore run the same code. [`io`] describes the contract between the member and its shell.
 //!
 //! # The life of a write
 //!
@@ -19,7 +19,7 @@
 //!   └────► WaitingForLeader ◄──────────────────────────────────────┘        no leader, or the leader is busy
 //! ```
 //!
-//! A write must never be executed twice, or be reported as not executed if it was. Four rules ensure this:
+//! A write must never be executed twice, and an executed write must never be reported as not executed. Four rules ensure this:
 //!
 //! 1. **A forwarded write names a term, and only that term's leader accepts it.** However late the message arrives, the
 //!    write is in an entry of that term or in no entry.
@@ -61,9 +61,9 @@
 //! - `changes` handles membership changes and leadership transfers, and `stopping` handles graceful shutdown.
 //! - [`check_identity`] and `sealed` detect members that run on a copied or older data directory.
 //!
-//! New leader-only logic belongs in this crate too. Such logic should check [`Member::is_serving_leader`], take the time as an
-//! argument, and propose commands with [`Request::OwnCommand`], which is valid only in its term. Add a [`PeerMessage`] for any request
-//! to the leader.
+//! New leader-only logic also belongs in this crate. Such logic should check [`Member::is_serving_leader`] and take the time as an
+//! argument. It should propose commands with [`Request::OwnCommand`], which is valid only in the term in which it was issued. If the
+//! logic needs to send a request to the leader, add a [`PeerMessage`] variant.
 
 mod batches;
 mod carried;

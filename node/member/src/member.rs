@@ -16,7 +16,7 @@ use crate::requests::{OpenRequests, Request, Retry};
 use crate::sealed::SealedReport;
 use crate::stopping::Stopping;
 
-/// The first token that the member uses for its own requests. Clients' tokens are below it.
+/// The lowest request token that the member may use for its own requests. The tokens of client requests are below this value.
 pub const OWN_TOKENS: u64 = 1 << 62;
 /// How often waiting requests are checked for timeouts.
 const EXPIRE_EVERY_US: u64 = 100_000;
@@ -27,8 +27,8 @@ pub struct MemberSettings {
     pub incarnation: u64,
     /// The minimum election timeout.
     pub election_us: u64,
-    /// The first token for the member's own requests. It must be at least [`OWN_TOKENS`]. It must also be far from the tokens used
-    /// before a restart, because entries with those tokens may still be applied.
+    /// The first token for the member's own requests. It must be at least [`OWN_TOKENS`]. It must also be far from the tokens that were
+    /// used before a restart, because log entries that carry those tokens may still be applied.
     pub first_token: u64,
     pub timeouts: RequestTimeouts,
     pub batches: BatchLimits,
@@ -63,7 +63,7 @@ impl Default for MemberSettings {
 pub struct RequestTimeouts {
     pub whole_us: u64,
     /// The request timeout while there is no leader. It is shorter than the normal timeout, because many clients give up after five
-    /// seconds and would never see the error.
+    /// seconds and would otherwise never receive the error.
     pub leaderless_us: u64,
 }
 
@@ -74,7 +74,8 @@ impl RequestTimeouts {
     }
 }
 
-/// When the driver should next wake up for client requests. Waking earlier would use CPU time without serving the requests any sooner.
+/// The conditions under which the driver should next wake up to pass client requests to the member. Waking earlier would use CPU time
+/// without serving the requests any sooner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WakeCondition {
     /// Wake once this many writes have arrived.
@@ -97,7 +98,7 @@ pub struct Member {
     pub(crate) settings: MemberSettings,
     /// The newest applied state that the driver has reported.
     pub(crate) overview: Arc<Overview>,
-    /// A reader of the state machine. Its only use is to get the length of a value that a put leaves unchanged.
+    /// A reader of the state machine. It is used only to find the length of the existing value when a put keeps that value.
     pub(crate) state: StateReader,
     /// The newest configuration in the log.
     pub(crate) config: Arc<Membership>,
@@ -115,7 +116,8 @@ pub struct Member {
     pub(crate) asking: ReplicaQuestions,
     /// The leader's state for requests that wait for replication.
     pub(crate) watching: Watching,
-    /// The leader that asked for this member's applied index, and the index up to which it wants reports.
+    /// The leader that asked for this member's applied index, and the index that ends the request. This member keeps reporting its
+    /// applied index until it reaches that index.
     pub(crate) applied_asked: Option<(MemberId, Index)>,
     /// The last term in which this member became the leader and was ready to serve requests.
     serving: Option<Term>,
@@ -216,8 +218,8 @@ impl Member {
     }
 
     /// Returns when the driver must next pass client requests to the member. Writes can stay queued until their batch is full. Reads
-    /// can stay queued while a read index request is outstanding. The response to that request triggers the next one, so the driver
-    /// must pass queued reads before it passes the response.
+    /// can stay queued while a read index request is outstanding. The response to that request triggers the next read index request.
+    /// The driver must therefore pass any queued reads to the member before it passes that response.
     pub fn wake_condition(&self, now: Time) -> WakeCondition {
         let (writes, due) = self.batches.lacks(now, self.queue.len()).map_or((1, None), |(n, due)| (n, Some(due)));
         WakeCondition { writes, reads: !self.node.is_confirming_reads(), due }
@@ -237,7 +239,7 @@ impl Member {
         self.retry_waiting(now, out);
         self.send_batch(now, out);
         self.report_sealed_indexes(now, out);
-        // Re-evaluate waiting requests, because a replica may have become unreachable since the last tick.
+        // Re-evaluate the requests that wait for replication, because a replica may have become unreachable since the last tick.
         self.watching.note_change();
         if self.end_due().is_some_and(|due| now >= due) {
             out.push(MemberEffect::End);
@@ -355,7 +357,8 @@ impl Member {
         out.push(MemberEffect::Event(event));
     }
 
-    /// Records the leader's own durable index, which counts toward replication policies like a follower's.
+    /// Records the leader's own durable index. The leader's copy counts toward a replication policy in the same way as a follower's
+    /// copy.
     fn note_own_copy(&mut self, now: Time) {
         if self.node.is_leader() {
             self.watching.note_held(now, self.node.id(), self.node.durable_index());
@@ -393,8 +396,9 @@ impl Member {
     }
 }
 
-/// Returns how many bytes of log a leader keeps for a lagging member. The limit grows with the state: a large state takes so long to
-/// load that a restarted member would otherwise always need a snapshot, whereas a snapshot of a small state is cheap to send.
+/// Returns how many bytes of log a leader keeps for a lagging member. The limit grows with the size of the state. A large state takes
+/// so long to load that, without the extra log, a restarted member would always need a snapshot. A small state needs no extra log,
+/// because its snapshot is cheap to send.
 fn retained_log_bytes(state_bytes: u64) -> usize {
     const SMALL_STATE_BYTES: u64 = 256 << 20;
     usize::try_from(state_bytes.saturating_sub(SMALL_STATE_BYTES) / 8).unwrap_or(usize::MAX)

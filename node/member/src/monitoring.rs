@@ -9,8 +9,9 @@ const SECOND_US: u64 = 1_000_000;
 
 /// The lag thresholds that raise alerts, by severity.
 pub const LAG_LIMITS_US: [(&str, u64); 2] = [("warning", 5 * SECOND_US), ("critical", 60 * SECOND_US)];
-/// The maximum number of samples of the leader's last log index. Above this limit, one sample is dropped: the one for which the time
-/// between its two neighbors is smallest relative to its age. Every measured lag is then accurate to a few percent, however long it is.
+/// The maximum number of samples of the leader's last log index. Above this limit, one sample is dropped. The dropped sample is the one
+/// whose two neighbors are closest together in time, relative to the sample's age. This keeps every measured lag accurate to a few
+/// percent, however long the lag is.
 const INSTANTS_MAX: usize = 512;
 /// The minimum time between samples.
 const APART_US: u64 = 100_000;
@@ -20,7 +21,7 @@ const APART_US: u64 = 100_000;
 pub struct ReplicaLag {
     /// The age of the oldest entry that the replica lacks, or 0 if it has every entry.
     pub behind_us: u64,
-    /// How often the lag has exceeded each of [`LAG_LIMITS_US`] in this term.
+    /// For each threshold in [`LAG_LIMITS_US`], the number of times that the lag has exceeded it in this term.
     pub alerts: [u64; LAG_LIMITS_US.len()],
 }
 
@@ -70,14 +71,14 @@ impl ReplicaLags {
         if self.ends.len() > INSTANTS_MAX {
             let at = |at: usize| self.ends[at].1;
             let gap = |one: &usize| at(one + 1).since(at(one - 1)).saturating_mul(1_000) / now.since(at(*one)).max(1);
-            // The first sample is kept, because it gives the lag of the slowest replica.
+            // Never drop the first sample, because the lag of the slowest replica is computed from it.
             let least = (1..self.ends.len() - 1).min_by_key(gap);
             least.map(|one| self.ends.remove(one));
         }
     }
 }
 
-/// An election storm is more than this number of elections within [`STORM_US`].
+/// More than this number of elections within [`STORM_US`] counts as an election storm.
 const STORM_ELECTIONS: usize = 5;
 const STORM_US: u64 = 60 * SECOND_US;
 

@@ -7,7 +7,7 @@ use quorate_state::Command;
 /// The header consists of the member ID and the request token, both little-endian.
 const HEADER_BYTES: usize = 16;
 
-/// A command, with the member that proposed it and that member's token.
+/// A command, together with the member that proposed it and that member's token for the request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Proposal {
     pub origin: MemberId,
@@ -24,7 +24,7 @@ pub fn encode_proposal(origin: MemberId, token: Token, command: &Command) -> Byt
     payload.freeze()
 }
 
-/// Decodes an entry's payload. `None` means that it is malformed, which no correct member produces.
+/// Decodes the payload of a log entry. Returns `None` if the payload is malformed. A correct member never produces such a payload.
 pub fn decode_proposal(mut payload: Bytes) -> Option<Proposal> {
     if payload.len() < HEADER_BYTES {
         return None;

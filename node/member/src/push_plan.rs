@@ -1,8 +1,8 @@
-//! Converts one request from the follower process into the commands that the replica cluster proposes. The follower process copies a
-//! source cluster's log to the replica cluster.
+//! The follower process copies a source cluster's log to a replica cluster. This module converts one request from that process into the
+//! commands that the replica cluster proposes.
 //!
-//! Each command specifies the position in the source's log after which it applies. If a command is lost or reordered, the commands
-//! after it have no effect, and the follower process resumes from the replica's position.
+//! Each command names the position in the source's log that must directly precede it. If a command is lost or reordered, the later
+//! commands therefore have no effect. The follower process then resumes from the position that the replica has reached.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +13,13 @@ use quorate_state::replica::{
 
 use crate::proposal::decode_proposal;
 
-/// The commands for the changes in one request from the follower process, and the status report that is proposed after them.
+/// The commands that apply the changes in one request from the follower process. The status report of that process is proposed after
+/// these commands.
 #[derive(Clone, Debug)]
 pub struct PushPlan {
     commands: Vec<ReplicaCommand>,
-    /// The follower's status report. Its position is the source position after the last command.
+    /// The status report of the follower process. Its `position` is the position in the source's log that is reached after the last
+    /// command.
     pub report: FollowerReport,
 }
 
@@ -34,8 +36,8 @@ impl PushPlan {
             .ok_or_else(|| "`source` or `after` is missing from the request: set both".to_owned())
     }
 
-    /// Adds entries of the source's log, given as positions and payloads, and skips the entries up to index `applied`. `checks` is
-    /// keyed by log index.
+    /// Adds entries of the source's log, each given as a position and a payload. Entries at or below the index `applied` are skipped.
+    /// `checks` maps a log index to the data check to attach to that entry.
     ///
     /// # Errors
     /// Fails if the entries are not consecutive, or the report has no source or position.
@@ -57,7 +59,8 @@ impl PushPlan {
                 let has_command = !payload.is_empty();
                 let command = decode_proposal(payload).map(|proposal| proposal.command);
                 if has_command && command.is_none() {
-                    let problem = format!("this replica cannot decode the source's log entry {index}: upgrade it");
+                    let problem =
+                        format!("this replica cannot decode the source's log entry {index}: upgrade the replica");
                     (self.report.halt, self.report.problem) = (Some(ReplicaHalt::SourceNewer), problem.into());
                     self.report.progress.complete_us = 0;
                     break;
@@ -70,8 +73,8 @@ impl PushPlan {
         Ok(())
     }
 
-    /// Adds a change from an etcd source. All changes of one request share `nonce`, so that they are never applied as a continuation of
-    /// the changes from another follower process.
+    /// Adds a change from an etcd source. All changes of one request share `nonce`, which takes the place of the term in their
+    /// positions. This keeps them from being applied as a continuation of the changes that another follower process sent.
     ///
     /// # Errors
     /// Fails if the report has no source or position.

@@ -1,8 +1,8 @@
 //! Enforces the storage quota before a command is appended to the log.
 //!
-//! The leader admits a command only if it fits together with the current state and all admitted commands that are not applied yet. The
-//! quota is therefore never exceeded, regardless of concurrency or of unfinished compactions. This holds on every member, because
-//! identical logs produce states of identical size.
+//! The leader admits a command only if the quota covers three amounts together: the current state, all admitted commands that are not
+//! applied yet, and the new command. The quota is therefore never exceeded, regardless of concurrent writes or unfinished compactions.
+//! This holds on every member, because identical logs produce states of identical size.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,8 +17,8 @@ pub struct StorageQuota {
     /// The size of the state at the most recently observed applied index.
     size: u64,
     taken: BTreeMap<Token, u64>,
-    /// The bytes that committed but unapplied commands will add, ordered by index. This includes the entries that a new leader found in
-    /// its log, which will commit if it stays the leader.
+    /// The log index of each committed but unapplied command, with the number of bytes that it will add, ordered by index. The list
+    /// also includes the entries that a new leader found in its log, because they will commit if it stays the leader.
     committed: VecDeque<(Index, u64)>,
     coming: u64,
     /// The space that a rejected command needed. No command is admitted until that much is free, as with etcd's NOSPACE alarm.
@@ -55,11 +55,12 @@ impl StorageQuota {
         self.missing > 0 || self.size > self.limit
     }
 
-    /// Whether a command that adds at most `growth` fits, counting all commands in flight.
+    /// Whether a command that adds at most `growth` bytes fits within the quota, together with all commands in flight.
     pub fn admits(&mut self, growth: u64) -> bool {
         let fits = !self.is_exceeded() && self.has_capacity_for(growth);
         if !fits {
-            // Without this cap, a command larger than the quota would block all others forever.
+            // Cap the required free space at half of the quota. Otherwise a rejected command that is larger than the quota would block
+            // all other commands forever.
             self.missing = self.missing.max(growth.min(self.limit / 2));
         }
         fits
@@ -86,7 +87,7 @@ impl StorageQuota {
         let Some(growth) = self.taken.remove(&token) else { return };
         match outcome {
             RequestOutcome::Committed { index, .. } => self.committed.push_back((*index, growth)),
-            // This leader is no longer responsible for the command.
+            // This leader no longer tracks the command, so stop counting the command against the quota.
             RequestOutcome::Refused(_)
             | RequestOutcome::Unknown
             | RequestOutcome::Transferred
@@ -157,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_above_the_quota_is_detected_without_a_proposal() {
+    fn a_state_above_the_quota_is_detected_even_if_no_command_is_proposed() {
         let mut quota = StorageQuota::new(100);
         quota.see(1, 100);
         assert!(!quota.is_exceeded());

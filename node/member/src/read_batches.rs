@@ -1,8 +1,8 @@
 //! Collects concurrent linearizable reads, so that they share one read index request.
 //!
-//! Without batching, a busy member starts the next heartbeat round as soon as the previous round ends, and each round confirms only the
-//! few reads that arrived in the meantime. Sharing a read index request is safe because it is sent after all reads of its batch have
-//! arrived. Read batches are sized by the same rule as write batches, so a single client never waits.
+//! Without batching, a busy member starts the next heartbeat round as soon as the previous round ends. Each round then confirms only
+//! the few reads that arrived in the meantime. Reads can safely share a read index request, because the request is sent only after all
+//! reads in the batch have arrived. Read batches are sized by the same rule as write batches, so a single client never waits.
 
 use quorate_raft::types::Time;
 
@@ -16,7 +16,7 @@ const DELAY_MAX_US: u64 = 2_000;
 pub struct ReadBatches<Caller> {
     batches: Batches,
     waiting: Vec<Caller>,
-    /// The number of reads in batches that have been taken and have not finished.
+    /// The number of reads in batches that `take_due` has returned and that have not finished yet.
     in_flight: usize,
 }
 
@@ -31,7 +31,8 @@ impl<Caller> ReadBatches<Caller> {
         self.batches.add(now, self.waiting.len() + self.in_flight);
     }
 
-    /// Returns the batch if it is complete or has waited long enough. Call [`ReadBatches::finish`] when it has its result.
+    /// Removes and returns the batch of waiting reads if it is complete or has waited long enough. Call [`ReadBatches::finish`] once
+    /// that batch has been answered.
     pub fn take_due(&mut self, now: Time) -> Option<Vec<Caller>> {
         let size = self.waiting.len();
         if size == 0 || self.batches.due(size) > now {

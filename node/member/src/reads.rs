@@ -1,4 +1,4 @@
-//! Decides which index each read must see, and waits until it is applied.
+//! Determines the log index that each read must reflect, and delays the read until that index is applied.
 //!
 //! A read index also bounds this member's staleness: every write that was acknowledged before the index was
 //! **requested** is at or below it. Measuring from the response instead would understate the age by the round trip.
@@ -21,7 +21,7 @@ const AHEAD_MAX: usize = 100_000;
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
     confirmed: Option<Confirmed>,
-    /// Reads that wait until an index is applied here.
+    /// The reads that wait until this member has applied a given index.
     ahead: BTreeSet<(Index, Token)>,
 }
 
@@ -45,7 +45,8 @@ impl Member {
             ReadLevel::Within { age_us, from } => {
                 match self.reads.confirmed.filter(|known| now.since(known.asked) <= age_us) {
                     Some(known) => self.await_entry(now, token, known.index.max(from), out),
-                    // The core combines concurrent reads into one request.
+                    // No confirmed read index is recent enough, so request a new one. The Raft core combines concurrent reads into one
+                    // request.
                     None => self.ask_for_index(now, token, ReadMode::Index, out),
                 }
             }

@@ -14,14 +14,14 @@ use crate::io::{CallError, ForwardRefusal, MemberEffect, PeerMessage};
 use crate::member::{Member, OWN_TOKENS};
 use crate::proposal::encode_proposal;
 
-/// The first and the longest delay before retrying a request that found no leader. The delay grows because each forward
-/// carries the whole payload.
+/// The initial and the maximum delay before retrying a request that found no leader. The delay grows with each retry, because every
+/// attempt to forward a write sends its whole payload again.
 const RETRY_US: (u64, u64) = (20_000, 320_000);
 
 /// How long a read waits for this member to apply an entry that the client has already seen on another member.
 const ENTRY_WITHIN_US: u64 = 5_000_000;
 
-/// An open request.
+/// A request that has not finished yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request {
     /// A client write. This and the next four variants are requests from this member's clients.
@@ -55,7 +55,7 @@ pub enum Request {
     },
     /// A command that the leader issued itself. It is valid only in its term, so it is never retried automatically.
     OwnCommand(Command),
-    /// The leadership transfer of a graceful shutdown.
+    /// The leadership transfer that a member starts during a graceful shutdown.
     HandOver,
 }
 
@@ -64,7 +64,7 @@ pub enum Request {
 pub struct Write {
     pub payload: Bytes,
     pub since: Time,
-    /// False if the caller has given up while the core still tracks the write.
+    /// Whether a caller still waits for the write. It is false if the caller has given up but the Raft core still tracks the write.
     pub has_caller: bool,
     pub state: WriteState,
 }
@@ -86,7 +86,7 @@ pub enum WriteState {
 }
 
 impl WriteState {
-    /// The term of the entry that may contain the write, or `None` if it is in no log.
+    /// Returns the term of the log entry that may contain the write, or `None` if the write is not in any member's log.
     pub fn sent_in(self) -> Option<Term> {
         match self {
             WriteState::Queued | WriteState::WaitingForLeader => None,
@@ -184,17 +184,18 @@ impl OpenRequests {
     }
 }
 
-/// The backoff of requests that found no leader.
+/// The retry backoff for requests that found no leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Retry {
     pub(crate) due: Option<Time>,
-    /// The last retry delay. `tried` is the time of the last attempt.
+    /// `pause_us` is the most recent retry delay. `tried` is the time of the most recent attempt.
     pause_us: u64,
     tried: Time,
 }
 
 impl Retry {
-    /// Schedules a retry. The delay doubles if the previous attempt has only just failed.
+    /// Schedules a retry. If the previous attempt was made less than one retry delay ago, the delay doubles, up to its maximum.
+    /// Otherwise the delay returns to its initial value.
     fn plan(&mut self, now: Time) {
         if self.due.is_none() {
             let is_again = now.since(self.tried) < self.pause_us;
@@ -231,8 +232,8 @@ impl Member {
         self.enqueue(now, token);
     }
 
-    /// Forgets a request whose caller has given up. A write that the core still tracks is forgotten when the core
-    /// resolves it.
+    /// Removes a request whose caller has given up. If the Raft core still tracks a write, that write is removed only when the core
+    /// reports its outcome.
     pub(crate) fn give_up(&mut self, token: Token) {
         self.asking.remove(token);
         self.asking.remove_kept(token);
@@ -249,7 +250,7 @@ impl Member {
         }
     }
 
-    /// Fails the requests that have timed out. The error says whether they may still take effect.
+    /// Fails the requests that have timed out. Each error indicates whether the request may still take effect.
     pub(crate) fn expire(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         let least_us = self.settings.timeouts.leaderless_us;
         let of_clients = self.requests.range(..Token(OWN_TOKENS));
@@ -301,7 +302,8 @@ impl Member {
         self.batches.add(now, self.requests.writes());
     }
 
-    /// Returns when the queued writes are due to be proposed or forwarded. A batch costs about the same in both cases.
+    /// Returns the time at which the queued writes must be proposed or forwarded. The same rule applies to both, because a batch costs
+    /// about the same either way.
     pub(crate) fn batch_due(&self) -> Option<Time> {
         (!self.queue.is_empty()).then(|| self.batches.due(self.queue.len()))
     }
@@ -326,7 +328,8 @@ impl Member {
         for token in queue {
             let payload = match self.requests.get(&token) {
                 Some(Request::Write(write)) => write.payload.clone(),
-                // The forwarding member can determine the outcome only if the write is appended in the term named in its request.
+                // Refuse a write that was forwarded for another term. The forwarding member can determine the outcome only if the write
+                // is appended in the term that its request names.
                 Some(Request::ForwardedWrite { term: meant, .. }) if *meant != term => {
                     self.refuse_forward(token, ForwardRefusal::NotLeading, out);
                     continue;
@@ -372,8 +375,8 @@ impl Member {
 
     // Forwarding of writes to the leader.
 
-    /// Forwards a client's write to the leader. A write that another member forwarded is rejected instead, so that the original member
-    /// finds the leader itself.
+    /// Forwards a write from one of this member's clients to the leader. A write that another member forwarded to this member is
+    /// rejected instead, so that the original member finds the leader itself.
     fn forward(&mut self, now: Time, token: Token, out: &mut Vec<MemberEffect>) {
         let payload = match self.requests.get(&token) {
             Some(Request::Write(write)) => write.payload.clone(),
@@ -414,8 +417,8 @@ impl Member {
         }
     }
 
-    /// Handles the rejection of a forwarded write. It proves that the attempt in `term` was not executed, but says nothing about later
-    /// attempts.
+    /// Handles the rejection of a forwarded write. The rejection proves that the attempt in `term` was not executed. It proves nothing
+    /// about later attempts.
     pub(crate) fn on_forward_refused(
         &mut self,
         now: Time,
@@ -446,7 +449,8 @@ impl Member {
             Some(Request::Write(_)) => self.on_write_outcome(now, token, outcome, out),
             Some(Request::ForwardedWrite { .. }) => match outcome {
                 RequestOutcome::Refused(refusal) => self.refuse_forward(token, ForwardRefusal::of(&refusal), out),
-                // The forwarding member learns the outcome itself, when it applies either the write or an entry of a later term.
+                // Send no response. The forwarding member learns the outcome when it applies either the write or an entry of a later
+                // term.
                 _ => drop(self.requests.remove(&token)),
             },
             Some(Request::Read { .. }) => self.on_read_outcome(now, token, outcome, out),
@@ -547,15 +551,16 @@ impl Member {
 
     // Resolution of writes whose outcome is unknown.
 
-    /// Called when an entry of `term` is applied. At that point, every entry of an earlier term that will ever commit has been applied.
-    /// Writes from earlier terms that are still open were therefore not executed, and are sent again.
+    /// Resends the unresolved writes from terms before `term`. This is called when an entry of `term` is applied. By then, every entry
+    /// of an earlier term that will ever commit has been applied. A write from an earlier term that is still unresolved was therefore
+    /// not executed.
     pub(crate) fn settle_in_doubt(&mut self, now: Time, term: Term) {
         let settled = self.writes_that(|state| state.is_open() && state.sent_in().is_some_and(|sent| sent < term));
         self.send_again(now, &settled);
     }
 
-    /// Fails the open writes that were sent in or before the last term of an installed snapshot. The snapshot may contain them, so
-    /// their outcome is unknown.
+    /// Fails the unresolved writes that were sent in or before the last term of an installed snapshot. The snapshot may or may not
+    /// include these writes, so their outcome is unknown.
     pub(crate) fn close_by_snapshot(&mut self, out: &mut Vec<MemberEffect>) {
         let last_term = self.overview.applied_term();
         let closed = self.writes_that(|state| state.sent_in().is_some_and(|sent| sent <= last_term));

@@ -1,8 +1,9 @@
-//! Recovers the most complete state from one member's checkpoint and log when its peers are lost.
+//! Recovers as much state as possible from one member's checkpoint and log, after all of its peers are lost.
 //!
-//! A member does not know how much of its log was committed, or whether its pending writes were executed or discarded. Any of these
-//! writes may have been acknowledged, so all are applied. The result can include writes whose clients saw an error. Decisions to commit
-//! a cross-cluster transaction are an exception: see [`unconfirmed_decisions`].
+//! A member does not know how much of its log was committed. It also does not know whether its pending writes (writes that wait for
+//! replicas) were executed or discarded. Any of these entries and writes may have been acknowledged, so the recovery applies all of
+//! them. The result can therefore include writes whose clients saw an error. Decisions to commit a cross-cluster transaction are an
+//! exception: see [`unconfirmed_decisions`].
 
 use bytes::Bytes;
 use quorate_raft::types::{Entry, Index, LogPosition, Payload, Recovered, Term};
@@ -17,10 +18,10 @@ pub struct Salvaged {
     /// The term and index of the member's last entry. The member with the highest pair has the most complete data.
     pub last_term: Term,
     pub last_index: Index,
-    /// How many undecided pending writes were executed.
+    /// The number of pending writes that the leader had not yet decided and that the recovery executed.
     pub pending_writes: usize,
-    /// The number of pending writes that failed when they were executed during the salvage. Such a write may have succeeded in the
-    /// original cluster, if that cluster rolled back an earlier write.
+    /// The number of pending writes that failed when the recovery executed them. Such a write may have succeeded in the original
+    /// cluster, because that cluster may have rolled back an earlier write that the recovery executed.
     pub failed_writes: usize,
 }
 
@@ -83,7 +84,8 @@ pub fn salvage(mut machine: Machine, log: &Recovered) -> Result<Salvaged, Salvag
     Ok(Salvaged { view: machine.view(), last_term, last_index, pending_writes, failed_writes })
 }
 
-/// Returns the log entries after `index` and `term`. There are none if that position is a snapshot that superseded the log.
+/// Returns the log entries after the position given by `index` and `term`. Returns no entries if the log has a different term at that
+/// position, because a snapshot has then superseded the log.
 fn tail(log: &Recovered, index: Index, term: Term) -> &[Entry] {
     let (covered, rest) = log.entries.split_at(log.entries.partition_point(|entry| entry.index <= index));
     if covered.last().map_or(log.snapshot.term, |entry| entry.term) == term { rest } else { &[] }

@@ -1,5 +1,6 @@
-//! Sends the leader's sealed indexes to the other members, so that they can detect a member that has lost log entries even after the
-//! leader has failed. A sealed index states how much of the committed log a member has stored.
+//! A member's sealed index is the leader's record of how much of the committed log that member has stored. This module sends the sealed
+//! indexes from the leader to the other members. They can then detect a member that has lost log entries, even after the leader has
+//! failed.
 
 use quorate_raft::types::{Index, MemberId, Time};
 use quorate_state::ClusterVersion;
@@ -7,7 +8,7 @@ use quorate_state::ClusterVersion;
 use crate::io::{MemberEffect, PeerMessage};
 use crate::member::Member;
 
-/// The shortest time between two reports.
+/// The minimum time between two reports of the sealed indexes.
 const INTERVAL_US: u64 = 25_000;
 /// An unchanged report is repeated after this time, for members that missed it or have restarted.
 const REPEAT_US: u64 = 1_000_000;
@@ -20,8 +21,8 @@ pub(crate) struct SealedReport {
 }
 
 impl Member {
-    /// Sends the leader's sealed indexes to its peers. It is called on every tick and needs no deadline, because a leader already ticks
-    /// for heartbeats.
+    /// Sends the leader's sealed indexes to its peers. This is called on every tick. It needs no timer of its own, because a leader
+    /// already ticks regularly to send heartbeats.
     pub(crate) fn report_sealed_indexes(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         let age_us = now.since(self.sealed_report.sent_at);
         if age_us < INTERVAL_US || !self.node().is_leader() || self.overview.cluster_version() < ClusterVersion::V0_4 {

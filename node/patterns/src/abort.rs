@@ -1,4 +1,4 @@
-//! Why a transaction was aborted: a message for people, and a cause for programs.
+//! Describes why a transaction was aborted, both as a human-readable message and as a machine-readable cause.
 
 use std::fmt;
 

@@ -1,9 +1,10 @@
 //! Decides a three-phase transaction with single-decree Paxos, using the participants as acceptors.
 //!
-//! Once all participants have voted yes, the coordinator proposes *commit* with the lowest [`Ballot`]. If the coordinator fails,
-//! any participant can take over with a higher ballot. It collects promises from a majority, adopts the value accepted with the
-//! highest ballot (or abort if there is none), and has a majority accept it. Any two majorities intersect, so all ballots reach
-//! the same decision. Source: Lamport, "The part-time parliament"; Gray and Lamport, "Consensus on transaction commit".
+//! Once all participants have voted yes, the coordinator proposes *commit* with the lowest [`Ballot`]. If the coordinator fails, any
+//! participant can take over with a higher ballot. That participant first collects promises from a majority. It adopts the value that
+//! was accepted with the highest ballot, or *abort* if no value was accepted. It then asks a majority to accept the adopted value. Any
+//! two majorities intersect, so all ballots reach the same decision. Source: Lamport, "The part-time parliament"; Gray and Lamport,
+//! "Consensus on transaction commit".
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,13 +46,13 @@ pub enum AcceptorAnswer {
     Decided(bool),
 }
 
-/// Starts a takeover from the coordinator and returns a ballot that this cluster has never used. Returns `None` unless this cluster
-/// prepared the transaction with three-phase commit under its current ID and incarnation. Also returns `None` if the ballot rounds are
-/// exhausted.
+/// Starts to take over the decision from the coordinator, and returns a ballot that this cluster has never used. This cluster must have
+/// prepared the transaction with three-phase commit, under its current ID and incarnation. Returns `None` if it has not, or if the
+/// ballot's round number would overflow.
 pub fn take_over<T: ParticipantTables>(tables: &mut T, message: Addressed) -> Option<Ballot> {
     let known = tables.participation(message.id).filter(|known| known.state == ParticipantState::Prepared)?;
-    // After a restore, the next ballot is unsafe: this cluster may already have used it for another value in log entries that the
-    // restore discarded.
+    // Do not take over if this cluster was restored after it prepared the transaction. It may already have used the next ballot for
+    // another value, in log entries that the restore discarded.
     let acceptor = known.acceptor.as_ref().filter(|_| known.history == message.own)?;
     let ballot = Ballot { round: acceptor.promised.round.checked_add(1)?, proposer: message.own.cluster };
     let acceptor = Acceptor { promised: ballot, ..acceptor.clone() };
@@ -110,7 +111,7 @@ fn answer<T: ParticipantTables>(
     match known.state {
         ParticipantState::Committed => Ok(AcceptorAnswer::Decided(true)),
         ParticipantState::Aborted | ParticipantState::Active => Ok(AcceptorAnswer::Decided(false)),
-        // A restore may have lost the Paxos promises that this cluster made before it was restored.
+        // Do not act as an acceptor after a restore, because the restore may have discarded Paxos promises that this cluster had made.
         ParticipantState::Prepared if known.history != message.to || message.to != message.own => {
             Err(unresolvable(message, known.history))
         }
@@ -126,7 +127,8 @@ fn answer<T: ParticipantTables>(
     }
 }
 
-/// The proposer's state during a takeover. It need not be durable, because the next takeover uses a higher ballot.
+/// The state of a participant that is taking over from the coordinator as the Paxos proposer. This state need not be durable, because
+/// any later takeover uses a higher ballot.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Takeover {
     pub ballot: Ballot,
@@ -139,7 +141,8 @@ pub struct Takeover {
     is_outbid: bool,
 }
 
-/// The proposer's next action. A variant that sends requests lists the positions of the participants that have not responded.
+/// The proposer's next action. Each variant that sends requests lists the participants that have not responded yet, by their index in
+/// the list of acceptors.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TakeoverMove {
     AskForPromises(Vec<usize>),
@@ -170,7 +173,7 @@ impl Takeover {
                     self.value = Some(highest.is_some_and(|(_, commits)| *commits));
                 }
             }
-            // The value has already been chosen.
+            // Ignore a late promise, because the value to propose has already been selected.
             AcceptorAnswer::Promised { .. } => {}
             AcceptorAnswer::Accepted => {
                 self.accepts.insert(at);

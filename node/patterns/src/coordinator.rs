@@ -1,7 +1,8 @@
 //! The transaction coordinator: its replicated record, and the logic that chooses its next action.
 //!
-//! The coordinator's record is the transaction's only durable state. The leader also tracks responses in an [`Attempt`], which may be
-//! lost at any time. It calls [`next`] after every record change, every response and every timeout.
+//! The coordinator's only durable state for a transaction is its [`TransactionRecord`]. The leader of the coordinating cluster also
+//! tracks the participants' responses in an in-memory [`Attempt`], which may be lost at any time. The leader calls [`next`] after every
+//! change to the record, every response and every timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +32,7 @@ pub enum TransactionState {
     Aborted = 7,
     /// Three-phase commit only: participants are asked to accept the decision to commit.
     PreCommitting = 8,
-    /// A majority of the participants has durably accepted the commit, which is the decision.
+    /// A majority of the participants has durably accepted the proposal to commit. This makes the decision to commit final.
     PreCommitted = 9,
 }
 
@@ -91,11 +92,11 @@ pub struct Enlisted {
     pub results: Bytes,
     /// The revision at which the participant committed in its own cluster, or 0 until it is known.
     pub revision: i64,
-    /// Whether an administrator has declared the participant destroyed, so that the coordinator no longer waits for it.
+    /// Whether an administrator has declared the participant destroyed. If so, the coordinator no longer waits for that participant.
     pub is_abandoned: bool,
 }
 
-/// The record of a transaction.
+/// The coordinator's replicated record of a transaction.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct TransactionRecord {
     pub state: TransactionState,
@@ -109,9 +110,9 @@ pub struct TransactionRecord {
     /// The client's idempotency key, which makes retries safe.
     pub client_id: Option<u128>,
     pub participants: Vec<Enlisted>,
-    /// The message that explains an abort, or a decision that was imposed outside the commit protocol.
+    /// A message that explains why the transaction was aborted, or why a decision was imposed outside the commit protocol.
     pub why: String,
-    /// The cause of an abort. It is not stored below cluster version 0.4, or in backups.
+    /// The structured cause of an abort. It is stored only from cluster version 0.4 on, and is never stored in backups.
     pub cause: Option<Box<AbortCause>>,
 }
 
@@ -124,11 +125,12 @@ pub enum CoordinatorStep {
     Decide { results: Vec<Bytes> },
     /// Three-phase commit only: starts asking the participants to accept the decision to commit.
     PreCommit,
-    /// Records the participants' decision: a majority accepted the commit, or they aborted without the coordinator.
+    /// Records the decision that the participants reached. Either a majority accepted the commit, or the participants aborted without
+    /// the coordinator.
     Learn { commits: bool },
     /// Starts sending the commit to the participants.
     Commit,
-    /// Records that all participants have applied the decision, at these revisions.
+    /// Records that all participants have applied the decision. `revisions` holds the revision at which each participant applied it.
     Finish { revisions: Vec<i64> },
     /// Aborts the transaction. Valid only while votes are being collected.
     Abort { why: AbortReason },
@@ -155,7 +157,8 @@ impl TransactionRecord {
     }
 
     /// # Errors
-    /// Applies a state transition. If it is not valid in the current state, returns that state as the error and changes nothing.
+    /// Applies a state transition. If the transition is not valid in the current state, this changes nothing and returns the current
+    /// state as the error.
     pub fn take(&mut self, step: CoordinatorStep) -> Result<(), TransactionState> {
         use TransactionState::{
             Aborted, Aborting, Committed, Committing, Initiated, PreCommitted, PreCommitting, Prepared, Preparing,
@@ -237,7 +240,7 @@ pub enum Vote {
 pub struct Attempt {
     /// Whether this leader has driven the transaction from its start.
     pub is_from_start: bool,
-    /// Votes by participant position. Only each participant's first vote counts.
+    /// The votes, keyed by the participant's index in the transaction record. Only the first vote of each participant counts.
     pub votes: BTreeMap<usize, Vote>,
     /// The reason for the coordinator's own vote to abort, if any.
     pub refusal: Option<AbortReason>,
@@ -265,7 +268,8 @@ impl Attempt {
         match answer {
             AcceptorAnswer::Accepted => drop(self.accepts.insert(participant)),
             AcceptorAnswer::Decided(commits) => self.learned = Some(commits),
-            // A participant is taking over. A later response will report its decision.
+            // Ignore these responses. They mean that a participant is taking over from the coordinator, and a later response will
+            // report its decision.
             AcceptorAnswer::Outbid(_) | AcceptorAnswer::Promised { .. } => {}
         }
     }
@@ -278,7 +282,8 @@ pub struct NextMoves {
     pub questions: Vec<(usize, Question)>,
 }
 
-/// Chooses the next actions for the committed record. `is_late` is true once the voting deadline has passed.
+/// Chooses the coordinator's next actions from the transaction record as committed in the Raft log. `is_late` is true once the voting
+/// deadline has passed.
 pub fn next(record: &TransactionRecord, attempt: &Attempt, is_late: bool) -> NextMoves {
     let step = |step| NextMoves { step: Some(step), questions: Vec::new() };
     match record.state {
@@ -330,8 +335,9 @@ fn count_votes(record: &TransactionRecord, attempt: &Attempt, is_late: bool) -> 
     NextMoves { step: None, questions: due.into_iter().map(|at| (at, Question::Prepare)).collect() }
 }
 
-/// Selects the participants to prepare now from those that have not voted. Deferred participants come last, one at a time and in ID
-/// order. All coordinators use the same order, so no deadlock can span two deferred participants.
+/// Selects which of the participants that have not voted should be asked to prepare now. Participants that deferred their vote are
+/// asked last, one at a time, in order of cluster ID. All coordinators use this same order, so no deadlock can span two deferred
+/// participants.
 fn due_to_vote(record: &TransactionRecord, attempt: &Attempt, silent: Vec<usize>) -> Vec<usize> {
     let (deferred, mut due): (Vec<_>, Vec<_>) = silent.into_iter().partition(|at| attempt.deferred.contains(at));
     if due.is_empty() {
@@ -362,7 +368,8 @@ fn finish(record: &TransactionRecord, attempt: &Attempt, question: Question) -> 
     NextMoves { step, questions }
 }
 
-/// The coordinator's response to a participant in doubt.
+/// The outcome that the coordinator reports to a participant in doubt, that is, a participant that has prepared the transaction and
+/// does not know the decision.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Fate {
     Commit,
@@ -373,9 +380,10 @@ pub enum Fate {
     Unknowable,
 }
 
-/// Determines a transaction's outcome from a linearizable read of its record. A missing record means abort (presumed abort), because a
-/// record is kept until every participant has acknowledged the decision. `newest` is the highest transaction number that this cluster
-/// can have issued. A higher number comes from an earlier cluster with the same identity, whose records are lost.
+/// Determines a transaction's outcome from a linearizable read of its record. A missing record normally means that the transaction
+/// aborted (presumed abort), because a record is kept until every participant has acknowledged the decision. The exception is a
+/// transaction number above `newest`, the highest number that this cluster can have issued. Such a transaction comes from an earlier
+/// cluster with the same identity, whose records are lost, so its outcome is unknowable.
 pub fn fate_of(
     id: TransactionId,
     own: ClusterHistory,
@@ -383,8 +391,8 @@ pub fn fate_of(
     newest: u64,
     record: Option<&TransactionRecord>,
 ) -> Fate {
-    // A decision in a restored record is reliable, but the lack of a decision is not: the transaction may have been decided after the
-    // backup was taken.
+    // If the coordinator was restored from a backup, trust the record only if it contains a decision. An undecided transaction may have
+    // been decided after the backup was taken.
     let is_decided = record.is_some_and(|record| record.decision().is_some());
     if id.coordinator != own && !is_decided {
         return Fate::Unknowable;

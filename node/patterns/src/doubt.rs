@@ -1,11 +1,11 @@
-//! The actions of a participant that has prepared a transaction and does not know its outcome.
+//! Chooses the actions of a participant in doubt, that is, a participant that has prepared a transaction and does not know its outcome.
 
 use crate::consensus::is_majority;
 use crate::coordinator::Fate;
 use crate::id::{ClusterHistory, TransactionId};
 use crate::participant::Participation;
 
-/// How often a participant in doubt asks the coordinator.
+/// The interval at which a participant in doubt asks the coordinator for the transaction's outcome.
 pub const ASK_EVERY_MS: u64 = 2_000;
 /// With three-phase commit, participants that have been in doubt for longer than this decide without the coordinator.
 const TAKE_OVER_AFTER_MS: u64 = 10_000;
@@ -16,7 +16,7 @@ pub enum DoubtMove {
     End { commits: bool },
     /// Take over, so that the participants decide without the coordinator.
     TakeOver,
-    /// Ask the coordinator again later. With two-phase commit there is no alternative, however long it takes.
+    /// Ask the coordinator again later. With two-phase commit this is the only option, however long the coordinator is unavailable.
     Wait,
 }
 
@@ -35,9 +35,9 @@ pub fn after_asking(prepared: &Participation, fate: Option<Fate>, now_ms: u64) -
 /// The cluster that a participant name resolves to. It is determined by querying all members of that cluster.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct NamedCluster {
-    /// The cluster that currently responds under this name, or `None` if no member responded.
+    /// The identity of the cluster that currently responds under this participant name, or `None` if no member responded.
     pub now: Option<ClusterHistory>,
-    /// The cluster that last responded under this name.
+    /// The identity of the cluster that last responded under this participant name.
     pub before: Option<ClusterHistory>,
     /// Whether an administrator has declared the cluster destroyed.
     pub is_given_up: bool,
@@ -60,14 +60,16 @@ fn whereabouts(cluster: u64, own: ClusterHistory, named: &[NamedCluster]) -> Acc
     if named.iter().any(may_be_it) { AcceptorReachability::Silent } else { AcceptorReachability::Unknown }
 }
 
-/// Returns the number of acceptors that can never vote again. A restored acceptor has lost its Paxos promises and accepts nothing for
-/// transactions from before its restore. An unreachable acceptor is not counted, because it may have decided during a partition.
+/// Returns the number of acceptors that can never vote again, because they were restored or declared destroyed. A restored acceptor has
+/// lost its Paxos promises, so it accepts nothing for transactions that began before its restore. An acceptor that is merely
+/// unreachable is not counted, because it may have decided during a partition.
 fn count_lost(acceptors: &[ClusterHistory], own: ClusterHistory, named: &[NamedCluster]) -> usize {
     let given_up = || named.iter().filter(|one| one.is_given_up && one.now.is_none());
-    // Each destroyed cluster of unknown identity may have been an acceptor.
+    // If a cluster was declared destroyed and its identity was never learned, it may have been any one of the unreachable acceptors.
     let mut nameless = given_up().filter(|one| one.before.is_none()).count();
     let is_lost = |one: &&ClusterHistory| match whereabouts(one.cluster, own, named) {
-        // A member that is still replaying its log reports an earlier incarnation.
+        // An earlier incarnation does not prove that the acceptor is lost, because a member that is still replaying its log also
+        // reports an earlier incarnation.
         AcceptorReachability::Answers(now) if now.incarnation < one.incarnation => {
             named.iter().any(|other| other.is_given_up && other.now == Some(now))
         }
@@ -87,7 +89,8 @@ fn count_lost(acceptors: &[ClusterHistory], own: ClusterHistory, named: &[NamedC
     acceptors.iter().filter(is_lost).count()
 }
 
-/// Why a manual decision is refused: other clusters may have decided differently, or may still do so.
+/// The reason for refusing an administrator's manual decision. A decision is refused if other clusters may have decided differently, or
+/// may still do so.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ManualDecisionRefused {
     #[error("coordinator_is_gone: the coordinating cluster {0:x} still responds: omit this option")]
@@ -120,8 +123,8 @@ pub struct ManualDecision {
     pub coordinator_is_gone: bool,
 }
 
-/// Checks a manual decision about a transaction that the cluster `own` has prepared. Used when the coordinator does not know the
-/// outcome or has been declared destroyed.
+/// Checks whether an administrator's manual decision is safe for a transaction that the cluster `own` has prepared. A manual decision
+/// is used when the coordinator does not know the outcome or has been declared destroyed.
 ///
 /// # Errors
 /// Fails if a reachable cluster knows the outcome or can still decide it.
@@ -176,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manual_decision_is_accepted_only_if_no_cluster_knows_or_can_reach_the_outcome() {
+    fn a_manual_decision_is_accepted_only_if_no_cluster_knows_or_can_still_decide_the_outcome() {
         let history = |cluster| ClusterHistory { cluster, incarnation: 1 };
         let id = TransactionId { coordinator: history(9), number: 7 };
         let named = |now, before, is_given_up| NamedCluster { now, before, is_given_up };

@@ -1,7 +1,7 @@
 //! Drives one open transaction to completion on the coordinating cluster's leader.
 //!
-//! [`next`] determines which requests the transaction record needs. This module adds timing: requests in flight, retries, lock waits
-//! and the voting deadline. This timing state is not durable; a new leader starts again from the record.
+//! [`next`] determines from the transaction record which requests must be sent. This module adds the timing: it tracks requests in
+//! flight, retries, lock waits and the voting deadline. This timing state is not durable, so a new leader starts again from the record.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +16,8 @@ use crate::id::TransactionId;
 
 /// The transaction aborts if a participant has not voted within this time.
 pub const PREPARE_TIMEOUT_MS: u64 = 10_000;
-/// Bounds of the interval between prepare retries while a lock is held. The interval grows with the age of the transaction,
-/// because most locks are released within a few commits.
+/// The minimum and maximum interval between retries of a prepare request that is blocked by a lock. The interval starts short, because
+/// most locks are released within a few commits, and grows with the age of the transaction.
 const LOCK_POLL_MIN_MS: u64 = 4;
 const LOCK_POLL_MAX_MS: u64 = 50;
 
@@ -27,7 +27,8 @@ pub enum ParticipantResponse {
     Voted(Vote),
     /// The participant has not voted, because it is waiting for a lock that the given transaction holds.
     Behind(TransactionAge),
-    /// The participant has done nothing, and wants to be prepared after the others have voted yes.
+    /// The participant has not prepared the transaction. It asks to receive the prepare request again after the other participants have
+    /// voted yes.
     Deferred,
     Acceptor(AcceptorAnswer),
     /// The participant applied the decision at this revision.
@@ -39,7 +40,7 @@ pub enum ParticipantResponse {
 /// A request to send now. Pass its result to [`Drive::hear`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DueQuestion {
-    /// The participant's position in the record.
+    /// The participant's index in the transaction record.
     pub at: usize,
     pub question: Question,
     /// For a prepare request, whether the participant may wait for locks.
@@ -88,7 +89,7 @@ impl Drive {
         }
     }
 
-    /// Returns the actions that are due for the committed record.
+    /// Returns the actions that are due, given the transaction record as committed in the Raft log.
     pub fn poll_actions(&mut self, record: &TransactionRecord, now_ms: u64) -> DriveMoves {
         let deadline_ms = self.began_ms + PREPARE_TIMEOUT_MS;
         let NextMoves { step, questions } = next(record, &self.attempt, now_ms >= deadline_ms);
@@ -151,8 +152,8 @@ impl Drive {
         None
     }
 
-    /// Resets the backoff of all retries. Called after a message from another cluster, which suggests that failed connections work
-    /// again.
+    /// Resets the backoff of all retries. This is called when a message arrives from another cluster, because that suggests that failed
+    /// connections are working again.
     pub fn reset_backoff(&mut self) {
         for asked in self.asked.values_mut().filter(|asked| asked.failures > 0) {
             (asked.failures, asked.again_ms) = (0, 0);
@@ -164,7 +165,7 @@ impl Drive {
         self.attempt.refuse(why);
     }
 
-    /// Removes the transaction's lock waits when it finishes or leadership is lost.
+    /// Removes the transaction's lock waits from `waits`. Call this when the transaction finishes or this member loses leadership.
     pub fn end(&self, waits: &mut WaitGraph) {
         waits.end(self.age);
     }
@@ -251,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_lock_wait_is_polled_more_often_than_a_long_one() {
+    fn prepare_is_retried_more_often_at_the_start_of_a_lock_wait_than_later() {
         let (mut drive, mut waits) = started();
         let preparing = record(TransactionState::Preparing);
         for (now_ms, interval_ms) in [(1_000, LOCK_POLL_MIN_MS), (3_000, LOCK_POLL_MAX_MS)] {
@@ -284,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mutual_wait_is_detected_and_cleared_when_one_transaction_ends() {
+    fn a_deadlock_between_two_transactions_is_detected_and_is_cleared_when_one_of_them_ends() {
         let (mut drive, mut waits) = started();
         drive.poll_actions(&record(TransactionState::Preparing), 1_000);
         let younger = TransactionAge { began_ms: 5, id: TransactionId { number: 9, ..TransactionId::default() } };

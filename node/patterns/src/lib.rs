@@ -1,9 +1,9 @@
-//! Atomic commit across clusters: one transaction changes keys in several clusters, or in none of them.
+//! Atomic commit across clusters: a transaction that changes keys in several clusters takes effect in all of them or in none.
 //!
-//! One cluster *coordinates* the transaction, and each cluster whose keys it touches is a *participant*. A cluster's log survives the
-//! failure of any one member, so the classic failure of two-phase commit, a coordinator that dies with the decision, becomes a leader
-//! change. This crate implements the rules as functions of the replicated state. The member sends the messages, and the state machine
-//! stores the records.
+//! One cluster *coordinates* the transaction, and each cluster whose keys the transaction touches is a *participant*. Classic two-phase
+//! commit blocks if the coordinator fails while only it knows the decision. Here that failure causes only a leader change, because a
+//! cluster's log survives the failure of any one member. This crate implements the rules as functions of the replicated state. The
+//! member sends the messages, and the state machine stores the transaction records.
 //!
 //! # Two-phase commit
 //!
@@ -35,15 +35,17 @@
 //! ```
 //!
 //! In three-phase commit, `PREPARED` is not a decision. In `PRE_COMMITTING` the participants are asked to accept the commit, which is
-//! decided once a majority has durably accepted it. If the coordinator is unreachable, any participant may take over and finish with a
-//! majority. This needs at least three participants, and a participant that cannot reach the others votes no.
-//! `tests/integration/textbook.rs` shows a partition that splits the outcome of the textbook protocol but not of this protocol.
+//! decided once a majority has durably accepted it. If the coordinator is unreachable, any participant may take over and finish the
+//! transaction with a majority. The protocol needs at least three participants, and a participant that cannot reach the others votes
+//! no. `tests/integration/textbook.rs` shows a partition in which the participants reach different outcomes with the textbook protocol,
+//! but the same outcome with this protocol.
 //!
 //! # Waiting for locks
 //!
-//! A transaction that finds a key locked is refused at once, unless its client allows it to wait. Waiters are served oldest first,
-//! for a limited time. A waiter may hold locks in other clusters, so deadlocks are possible; [`deadlock`] chooses the victim.
-//! A participant whose waits the coordinator cannot see, such as a database, can ask to be prepared after the others instead.
+//! A transaction that finds a key locked is refused at once, unless its client allows it to wait. Waiting transactions get their locks
+//! oldest first, and wait only for a limited time. A waiting transaction may hold locks in other clusters, so deadlocks are possible;
+//! [`deadlock`] chooses the victim. The coordinator cannot see the lock waits of some participants, such as a database. Such a
+//! participant can ask to be prepared after the other participants.
 //!
 //! # What goes wrong without each rule
 //!
@@ -66,7 +68,7 @@
 //! - *A transaction is aborted to free its locks just when it is decided.* Aborting a victim is a compare-and-set like every other
 //!   step, so the abort comes before the decision or has no effect.
 //!
-//! `tests/integration/exhaustive.rs` searches every order of messages, takeovers and restores for these failures.
+//! `tests/integration/exhaustive.rs` checks that none of these failures occurs in any order of messages, takeovers and restores.
 
 mod abort;
 pub mod backoff;

@@ -10,8 +10,8 @@ use crate::consensus::Acceptor;
 use crate::deadlock::TransactionAge;
 use crate::id::{ClusterHistory, TransactionId};
 
-/// Maximum number of tombstones of finished transactions that are stored per coordinator. For evicted tombstones, only the highest
-/// transaction number is kept.
+/// Maximum number of tombstones of finished transactions that are stored per coordinator. Once tombstones are evicted, only the highest
+/// of their transaction numbers is kept.
 pub const TOMBSTONES_MAX: u64 = 512;
 
 /// Maximum number of transactions that wait for locks. Transactions above the limit are rejected.
@@ -40,7 +40,7 @@ impl ParticipantState {
     }
 }
 
-/// A participant's record of one transaction. Once the transaction finishes, it becomes a tombstone without keys or operations.
+/// A participant's record of one transaction. Once the transaction finishes, the record becomes a tombstone without keys or operations.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Participation {
     pub state: ParticipantState,
@@ -54,7 +54,7 @@ pub struct Participation {
     pub operations: Bytes,
     /// When the record was created, by the clock of the member that received the prepare.
     pub since_ms: u64,
-    /// The revision of the commit.
+    /// The revision at which this participant committed the transaction.
     pub revision: i64,
     /// The Paxos state of a prepared three-phase transaction.
     pub acceptor: Option<Acceptor>,
@@ -105,7 +105,8 @@ impl Addressed {
 pub enum NoVote {
     #[error("Cannot acquire lock for key: {}: transaction {} comes first", String::from_utf8_lossy(.key), .holder.id)]
     Locked { key: Bytes, holder: TransactionAge },
-    /// The participant has not voted yet. A retry gets the lock once the transactions ahead of this one have released it.
+    /// The transaction is waiting for a lock, so the participant has not voted yet. A repeated prepare gets the lock once the
+    /// transactions ahead of this one have released it.
     #[error("Cannot acquire lock for key: {}: transaction {} comes first", String::from_utf8_lossy(.key), .holder.id)]
     Waiting { key: Bytes, holder: TransactionAge },
     #[error("this cluster has history {own}, not {to}: it was restored or recovered after the first request")]
@@ -162,11 +163,11 @@ pub struct WriteIntent<'a> {
     pub acceptors: Vec<ClusterHistory>,
 }
 
-/// Locks the keys and votes yes. Repeating it for a prepared transaction gives the same vote.
+/// Locks the keys and votes yes. Calling this again for a prepared transaction returns the same vote.
 ///
 /// # Errors
-/// Returns [`NoVote`] unless the participant votes yes. `check` determines whether the operations can be applied once the locks are
-/// held.
+/// Returns [`NoVote`] if the participant does not vote yes. Once the locks are available, `check` determines whether the operations can
+/// be applied.
 pub fn prepare<T: ParticipantTables>(
     tables: &mut T,
     message: Addressed,
@@ -305,7 +306,7 @@ pub fn commit<T: ParticipantTables>(
     }
 }
 
-/// Aborts the transaction: releases any locks, and leaves a tombstone so that it can never be prepared later.
+/// Aborts the transaction and releases its locks. A tombstone remains, so that the transaction can never be prepared later.
 ///
 /// # Errors
 /// Returns [`Unresolvable`] without changing any state.

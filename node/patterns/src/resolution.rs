@@ -1,7 +1,8 @@
 //! Resolves transactions that the protocol cannot finish because a cluster was restored or destroyed.
 //!
-//! A decision that any cluster has recorded is final and may be completed automatically. If no decision is recorded, an administrator
-//! decides, and this module rejects any decision that a reachable cluster contradicts or could still contradict.
+//! A decision that any cluster has recorded is final, and may be applied in the other clusters automatically. If no decision is
+//! recorded, an administrator decides. This module rejects a manual decision that a reachable cluster contradicts or could still
+//! contradict.
 
 use crate::abort::{AbortKind, AbortReason};
 use crate::consensus::{Ballot, is_majority};
@@ -29,7 +30,8 @@ pub struct TransactionEvidence {
     pub history: ClusterHistory,
     /// The IDs and incarnations of the clusters that this cluster was restored from.
     pub predecessors: Vec<ClusterHistory>,
-    /// The recorded decision, where true means commit. A missing record is not reported as a presumed abort.
+    /// The recorded decision, where true means commit. It is `None` if the cluster has no record of the transaction, even where the
+    /// protocol would presume an abort.
     pub decision: Option<bool>,
     pub share: ShareStatus,
     /// With three-phase commit, the last ballot and value that the cluster accepted.
@@ -80,7 +82,8 @@ pub fn recorded_decision<'a>(evidence: impl IntoIterator<Item = &'a TransactionE
     decisions.all(|other| other == first).then_some(first)
 }
 
-/// Combines the coordinator's answer (`None` if it is unreachable) with what other clusters know.
+/// Returns the transaction's outcome. A decision that the clusters in `evidence` have recorded takes precedence over the coordinator's
+/// `answer`, which is `None` if the coordinator is unreachable.
 pub fn fate_with_evidence(id: TransactionId, answer: Option<Fate>, evidence: &[TransactionEvidence]) -> Option<Fate> {
     let is_superseded = evidence.iter().any(|one| one.predecessors.contains(&id.coordinator));
     match recorded_decision(evidence) {
@@ -90,7 +93,8 @@ pub fn fate_with_evidence(id: TransactionId, answer: Option<Fate>, evidence: &[T
     }
 }
 
-/// Returns the state transition that completes a restored transaction record with a decision that another cluster has recorded.
+/// Returns the state transition that applies another cluster's recorded decision to a transaction record that was restored from a
+/// backup.
 pub fn adopt(commits: bool) -> CoordinatorStep {
     CoordinatorStep::Impose { commits, why: "the outcome was learned from a participant".to_owned() }
 }
@@ -134,8 +138,8 @@ impl ParticipantCase<'_> {
         Ok(commits)
     }
 
-    /// Returns the clusters that were restored under a new cluster ID. Each is treated as the cluster that it was restored from, as if
-    /// it had kept the old ID.
+    /// Returns the clusters of this transaction that were restored under a new cluster ID. Each is returned under its old cluster ID,
+    /// so that it counts as a later incarnation of the original cluster.
     fn successors(&self) -> impl Iterator<Item = NamedCluster> {
         let acceptors = self.prepared.acceptor.iter().flat_map(|acceptor| &acceptor.acceptors);
         acceptors.chain([&self.id.coordinator]).filter_map(|old| {
@@ -146,8 +150,8 @@ impl ParticipantCase<'_> {
     }
 }
 
-/// Checks a manual decision against the value that was accepted with the highest ballot. That value may have been chosen by a majority
-/// of participants, some of which are now lost.
+/// Checks a manual decision against the Paxos value that was accepted with the highest ballot. A majority of the participants may
+/// already have chosen that value, even if some of them are now lost.
 fn check_accepted<'a>(
     evidence: impl IntoIterator<Item = &'a TransactionEvidence>,
     commits: bool,
@@ -171,14 +175,14 @@ pub struct CoordinatorCase<'a> {
 }
 
 impl CoordinatorCase<'_> {
-    /// Whether [`CoordinatorCase::resolve`] needs the participants' reports for this request. An ordinary abort must not wait for slow
-    /// participants.
+    /// Whether [`CoordinatorCase::resolve`] needs the participants' reports for this request. An ordinary abort does not need them, so
+    /// slow participants cannot delay it.
     pub fn needs_evidence(&self, request: &ResolutionRequest) -> bool {
         self.id.coordinator != self.own || !request.gone.is_empty() || self.awaits_acceptors()
     }
 
-    /// Returns whether the transaction commits, and the state transitions to propose. The caller stops if the record shows a different
-    /// decision after a transition.
+    /// Returns whether the transaction commits, and the state transitions to propose. The caller must skip the remaining transitions if
+    /// the transaction record shows a different decision after one of them.
     ///
     /// # Errors
     /// Fails if the request could contradict another cluster's decision.

@@ -1,9 +1,9 @@
 //! Decides whether a read may ignore a prepared write and return the earlier values.
 //!
-//! A transaction takes effect in all clusters when its coordinator has counted the votes and checked the transaction's fence. This
-//! happens before any cluster applies the commit. A read may therefore ignore a prepared write only if the transaction aborts, or had
-//! not taken effect when the read obtained its view of the state. Only a report that was requested after the read obtained its view can
-//! prove that.
+//! A transaction takes effect in all clusters when its coordinator has counted the votes and checked the transaction's fence (the lock
+//! that its client must hold). This happens before any cluster applies the commit. A read may therefore ignore a prepared write in only
+//! two cases: the transaction aborts, or it had not taken effect when the read obtained its view of the state. To prove this, the read
+//! must ask another cluster about the transaction after it has obtained its view.
 
 use crate::coordinator::Fate;
 use crate::id::ClusterHistory;
@@ -22,8 +22,9 @@ pub enum WriterStatus {
     Unknown,
     /// The read may ignore the write.
     Uncommitted,
-    /// The transaction is decided, and the decision must be applied before the read. This is true even for an abort, because a
-    /// coordinator also reports an abort for a committed transaction whose record it has deleted.
+    /// The transaction is decided, and the decision must be applied before the read. Even an abort must be applied first. A reported
+    /// abort does not prove that the write can be ignored, because a coordinator also reports an abort for a committed transaction
+    /// whose record it has deleted.
     Decided {
         commits: bool,
     },
@@ -55,7 +56,7 @@ impl WriterInquiry {
         self.status
     }
 
-    /// The participants whose report could still allow the read to ignore the prepared write.
+    /// The participants that may not have voted yet. A report from one of them could still allow the read to ignore the prepared write.
     pub fn pending_acceptors(&self) -> &[ClusterHistory] {
         &self.unconfirmed
     }
@@ -68,23 +69,25 @@ impl WriterInquiry {
         self.status = match report {
             WriterReport::Coordinator(Fate::Commit) => WriterStatus::Decided { commits: true },
             WriterReport::Coordinator(Fate::Abort) => WriterStatus::Decided { commits: false },
-            // With three-phase commit, the coordinator also reports "undecided" after the votes were counted, so this proves nothing.
+            // With three-phase commit, "undecided" does not prove that the transaction has not taken effect. The coordinator also
+            // reports it after the votes were counted.
             WriterReport::Coordinator(Fate::Undecided) if self.is_three_phase => WriterStatus::Unknown,
             WriterReport::Coordinator(Fate::Undecided) => WriterStatus::Uncommitted,
             // The coordinator has lost its record, but this cluster can still take over and decide the transaction.
             WriterReport::Coordinator(Fate::Unknowable) if self.is_three_phase && !self.is_restored => {
                 WriterStatus::Unknown
             }
-            // The outcome was lost in a restore, like any write after the backup. Do not wait, because only an administrator can
-            // resolve the transaction.
+            // The outcome was lost in a restore, like any write made after the backup. The read does not wait for the outcome, because
+            // only an administrator can resolve the transaction.
             WriterReport::Coordinator(Fate::Unknowable) => WriterStatus::Uncommitted,
             WriterReport::Acceptor(evidence) => self.record_acceptor(&evidence),
         };
     }
 
-    /// The read may ignore the prepared write only if a vote is missing or the transaction has aborted. It is not enough that no
-    /// acceptor has accepted a commit yet: the fence may have been checked already, and the next holder of the lock must see the write.
-    /// A transaction that has all its votes finishes without any further vote, so waiting for it cannot deadlock.
+    /// Records another participant's report. The read may ignore the prepared write only if a vote is missing or the transaction has
+    /// aborted. Once all votes are cast, the read must wait even if no participant has accepted the commit yet. The coordinator may
+    /// already have checked the client's lock, and the next holder of that lock must see the write. This wait cannot deadlock, because
+    /// the transaction needs no further vote to finish.
     fn record_acceptor(&mut self, evidence: &TransactionEvidence) -> WriterStatus {
         // Ignore a restored participant, because it may have lost its vote. Such a participant reports a different cluster ID or
         // incarnation.
@@ -112,7 +115,7 @@ mod tests {
         ClusterHistory { cluster, incarnation: 1 }
     }
 
-    /// The read runs in cluster 1, which prepared the transaction in its first incarnation.
+    /// Starts an inquiry for a read in cluster 1, which prepared the transaction in its first incarnation.
     fn inquiry(acceptors: u64, incarnation: u64) -> WriterInquiry {
         let acceptor = Acceptor { acceptors: (1..=acceptors).map(history).collect(), ..Acceptor::default() };
         let prepared = Participation {
@@ -148,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_ignores_a_three_phase_write_only_if_a_vote_is_missing_or_it_aborted() {
+    fn a_read_ignores_a_three_phase_write_only_after_a_missing_vote_or_an_abort_is_reported() {
         let restored = ClusterHistory { incarnation: 2, ..history(3) };
         for (third, passes) in [
             (report(history(3), ShareStatus::Absent, None), true),

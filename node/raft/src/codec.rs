@@ -22,7 +22,7 @@ pub const CONFIG_MEMBERS_MAX: usize = 128;
 pub const CONFIG_REMOVED_MAX: usize = 40_000;
 /// Longest member name, in bytes (a DNS name has at most 253).
 pub const MEMBER_NAME_BYTES_MAX: usize = 256;
-/// The maximum number of a member's peer URLs, and of its client URLs.
+/// The maximum number of peer URLs of one member. The same limit applies to its client URLs.
 pub const MEMBER_URLS_MAX: usize = 16;
 /// Longest URL, in bytes.
 pub const URL_BYTES_MAX: usize = 2_048;
@@ -76,8 +76,8 @@ fn get_bool(buf: &mut Bytes, field: &'static str) -> Result<bool> {
     }
 }
 
-/// Reads a count of items of at least `item_bytes` each, and checks that the input can hold them. This bounds the
-/// caller's allocation.
+/// Reads an item count, and checks that the input can hold that many items of at least `item_bytes` each. This bounds the caller's
+/// allocation.
 fn get_count(buf: &mut Bytes, limit: usize, item_bytes: usize, field: &'static str) -> Result<usize> {
     need(buf, 4, field)?;
     let got = buf.get_u32_le() as usize;
@@ -204,7 +204,8 @@ pub(crate) fn check_config(config: &Membership) -> std::result::Result<(), &'sta
     Ok(())
 }
 
-/// Checks the limits of this module. The error has the size and the limit of the first field that is too large.
+/// Checks a member's name and URLs against the limits of this module. The error contains the size and the limit of the first field that
+/// is too large.
 pub(crate) fn check_info(info: &MemberInfo) -> std::result::Result<(), (usize, usize)> {
     if info.name.len() > MEMBER_NAME_BYTES_MAX {
         return Err((info.name.len(), MEMBER_NAME_BYTES_MAX));
@@ -412,7 +413,7 @@ pub fn decode(buf: &mut Bytes) -> Result<Msg> {
         }
         TAG_APPEND_REPLY => Msg::AppendReply { term, matched: word(buf)? },
         TAG_APPEND_REJECT => {
-            // Unlike all other messages, this message encodes the index of its log position before the term.
+            // Unlike all other messages, this message encodes the index of a log position before that position's term.
             let (prev_index, hint_index, hint_term) = (word(buf)?, word(buf)?, word(buf)?);
             Msg::AppendReject { term, prev_index, hint: LogPosition { term: hint_term, index: hint_index } }
         }

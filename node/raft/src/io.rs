@@ -42,18 +42,19 @@ pub enum Input {
         from: MemberId,
         msg: Msg,
     },
-    /// Commands to append, in order. Each token is resolved separately. A member that is not the leader refuses them with
-    /// `Refusal::NotLeader`, and the caller forwards them.
+    /// Commands to append, in order. Each command has its own token and gets its own result. A member that is not the leader refuses
+    /// the commands with `Refusal::NotLeader`, and the caller forwards them to the leader.
     Propose {
         batch: Vec<(Token, Bytes)>,
     },
-    /// A linearizable read, which ends in `Effect::ReadAt` or `Effect::Resolve`. A follower asks the leader for the
+    /// A linearizable read. The core answers it with `Effect::ReadAt` or `Effect::Resolve`. A follower asks the leader for the read
     /// index.
     Read {
         token: Token,
         mode: ReadMode,
     },
-    /// A membership change. If `expect` is given, it must match the committed configuration. Requests through etcd's API never set it.
+    /// A membership change. If `expect` is given, it must match the committed configuration. Requests through etcd's API never set
+    /// `expect`.
     Change {
         token: Token,
         expect: Option<ConfigId>,
@@ -63,7 +64,7 @@ pub enum Input {
         token: Token,
         to: MemberId,
     },
-    /// All writes up to and including this number are durable.
+    /// All log writes up to and including this sequence number are durable.
     Written {
         upto: WriteSeq,
     },
@@ -80,7 +81,7 @@ pub enum Input {
     Dropped {
         to: MemberId,
     },
-    /// For each member, the highest committed index that it has stored durably, as reported by a leader's
+    /// For each member, the highest committed index that the member has stored durably. A leader reports these indexes through
     /// [`crate::Node::sealed_indexes`].
     SealedIndexes {
         indexes: Vec<(MemberId, Index)>,
@@ -111,7 +112,7 @@ pub enum Input {
     },
 }
 
-/// One membership change.
+/// The snapshot that `Effect::Install` named has durably replaced the checkpoint.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Change {
     AddLearner {
@@ -130,14 +131,14 @@ pub enum Change {
     },
     /// Removes a voter or learner.
     ///
-    /// If this removes the leader, the leader starts a leadership transfer and refuses with `Refusal::Transferring`, and the caller
-    /// retries on the new leader. If there is no transfer target, the leader appends the change and steps down once it is committed.
-    /// `Demote` and `Swap` of the leader work the same way.
+    /// If the member is the leader, it starts a leadership transfer and refuses the change with `Refusal::Transferring`. The caller
+    /// then retries on the new leader. If there is no transfer target, the leader appends the change and steps down once the change is
+    /// committed. Demoting or swapping out the leader works the same way.
     Remove {
         id: MemberId,
     },
-    /// Replaces the voter `old` with the caught-up learner `new`, through a joint configuration that is left
-    /// automatically.
+    /// Replaces the voter `old` with the caught-up learner `new`. The change passes through a joint configuration, which the leader
+    /// ends automatically.
     Swap {
         new: MemberId,
         old: MemberId,
@@ -156,7 +157,7 @@ pub enum Refusal {
     NotLeader {
         leader: Option<MemberId>,
     },
-    /// The leader has not applied the no-op entry of its term yet. Membership changes are refused in this state, and reads wait.
+    /// The leader has not applied the no-op entry of its term yet. Until it has, it refuses membership changes and delays reads.
     NotReady,
     /// The uncommitted entries exceed their size limit.
     Overloaded {
@@ -218,7 +219,8 @@ pub enum Refusal {
 /// The result of a request.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum RequestOutcome {
-    /// The proposal or configuration is committed at this position. A proposal's result follows when it is applied.
+    /// The proposal or configuration is committed at this position. The result of a proposal becomes available when its entry is
+    /// applied.
     Committed { term: Term, index: Index },
     /// Leadership moved to the target.
     Transferred,
@@ -247,7 +249,7 @@ pub enum Effect {
     Commit {
         entries: Vec<Entry>,
     },
-    /// Any state that has applied `index` can serve the read.
+    /// The read can be served from any state in which the entries up to `index` are applied.
     ReadAt {
         token: Token,
         index: Index,
@@ -256,7 +258,8 @@ pub enum Effect {
         token: Token,
         outcome: RequestOutcome,
     },
-    /// A peer's durable match index advanced. Replication policies and the status use this.
+    /// The index up to which a peer has durably stored the leader's log has advanced. The caller uses this to evaluate replication
+    /// policies and to report status.
     Acked {
         peer: MemberId,
         durable: Index,
@@ -289,14 +292,14 @@ pub enum RaftEvent {
     BecameLeader {
         term: Term,
     },
-    /// The leader's no-op is committed and applied. `since_last_leader_contact_us` is the failover time, measured from
-    /// this member's last contact with the previous leader.
+    /// The leader's no-op entry is committed and applied. `since_last_leader_contact_us` is the failover time, measured from this
+    /// member's last contact with the previous leader.
     LeaderReady {
         term: Term,
         noop_index: Index,
         since_last_leader_contact_us: u64,
     },
-    /// The newest configuration in the log changed (appended or rolled back).
+    /// The newest configuration in the log changed, because a configuration entry was appended or truncated.
     ConfigActive {
         at: ConfigId,
         config: Membership,
@@ -316,14 +319,14 @@ pub enum RaftEvent {
         term: Term,
         why: StepDown,
     },
-    /// This member acknowledged entries up to `held`, but its log ends earlier, so its disk was lost or replaced. The member has
-    /// stopped, must stay stopped after a restart, and has to be replaced under a new ID.
+    /// This member acknowledged entries up to `held`, but its log ends earlier, which means that its disk was lost or replaced. The
+    /// member has stopped and must stay stopped after a restart. It has to be replaced by a member with a new ID.
     Reverted {
         held: Index,
         last_index: Index,
     },
-    /// `peer` acknowledged entries up to `held`, but its log now ends at `last_index`. It no longer counts toward any
-    /// quorum and has to be replaced under a new ID.
+    /// `peer` acknowledged entries up to `held`, but its log now ends at `last_index`. The peer no longer counts toward any quorum, and
+    /// has to be replaced by a member with a new ID.
     LogReverted {
         peer: MemberId,
         held: Index,

@@ -1,10 +1,10 @@
 //! The Raft consensus core, as a state machine from inputs to effects.
 //!
-//! A [`Node`] is one member of a Raft group. It has no clock, disk or socket. Its caller, the *shell*, passes it
-//! [`io::Input`]s with the current time and carries out the [`io::Effect`]s that it returns. The same deterministic
-//! code runs in production, in the simulator and under exhaustive search. [`io`] states the contract with the shell.
+//! A [`Node`] is one member of a Raft group. It has no clock, disk or socket. Its caller, the *shell*, passes [`io::Input`]s and the
+//! current time to the node, and carries out the [`io::Effect`]s that the node returns. The same deterministic code runs in production,
+//! in the simulator and under exhaustive search. [`io`] states the contract with the shell.
 //!
-//! Terms follow Ongaro's thesis, "Consensus: Bridging Theory and Practice".
+//! The terminology follows Ongaro's thesis, "Consensus: Bridging Theory and Practice".
 //!
 //! # Persistent state
 //!
@@ -13,8 +13,8 @@
 //! entry is *committed* once the leader knows that it is durable on a majority of the voters. Every later leader then
 //! has it, and the state machine applies it.
 //!
-//! A member also stores its current term and its vote in that term ([`types::HardState`]). Votes and acknowledgements are sent only
-//! after they are durable, so each such message specifies the log write that must complete first.
+//! A member also stores its current term and its vote in that term ([`types::HardState`]). A vote or an acknowledgement is sent only
+//! after the state that it reports is durable, so each such message specifies the log write that must complete first.
 //!
 //! # Elections
 //!
@@ -75,14 +75,14 @@
 //!
 //! # Snapshots
 //!
-//! The core discards entries that a checkpoint of the state machine covers, except for the most recent ones, which it keeps for slow
-//! followers. A member that needs older entries receives a snapshot ([`io::Effect::SendSnapshot`]). The core knows only the snapshot's
-//! position and configuration ([`types::SnapshotMeta`]).
+//! The core discards entries that a checkpoint of the state machine covers, but keeps the most recent of them for slow followers. A
+//! member that needs older entries receives a snapshot ([`io::Effect::SendSnapshot`]). The core knows only the snapshot's position and
+//! configuration ([`types::SnapshotMeta`]).
 //!
 //! # Further reading
 //!
-//! Each file in `node/` covers one of these topics, and `tests/scripts` shows them message by message. Storage,
-//! connections, the state machine and replication policies are in other crates.
+//! Each file in `node/` implements one of the topics above, and the scripts in `tests/scripts` show the protocol message by message.
+//! Storage, connections, the state machine and replication policies are in other crates.
 
 pub mod codec;
 mod durable;

@@ -11,7 +11,7 @@ use crate::types::{Entry, Index, LogPosition, Term};
 /// - terms never decrease
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Log {
-    /// The last compacted entry, or `LogPosition::ZERO`.
+    /// The position of the last compacted entry, or `LogPosition::ZERO` if no entry has been compacted.
     base: LogPosition,
     entries: VecDeque<Entry>,
     bytes: usize,
@@ -75,8 +75,8 @@ impl Log {
         self.term_at(position.index) == Some(position.term)
     }
 
-    /// Returns the last position whose index and term are both at most those of `other`. A log that contains `other` cannot match this
-    /// log beyond that position. Returns `None` if the position is compacted.
+    /// Returns the last position in this log whose index and term are both at most those of `other`. A log that contains `other` cannot
+    /// match this log beyond the returned position. Returns `None` if that position is compacted.
     pub(crate) fn find_conflict(&self, other: LogPosition) -> Option<LogPosition> {
         let index = other.index.min(self.last_index());
         let not_above = self.entries.partition_point(|entry| entry.term <= other.term) as u64;
@@ -113,7 +113,7 @@ impl Log {
         }
     }
 
-    /// Copies the entries in `from..=upto` that fit in `bytes_max`. The first is copied even if it does not fit.
+    /// Copies as many of the entries in `from..=upto` as fit in `bytes_max`. The first entry is copied even if it does not fit.
     pub(crate) fn slice(&self, from: Index, upto: Index, bytes_max: usize) -> Vec<Entry> {
         assert!(from > self.base.index, "compacted entries cannot be read");
         let upto = upto.min(self.last_index());

@@ -1,7 +1,7 @@
 //! The history of configurations, and the effect of each change on a configuration.
 //!
-//! A configuration is active as soon as it is appended. The history allows it to be rolled back if its entry is truncated.
-//! [`crate::node`] decides whether a change can be made now.
+//! A configuration is active as soon as it is appended. Earlier configurations are kept, so that the previous configuration can be
+//! restored if the entry is truncated. [`crate::node`] decides whether a change can be made now.
 //!
 //! Source: Ongaro, thesis §4.1 to §4.3.
 
@@ -75,10 +75,10 @@ impl ConfigHistory {
     }
 }
 
-/// Applies a change to a committed configuration that is not joint.
+/// Returns the configuration that results from applying `change` to `config`. `config` must be committed and must not be joint.
 ///
 /// # Errors
-/// Returns the membership rule that forbids the change, if there is one.
+/// Fails if a membership rule forbids the change. The error identifies the rule.
 pub fn changed(config: &Membership, change: &Change) -> Result<Membership, Refusal> {
     let mut next = config.clone();
     match change {

@@ -1,11 +1,11 @@
 //! The leader's replication state for one peer.
 //!
-//! This module decides what can be sent next and sends nothing itself. Only `matched` counts toward the commit index. The other fields
-//! are estimates that a lost message or a restart can invalidate.
+//! This module decides what can be sent next, but sends nothing itself. Only `matched` is used to advance the commit index. The other
+//! fields are estimates that a lost message or a restart can invalidate.
 //!
-//! Appends travel in order on one connection, so after a gap the peer rejects the next append and reports where its log ends. If the
-//! transport reports a loss, the leader pauses until the peer has answered a *loss check*, which is an empty append. It also sends a
-//! loss check if entries in flight make no progress. An unnecessary check causes no retransmission.
+//! Appends travel in order on one connection. If an append is lost, the peer rejects the next append and reports where its log ends. If
+//! the transport reports a loss, the leader pauses until the peer has answered a *loss check*, which is an empty append. The leader
+//! also sends a loss check if entries in flight make no progress. If nothing was lost, the check causes no retransmission.
 
 use std::collections::VecDeque;
 
@@ -32,15 +32,16 @@ pub(crate) struct Progress {
     /// The last index and the size of each append that is not durable on the peer yet.
     inflight: VecDeque<(Index, usize)>,
     inflight_bytes: usize,
-    /// The highest index that the peer had received in this term as of its last heartbeat response, durable or not.
+    /// The highest index that the peer had received in this term, according to its last heartbeat response. The entries need not be
+    /// durable yet.
     received: Index,
     /// The earliest time at which the leader may send the next empty append to check for lost messages.
     pub(crate) loss_check_due: Time,
-    /// A heartbeat round, and the peer's durable index when that round was sent. If the response to the round reports a shorter log,
-    /// the peer has lost data.
+    /// The number of a heartbeat round, and the highest committed index that the peer had stored when that round was sent. If the
+    /// response to the round reports a shorter log, the peer has lost data.
     held: Option<(u64, Index)>,
-    /// The peer acknowledged this index and later reported a shorter log. Its responses are ignored for the rest of the
-    /// term.
+    /// Set if the peer acknowledged this index and later reported a shorter log. The peer's responses are then ignored for the rest of
+    /// the term.
     pub(crate) reverted: Option<Index>,
     /// The highest round that the peer has answered. `acked_sent` is when that round was sent, and `last_ack` when the
     /// response arrived.
@@ -51,17 +52,18 @@ pub(crate) struct Progress {
     pub(crate) last_ack: Option<Time>,
     /// The highest commit index that was sent to the peer.
     pub(crate) commit_sent: Index,
-    /// The number of snapshots sent since the peer last made progress. `furthest` is the index that the peer had reached at that point.
+    /// The number of snapshots sent since the peer last made progress. `furthest` is the index that the peer reached when it last made
+    /// progress.
     snapshots_without_progress: u32,
     furthest: Index,
-    /// The earliest time of the next snapshot.
+    /// The earliest time at which the next snapshot may be sent.
     pub(crate) snapshot_due: Time,
     /// The index of the last snapshot that the peer received, and the leader's last index at that time.
     delivered: (Index, Index),
 }
 
 /// The delay between snapshots doubles with each snapshot that brings no progress, up to `1 << 6` heartbeat intervals. A peer that is
-/// out of space needs minutes to recover, and rereading the snapshot would slow the leader's disk.
+/// out of disk space needs minutes to recover, and repeatedly reading the snapshot in the meantime would slow the leader's disk.
 const SNAPSHOT_DOUBLINGS_MAX: u32 = 6;
 
 impl Progress {
@@ -97,8 +99,8 @@ impl Progress {
         }
     }
 
-    /// Whether the flow control window has space for entries. If it is full, a probe is sent without entries, which still finds where
-    /// the logs match.
+    /// Whether the flow control window has space for entries. If the window is full, probes are sent without entries. An empty probe is
+    /// enough to find where the logs match.
     pub(crate) fn has_window_space(&self, inflight_bytes_max: usize) -> bool {
         self.inflight_bytes < inflight_bytes_max
     }
@@ -125,8 +127,8 @@ impl Progress {
         }
     }
 
-    /// Records the `received` index of a heartbeat response. Returns true if the entries in flight have made no progress, so that an
-    /// empty append must be sent to check for lost messages. The next such check is then not due before `later`.
+    /// Records the `received` index of a heartbeat response. Returns true if the entries in flight have made no progress. The leader
+    /// must then send an empty append to check for lost messages, and the next such check is due at `later`.
     pub(crate) fn is_loss_check_due(&mut self, received: Index, now: Time, later: Time) -> bool {
         let has_moved = received != std::mem::replace(&mut self.received, received);
         let is_behind = received + 1 < self.next;
@@ -149,7 +151,8 @@ impl Progress {
         }
     }
 
-    /// If the response to `round` shows that the peer has lost entries, returns the index that it had acknowledged.
+    /// Checks whether the response to heartbeat round `round` shows that the peer has lost entries. If so, returns the index that the
+    /// peer had acknowledged.
     pub(crate) fn forgotten(&mut self, round: u64, last_index: Index) -> Option<Index> {
         let (_, held) = self.held.take_if(|(sent, _)| round >= *sent)?;
         (last_index < held).then_some(held)
@@ -172,8 +175,8 @@ impl Progress {
         has_advanced
     }
 
-    /// Records that the peer's log matches up to `index`, durable or not. Pipelining resumes once that covers
-    /// everything sent.
+    /// Records that the peer's log matches up to `index`, even if the entries are not durable yet. Pipelining resumes once `index`
+    /// covers every entry that was sent.
     pub(crate) fn note_received(&mut self, index: Index) {
         let is_caught_up = match self.state {
             ReplicationState::Probe { .. } => index + 1 >= self.next,
@@ -186,7 +189,8 @@ impl Progress {
         }
     }
 
-    /// Records the response to an append. If the peer accepted only part of a probe, the rest is resent as fast as its disk allows.
+    /// Records the response to an append. If the peer accepted only some entries of a probe, probing restarts at the first missing
+    /// entry, so the remaining entries are resent as fast as the peer's disk allows.
     pub(crate) fn note_taken(&mut self, index: Index) {
         if let ReplicationState::Probe { under_way: Some(before) } = self.state
             && before < index
@@ -196,11 +200,11 @@ impl Progress {
         }
     }
 
-    /// Whether the peer's rejection of the append that follows `prev` is still relevant. A rejection at or below `matched` is ignored;
-    /// if the peer has really lost those entries, its next heartbeat response shows that.
+    /// Whether the peer's rejection of the append that follows `prev` is still relevant. A rejection at or below `matched` is ignored.
+    /// If the peer has really lost those entries, its next heartbeat response reveals the loss.
     pub(crate) fn is_rejected_by(&self, prev: Index) -> bool {
         let is_under_way = match self.state {
-            // The empty append that checks for lost messages has `prev + 1 == next`.
+            // Also accept the rejection of an empty append that checks for lost messages. For such an append, `prev + 1 == next`.
             ReplicationState::Probe { under_way } => under_way == Some(prev) || prev + 1 == self.next,
             ReplicationState::Pipeline => true,
             ReplicationState::Snapshot { .. } => false,
@@ -208,8 +212,8 @@ impl Progress {
         is_under_way && prev > self.matched
     }
 
-    /// Restarts probing at `next`. Earlier entries were received and stay in the flow control window until they are durable. Otherwise
-    /// a peer with a hung disk would get another full window of entries after every lost message.
+    /// Restarts probing at `next`. The peer has received the earlier entries, and they count against the flow control window until they
+    /// are durable. Otherwise a peer with a hung disk would get another full window of entries after every lost message.
     pub(crate) fn probe(&mut self, next: Index) {
         self.state = ReplicationState::Probe { under_way: None };
         self.next = next;
@@ -239,8 +243,8 @@ impl Progress {
     /// Returns the index after which the leader keeps entries for this peer. `base` is the last compacted index of the leader's log,
     /// and `log_bytes` is the size of that log.
     ///
-    /// Except during a snapshot transfer, entries are kept only if the state is so large that sending a snapshot would cost more than
-    /// keeping them.
+    /// During a snapshot transfer, the entries after the snapshot are kept. At other times, entries are kept only if the state is so
+    /// large that sending a snapshot would cost more than keeping the entries.
     pub(crate) fn retained_after(&self, base: Index, log_bytes: usize, settings: &Settings) -> Option<Index> {
         if log_bytes > settings.hold_bytes_max {
             return None;

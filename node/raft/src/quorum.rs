@@ -57,7 +57,8 @@ pub fn tally(config: &Membership, votes: &BTreeMap<MemberId, bool>) -> Tally {
     }
 }
 
-/// For the voter set that is closest to losing its majority, returns the number of live voters and the number that it needs.
+/// Selects the voter set that is closest to losing its majority. Returns the number of its live voters, and the number of voters that
+/// form its majority.
 pub fn worst_half(config: &Membership, is_live: impl Fn(MemberId) -> bool) -> (usize, usize) {
     let half = |voters: &BTreeSet<MemberId>| (voters.iter().filter(|id| is_live(**id)).count(), majority(voters.len()));
     let incoming = half(&config.voters);
@@ -94,7 +95,7 @@ mod tests {
         all
     }
 
-    /// A reference implementation that counts the voters at or above each value.
+    /// A reference implementation of `reached`. It counts the voters at or above each value.
     fn reached_by_definition(config: &Membership, value_of: &dyn Fn(MemberId) -> u64) -> u64 {
         let enough = |voters: &BTreeSet<MemberId>, value: u64| {
             voters.is_empty() || 2 * voters.iter().filter(|id| value_of(**id) >= value).count() > voters.len()

@@ -2,10 +2,10 @@
 
 use crate::types::MemberId;
 
-/// The clock assumptions of lease reads. They must be the same on all members.
+/// The assumptions that lease reads make about clocks. These settings must be the same on all members.
 ///
-/// Lease reads are safe only if clocks keep running while a machine is paused or suspended. They are unsafe under a
-/// hypervisor that pauses a guest without advancing its clock.
+/// Lease reads are safe only if clocks keep running while a machine is paused or suspended. Lease reads are therefore unsafe under a
+/// hypervisor that pauses a guest without advancing the guest's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct LeaseSettings {
     /// The maximum difference between the clock rates of any two members, in parts per million.
@@ -18,7 +18,8 @@ impl LeaseSettings {
     /// The default allows a drift of 5% and a margin of 10 ms, which is far more than a healthy clock needs.
     pub const DEFAULT: LeaseSettings = LeaseSettings { drift_ppm: 50_000, guard_us: 10_000 };
 
-    /// How long the leader can rely on a voter that refuses votes for `promise_us`, allowing for clock drift and the safety margin.
+    /// How long the leader's lease can rely on a voter that has promised to refuse votes for `promise_us`. The clock drift and the
+    /// safety margin are subtracted.
     pub(crate) fn trusted_us(self, promise_us: u64) -> u64 {
         let kept_ppm = u128::from(PPM.saturating_sub(self.drift_ppm));
         let shrunk = u128::from(promise_us) * kept_ppm / u128::from(PPM);
@@ -36,14 +37,14 @@ pub struct Settings {
     /// of this range.
     pub election_us: (u64, u64),
     /// How long this member refuses votes after it starts. The refusal is needed because the time of the last leader contact is lost in
-    /// a restart. The value is the larger of the previous and the current election timeout.
+    /// a restart. The value is the election timeout before the restart or the current election timeout, whichever is larger.
     pub start_refusal_us: u64,
     pub heartbeat_us: u64,
     /// The caller reports a flush that takes longer than this as `Input::DiskStalled`.
     pub stall_us: u64,
     /// The maximum size of an append. A single entry may exceed it.
     pub max_append_bytes: usize,
-    /// The flow control window: the maximum size of the entries that were sent to one peer and are not durable there yet.
+    /// The flow control window: the maximum total size of the entries that were sent to one peer and are not durable on that peer yet.
     pub inflight_bytes_max: usize,
     /// Proposals are refused if the leader's uncommitted entries would exceed this.
     pub uncommitted_bytes_max: usize,
@@ -55,14 +56,14 @@ pub struct Settings {
     pub held_bytes_max: usize,
     /// The maximum number of reads that wait for a read index.
     pub reads_waiting_max: usize,
-    /// The log keeps this many entries that a checkpoint already covers, up to a size of `keep_bytes`, so that a slow follower needs no
-    /// snapshot.
+    /// The log keeps this many entries that a checkpoint already covers, so that a slow follower needs no snapshot. `keep_bytes` limits
+    /// their total size.
     pub keep_entries: u64,
     pub keep_bytes: usize,
     /// While a snapshot is being sent, the log also keeps the entries after it, up to this size.
     pub hold_bytes_max: usize,
-    /// While the log is at most this large, a leader keeps the entries that a lagging peer needs. The value is adjusted to the size of
-    /// the state: see [`crate::Node::set_retain_bytes_max`].
+    /// A leader keeps the entries that a lagging peer needs as long as the log does not exceed this size. The caller adjusts the value
+    /// to the size of the state; see [`crate::Node::set_retain_bytes_max`].
     pub retain_bytes_max: usize,
     /// The log is compacted in steps of about this size, because freeing gigabytes at once would delay heartbeats.
     pub cut_bytes_max: usize,
@@ -70,7 +71,7 @@ pub struct Settings {
     pub live_lag_max: u64,
     /// Lets a follower campaign early when its replication connection to the leader breaks. Ignored if `leases` is set.
     pub hint_on_disconnect: bool,
-    /// Enables lease reads. If this is `None`, they are confirmed with a heartbeat round like other reads.
+    /// Enables lease reads. If this is `None`, a lease read is confirmed with a heartbeat round like any other read.
     pub leases: Option<LeaseSettings>,
 }
 
@@ -147,8 +148,8 @@ impl Settings {
         self.hint_on_disconnect && self.leases.is_none()
     }
 
-    /// The maximum size of replicated entries that wait for this member's disk. It equals two flow control windows, one for each of two
-    /// successive leaders. Further entries are dropped, so a hung disk costs a bounded amount of memory.
+    /// The maximum total size of the replicated entries that wait for this member's disk. The limit allows for two successive leaders
+    /// that each send a full flow control window. Further entries are dropped, so a hung disk costs a bounded amount of memory.
     pub fn unflushed_bytes_max(&self) -> usize {
         2 * (self.inflight_bytes_max + self.max_append_bytes)
     }
@@ -167,13 +168,13 @@ impl Settings {
     }
 
     /// How long a follower keeps a read that has no read index yet. The only purpose of this timeout is to bound memory use. It is as
-    /// long as a client's request timeout, because a follower's round trip may exceed any number of election timeouts.
+    /// long as a client's request timeout, because a round trip to the leader may take much longer than the election timeout.
     pub(crate) fn read_timeout_us(&self) -> u64 {
         5_000_000 + self.election_us.1
     }
 
-    /// How long the voters of a proposed configuration have to acknowledge the no-op entry that precedes it. This is shorter than a
-    /// client's request timeout, so that the caller receives a refusal instead of an unknown outcome.
+    /// How long the voters of a proposed configuration have to acknowledge the no-op entry that precedes the configuration. This is
+    /// shorter than a client's request timeout, so that the caller receives a refusal instead of an unknown outcome.
     pub(crate) fn barrier_timeout_us(&self) -> u64 {
         3_000_000 + self.et_us()
     }

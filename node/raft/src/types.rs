@@ -7,12 +7,12 @@ use std::fmt;
 
 use bytes::Bytes;
 
-/// A term number, as in the Raft thesis. 0 is before the first election.
+/// A term number, as in the Raft thesis. The term is 0 before the first election.
 pub type Term = u64;
-/// A position in the log. The first entry has index 1; 0 is "before the log".
+/// The index of a log entry. The first entry has index 1, and 0 denotes the position before it.
 pub type Index = u64;
 
-/// An entry's term and index. Two logs that contain the same position are identical up to it.
+/// An entry's term and index. Two logs that contain the same position are identical up to that position.
 ///
 /// Positions are ordered by term and then by index, which is how elections compare logs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -62,7 +62,7 @@ impl Time {
     pub fn after(self, micros: u64) -> Time {
         Time(self.0.saturating_add(micros))
     }
-    /// Microseconds since `earlier`, 0 if `earlier` is in the future.
+    /// Returns the microseconds since `earlier`, or 0 if `earlier` is in the future.
     pub fn since(self, earlier: Time) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
@@ -199,7 +199,7 @@ impl SnapshotMeta {
     }
 }
 
-/// One record of the durable log. The log applies them strictly in order.
+/// One record of the durable log. Records take effect strictly in the order in which they are written.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Record {
     HardState(HardState),
@@ -207,8 +207,8 @@ pub enum Record {
     Append(Vec<Entry>),
     /// Drops every entry whose index is above the given index.
     TruncateTo(Index),
-    /// A checkpoint covers this position, so entries up to it can be dropped. If the log does not contain the position,
-    /// all entries are dropped and the log continues after the mark.
+    /// A checkpoint covers this position, so the entries up to the position can be dropped. If the log does not contain the position,
+    /// all entries are dropped and the log continues after the position.
     SnapshotMark(SnapshotMeta),
 }
 
@@ -216,9 +216,9 @@ pub enum Record {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Recovered {
     pub hard: HardState,
-    /// The last snapshot mark, or the bootstrap mark (index 0) with the initial configuration.
+    /// The contents of the last [`Record::SnapshotMark`]. If there is none, this has index 0 and the initial configuration.
     pub snapshot: SnapshotMeta,
-    /// The entries after the mark, contiguous from `snapshot.index + 1`.
+    /// The entries after `snapshot`, contiguous from `snapshot.index + 1`.
     pub entries: Vec<Entry>,
     /// The incarnation of the data directory.
     pub incarnation: u64,

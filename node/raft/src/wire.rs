@@ -18,12 +18,12 @@ pub enum Msg {
         /// The last position in the sender's log.
         last: LogPosition,
     },
-    /// `term` is the requested term if the pre-vote is granted, and otherwise the voter's current term.
+    /// The response to `PreVote`. `term` is the requested term if the pre-vote is granted, and otherwise the voter's current term.
     PreVoteReply {
         term: Term,
         granted: bool,
     },
-    /// `forced` marks an election that `TimeoutNow` started. The voter then ignores recent contact with the leader.
+    /// Requests a vote. `forced` marks an election that `TimeoutNow` started. The voter then ignores recent contact with the leader.
     Vote {
         term: Term,
         last: LogPosition,
@@ -33,27 +33,28 @@ pub enum Msg {
         term: Term,
         granted: bool,
     },
-    /// `prev` is the log position that precedes `entries`. `commit` is the leader's commit index. The receiver caps it at the index of
-    /// the last entry in this message, or at `prev` if there are no entries.
+    /// Replicates entries. `prev` is the log position that precedes `entries`, and `commit` is the leader's commit index. The receiver
+    /// caps `commit` at the index of the last entry in this message, or at `prev` if there are no entries.
     Append {
         term: Term,
         prev: LogPosition,
         entries: Vec<Entry>,
         commit: Index,
     },
-    /// The sender's log matches the leader's up to `matched` and is durable that far.
+    /// The sender's log matches the leader's log up to `matched`, and those entries are durable.
     AppendReply {
         term: Term,
         matched: Index,
     },
-    /// The sender's log does not contain the append's `prev`. `hint` is its last entry whose index and term are both at
-    /// most those of `prev`, which lets the leader skip whole terms.
+    /// The sender's log does not contain the append's `prev`. `hint` is the last position in the sender's log whose index and term are
+    /// both at most those of `prev`. The hint lets the leader skip whole terms.
     AppendReject {
         term: Term,
         prev_index: Index,
         hint: LogPosition,
     },
-    /// `commit` is capped at the receiver's match index. `round` numbers the heartbeat rounds of the term.
+    /// A heartbeat from the leader. `commit` is the commit index, capped at the receiver's match index. `round` numbers the heartbeat
+    /// rounds of the term.
     Heartbeat {
         term: Term,
         commit: Index,
@@ -72,7 +73,7 @@ pub enum Msg {
         promise_us: u64,
         last_index: Index,
     },
-    /// Announces a new commit index when there are no entries to send. It is capped at the receiver's match index and
+    /// Announces a new commit index when there are no entries to send. The index is capped at the receiver's match index. This message
     /// has no response.
     Commit {
         term: Term,
@@ -106,8 +107,8 @@ pub enum Msg {
         /// The log position of the configuration that removed the receiver.
         config: LogPosition,
     },
-    /// The receiver has acknowledged entries up to `held`. If its log ends earlier, it has lost data and stops before
-    /// its next vote or acknowledgement.
+    /// The receiver has acknowledged entries up to `held`. If the receiver's log ends earlier, the receiver has lost data and stops
+    /// before its next vote or acknowledgement.
     YourLogReverted {
         term: Term,
         held: Index,

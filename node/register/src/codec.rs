@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_are_validated_before_the_data_is_read() {
+    fn encoded_lengths_are_validated_before_the_data_is_read() {
         let mut out = BytesMut::new();
         out.put_u32_le(u32::MAX);
         assert_eq!(get_bytes(&mut out.clone().freeze(), VALUE_BYTES_MAX), Err(CodecError::TooLarge));

@@ -26,7 +26,8 @@ impl<D: Disk> DurableReplica<D> {
     /// yet.
     ///
     /// # Errors
-    /// Returns a [`RegisterError`], after which the member must not serve registers, because it may have lost acknowledged state.
+    /// Fails if the register file cannot be loaded. The member must then not serve registers, because it may have lost acknowledged
+    /// state.
     pub fn open(
         disk: D,
         owner: RegisterOwner,
@@ -48,7 +49,8 @@ impl<D: Disk> DurableReplica<D> {
     /// Handles the requests in order, with one flush for all of them.
     ///
     /// # Errors
-    /// Fails if a disk operation failed, now or earlier. The member must not reply to these or any later requests.
+    /// Fails if a disk operation has failed, in this call or an earlier call. The member must then not reply to these or any later
+    /// requests.
     pub fn answer(&mut self, asked: &[Asked]) -> Result<Vec<Reply>, RegisterError> {
         if self.has_failed {
             return Err(RegisterError::Failed);
@@ -59,7 +61,8 @@ impl<D: Disk> DurableReplica<D> {
     }
 
     fn answer_durably(&mut self, asked: &[Asked]) -> Result<Vec<Reply>, RegisterError> {
-        // On a full volume, reject writes that add data. Epoch records are small and fit in the reserved space.
+        // On a full volume, reject writes that add data. Epoch records are still written, because they are small and fit in the
+        // reserved space.
         let has_capacity = self.file.has_capacity()?;
         if has_capacity && self.file.len_bytes() > 2 * self.replica.size_bytes() + REWRITE_BYTES_MIN {
             self.file.rewrite(self.replica.records())?;

@@ -6,10 +6,10 @@
 //! zeros                  preallocated, so that an append changes no file metadata
 //! ```
 //!
-//! An incomplete batch at the end is treated as never flushed, and therefore never acknowledged, and is discarded. As in the Raft log,
-//! this cannot be distinguished from the disk losing exactly the last batch. An invalid batch followed by a valid batch is corruption,
-//! and the member must stop serving registers. Each batch's marker depends on a secret salt and on its offset, so client data cannot be
-//! mistaken for a batch.
+//! An incomplete batch at the end of the file is discarded. It is assumed that the batch was never flushed, and therefore never
+//! acknowledged. As in the Raft log, this case cannot be distinguished from a disk that has lost exactly the last batch. An invalid
+//! batch followed by a valid batch is corruption, and the member must stop serving registers. The marker that starts each batch depends
+//! on a secret salt and on the batch's offset, so client data cannot be mistaken for a batch.
 
 use std::io;
 
@@ -20,7 +20,7 @@ use crate::codec::CodecError;
 use crate::replica::RegisterRecord;
 
 const NAME: &str = "registers";
-/// The temporary name of a file that is being written. It is renamed to `NAME` when complete.
+/// The temporary name of a file that is being written. The file is renamed to `NAME` when it is complete.
 const NEW_NAME: &str = "registers.new";
 const MAGIC: u64 = u64::from_le_bytes(*b"QREGSTRS");
 const FORMAT: u32 = 1;
@@ -44,7 +44,7 @@ const FREE_BYTES_MIN: u64 = 32 << 20;
 pub struct RegisterOwner {
     pub cluster_id: u64,
     pub member_id: u64,
-    /// A random number, chosen at each start.
+    /// A random number, chosen each time the member starts. The salt of each newly written register file is derived from it.
     pub salt: u64,
 }
 
@@ -124,8 +124,8 @@ fn batch(records: impl Iterator<Item = RegisterRecord>, salt: u64, at: u64) -> B
 }
 
 impl<D: Disk> RegisterFile<D> {
-    /// Opens the file and passes each record to `take`. A missing file is created only if `is_new`, which means that
-    /// this member cannot have acknowledged anything yet.
+    /// Opens the file and passes each record to `take`. A missing file is created only if `is_new` is true, which means that this
+    /// member cannot have acknowledged any request yet.
     pub(crate) fn open(
         mut disk: D,
         owner: RegisterOwner,
@@ -154,7 +154,8 @@ impl<D: Disk> RegisterFile<D> {
         take: &mut dyn FnMut(RegisterRecord),
     ) -> Result<RegisterFile<D>, RegisterError> {
         let file = disk.open(NAME)?;
-        // Writes that a crashed process did not flush may be in the page cache without ever reaching the disk.
+        // Sync the file before reading it. Writes that a crashed process did not flush may be visible in the page cache although they
+        // are not on disk.
         disk.sync_and_forget(file)?;
         let allocated = disk.len_bytes(file)?;
         let mut block = [0; HEAD_BYTES];
@@ -171,7 +172,7 @@ impl<D: Disk> RegisterFile<D> {
     fn read(&mut self, take: &mut dyn FnMut(RegisterRecord)) -> Result<(), RegisterError> {
         while let Some((mut body, end)) = self.batch_at(self.end)? {
             while body.has_remaining() {
-                // The checksum matched, so a decoding error means a different release's format or a bug.
+                // The checksum matched, so a decoding error means that the file has another release's format, or that there is a bug.
                 let record = RegisterRecord::decode(&mut body);
                 take(record.map_err(|_: CodecError| RegisterError::Damaged { at: self.end })?);
             }
@@ -180,7 +181,7 @@ impl<D: Disk> RegisterFile<D> {
         self.scan_tail()
     }
 
-    /// Returns the batch at offset `at` and the offset of the next one, or `None` if there is no valid batch.
+    /// Returns the batch at offset `at` and the offset of the next batch, or `None` if there is no valid batch at `at`.
     fn batch_at(&mut self, at: u64) -> Result<Option<(Bytes, u64)>, RegisterError> {
         let body_at = at + BATCH_HEAD_BYTES as u64;
         if body_at > self.allocated {
@@ -199,7 +200,8 @@ impl<D: Disk> RegisterFile<D> {
         Ok((checksum(found, &body) == crc).then(|| (Bytes::from(body), next)))
     }
 
-    /// Scans the bytes after the last valid batch. Nonzero bytes are a torn write; another valid batch means corruption.
+    /// Scans the bytes after the last valid batch. If they contain another valid batch, the file is corrupt. Any other nonzero bytes
+    /// are treated as a torn write.
     fn scan_tail(&mut self) -> Result<(), RegisterError> {
         let mut at = self.end;
         let left = usize::try_from(self.allocated.saturating_sub(at)).unwrap_or(usize::MAX);
@@ -251,7 +253,7 @@ impl<D: Disk> RegisterFile<D> {
         Ok(self.disk.datasync(self.file)?)
     }
 
-    /// Replaces the file with one that contains only `records`. Keeps the old file if there is no space for both.
+    /// Replaces the file with a new file that contains only `records`. The old file is kept if the volume has no space for both files.
     pub(crate) fn rewrite(&mut self, records: impl Iterator<Item = RegisterRecord>) -> Result<(), RegisterError> {
         let salt = mark(self.owner.salt, self.salt);
         let (file, end) = match write_new(&mut self.disk, self.owner, salt, records) {

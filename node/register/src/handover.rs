@@ -12,7 +12,7 @@ use crate::operation::{Done, Task};
 /// start over.
 #[derive(Clone, Debug)]
 pub struct Handover {
-    /// The key after which the listing continues, or `None` once all keys are listed.
+    /// The key after which the listing of register keys continues, or `None` once all keys are listed.
     after: Option<Bytes>,
     is_surveying: bool,
     keys: VecDeque<Bytes>,
@@ -21,8 +21,8 @@ pub struct Handover {
 }
 
 impl Handover {
-    /// Starts a handover. It does not wait for the members in `lost`, which an administrator has declared permanently
-    /// lost with their disks. Values that only those members stored are lost.
+    /// Starts copying the registers to the new members. The copy does not wait for the members in `lost`, which an administrator has
+    /// declared permanently lost with their disks. Values that only those members stored are lost.
     pub fn begin(lost: BTreeSet<MemberId>) -> Handover {
         let (after, lost) = (Some(Bytes::new()), Arc::new(lost));
         Handover { after, is_surveying: false, keys: VecDeque::new(), under_way: 0, lost }

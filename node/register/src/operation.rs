@@ -1,5 +1,5 @@
-//! The coordinator's state machine for one register call or handover task. Any member can coordinate, and no other member depends on
-//! this state.
+//! The state machine that coordinates one register call, or one task of copying the registers to new members. Any member can
+//! coordinate, and no other member depends on this state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -69,7 +69,7 @@ pub enum Unreached {
         "write quorum not reached: {0}; whether it is written is unknown: it may take effect at any later time, even after a read has missed it"
     )]
     Unknown(Count),
-    /// The epoch changed while the registers were being handed over, so the handover must start over.
+    /// The epoch changed while the registers were being copied to new members, so the copy must start over.
     #[error("the registers have advanced to epoch {0}")]
     Moved(u64),
 }
@@ -106,7 +106,7 @@ enum Phase {
     Storing(Stamped),
 }
 
-/// A request to one member. Replies to earlier rounds are ignored.
+/// A request to one member. Replies to requests with an earlier `round` are ignored.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Ask {
     pub to: MemberId,
@@ -122,12 +122,12 @@ pub struct Operation {
     epoch: Arc<Epoch>,
     phase: Phase,
     round: u64,
-    /// The members that replied in this round, each with the tag that it has stored durably.
+    /// The members that replied to the current round of requests, each with the tag that it has stored durably.
     heard: BTreeMap<MemberId, Tag>,
     full: BTreeSet<MemberId>,
     newest: Stamped,
     pages: BTreeMap<MemberId, (Vec<Bytes>, bool)>,
-    /// For a handover task, the members to read from and how many of them must reply.
+    /// While registers are copied to new members: the members to read from, and how many of them must reply.
     holders: (BTreeSet<MemberId>, usize),
     has_moved: bool,
     ask_at: Time,
@@ -135,8 +135,8 @@ pub struct Operation {
     ends_at: Time,
 }
 
-/// Returns the members that a handover task reads from, and how many of them must reply. That number is large enough to intersect every
-/// majority of an earlier epoch. If too many members are lost to reach it, all survivors must reply, because an acknowledged write may
+/// Returns the members from which the registers are copied to new members, and how many of them must reply. Any set of that size
+/// intersects every majority of an earlier epoch. If fewer members survive, all survivors must reply, because an acknowledged write may
 /// remain on only one of them.
 fn holders(epoch: &Epoch, task: &Task) -> (BTreeSet<MemberId>, usize) {
     let (Task::Survey { lost, .. } | Task::Carry { lost, .. }) = task else { return (BTreeSet::new(), 0) };
@@ -167,7 +167,7 @@ impl Operation {
         }
     }
 
-    /// The current epoch. Once the operation has ended, this is the epoch in which it ran.
+    /// The epoch in which the operation is running. Once the operation has ended, this is the epoch in which it ended.
     pub fn epoch(&self) -> &Arc<Epoch> {
         &self.epoch
     }
@@ -239,7 +239,7 @@ impl Operation {
 
     fn is_reached(&self) -> bool {
         let Count { have, need, .. } = self.count();
-        // No member stores registers before the first epoch.
+        // No quorum can be reached in epoch 0, because no member stores registers before the first epoch.
         have >= need && self.epoch.number > 0
     }
 
@@ -280,8 +280,8 @@ impl Operation {
         }
     }
 
-    /// Switches to a later epoch and discards the replies from the earlier epoch. A write keeps its tag, because with a new tag it
-    /// could take effect twice.
+    /// Switches to a later epoch and discards the replies from the earlier epoch. A write keeps its tag, because a second tag could
+    /// make the write take effect twice.
     fn enter(&mut self, epoch: Arc<Epoch>) {
         self.has_moved |= matches!(self.task, Task::Survey { .. } | Task::Carry { .. });
         self.epoch = epoch;
@@ -345,8 +345,8 @@ impl Operation {
         })
     }
 
-    /// Merges the members' pages of keys. The result ends at the lowest last key of any member that has more keys to list, so that no
-    /// key is skipped.
+    /// Merges the members' pages of keys. Some members may have more keys to list. The result ends where the first of their pages ends
+    /// in key order, so that no key is skipped.
     fn surveyed(&self) -> Done {
         let ends = self.pages.values().filter(|(_, is_last)| !is_last).filter_map(|(keys, _)| keys.last());
         let next = ends.min().cloned();

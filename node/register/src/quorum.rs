@@ -1,7 +1,8 @@
 //! Quorum sizes that an administrator configures for the registers under a prefix.
 //!
-//! The default quorum is a majority, and a fixed quorum can only be larger. With less than a majority, a member that was replaced
-//! during a partition could keep serving alone, and one membership change could replace every member that stores a register.
+//! The default quorum is a majority, and a fixed quorum must be at least a majority. A smaller quorum would be unsafe in two ways. A
+//! member that was replaced during a partition could keep serving alone, and one membership change could replace every member that
+//! stores a register.
 
 use bytes::Bytes;
 use quorate_raft::quorum::majority;
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn the_quorum_of_the_longest_matching_prefix_applies_only_if_its_n_equals_the_member_count() {
+    fn the_fixed_quorum_of_the_longest_matching_prefix_applies_only_at_its_member_count() {
         let quorum = |prefix: &str, text: &str| FixedQuorum::parse(prefix, text).expect("valid");
         let fixed = [quorum("a/", "N=3 W=3 R=2"), quorum("a/b/", "N=3 W=2 R=3")];
         assert_eq!(quorums_of(&fixed, b"a/x", 3), (3, 2));

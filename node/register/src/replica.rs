@@ -32,7 +32,7 @@ pub struct Stamped {
 /// A request from a coordinator to a replica, which may be on the same member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RegisterQuestion {
-    /// Announces the request's epoch without accessing a register.
+    /// Only announces the request's epoch to the replica. No register is accessed.
     Epoch,
     /// Reads the register's tag without its value.
     Tag {
@@ -41,7 +41,7 @@ pub enum RegisterQuestion {
     Value {
         key: Bytes,
     },
-    /// Stores the value unless the replica has the same or a higher tag.
+    /// Stores the value, unless the register already has the same or a higher tag.
     Store {
         key: Bytes,
         stamped: Stamped,
@@ -73,7 +73,7 @@ impl Asked {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply {
-    /// The replica has already accepted a later epoch.
+    /// The request is rejected, because the replica has already accepted a later epoch.
     Refused {
         epoch: Arc<Epoch>,
     },
@@ -81,7 +81,7 @@ pub enum Reply {
     Holds(Stamped),
     /// The value, or a newer value, is stored durably.
     Done,
-    /// The value exceeds the quota or the free disk space.
+    /// The write is rejected, because the value does not fit in the quota or in the free disk space.
     Full,
     Keys {
         keys: Vec<Bytes>,
@@ -163,8 +163,8 @@ impl Replica {
         self.registers.range(first.clone()..).map(|(key, stamped)| (key, register_bytes(key, &stamped.value)))
     }
 
-    /// Handles a request. The reply may be sent once `records` and all earlier records are durable.
-    /// `bytes_max` is the quota; a write that does not grow its register is always accepted.
+    /// Handles a request, and adds the records to persist to `records`. The reply may be sent once these and all earlier records are
+    /// durable. `bytes_max` is the quota. A write that does not grow its register is accepted even if the quota is exceeded.
     pub fn take(&mut self, asked: &Asked, bytes_max: u64, records: &mut Vec<RegisterRecord>) -> Reply {
         let epoch = &asked.epoch;
         if epoch.number < self.epoch.number {

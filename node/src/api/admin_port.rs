@@ -1,8 +1,8 @@
 //! The services of the admin port.
 //!
 //! The admin port also serves the client services with root permissions and no login, so that no change to users can lock out an
-//! administrator. However, if other hosts can connect to it without a certificate, it grants no more access to data than the client
-//! port.
+//! administrator. If other hosts can connect to the admin port without a certificate, its access to data is restricted; see
+//! `DataAccess`.
 
 use std::io;
 
@@ -30,8 +30,8 @@ fn is_exposed(group: &ListenerGroup, sockets: &[(Listener, Mode)]) -> io::Result
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum DataAccess {
     AsRoot,
-    /// Root access although other hosts can connect without a certificate, because the operator manages users through this port even in
-    /// clusters without TLS.
+    /// Callers have root access, although other hosts can connect without a certificate. The operator needs this access, because it
+    /// manages users through this port even in clusters without TLS.
     AsRootUnprotected,
     /// As on the client port: callers must log in while authentication is enabled.
     WithLogin,
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_exposed_admin_port_always_logs_a_warning_and_skips_the_login_only_for_the_operator() {
+    fn an_exposed_admin_port_logs_a_warning_and_grants_root_access_only_if_there_is_an_operator() {
         for (is_client_exposed, has_operator, expected) in [
             (true, false, DataAccess::WithLogin),
             (true, true, DataAccess::AsRootUnprotected),

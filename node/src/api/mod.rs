@@ -1,7 +1,7 @@
 //! The gRPC and HTTP services of the client, admin and metrics ports.
 //!
-//! Requests are validated here before they are proposed. Consensus and data are behind [`Handle`]; this module must not depend
-//! on peers, the log or the Raft core.
+//! Requests are validated here before they are proposed. This module reaches consensus and data only through [`Handle`], and must not
+//! depend on peers, the log or the Raft core.
 
 mod admin_port;
 mod etcd;
@@ -77,7 +77,7 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The allowance for a request's framing, as in etcd.
 const REQUEST_OVERHEAD_BYTES: usize = 512 << 10;
-/// The buffers and protocol state of an idle client connection.
+/// The memory for the buffers and protocol state of an idle client connection.
 const CONNECTION_BYTES: usize = 40 << 10;
 /// The keepalive interval. The watchers of a client that disappears remain for at most this interval plus the keepalive timeout.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(60);
@@ -86,7 +86,8 @@ const KEEPALIVE_EVERY: Duration = Duration::from_secs(60);
 const OPENS_WITHIN: Duration = Duration::from_secs(3);
 const OPEN_POLL: Duration = Duration::from_millis(20);
 
-/// How long a call waits for the cluster version to rise, which happens shortly after the last member starts.
+/// How long a call that needs a newer cluster version waits for that version. The cluster version rises shortly after the last member
+/// starts.
 const VERSION_WAIT: Duration = Duration::from_secs(2);
 const VERSION_POLL: Duration = Duration::from_millis(100);
 
@@ -140,7 +141,7 @@ impl Options {
     }
 }
 
-/// The services that exchange messages with peers, which are therefore created during startup.
+/// The services that exchange messages with peers. For that reason they are created during the member's startup and passed to the API.
 #[derive(Debug)]
 pub struct Services {
     pub leases: LeaseService,
@@ -149,8 +150,8 @@ pub struct Services {
     pub load: Arc<LoadService>,
 }
 
-/// A handle to the services that acts on behalf of one caller. Each RPC gets its own copy, so its streams and tasks retain the caller's
-/// identity. Cheap to clone.
+/// A handle to the services that acts on behalf of one caller. Each RPC gets its own copy, so the streams and tasks of the RPC retain
+/// the caller's identity. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Api(Arc<Inner>, Caller, Option<Arc<OpenRecord>>);
 
@@ -344,7 +345,7 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
             tracing::info!(address = %socket, tls = mode.name(), "serving {what}; {VERSION}, as etcd {ETCD_VERSION}");
             let (routes, shared) = (routes.clone(), shared.clone());
             let is_for_clients = what == "clients";
-            // Only client calls count in the metrics.
+            // Only calls on the client port are counted in the exported metrics.
             let calls = if is_for_clients { api.calls().clone() } else { Arc::default() };
             let (gateway, recorder, is_admin_port) = (gateway.clone(), recorder.clone(), what == "admin");
             let kv = is_for_clients.then(|| kv_service(&api));
@@ -375,7 +376,8 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
 }
 
 /// Starts accepting client connections once this member can serve them. Until then, clients with several endpoints use other members
-/// instead of waiting here. After [`OPENS_WITHIN`], connections are accepted anyway, so that clients get an error.
+/// instead of waiting for this member. After [`OPENS_WITHIN`], connections are accepted even if the member cannot serve them, so that
+/// clients get an error.
 async fn open(api: Api, accept_gate: tokio::sync::watch::Sender<bool>) {
     let serves = async {
         loop {

@@ -15,7 +15,8 @@ use super::middleware::schema::TYPES;
 /// The size limit of a reflection request, which names only one file or symbol.
 const REQUEST_BYTES_MAX: usize = 4 << 10;
 
-/// Adds both versions of the reflection protocol. Their indexes are built on the first call, which most members never receive.
+/// Adds both versions of the reflection protocol. Their descriptor indexes are built only on the first reflection call, because most
+/// members never receive such a call.
 pub(super) fn add_to(routes: Routes, api: &Api) -> Routes {
     let (api, built) = (api.clone(), Arc::new(OnceLock::new()));
     let service = tower::service_fn(move |request: axum::extract::Request| {
@@ -28,7 +29,7 @@ pub(super) fn add_to(routes: Routes, api: &Api) -> Routes {
     Routes::from(router)
 }
 
-/// Reflection can describe the admin service but does not list it, because the client port does not serve it.
+/// Builds the reflection services. They can describe the admin service but do not list it, because the client port does not serve it.
 fn services(api: &Api) -> Routes {
     let builder = || {
         let files = [quorate_proto::DESCRIPTORS, v1::FILE_DESCRIPTOR_SET, v1alpha::FILE_DESCRIPTOR_SET];

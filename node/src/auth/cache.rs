@@ -9,7 +9,7 @@ const TOKENS_MAX: usize = 16_384;
 
 pub(super) struct TokenCache {
     tokens: Mutex<HashMap<Box<[u8]>, TokenClaims>>,
-    /// Each use keeps a token valid on this member for at least this long.
+    /// Each use of a token extends its validity on this member to at least this long after the use.
     renewal_ms: u64,
 }
 

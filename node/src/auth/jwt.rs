@@ -22,7 +22,8 @@ struct IssuedClaims {
     exp: u64,
 }
 
-/// RFC 7519 allows fractions of a second in times, and some issuers write every number as a float.
+/// The claims of a token that a client presents. Numbers may be floats, because RFC 7519 allows fractions of a second in times, and
+/// some issuers write every number as a float.
 #[derive(Deserialize)]
 struct PresentedClaims {
     username: String,
@@ -63,7 +64,8 @@ impl JwtKeys {
                 (None, None) => bail!("no key is given: add priv-key=FILE"),
             };
         let mut validation = Validation::new(algorithm);
-        // The cache checks `exp`, and `verify` checks `nbf`, both without the library's leeway. etcd ignores the audience.
+        // Disable the library's checks. The token cache checks `exp` and `verify` checks `nbf`, both without the leeway that the
+        // library would allow. The audience is ignored, as in etcd.
         (validation.validate_exp, validation.validate_aud, validation.validate_nbf) = (false, false, false);
         let keys = JwtKeys { header: Header::new(algorithm), private, public, validation };
         if keys.private.is_some() {
@@ -89,7 +91,7 @@ impl JwtKeys {
         let PresentedClaims { username, revision, exp, nbf } =
             jsonwebtoken::decode(token, &self.public, &self.validation).ok()?.claims;
         let revision = revision.as_u64().or_else(|| revision.as_f64().map(whole))?;
-        // As in etcd, a token is valid from the whole second of `nbf`.
+        // As in etcd, `nbf` is rounded down to a whole second.
         let has_begun = nbf.is_none_or(|nbf| whole(nbf) <= now_ms / 1_000);
         has_begun.then(|| TokenClaims { user: username.into(), revision, expires_ms: whole(exp * 1_000.0) })
     }
@@ -99,7 +101,8 @@ fn private_key(path: &Path, algorithm: Algorithm) -> Result<EncodingKey> {
     let bytes = std::fs::read(path)?;
     ensure!(!bytes.trim_ascii().is_empty(), "the key file is empty: write the key to it");
     let key = match algorithm.family() {
-        // Use the file unchanged, including whitespace, as etcd does, so that external issuers have the same secret.
+        // Use the file's contents as the secret without trimming whitespace, as etcd does, so that external token issuers derive the
+        // same secret.
         AlgorithmFamily::Hmac => return Ok(EncodingKey::from_secret(&bytes)?),
         AlgorithmFamily::Rsa => EncodingKey::from_rsa_pem,
         AlgorithmFamily::Ec => match sec1_as_pkcs8(&normalize_pem(&bytes), algorithm) {
@@ -113,13 +116,14 @@ fn private_key(path: &Path, algorithm: Algorithm) -> Result<EncodingKey> {
     })
 }
 
-/// Wraps an `EC PRIVATE KEY` block, which `openssl ecparam` and cfssl write, because the JWT library reads only PKCS #8.
+/// Converts an `EC PRIVATE KEY` block to PKCS #8, the only format that the JWT library reads. `openssl ecparam` and cfssl write such
+/// blocks.
 fn sec1_as_pkcs8(pem: &[u8], algorithm: Algorithm) -> Option<Vec<u8>> {
     use rustls::pki_types::alg_id::{ECDSA_P256, ECDSA_P384};
     const SEQUENCE: u8 = 0x30;
     const OCTET_STRING: u8 = 0x04;
     const VERSION_0: [u8; 3] = [0x02, 1, 0];
-    // A key on either named curve is shorter than 256 bytes.
+    // Encodes a DER element. One length byte is enough, because a P-256 or P-384 key is shorter than 256 bytes.
     let element = |tag: u8, content: &[u8]| {
         let length = u8::try_from(content.len()).ok()?;
         let header = if length < 0x80 { vec![tag, length] } else { vec![tag, 0x81, length] };

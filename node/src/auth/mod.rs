@@ -63,8 +63,8 @@ impl fmt::Debug for Authenticator {
 }
 
 impl Authenticator {
-    /// Creates the authenticator. Invalid flags do not cause an error here, because release 0.1 accepted them. See
-    /// [`Authenticator::check_flags`].
+    /// Creates the authenticator. Invalid flags do not cause an error here, because a member that ran release 0.1 with such flags must
+    /// still be able to start. [`Authenticator::check_flags`] reports them later.
     pub(crate) fn open(args: &AuthArgs) -> Result<Authenticator> {
         match args.settings().map_err(anyhow::Error::msg).and_then(|settings| Authenticator::new(&settings)) {
             Ok(authenticator) => Ok(authenticator),
@@ -98,8 +98,8 @@ impl Authenticator {
         })
     }
 
-    /// Fails if the authentication flags are invalid and the member has users, so that a rolling update does not spread invalid flags
-    /// to all members. Call this at startup, after [`Authenticator::scan_log`].
+    /// Fails if the authentication flags are invalid and the member has users. The failure stops a rolling update before it spreads the
+    /// invalid flags to all members. Call this at startup, after [`Authenticator::scan_log`].
     pub(crate) fn check_flags(&self, store: &AuthStore) -> Result<()> {
         let Some(error) = &self.flag_error else { return Ok(()) };
         ensure!(!store.is_in_use() && self.last_logged_users.load(Ordering::Relaxed) == 0, "{error}");
@@ -113,8 +113,8 @@ impl Authenticator {
         })
     }
 
-    /// Scans the log for changes to users at startup. This is necessary because the entries after the checkpoint are not applied again
-    /// until the member has a leader.
+    /// Scans the log entries after the checkpoint for changes to users at startup. The applied state does not show these changes yet,
+    /// because the entries are applied again only once the member has a leader.
     pub(crate) fn scan_log(&self, entries: &[Entry], checkpoint: Index) {
         for entry in entries.iter().filter(|entry| entry.index > checkpoint) {
             let Payload::Data(data) = &entry.payload else { continue };
@@ -130,20 +130,22 @@ impl Authenticator {
         }
     }
 
-    /// The index of the last change of users or roles that [`Authenticator::scan_log`] found, or 0. A restore counts, because it
-    /// can add users, enable authentication and invalidate tokens.
+    /// The index of the last change to users or roles that [`Authenticator::scan_log`] found, or 0 if it found none. A restore counts
+    /// as such a change, because it can add users, enable authentication and invalidate tokens.
     pub(crate) fn last_logged_change(&self) -> Index {
         self.last_logged_users.load(Ordering::Relaxed).max(self.last_logged_restore.load(Ordering::Relaxed))
     }
 
-    /// The public key that must be added to the store before other members accept this member's tokens.
+    /// Returns this member's public token key if the store does not contain it yet. Other members accept this member's tokens only once
+    /// the key is in the store.
     pub(crate) fn unpublished_key(&self, store: &AuthStore) -> Option<Bytes> {
         #[cfg_attr(not(feature = "jwt"), allow(irrefutable_let_patterns, reason = "there is only one scheme"))]
         let TokenScheme::Simple(signer) = &self.scheme else { return None };
         store.token_key_index(signer.public_key()).is_none().then(|| Bytes::copy_from_slice(signer.public_key()))
     }
 
-    /// `store` is the state in which the password was checked. Signing can take milliseconds.
+    /// Issues a token for `user`. `store` must be the state against which the password was checked. Signing the token can take
+    /// milliseconds.
     pub(crate) fn issue(&self, store: &AuthStore, user: Bytes, now_ms: u64) -> Result<String, Status> {
         let claims = TokenClaims { user, revision: store.revision(), expires_ms: now_ms.saturating_add(self.ttl_ms) };
         match &self.scheme {
@@ -176,7 +178,8 @@ mod tests {
 
     use super::*;
 
-    /// A member with invalid flags whose log has `commands` from index 1.
+    /// Returns the authenticator of a member that restarted with invalid flags. The member's log contains `commands`, starting at index
+    /// 1.
     fn restarted(commands: &[Command], checkpoint: Index) -> Authenticator {
         let entry = |(command, index): (&Command, Index)| Entry {
             term: 1,
@@ -206,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_auth_flags_stop_startup_if_the_log_has_users_but_not_if_it_has_a_restore() {
+    fn invalid_auth_flags_stop_startup_if_the_log_enables_auth_but_not_if_it_only_has_a_restore() {
         let store = AuthStore::default();
         assert!(restarted(&[install()], 0).check_flags(&store).is_ok());
         assert!(restarted(&[Command::Auth(AuthCommand::Enable), install()], 0).check_flags(&store).is_err());

@@ -20,7 +20,8 @@ use super::queue::{JobLane, PasswordQueue};
 use crate::system::threads;
 
 const THREADS_MAX: usize = 4;
-/// This priority gives the pool about a tenth of a contended core. At the lowest priority, logins would time out on a busy machine.
+/// The nice value of the password threads. It gives them about a tenth of a contended core. With the lowest priority, logins would time
+/// out on a busy machine.
 const NICENESS: i32 = 10;
 /// bcrypt ignores all bytes of a password beyond this length.
 const PASSWORD_BYTES_MAX: usize = 72;
@@ -28,7 +29,7 @@ const PASSWORD_BYTES_MAX: usize = 72;
 /// and a higher cost would let one login block the thread pool.
 const IMPORTED_COST_MAX: u32 = 14;
 const REMEMBERED_MAX: usize = 4_096;
-/// The pause that limits the rate of logins with a cached password. They skip bcrypt, but each still costs the service threads a
+/// The pause that limits the rate of logins with a cached password. Such logins skip bcrypt, but each still costs the service threads a
 /// linearizable read.
 const REMEMBERED_PAUSE: Duration = Duration::from_millis(5);
 
@@ -36,7 +37,7 @@ type PasswordJob = Box<dyn FnOnce(&mut PasswordChecker) + Send>;
 
 pub(crate) struct PasswordPool {
     queue: Arc<Mutex<PasswordQueue<PasswordJob>>>,
-    /// Carries one message for each queued job. The threads exit when this sender is dropped.
+    /// Wakes the password threads, with one message for each queued job. The threads exit when this sender is dropped.
     wake: Sender<()>,
     names: RandomState,
     cost: u32,
@@ -46,8 +47,8 @@ pub(crate) struct PasswordPool {
 pub(crate) struct PasswordChecker {
     cost: u32,
     key: hmac::Key,
-    /// For each hash, a MAC of the password that last matched it. When all clients of an application reconnect, only the first login
-    /// runs bcrypt. A wrong password always runs bcrypt.
+    /// For each password hash, a MAC of the password that last matched it. This cache lets repeated logins skip bcrypt, for example
+    /// when all clients of an application reconnect. A wrong password is always checked with bcrypt.
     matched: HashMap<Bytes, hmac::Tag>,
 }
 
@@ -76,7 +77,7 @@ impl PasswordPool {
         self.run(JobLane::Login(self.names.hash_one(name)), work).await
     }
 
-    /// Queues `work`. It is skipped if the caller gives up first.
+    /// Queues `work` and waits for its result. The work is skipped if the caller stops waiting before it starts.
     async fn run<T: Send + 'static>(
         &self,
         lane: JobLane,
@@ -96,7 +97,7 @@ impl PasswordPool {
         result.await.map_err(|_| Status::unavailable("etcdserver: server stopped"))?
     }
 
-    /// The hash to store for the fields `password` and `hashedPassword` of a request.
+    /// Returns the hash to store, given the `password` and `hashedPassword` fields of a request.
     pub(crate) async fn hash(&self, password: String, hashed: &str) -> Result<PasswordHash, Status> {
         if password.is_empty() && !hashed.is_empty() {
             return import(hashed, self.cost.max(IMPORTED_COST_MAX));
@@ -111,7 +112,7 @@ impl PasswordPool {
     }
 }
 
-/// Returns the part of a password that bcrypt uses, so that queued logins hold little memory.
+/// Returns the part of a password that bcrypt uses. Only this part is queued, so that waiting logins hold little memory.
 pub(crate) fn significant_part(password: &str) -> Vec<u8> {
     password.bytes().take(PASSWORD_BYTES_MAX).collect()
 }
@@ -129,7 +130,7 @@ fn import(hashed: &str, cost_max: u32) -> Result<PasswordHash, Status> {
 
 impl PasswordChecker {
     fn serve(mut self, queue: &Mutex<PasswordQueue<PasswordJob>>, woken: &Mutex<Receiver<()>>) {
-        // On Linux this affects only the calling thread.
+        // On Linux, `nice` affects only the calling thread.
         if let Err(error) = rustix::process::nice(NICENESS) {
             tracing::warn!("cannot lower the priority of password checks: {error}");
         }
@@ -142,7 +143,8 @@ impl PasswordChecker {
         }
     }
 
-    /// `hash` is `None` for an unknown user, whose login must take as long as a login with a wrong password.
+    /// Whether `password` matches `hash`. `hash` is `None` for an unknown user. bcrypt runs in that case too, so that the login takes
+    /// as long as a login with a wrong password.
     pub(crate) fn matches(&mut self, password: &[u8], hash: Option<&PasswordHash>) -> bool {
         let Some(PasswordHash(hash)) = hash else {
             std::hint::black_box(bcrypt::hash(password, self.cost).ok());
@@ -171,7 +173,7 @@ mod tests {
     use crate::auth::queue::QUEUE_MAX;
 
     #[tokio::test]
-    async fn a_login_queue_filled_by_one_user_rejects_only_that_user() {
+    async fn one_user_filling_the_login_queue_does_not_block_other_users() {
         let (wake, _woken) = channel();
         let pool = PasswordPool { queue: Arc::default(), wake, names: RandomState::new(), cost: 4 };
         for _ in 0..QUEUE_MAX {

@@ -1,29 +1,30 @@
 //! The order in which password jobs run.
 //!
-//! A failed login costs a full bcrypt computation, and clients with revoked credentials keep retrying. Logins are therefore scheduled
-//! round-robin by user name, and hashing new passwords has priority, so that such clients delay neither other users nor a credential
-//! rotation.
+//! A failed login costs a full bcrypt computation, and clients with revoked credentials keep retrying. Such clients must not delay
+//! other users or a credential rotation. Logins are therefore scheduled round-robin by user name, and the hashing of new passwords has
+//! priority over logins.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// Once this many logins are waiting, only users with few queued logins may add more, up to twice this total.
+/// Once this many logins are waiting, a login is accepted only if its user has few queued logins. No login is accepted once twice this
+/// many are waiting.
 pub(super) const QUEUE_MAX: usize = 1_024;
 const SHORT_LANE: usize = 16;
-/// The time slice for one user name. Slices are measured in time instead of jobs, because a login with a cached password or an
-/// abandoned login costs much less than a failed login.
+/// How long the logins of one user name run before the next user name is served. The limit is a time instead of a number of jobs,
+/// because a login with a cached password or an abandoned login costs much less than a failed login.
 const TURN: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum JobLane {
     NewPassword,
-    /// A login, identified by a hash of the presented name, whether or not a user has that name.
+    /// A login. The value is a hash of the user name that the client presented, even if no such user exists.
     Login(u64),
 }
 
 pub(super) struct PasswordQueue<T> {
     new_passwords: VecDeque<T>,
-    /// The queues of waiting logins, one per user name. No queue is empty, and the first queue is served next.
+    /// The queues of waiting logins, one per user name. Empty queues are removed, and the first queue is served next.
     logins: VecDeque<(u64, VecDeque<T>)>,
     login_count: usize,
     turn_ends: Option<Instant>,
@@ -36,7 +37,7 @@ impl<T> Default for PasswordQueue<T> {
 }
 
 impl<T> PasswordQueue<T> {
-    /// Returns false if the queue is full.
+    /// Adds a job to the queue. Returns false if the queue is full.
     pub fn push(&mut self, lane: JobLane, job: T) -> bool {
         let JobLane::Login(name) = lane else {
             let has_capacity = self.new_passwords.len() < QUEUE_MAX;
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn logins_under_many_user_names_are_bounded_and_do_not_block_hashing_new_passwords() {
+    fn logins_under_many_user_names_cannot_exceed_the_queue_limit_or_block_password_changes() {
         let mut queue = PasswordQueue::default();
         let accepted = (0..3 * QUEUE_MAX as u64).filter(|name| queue.push(JobLane::Login(*name), "login")).count();
         assert_eq!(accepted, 2 * QUEUE_MAX);

@@ -1,4 +1,4 @@
-//! The access rule of each RPC while authentication is enabled. An RPC without a rule is denied.
+//! The access rule of each RPC, which applies while authentication is enabled. An RPC without a rule is denied.
 
 pub(crate) use quorate_state::request::access::AccessRule;
 
@@ -8,12 +8,12 @@ use AccessRule::{AdminPort, Identified, InHandler, LocalRoot, Open, Participant,
 const RULES: &[(&str, AccessRule, &[&str])] = &[
     ("etcdserverpb.KV", User, &["Range", "RangeStream", "Put", "DeleteRange", "Txn"]),
     ("etcdserverpb.KV", Root, &["Compact"]),
-    // Clients expect a denial to cancel a single watcher, not to end the stream.
+    // The handler checks each watcher, because clients expect a denial to cancel only that watcher and not the whole stream.
     ("etcdserverpb.Watch", InHandler, &["Watch"]),
     ("etcdserverpb.Lease", User, &["LeaseGrant", "LeaseRevoke", "LeaseKeepAlive", "LeaseTimeToLive", "LeaseLeases"]),
     ("etcdserverpb.Cluster", Identified, &["MemberList"]),
     ("etcdserverpb.Cluster", Root, &["MemberAdd", "MemberRemove", "MemberUpdate", "MemberPromote"]),
-    // The handler requires root to change an alarm.
+    // The `Alarm` handler additionally requires root to raise or disarm an alarm.
     ("etcdserverpb.Maintenance", Identified, &["Status", "Alarm"]),
     ("etcdserverpb.Maintenance", LocalRoot, &["Defragment", "Hash", "HashKV", "Snapshot", "MoveLeader", "Downgrade"]),
     ("etcdserverpb.Auth", Open, &["Authenticate", "AuthStatus"]),
@@ -26,10 +26,11 @@ const RULES: &[(&str, AccessRule, &[&str])] = &[
     ("quorate.v1.Register", User, &["Read", "Write"]),
     ("quorate.v1.Transactions", User, &["Execute", "Get", "Watch"]),
     ("quorate.v1.Transactions", Root, &["List", "Resolve"]),
-    // A participant in doubt must always be able to learn the outcome. These methods reveal no keys or values.
+    // These methods need no credentials, because a participant with an in-doubt transaction must always be able to learn the outcome.
+    // They reveal no keys or values.
     ("quorate.v1.Participant", Open, &["Identify", "Fate", "Inspect"]),
     ("quorate.v1.Participant", Participant, &["Prepare", "Agree", "GiveWay"]),
-    // Any caller may repeat a decision that is already applied.
+    // `Decide` is authorized in the handler, because any caller may repeat a decision that is already applied.
     ("quorate.v1.Participant", InHandler, &["Decide"]),
     ("quorate.v1.Restore", Root, &["Stage", "WriteRegister", "BumpRevision"]),
     // `Install` is authorized in the handler, because a successful restore invalidates the credentials that a retry of the call would
@@ -40,7 +41,7 @@ const RULES: &[(&str, AccessRule, &[&str])] = &[
     ("quorate.v1.Quotas", User, &["List"]),
     ("quorate.v1.Quotas", Root, &["Set", "Delete", "Holders"]),
     ("quorate.v1.History", User, &["Changes"]),
-    // The handlers limit their results to what the caller may read.
+    // Any user may call these methods, because the handlers limit their results to what the caller may read.
     ("quorate.v1.Usage", User, &["Sizes", "Top"]),
     ("quorate.admin.v1.Admin", AdminPort, &["Status", "Probe", "Activate", "Configure", "TransferLeader"]),
     ("quorate.admin.v1.Admin", AdminPort, &["AddLearner", "Promote", "Demote", "Remove", "Swap"]),

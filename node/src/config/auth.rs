@@ -8,7 +8,8 @@ use super::jwt::{JwtOptions, jwt_options};
 const TTL_DEFAULT: Duration = Duration::from_secs(300);
 const COST_DEFAULT: u32 = 10;
 
-// Release 0.1 ignored these flags, so an invalid value is not a usage error. See `AuthArgs::settings`.
+// clap does not validate these flags, because release 0.1 ignored them and accepted any value. `AuthArgs::settings` validates them
+// instead.
 #[derive(clap::Args, Debug, Clone)]
 #[command(next_help_heading = "Authentication")]
 pub struct AuthArgs {
@@ -18,7 +19,7 @@ pub struct AuthArgs {
     /// Seconds without use after which a simple token expires
     #[arg(long, default_value = "300")]
     auth_token_ttl: String,
-    /// bcrypt cost of new password hashes, from 4 to 31. Each step doubles the time of a login
+    /// bcrypt cost of new password hashes, from 4 to 31. Increasing the cost by 1 doubles the time of a login
     #[arg(long, default_value = "10")]
     bcrypt_cost: String,
 }
@@ -91,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_name_the_invalid_token_option() {
+    fn errors_in_the_auth_token_flag_name_the_invalid_option() {
         for (text, expected) in [
             ("oauth", "use simple, or jwt"),
             ("jwt,pub-key=a", "sign-method: \"\" is not supported"),

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::config::args::units;
 pub use crate::system::log_file::LogRotation;
 
-/// etcd's default for `maxsize`.
+/// etcd's default for `maxsize`, the size at which a log file is rotated.
 const ROTATION_MIB_DEFAULT: u64 = 100;
 const DAY_SECONDS: u64 = 24 * 3600;
 
@@ -89,7 +89,7 @@ impl LoggingArgs {
 
 fn output(text: &str) -> Result<LogOutput, String> {
     match text {
-        // systemd connects the standard error of a service to the journal.
+        // `systemd/journal` maps to standard error, because systemd connects the standard error of a service to the journal.
         "default" | "stderr" | "/dev/stderr" | "systemd/journal" => Ok(LogOutput::Stderr),
         "stdout" | "/dev/stdout" => Ok(LogOutput::Stdout),
         _ => match text.strip_prefix("file://").unwrap_or(text) {

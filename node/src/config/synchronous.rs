@@ -7,7 +7,7 @@ use quorate_state::Catalog;
 
 use crate::config::args::units::duration;
 
-/// The names of the settings, which follow PostgreSQL's where it has an equivalent.
+/// The names of the settings. A setting follows PostgreSQL's name if PostgreSQL has an equivalent setting.
 pub(crate) const POLICY: &str = "synchronous";
 pub(crate) const COMMIT: &str = "synchronous-commit";
 pub(crate) const TIMEOUT: &str = "synchronous-timeout";
@@ -16,8 +16,8 @@ pub(crate) const ON_UNAVAILABLE: &str = "on-unavailable";
 pub(crate) const OVERRIDES: &str = "replication-overrides";
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
-/// The range of valid timeouts. No disk responds faster than the minimum. A timeout above the maximum would keep pending writes in
-/// memory for too long.
+/// The minimum and maximum replication timeout. No disk responds faster than the minimum. With a timeout above the maximum, writes that
+/// wait for their replicas would stay in memory for too long.
 const TIMEOUTS: (Duration, Duration) = (Duration::from_millis(1), Duration::from_secs(600));
 
 /// What happens to a write whose replication policy is not met before the timeout.
@@ -30,13 +30,13 @@ pub(crate) enum UnmetPolicy {
     Rollback,
 }
 
-/// A request's overrides. Fields that are `None` fall back to the cluster's settings.
+/// The replication options that a request sets in its headers. Fields that are `None` fall back to the cluster's settings.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct OwnTerms {
     pub policy: Option<ReplicationPolicy>,
     pub timeout: Option<Duration>,
     pub on_timeout: Option<UnmetPolicy>,
-    /// The client's own timeout; see [`OwnTerms::answered_within`].
+    /// The client's timeout for the whole call. It limits the replication timeout; see [`OwnTerms::answered_within`].
     pub client_waits: Option<Duration>,
 }
 
@@ -95,7 +95,7 @@ pub(crate) fn may_degrade(text: &str) -> Result<bool, String> {
     }
 }
 
-/// Whether requests may only strengthen the cluster's policy.
+/// Parses the setting that restricts overrides. Returns true if requests may only strengthen the cluster's replication policy.
 pub(crate) fn only_stricter(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "any" => Ok(false),
@@ -109,8 +109,8 @@ pub(crate) fn is_enforced(catalog: &Catalog) -> bool {
     read(catalog, OVERRIDES, only_stricter) == Some(true)
 }
 
-/// Returns the replication requirement from the settings. An invalid value is treated as unset, since a newer release
-/// may have written it.
+/// Returns the replication policy that the settings require. An invalid value is treated as unset, since a newer release may have
+/// written it.
 pub(crate) fn demand(catalog: &Catalog) -> ReplicationDemand {
     ReplicationDemand {
         policy: read(catalog, POLICY, policy).unwrap_or_default(),
@@ -129,7 +129,7 @@ pub(crate) fn set_timeout(catalog: &Catalog) -> Duration {
 }
 
 impl OwnTerms {
-    /// Describes how the request weakens the cluster's policy, if the settings forbid that.
+    /// If the request weakens the cluster's replication policy and the settings forbid that, returns a description of the violation.
     pub(crate) fn forbidden_override(&self, catalog: &Catalog) -> Option<String> {
         if (self.policy.is_none() && self.on_timeout.is_none()) || !is_enforced(catalog) {
             return None;
@@ -145,14 +145,14 @@ impl OwnTerms {
     }
 
     /// Limits the replication timeout to 90% of the client's own timeout, so that the client still learns which replicas lack its write
-    /// and whether it was rolled back. Otherwise `etcdctl` would time out first, because its default of five seconds equals the default
-    /// of the setting.
+    /// and whether the write was rolled back. Without this limit, `etcdctl` would time out before the response arrives, because both
+    /// timeouts default to five seconds.
     fn answered_within(&self, set: Duration) -> Duration {
         self.client_waits.map_or(set, |client_timeout| set.min(client_timeout * 9 / 10)).max(TIMEOUTS.0)
     }
 
-    /// Returns a request option that would have no effect under this replication policy, if there is one. Such an option is rejected,
-    /// because the client relies on it.
+    /// Returns a request option that would have no effect under this replication policy, if there is one. Such an option is rejected
+    /// instead of ignored, because the client relies on its effect.
     fn refusal(&self, demand: &ReplicationDemand) -> Option<MeaninglessTerm> {
         if demand.policy == ReplicationPolicy::Majority && self.on_timeout == Some(UnmetPolicy::Rollback) {
             return Some(MeaninglessTerm::Rollback);
@@ -169,7 +169,8 @@ pub(crate) enum MeaninglessTerm {
 }
 
 impl WriteTerms {
-    /// Combines the settings with a request's overrides. Returns `None` if the write only needs to commit.
+    /// Combines the settings with a request's overrides. Returns `None` if the write only needs to commit and waits for no further
+    /// replicas.
     ///
     /// # Errors
     /// Fails if the request has an option that would have no effect.
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_timeout_ends_before_the_clients_deadline() {
+    fn the_default_replication_timeout_ends_before_the_client_deadline() {
         let set = catalog(&[(POLICY, "ALL")]);
         let timeout = |own| {
             WriteTerms::of(&set, own).expect("the options are valid").expect("the write waits for replicas").timeout

@@ -1,11 +1,10 @@
-//! The consistency auditor. Every few seconds, the leader sends a probe write (the mark) through one member and reads
-//! it back through all of them. In a linearizable store, every read that starts after the write is acknowledged must
-//! see it.
+//! The consistency auditor. Every few seconds, the leader sends a probe write (an `AuditMark`) through one member and reads it back
+//! through all members. In a linearizable store, every read that starts after the write is acknowledged must see the write.
 //!
-//! Each member also records the hash of its state when it applies the probe write. Equal logs must produce equal
-//! hashes, so a member whose state has diverged is identified within one round.
+//! Each member also records the hash of its state when it applies the probe write. Equal logs must produce equal hashes, so a member
+//! whose state has diverged is identified within one audit round.
 //!
-//! The check is a pure function. Rounds never overlap, so no clock is needed to order the calls.
+//! The check of the results is a pure function. Audit rounds never overlap, so no clock is needed to order the writes and reads.
 
 mod quarantine;
 
@@ -26,13 +25,14 @@ use crate::system::clock;
 use crate::transport::frame::{AuditAnswer, AuditQuestion};
 use crate::transport::{Local, ask_auditor};
 
-/// A member that does not respond within this time is left out of the round. That is not a violation.
+/// A member that does not respond within this time is left out of the audit round. A missing response is not reported as a consistency
+/// violation.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One member's request and response in an audit round.
 pub(crate) type RoundAnswer = (MemberId, AuditQuestion, AuditAnswer);
 
-/// Checks the members' reads that followed the acknowledgement of the probe write `mark`, and returns the consistency violations.
+/// Checks the reads that the members performed after the probe write `mark` was acknowledged, and returns the consistency violations.
 pub(crate) fn judge(mark: AuditMark, readings: &[RoundAnswer]) -> Vec<AuditViolation> {
     let mut violations = Vec::new();
     let mut by_hash = BTreeMap::<u64, Vec<MemberId>>::new();
@@ -43,7 +43,7 @@ pub(crate) fn judge(mark: AuditMark, readings: &[RoundAnswer]) -> Vec<AuditViola
             AuditQuestion::ReadAfter { .. } => ViolationKind::ReadYourWrites,
             AuditQuestion::Write { .. } => continue,
         };
-        // A later probe write is valid, because another leader's auditor may have written it.
+        // A read may return a later probe write than `mark`, because the auditor of another leader may have written one.
         if seen.is_none_or(|seen| seen.index < mark.index || (seen.index == mark.index && seen.round != mark.round)) {
             let seen = seen
                 .map_or_else(|| "no probe write".to_owned(), |seen| format!("the probe write at index {}", seen.index));
@@ -59,7 +59,8 @@ pub(crate) fn judge(mark: AuditMark, readings: &[RoundAnswer]) -> Vec<AuditViola
     violations
 }
 
-/// Reports a hash mismatch. Names the members outside the largest group with equal hashes, or all members if there is a tie.
+/// Returns a violation if the members' state hashes differ. The violation names the members outside the largest group with equal
+/// hashes, or all members if several groups are equally large.
 fn divergence(index: Index, by_hash: BTreeMap<u64, Vec<MemberId>>) -> Option<AuditViolation> {
     if by_hash.len() < 2 {
         return None;
@@ -125,7 +126,7 @@ async fn audit(handle: &Handle, local: &Arc<Local>, members: &[MemberId], round:
         };
         timeout(ANSWER_TIMEOUT, answer).await.unwrap_or(AuditAnswer::Unavailable)
     };
-    // Rotate the probe write among the members.
+    // Send the probe write through a different member in each round.
     let writer = members[usize::try_from(round).unwrap_or_default() % members.len()];
     let AuditAnswer::Written { mark } = ask(writer, AuditQuestion::Write { round }).await else { return };
     let index = mark.index;
@@ -157,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn current_or_later_probe_writes_and_unavailable_members_are_not_violations() {
+    fn the_auditor_accepts_reads_of_the_latest_probe_write_and_ignores_unavailable_members() {
         let later = AuditMark { index: 60, round: 1 };
         let silent = (MemberId(3), AuditQuestion::Read { index: 50 }, AuditAnswer::Unavailable);
         assert!(kinds(&[seen(1, Some(MARK), Some(9)), seen(2, Some(later), None), silent]).is_empty());
@@ -180,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_mismatch_names_the_minority_or_all_members_on_a_tie() {
+    fn a_state_hash_mismatch_names_the_minority_of_members_or_all_members_on_a_tie() {
         let of = |hashes: &[u64]| {
             let readings: Vec<_> = (1..).zip(hashes).map(|(id, hash)| seen(id, Some(MARK), Some(*hash))).collect();
             kinds(&readings).into_iter().map(|(_, text)| text).collect::<Vec<_>>()

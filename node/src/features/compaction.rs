@@ -1,8 +1,9 @@
 //! Background compaction: applies the `--auto-compaction-*` flags, and drives every compaction to completion.
 //!
-//! The leader performs both tasks through the log, so all members discard the same history. The state machine discards a bounded number
-//! of changes per entry ([`quorate_state::machine::COMPACTION_STEP`]), so the leader repeats the last compaction command until nothing
-//! is left, and pauses while clients write. Repeating the command has no other effect, and every release supports it.
+//! The leader performs both tasks through the log, so all members discard the same key history. The state machine discards only a
+//! bounded number of changes per entry ([`quorate_state::machine::COMPACTION_STEP`]). The leader therefore repeats the last compaction
+//! command until nothing is left to discard, and slows down while clients are writing. Repeating the command has no other effect, and
+//! every release supports it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,10 +16,10 @@ use tokio::time::{Instant, sleep};
 use crate::config::compaction::Retention;
 use crate::replica::handle::Handle;
 
-/// The number of compaction steps proposed together. They discard a few thousand changes in a few milliseconds.
+/// The number of compaction commands that are proposed together. Together they discard a few thousand changes in a few milliseconds.
 const STEPS_AT_ONCE: usize = 16;
-/// The number of compaction steps proposed together while clients are writing. With more steps, the leader would delay a single client
-/// write to fill a batch.
+/// The number of compaction commands that are proposed together while clients are writing. More commands would make the leader appear
+/// to be under load, so it would delay even a single client's write to fill a batch.
 const STEPS_WHILE_BUSY: usize = 2;
 const PAUSE_WHILE_BUSY: Duration = Duration::from_millis(3);
 const BUSY_AFTER_WRITE: Duration = Duration::from_millis(100);
@@ -30,7 +31,7 @@ const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const SAMPLE_INTERVAL_MAX: Duration = Duration::from_secs(360);
 const REVISION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Chooses the revision to compact to. It runs on every member, so that a new leader already has the revision samples.
+/// Chooses the revision to compact to. A `Compactor` runs on every member, so that a new leader already has samples of past revisions.
 #[derive(Debug)]
 struct Compactor {
     retention: Retention,
@@ -66,14 +67,14 @@ impl Compactor {
     }
 }
 
-/// Slows the leader's compaction steps while the revision is rising.
+/// Slows down the leader's compaction while clients are writing, which is detected by a rising revision.
 struct CompactionPace {
     revision: i64,
     written: Instant,
 }
 
 impl CompactionPace {
-    /// The number of steps to propose now, and the pause after them.
+    /// Returns the number of compaction commands to propose now, and the pause after them.
     fn round(&mut self, now: Instant, revision: i64) -> (usize, Option<Duration>) {
         if revision != self.revision {
             (self.revision, self.written) = (revision, now);
@@ -106,7 +107,7 @@ pub(crate) async fn run_automatic(handle: Handle, retention: Retention) {
     }
 }
 
-/// Proposes compaction steps until no compaction is pending, so that it completes even without client writes.
+/// Repeats the compaction command until all compacted changes are discarded, so that a compaction completes even without client writes.
 pub(crate) async fn finish(handle: Handle) {
     loop {
         handle.shared.compacting.notified().await;
@@ -157,12 +158,12 @@ mod tests {
         assert_eq!(pace.round(after(1), 7), paced);
         assert_eq!(pace.round(after(2), 7), unpaced);
         assert_eq!(pace.round(after(10), 8), paced);
-        assert_eq!(pace.round(after(11), 8), paced, "a round between two writes");
+        assert_eq!(pace.round(after(11), 8), paced, "the pause still applies between two writes");
         assert_eq!(pace.round(after(12), 8), unpaced);
     }
 
     #[test]
-    fn revision_retention_counts_back_from_the_newest_revision() {
+    fn revision_retention_keeps_the_configured_number_of_recent_revisions() {
         let mut compactor = Compactor::new(Retention::Revisions(100));
         assert_eq!(compactor.sample(Instant::now(), 100), None);
         assert_eq!(compactor.sample(Instant::now(), 150), Some(50));

@@ -1,8 +1,8 @@
 //! Lease renewals and expiry. Any member accepts a request and forwards it to the leader.
 //!
-//! The leader holds the expiry timers ([`quorate_member::Lessor`]) and proposes expiries through the log. It responds to a request only
-//! after a majority has confirmed its leadership since the request arrived. Any later leader therefore starts its timers after the
-//! request was made.
+//! The leader holds the expiry timers ([`quorate_member::Lessor`]) and proposes expiries through the log. The leader responds to a
+//! request only if a majority has confirmed its leadership after the request arrived. Any later leader therefore starts its timers
+//! after the request was made.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -23,9 +23,9 @@ use crate::transport::{LeaderLink, Local};
 
 /// The maximum number of leases that expire per check, so that a mass expiry does not delay other requests.
 const EXPIRIES_PER_CHECK: usize = 500;
-/// The maximum number of commands per check that record the remaining TTLs of leases.
+/// The maximum number of commands that record the remaining TTLs of leases in one expiry check.
 const REMAINDER_COMMANDS_PER_CHECK: usize = 4;
-/// A leader that cannot confirm its leadership within this time does not respond.
+/// If the leader cannot confirm its leadership within this time, it does not answer the lease request.
 const PROOF_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The pause between attempts to reach a leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -42,13 +42,15 @@ impl LeaseManager {
         self.lessor.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs `act` on the lease countdowns if a majority confirms, after this call began, that this member is the leader of a primary
-    /// cluster.
+    /// Runs `act` on the lease timers if this member is the leader of a primary cluster. A majority must confirm the leadership after
+    /// this call began.
     async fn as_leader<T>(&self, act: impl FnOnce(&mut Lessor) -> T) -> Option<T> {
         let term = self.handle.term_led()?;
-        // If this member was deposed meanwhile, the new leader may have confirmed the read, so the term is checked again.
+        // The term is checked again after this read. If this member was deposed in the meantime, the new leader may have confirmed the
+        // read instead.
         let overview = timeout(PROOF_TIMEOUT, self.handle.linearizable_overview()).await.ok()?.ok()?;
-        // A renewal that is confirmed before a demotion stays valid, because the promotion restarts every countdown.
+        // A renewal that is confirmed just before a demotion stays valid, because the cluster that is promoted restarts every lease
+        // timer.
         if self.handle.term_led() != Some(term) || !overview.catalog().site().is_primary() {
             return None;
         }
@@ -67,8 +69,8 @@ impl LeaseManager {
         }
     }
 
-    /// Renews a lease. It writes to the log only if a recorded remaining TTL has to be cleared. Returns `None` if this member is not
-    /// the leader.
+    /// Renews a lease. A renewal writes to the log only if the lease's remaining TTL was recorded there and must be cleared. Returns
+    /// `None` if this member is not the leader.
     async fn renew(&self, id: i64) -> Option<LeaseAnswer> {
         let Some(Renewal { time, command }) = self.as_leader(|lessor| lessor.renew(id)).await? else {
             return Some(LeaseAnswer::NotFound);
@@ -94,8 +96,8 @@ impl LeaseManager {
                     Some((_, term)) => self.lock().follow(term, since),
                     None => {}
                 }
-                // A member that is a follower in its current term never becomes the leader in that term, so this cannot discard the
-                // lease timers of a leadership that has just begun.
+                // Discard the lease timers while this member is a follower. The timers of a new leadership cannot be discarded by
+                // mistake, because a follower never becomes the leader within the same term.
                 let status = self.handle.status();
                 if status.raft.role == RoleName::Follower {
                     self.lock().rest(status.raft.term);
@@ -154,11 +156,13 @@ impl LeaseService {
     /// Asks the current leader. Returns `None` if the lease does not exist or is expiring.
     pub(crate) async fn ask(&self, question: LeaseQuestion) -> Result<Option<LeaseTime>, CallError> {
         let handle = &self.0.durable_replica.handle;
-        // A member that has just restarted may not have applied the cluster version yet.
+        // If the local cluster version does not support leases, check again on a current state. A member that has just restarted may
+        // not have applied the latest cluster version yet.
         if handle.overview().require(Feature::Leases).is_err()
             && handle.current_overview().await?.require(Feature::Leases).is_err()
         {
-            // No lease can exist yet, and an older leader would not understand the request.
+            // The cluster version does not support leases, so no lease can exist. Do not ask the leader, because an older leader would
+            // not understand the request.
             return Ok(None);
         }
         let (began, own) = (Instant::now(), handle.identity().member_id);

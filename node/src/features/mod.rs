@@ -1,4 +1,5 @@
-//! Background work built on the replica: leases, watches, registers, transactions, compaction, audits and load accounting.
+//! Features that run in the background on top of the replicated state: leases, watches, registers, transactions, compaction, audits and
+//! load accounting.
 
 pub(crate) mod auditor;
 pub mod compaction;

@@ -1,7 +1,7 @@
-//! Each user's resource usage on this member: rate limits, watchers, lock waiters, register calls and share of the memory budgets.
+//! Tracks each user's resource usage on this member: request rates, watchers, lock waiters, register calls and memory.
 //!
-//! [`quorate_state::request::quota`] makes the decisions about writes. This module holds the rate meter for those decisions, and counts
-//! the resources that are released when a call or a stream ends.
+//! [`quorate_state::request::quota`] decides whether a write is within its limits. This module holds the rate meter for those
+//! decisions. It also counts the resources that a call or a stream holds until it ends.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -15,10 +15,10 @@ use tokio::sync::Semaphore;
 
 use crate::system::memory::budget::UserBudget;
 
-/// Above this number of accounts, the accounts that no call uses are dropped.
+/// If there are more user accounts than this, the accounts that no call is using are dropped.
 const IDLE_ACCOUNTS_MAX: usize = 4_096;
 
-/// The part of a member's memory and register calls that one user holds.
+/// The memory and the register call permits that one user holds on this member.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct UserAccount {
     pub memory: Arc<UserBudget>,
@@ -26,7 +26,8 @@ pub(crate) struct UserAccount {
 }
 
 impl UserAccount {
-    /// The permits for this user's register calls, which are three quarters of the member's `calls_max`.
+    /// The permits for this user's concurrent register calls. A user gets three quarters of `calls_max`, the limit for the whole
+    /// member.
     pub fn register_calls(&self, calls_max: usize) -> &Semaphore {
         self.register_calls.get_or_init(|| Semaphore::new(calls_max / 4 * 3))
     }
@@ -36,7 +37,7 @@ impl UserAccount {
 pub(crate) struct Tenants {
     meter: Mutex<QuotaMeter>,
     accounts: Mutex<BTreeMap<Bytes, UserAccount>>,
-    /// The number of watchers and lock waiters by tenant. The empty name stands for callers that are not users.
+    /// The number of watchers and lock waiters of each user. Callers that are not users are counted under the empty name.
     slots: Mutex<BTreeMap<(Bytes, Resource), u64>>,
 }
 
@@ -53,7 +54,7 @@ impl Tenants {
         locked(&self.meter)
     }
 
-    /// Returns the caller's resource account, or `None` if the caller is exempt from per-user shares.
+    /// Returns the caller's resource account, or `None` if the caller is exempt from per-user limits.
     pub fn account(&self, state: &Overview, caller: &Caller) -> Option<UserAccount> {
         let tenant = state.tenant(caller).filter(|tenant| !tenant.is_root)?;
         let mut accounts = locked(&self.accounts);
@@ -66,7 +67,7 @@ impl Tenants {
         Some(accounts.entry(Bytes::copy_from_slice(&tenant.name)).or_default().clone())
     }
 
-    /// Counts one watcher or lock waiter of the caller until the result is dropped.
+    /// Counts one watcher or lock waiter against the caller's limits until the returned value is dropped.
     pub fn take_slot(
         self: &Arc<Self>,
         state: &Overview,
@@ -92,7 +93,7 @@ impl Tenants {
         locked(&self.slots).clone()
     }
 
-    /// A quota's usage on this member. Returns `None` unless the resource is watchers or lock waiters.
+    /// Returns how many watchers or lock waiters count against a quota on this member. Returns `None` for any other resource.
     pub fn usage(&self, quota: &Quota, resource: Resource) -> Option<u64> {
         let is_slot = matches!(resource, Resource::Watchers | Resource::LockWaiters);
         is_slot.then(|| slots_under(&locked(&self.slots), quota, resource))

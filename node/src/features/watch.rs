@@ -66,7 +66,7 @@ pub struct Begun {
     pub key: WatcherKey,
     /// The store's revision at registration. A watch "from now" starts after it.
     pub revision: i64,
-    /// The revision from which the watcher must first read history, or `None` if it is already live.
+    /// The revision from which the watcher must first read past events, or `None` if it receives new events from the hub immediately.
     pub behind_from: Option<i64>,
 }
 
@@ -124,7 +124,8 @@ impl WatchState {
         self.index.remove(range, key);
     }
 
-    /// Makes a watcher live again after it has read the history below `next`. Returns false if it is still behind.
+    /// Resumes dispatching to a watcher that has read all past events below revision `next`. Returns false if the watcher is still
+    /// behind the hub.
     fn resume(&mut self, key: WatcherKey, next: i64) -> bool {
         let dispatched = self.dispatched;
         let Some(watcher) = self.watchers.get_mut(&key) else { return true };
@@ -162,14 +163,16 @@ impl WatchState {
         }
     }
 
-    /// Returns whether the subscription to applied batches is still needed. If it is not, the next watcher subscribes again.
+    /// Returns whether the hub still needs its subscription to applied batches. If not, the hub subscribes again when the next watcher
+    /// registers.
     fn keep_subscription(&mut self) -> bool {
         self.is_subscribed = !self.watchers.is_empty();
         self.is_subscribed
     }
 
-    /// Handles a replica cluster whose data was replaced by a new copy of its source. The hub continues at `revision`, which may be
-    /// lower than before. The watchers are moved to a compacted revision, so that their clients list the keys again.
+    /// Handles the case that the data of a replica cluster was replaced by a new copy of its source. The hub continues at `revision`,
+    /// which may be lower than before. Every watcher is made to resume at a compacted revision, so that its client gets an error and
+    /// lists the keys again.
     fn follow_history(&mut self, replaced_histories: u64, revision: i64) {
         if replaced_histories <= self.replaced_histories {
             return;
@@ -196,7 +199,8 @@ impl WatchState {
         self.dispatched = revision;
     }
 
-    /// Queues a progress notification for a stream's watchers, if all of them are live and have reached their start revisions.
+    /// Queues a progress notification for a stream's watchers, provided that all of them have caught up and have reached their start
+    /// revisions.
     fn progress(
         &mut self,
         watchers: impl Iterator<Item = WatcherKey>,
@@ -211,7 +215,8 @@ impl WatchState {
         for key in watchers {
             let watcher = self.watchers.get_mut(&key).filter(|watcher| watcher.is_live && watcher.asked <= revision);
             let Some(watcher) = watcher else { return ProgressAnswer::Silent };
-            // The watcher has already seen a later revision, from history or at creation. Progress must never go backward.
+            // The watcher has already seen a later revision, either in past events or when it was created. A progress notification must
+            // never report a lower revision.
             if watcher.next > revision + 1 {
                 return ProgressAnswer::NotYet;
             }
@@ -276,8 +281,8 @@ impl Hub {
                     Err(RecvError::Closed) => return,
                 },
                 _ = check_interval.tick() => {
-                    // The batches up to `seen` have had a whole check interval to arrive, so any that are still missing will never
-                    // arrive.
+                    // The batches up to revision `seen` have had a whole check interval to arrive. Batches that are still missing will
+                    // never arrive, so skip them.
                     let overview = self.handle.overview();
                     self.act(|state| {
                         state.follow_history(overview.catalog().site().replaced_histories, overview.revision());
@@ -341,7 +346,8 @@ impl Hub {
         self.lock().progress(watchers, of, sink, wanted)
     }
 
-    /// Returns shortly after the cluster stops being the primary. The caller must have a watcher.
+    /// Returns shortly after the cluster stops being the primary. The hub checks this only while it has watchers, so the caller must
+    /// have registered a watcher.
     pub(crate) async fn demoted(&self) {
         self.not_primary.notified().await;
     }

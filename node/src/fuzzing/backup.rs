@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use quorate_backup::{Backup, BackupExtension};
 use quorate_state::{ClusterVersion, Command, DeleteRange, KeyRange, Machine, Put, SettingChange};
 
-/// A valid backup, and the offsets in it that are not padding.
+/// A valid backup file, and the offsets of all its bytes that are not padding.
 static SAMPLE: LazyLock<(Vec<u8>, Vec<usize>)> = LazyLock::new(|| {
     let put = |n: u8| Put {
         key: vec![1 + n % 4].into(),

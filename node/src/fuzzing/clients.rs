@@ -14,8 +14,8 @@ use crate::api::middleware::authority::{PREFACE, rewrite};
 use crate::api::middleware::gateway::{CALLS, described, from_json, to_json};
 use crate::api::middleware::schema;
 
-/// The first byte selects the route, and the rest is the body. The result must not depend on how the body is fragmented, and each
-/// accepted message must survive a round trip through JSON.
+/// Fuzzes the JSON gateway. The first byte selects the route, and the rest is the request body. The result must not depend on how the
+/// body is fragmented, and each accepted message must survive a round trip through JSON.
 pub fn json_gateway(data: &[u8]) {
     let Some((route, body)) = data.split_first() else { return };
     let method = described(CALLS[usize::from(*route) % CALLS.len()].1).expect("every route has a method");
@@ -42,7 +42,7 @@ fn json_messages(method: &MethodDescriptor, body: &[u8], part_bytes: usize) -> V
         Err(refused) => return vec![Err(refused.code())],
     };
     let payload = |frame: Frame<Bytes>| frame.into_data().expect("a request has no trailers").slice(5..);
-    // A watch stays pending after its last message.
+    // Take only the frames that are ready, because the request stream of a watch stays open after its last message.
     let ready = std::iter::from_fn(|| frames.next().now_or_never()?);
     ready.map(|frame| frame.map(payload).map_err(|refused| refused.code())).collect()
 }

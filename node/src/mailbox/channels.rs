@@ -1,5 +1,5 @@
-//! The messages that a member's threads exchange. Every sending module may import this module, so this module must not import any
-//! sender.
+//! The messages that a member's threads exchange. Every module that sends these messages imports this module, so this module must not
+//! import any of them.
 
 use quorate_datadir::checkpoints::Staged;
 use quorate_log::MissingEntries;
@@ -33,7 +33,8 @@ pub enum DriverInput {
     Activate {
         sender: oneshot::Sender<Result<(), CallError>>,
     },
-    /// Fetches the log entries in a range that this member has in memory, for another member that lost them from its disk.
+    /// Fetches the log entries of a range that this member has in memory. Another member requests them to replace entries that it has
+    /// lost from its disk.
     Entries {
         range: MissingEntries,
         sender: oneshot::Sender<Vec<Entry>>,
@@ -56,7 +57,7 @@ pub enum DriverInput {
     WriteFailed {
         error: String,
     },
-    /// A peer has seen a second data directory with this member's ID. Both copies must stop permanently.
+    /// A peer has seen a second data directory with this member's ID. The processes on both directories must stop permanently.
     Halt {
         why: String,
     },
@@ -85,7 +86,7 @@ impl std::fmt::Debug for DriverInput {
     }
 }
 
-/// The largest forwarded write that may wait for a batch to fill.
+/// The size of the largest forwarded write that may wait in the queue until the driver has a full batch of writes.
 const BATCHED_BYTES_MAX: usize = 64 << 10;
 
 /// How soon the driver must handle an input.
@@ -104,7 +105,7 @@ impl DriverInput {
             DriverInput::Member(MemberInput::Write { .. }) => InputUrgency::Writes(1),
             DriverInput::Read { level: ReadLevel::Latest(_), .. } => InputUrgency::Read,
             DriverInput::Peer { inputs, .. } => {
-                // Large writes do not wait, because they hold their connection's buffer quota until they are handled.
+                // A large write is handled at once, because it occupies its connection's buffer quota until it is handled.
                 let may_wait = |input: &PeerInput| match input {
                     PeerInput::Message(PeerMessage::Forward { payload, .. }) => payload.len() <= BATCHED_BYTES_MAX,
                     _ => false,
@@ -115,7 +116,7 @@ impl DriverInput {
         }
     }
 
-    /// Whether the input goes into the request queue. All other inputs are handled first.
+    /// Whether the input goes into the request queue. The driver handles all other inputs before the inputs in that queue.
     pub(crate) fn is_request(&self) -> bool {
         match self {
             DriverInput::Member(input) => {

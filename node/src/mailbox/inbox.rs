@@ -36,7 +36,7 @@ struct Queues {
     requests_arrived: Arrived,
     /// The driver's wakeup condition, while it is waiting.
     awaited: Option<WakeCondition>,
-    /// The number of reads that complete the driver's batch.
+    /// The number of reads that must be queued before they wake the driver.
     reads_min: usize,
     is_over: bool,
 }
@@ -47,7 +47,7 @@ struct Arrived {
     pressing: usize,
     writes: usize,
     reads: usize,
-    /// Lease reads need no heartbeat round, so they do not wait for a batch.
+    /// The number of reads that use the leader lease. They need no heartbeat round, so they do not wait for a batch.
     lease_reads: usize,
 }
 
@@ -127,7 +127,7 @@ impl Inbox {
         Ok(())
     }
 
-    /// Sends an input, and discards it if the driver has stopped. For threads that stop with the driver.
+    /// Sends an input, or discards it if the driver has stopped. This is meant for threads that stop together with the driver.
     pub(crate) fn post(&self, input: impl Into<DriverInput>) {
         let _ = self.send(input);
     }
@@ -144,8 +144,8 @@ impl Drop for Inputs {
 }
 
 impl Inputs {
-    /// Waits until the queued inputs satisfy the wakeup condition, or until `limit` has passed. Reads satisfy it only if
-    /// `reads_min` of them are queued.
+    /// Waits until the queued inputs satisfy the wakeup condition, or until `limit` has passed. Reads satisfy the condition only if at
+    /// least `reads_min` reads are queued.
     pub(crate) fn wait(&self, limit: Duration, condition: WakeCondition, reads_min: usize) {
         let mut queues = self.0.lock();
         queues.reads_min = reads_min;
@@ -223,7 +223,7 @@ mod tests {
                 matches!(inputs.request(), Some(DriverInput::Member(MemberInput::GiveUp { token })) if token.0 == wanted)
             );
         }
-        // `request` does not return urgent inputs, and they must still end the next wait, regardless of its condition.
+        // A call to `request` leaves urgent inputs in the queue. They must still end the next wait, regardless of its wakeup condition.
         inbox.post(MemberInput::DiskStalled);
         assert!(inputs.request().is_none());
         inbox.post(MemberInput::DiskStalled);

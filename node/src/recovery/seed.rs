@@ -19,7 +19,8 @@ use quorate_register::{Asked, DurableReplica, Epoch, RegisterOwner, RegisterQues
 use quorate_state::restore::{SourceLabel, unconfirm_participants, unconfirmed_warning};
 use quorate_state::{ClusterVersion, Command, Feature, ImageSource, Machine, RestoreImage, RestorePlan};
 
-/// The number of registers per flush. It keeps a batch of the largest values within the register file's limit.
+/// The number of registers that are written per flush. With this number, even a batch of maximum-size values stays within the register
+/// file's limit.
 const REGISTERS_PER_FLUSH: usize = 32;
 
 /// The only member of the new cluster.
@@ -30,7 +31,7 @@ pub(crate) struct SeedMember {
     pub info: MemberInfo,
 }
 
-/// The first state of a new incarnation, validated and in memory.
+/// The initial state of a restored cluster. It has been validated and is held in memory.
 #[derive(Debug)]
 pub(crate) struct SeedState {
     pub machine: Machine,
@@ -42,7 +43,7 @@ pub(crate) struct SeedState {
 pub(crate) struct SeedOptions {
     /// The cluster version of the restored state. If the restored data requires a higher version, that version is used instead.
     pub version_max: ClusterVersion,
-    /// Whether the new cluster may write to the transaction participants of its source.
+    /// Whether the new cluster may write to the transaction participants of the cluster that it is restored from.
     pub confirms_participants: bool,
 }
 
@@ -55,8 +56,8 @@ impl SeedState {
         let resolved = directory::resolve(path)?;
         let file = BackupFile::open(&resolved, false)?;
         let living = file.living()?;
-        // A cluster that is used only for locks may have no keys, but its revision numbers must still continue after a restore. Accept
-        // such a backup only if its file was named explicitly.
+        // Accept a backup without keys only if it has past revisions and its file was named explicitly. A cluster that is used only for
+        // locks may have no keys, but its revision numbers must still continue after a restore.
         let has_history = living.revision() > 1 && !path.is_dir();
         ensure!(
             has_history || !living.is_empty() || !file.auth().is_empty(),
@@ -68,7 +69,7 @@ impl SeedState {
         SeedState::new(image, living.source(), file.term(), file.extension(), warnings, options)
     }
 
-    /// `dir` is the data directory that `survivor` was read from.
+    /// Builds the initial state from the data of a surviving member. `dir` is the data directory that `survivor` was read from.
     pub(crate) fn of_survivor(survivor: &Survivor, dir: &Path, options: SeedOptions) -> Result<SeedState> {
         let (view, extension) = (&survivor.salvaged.view, &survivor.extension);
         let label = SourceLabel { name: format!("the data directory {}", dir.display()), time_us: 0 };
@@ -95,7 +96,7 @@ impl SeedState {
         }
         let plan = RestorePlan { source, stamp: super::stamp()?, bump: None, overwrite: false };
         let version = options.version_max.max(required_version(extension)?);
-        // Some clients treat a lower term as a sign of a stale member.
+        // Continue above the last term, because some clients treat a lower term as a sign of a stale member.
         let machine = Machine::restored_at(version, image, &plan, last_term.min(u32::MAX.into()) + 1)?;
         warnings.extend(unconfirmed_warning(machine.catalog().settings("").map(|(name, _)| name)));
         Ok(SeedState { machine, warnings, registers: registers.clone() })
@@ -108,7 +109,8 @@ impl SeedState {
         let overview = self.machine.overview();
         let (term, incarnation) = (overview.applied_term(), overview.catalog().incarnation());
 
-        // The first register epoch contains only this member, so the registers are handed over when other members join.
+        // Begin the first register epoch, in which only this member stores the registers. The registers are then handed over when other
+        // members join.
         let mut epoch = BytesMut::new();
         Epoch { old: [id].into(), new: [id].into(), ..Epoch::default() }.encode(&mut epoch);
         let (index, begin) =
@@ -142,8 +144,8 @@ fn required_version(extension: &BackupExtension) -> Result<ClusterVersion> {
     Ok(ClusterVersion::new(major.try_into()?, minor.try_into()?).max(Feature::Authentication.since()))
 }
 
-/// Writes the registers. Their tag counters start at the incarnation number, which is higher than every counter from before the
-/// restore.
+/// Writes the registers. The counter in each register's version tag starts at the incarnation number, which is higher than every
+/// counter from before the restore.
 fn write_registers(dir: &Path, owner: RegisterOwner, registers: BTreeMap<Bytes, Bytes>, counter: u64) -> Result<()> {
     let mut durable_replica = DurableReplica::open(RealDisk::open_dir(&dir.join(REGISTERS))?, owner, u64::MAX, true)?;
     let (epoch, tag) = (Arc::new(Epoch::default()), Tag { counter, nonce: 0 });

@@ -71,13 +71,14 @@ pub(crate) struct Applier {
     /// No checkpoint is due while `applied_bytes` is below this threshold. The threshold grows with the size of the state.
     applied_bytes_min: u64,
     is_checkpointing: bool,
-    /// The throttle of the latest checkpoint.
+    /// Controls the write rate of the latest checkpoint.
     pace: CheckpointPace,
     /// Whether the latest checkpoint was triggered only because the member was idle.
     is_idle_checkpoint: bool,
     /// A compaction has completed since the last checkpoint.
     has_compacted: bool,
-    /// A restore or a replica's initial copy has replaced the keys since the last checkpoint, so a full checkpoint is due.
+    /// Whether the keys were replaced since the last checkpoint, by a restore or by a replica cluster's initial copy of its source. A
+    /// full checkpoint is then due.
     was_restored: bool,
     /// An entry requires a newer release, so no further entries are applied.
     is_too_old: bool,
@@ -128,7 +129,7 @@ impl Applier {
     /// Runs until the driver is gone. An entry that cannot be decoded stops the member.
     pub(crate) fn run(mut self, mut state: StateWriter, inputs: &Receiver<ApplyInput>) {
         loop {
-            // A timed wait costs more, so it is used only if idleness would make a checkpoint due.
+            // A wait with a timeout costs more than a plain wait. Use it only if a checkpoint would become due when the member is idle.
             let next = if self.applied_bytes >= self.checkpoint_bytes(true) {
                 inputs.recv_timeout(IDLE_AFTER)
             } else {
@@ -192,8 +193,8 @@ impl Applier {
         let (before, committed_us) = (turn.machine().applied_index(), journal::unix_us());
         let complete_us = journal::unix_us_at(Time(self.shared.current_at_us.load(Ordering::Acquire)));
         if turn.machine().catalog().site().followed().is_some_and(|followed| followed.fence.is_some()) {
-            // Retain entries, because this cluster may be about to be promoted. The former primary then needs the log from the
-            // promotion onward.
+            // The source cluster has been demoted, so this replica cluster may soon be promoted. Retain the entries, because the former
+            // primary will then need this cluster's log from the promotion onward.
             let bytes_max = usize::try_from(self.shared.memory.bounds().checkpoint_bytes()).unwrap_or(usize::MAX);
             self.shared.journal.lock().retain_entries(clock::now(), bytes_max);
         }
@@ -227,7 +228,8 @@ impl Applier {
             }
             Payload::Data(data) => {
                 self.applied_bytes += data.len() as u64 + ENTRY_OVERHEAD_BYTES;
-                // Skipping the entry would make this member's state differ from the others'.
+                // Stop if the entry cannot be decoded, because skipping it would make this member's state differ from that of the other
+                // members.
                 let Some(Proposal { origin, token, command }) = decode_proposal(data) else {
                     return self.stop(versions::why_undecodable(&format!("log entry {index} of term {term}")));
                 };
@@ -273,8 +275,9 @@ impl Applier {
         }
     }
 
-    /// Publishes the state, then notifies the driver, then answers the callers. A caller can thus read its own write from any
-    /// later view, and the driver checks its next request against the new state, for example after a compaction freed space.
+    /// Publishes the state, then notifies the driver, and then answers the callers. Because of this order, a caller finds its own write
+    /// in every later view. The driver also checks the caller's next request against the new state, which matters after a compaction
+    /// has freed space.
     fn settle(&mut self, turn: StateTurn<'_>, before: Index, pending_replies: PendingReplies) {
         let published = turn.publish();
         let (overview, index) = (published.overview.clone(), published.overview.applied_index());
@@ -304,8 +307,8 @@ impl Applier {
         }
     }
 
-    /// Records a new cluster version and stops applying if this program does not support it, since later entries could be
-    /// misread.
+    /// Records a new cluster version. If this program does not support that version, stops applying entries, because later entries
+    /// could be misread. Returns whether applying has stopped.
     fn ends_as_too_old(&mut self, agreed: ClusterVersion, before: ClusterVersion) -> bool {
         if agreed > before
             && let Err(error) = versions::keep(&self.dir, agreed)
@@ -356,7 +359,7 @@ impl Applier {
         self.checkpointed = meta.index;
         self.changes = Vec::new();
         self.applied_bytes = 0;
-        // Stop throttling: a checkpoint in progress now keeps the replaced state in memory.
+        // Stop throttling any checkpoint that is in progress, because it keeps the replaced state in memory until it finishes.
         (self.pace, self.is_idle_checkpoint) = (CheckpointPace::default(), false);
         // Sending fails only if there are no subscribers.
         let _ = self.shared.transactions.send(TransactionNotice::Jumped);
@@ -393,8 +396,8 @@ impl Applier {
 
     /// Starts a checkpoint once the entries applied since the last checkpoint reach a count or byte threshold. This keeps the in-memory
     /// log and the replay at startup within about twice the threshold. Checkpoints are incremental, so frequent small checkpoints cost
-    /// no more in total. The byte threshold is lower after a compaction, to release the compacted data, and when the member is idle, to
-    /// release the entries of a burst.
+    /// no more in total. The byte threshold is lower in two cases: after a compaction, to release the compacted data, and while the
+    /// member is idle, to release the entries from a burst of writes.
     fn maybe_checkpoint(&mut self, state: &StateWriter, is_idle: bool) {
         let overview = state.reader().overview();
         let index = overview.applied_index();
@@ -405,8 +408,8 @@ impl Applier {
                 || self.was_restored
         };
         if self.is_checkpointing {
-            // Writes have resumed. Throttle the checkpoint that idleness triggered, unless the new writes are enough for another
-            // checkpoint.
+            // If the running checkpoint was started only because the member was idle, throttle it now that writes have resumed. Do not
+            // throttle it if the new writes are already enough for another checkpoint.
             if self.is_idle_checkpoint && !is_due(true) {
                 self.pace.give_way();
             }

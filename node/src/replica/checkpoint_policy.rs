@@ -5,28 +5,30 @@
 
 use std::time::Duration;
 
-/// Up to this size, only the configured thresholds decide when a checkpoint is due.
+/// For a state of up to this size, only the configured thresholds decide when a checkpoint is due.
 const SMALL_STATE_BYTES: u64 = 1 << 30;
-/// Writes are never throttled while the checkpoint backlog is below this size.
+/// Writes are never throttled while the entries applied since the last checkpoint began are smaller than this in total.
 const TOLERATED_BACKLOG_BYTES: u64 = 256 << 20;
-/// The rate to which a leader limits writes while its backlog is too large: 64 MB/s.
+/// The rate to which a leader limits writes while too many applied entries are waiting for a checkpoint: 64 MB/s.
 const THROTTLED_BYTES_PER_US: u64 = 64;
 const DELAY_MAX: Duration = Duration::from_millis(250);
 
-/// Returns the smallest backlog that justifies a checkpoint. A checkpoint chain has at most 64 files, after which it is rewritten in
-/// full, so with a fixed threshold the rewrite cost would grow with the square of the state size.
+/// Returns how many bytes of entries must be applied before another checkpoint is worthwhile. The threshold grows with the state. A
+/// checkpoint consists of at most 64 files and is then rewritten in full, so with a fixed threshold the total rewrite cost would grow
+/// with the square of the state size.
 pub(super) fn backlog_bytes_min(state_bytes: u64) -> u64 {
     state_bytes.saturating_sub(SMALL_STATE_BYTES) / 64
 }
 
-/// Whether a running checkpoint can afford small flushes, which are slower but delay the log less. `threshold_bytes` is the backlog
-/// that triggers a checkpoint of a small state.
+/// Whether a running checkpoint may use small flushes, which slow down the checkpoint but delay log writes less. `backlog_bytes` is the
+/// size of the entries applied since the checkpoint began, and `threshold_bytes` is the size that triggers a checkpoint of a small
+/// state.
 pub(super) fn may_share_disk(backlog_bytes: u64, state_bytes: u64, threshold_bytes: u64) -> bool {
     backlog_bytes <= (threshold_bytes / 2).max(state_bytes / 8)
 }
 
-/// How long a leader pauses after applying `turn_bytes` while a checkpoint runs. Without the pause, writes that outrun the checkpoint
-/// would keep a second copy of much of the state in the log.
+/// Returns how long a leader pauses after applying `turn_bytes` of entries while a checkpoint runs. Without the pause, writes could
+/// arrive faster than the checkpoint is written, and the log would hold a second copy of much of the state.
 pub(super) fn write_delay(backlog_bytes: u64, state_bytes: u64, turn_bytes: u64) -> Option<Duration> {
     (backlog_bytes > TOLERATED_BACKLOG_BYTES.max(state_bytes / 6))
         .then(|| Duration::from_micros(turn_bytes / THROTTLED_BYTES_PER_US).min(DELAY_MAX))

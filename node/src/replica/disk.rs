@@ -12,7 +12,7 @@ pub struct DiskHealth {
     is_low: AtomicBool,
     /// This member is the leader and rejects writes that add data.
     is_growth_refused: AtomicBool,
-    /// Number of completed scrub passes over the finished segments.
+    /// The number of completed scrub passes. Each pass rereads the finished log segments to detect corruption.
     pub scrub_passes: AtomicU64,
     pub scrub_bytes: AtomicU64,
     /// Number of damaged segments found. `repaired_segments` counts the segments that were repaired.
@@ -55,7 +55,8 @@ impl DiskHealth {
     pub(crate) fn refuse_growth(&self, refused: bool) {
         self.is_growth_refused.store(refused, Ordering::Relaxed);
     }
-    /// The number of damaged log segments that are not repaired. They remain until the next start repairs them or they are removed.
+    /// The number of damaged log segments that have not been repaired. Such a segment stays damaged until it is repaired at the next
+    /// startup or is removed from the log.
     pub fn rot_open(&self) -> u64 {
         self.damaged_segments.load(Ordering::Relaxed).saturating_sub(self.repaired_segments.load(Ordering::Relaxed))
     }
@@ -64,7 +65,7 @@ impl DiskHealth {
 /// Whether the cluster is out of space, for alarms and metrics.
 #[derive(Debug, Default)]
 pub struct Fullness {
-    /// Whether this member's quota or memory is exhausted. On the leader, it also covers the other members.
+    /// Whether this member's quota or memory is exhausted. On the leader, it is also true if another member is out of space.
     here: AtomicBool,
     /// The leader reports that it is out of space.
     at_leader: AtomicBool,

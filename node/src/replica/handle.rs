@@ -1,8 +1,8 @@
 //! The services' interface to the member. It is cheap to clone and independent of the transport and gRPC.
 //!
-//! An `Ok` from [`Handle::propose`] means that the command is committed and applied on this member. After
-//! [`CallError::Unknown`], [`CallError::Timeout`] or [`CallError::Stopped`], it may or may not take effect. After any
-//! other error it never does.
+//! An `Ok` from [`Handle::propose`] means that the command is committed and applied on this member. After [`CallError::Unknown`],
+//! [`CallError::Timeout`] or [`CallError::Stopped`], the command may or may not take effect. After any other error, the command never
+//! takes effect.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -73,7 +73,8 @@ impl Handle {
         self.status().raft.leader.is_none()
     }
 
-    /// Whether there is no leader, and a call that started at `began` has waited long enough for a leader.
+    /// Whether a call that started at `began` should stop waiting for a leader, because there is still no leader and the call has
+    /// waited long enough.
     pub fn has_waited_too_long(&self, began: tokio::time::Instant) -> bool {
         self.is_leaderless() && began.elapsed() >= self.leaderless_timeout()
     }
@@ -97,7 +98,7 @@ impl Handle {
         self.shared.snapshots.chunks_taken()
     }
 
-    /// The auditor's findings from when this member was the leader.
+    /// The results of the consistency audits that this member ran while it was the leader.
     pub(crate) fn audit_findings(&self) -> &AuditFindings {
         &self.shared.audit
     }
@@ -121,7 +122,7 @@ impl Handle {
         &self.shared.fullness
     }
 
-    /// Proposes `command` through any member, and returns its result once it is applied here.
+    /// Proposes `command`, and returns its result once it is applied on this member. This member need not be the leader.
     pub async fn propose(&self, command: &Command) -> Result<Applied, CallError> {
         self.propose_as(self.next_token(), command).await
     }
@@ -137,8 +138,8 @@ impl Handle {
         self.answer(receiver).await
     }
 
-    /// Proposes the commands together and in order, and returns their results. After a leader change, they may reach the log in another
-    /// order, and after an error any of them may take effect.
+    /// Proposes the commands together and in order, and returns their results. After a leader change, the commands may reach the log in
+    /// a different order. After an error, any of the commands may still take effect.
     pub(crate) async fn propose_all(&self, commands: &[Command]) -> Result<Vec<Applied>, CallError> {
         let mut waiting = Vec::with_capacity(commands.len());
         for command in commands {
@@ -155,8 +156,7 @@ impl Handle {
         Ok(results)
     }
 
-    /// Proposes a write that is executed only if it is replicated as demanded within `timeout`, and is otherwise
-    /// dropped.
+    /// Proposes a write that is executed only if its replication satisfies `demand` within `timeout`. Otherwise the write is discarded.
     pub async fn propose_pending(
         &self,
         write: Command,
@@ -166,7 +166,7 @@ impl Handle {
         let (kept, token) = (self.next_token(), self.next_token());
         let decided = self.shared.waiters.expect(token)?;
         let _give_up = GiveUp { waiters: &self.shared.waiters, inbox: &self.inbox, token };
-        // Allow twice the timeout, because a new leader restarts it.
+        // Wait for twice the timeout, because a new leader starts the timeout again.
         let limit = self.request_timeout() + 2 * timeout;
         self.inbox.send(MemberInput::AwaitDecision { token, kept, within_us: micros(limit) })?;
         let mut bytes = BytesMut::new();
@@ -194,8 +194,8 @@ impl Handle {
         Token(self.shared.numbers.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Waits until the applied entry at `index` meets the replication demand or the time limit expires, and reports which replicas have
-    /// it. Returns `None` if no leader responded in time.
+    /// Waits until the replication of the applied entry at `index` satisfies `demand`, or until the time limit expires. Returns a
+    /// report of the members that have the entry, or `None` if no leader responded in time.
     pub async fn replicas(
         &self,
         index: Index,
@@ -211,7 +211,7 @@ impl Handle {
             demand: Arc::new(demand),
             within_us: micros(within),
         })?;
-        // The driver responds no later than shortly after `within`.
+        // The driver responds within the duration `within`, or shortly after it.
         self.answer_within(within + self.request_timeout(), receiver).await
     }
 
@@ -230,13 +230,13 @@ impl Handle {
         Ok(self.overview())
     }
 
-    /// A view that is fresh enough for a read.
+    /// Returns a view that is recent enough for the consistency level `level`.
     pub async fn view_at(&self, level: ReadLevel) -> Result<Arc<View>, CallError> {
         self.reach(level).await?;
         Ok(self.view())
     }
 
-    /// Waits until this member's state is fresh enough.
+    /// Waits until this member's state is recent enough for the consistency level `level`.
     async fn reach(&self, level: ReadLevel) -> Result<(), CallError> {
         if let ReadLevel::From { from } = level
             && self.overview().applied_index() >= from
@@ -257,17 +257,19 @@ impl Handle {
         Ok(())
     }
 
-    /// Waits, for a bounded time, until a new cluster has its version, its client URLs and its first register epoch.
+    /// Waits, for a limited time, until a new cluster has recorded its cluster version, the client URLs of its members, and the members
+    /// that store its registers.
     ///
     /// The first linearizable read after startup also waits for this initialization, as does [`Handle::current_overview`].
     pub(crate) async fn initialized(&self) {
         let mut initialized = self.shared.initialized.subscribe();
         let waited = tokio::time::timeout(self.leaderless_timeout(), initialized.wait_for(|done| *done));
-        // After a timeout, the request itself reports what is missing.
+        // Ignore a timeout. The request then continues, and fails with an error that names what is missing.
         let _ = Box::pin(waited).await;
     }
 
-    /// Sleeps between two rounds of a background task. The pause is short while clients wait for initialization.
+    /// Sleeps between two iterations of a background task. The pause is shorter than `usual` while clients are waiting for a new
+    /// cluster to be initialized.
     pub(crate) async fn pause(&self, usual: Duration) {
         let is_initialized = *self.shared.initialized.borrow();
         tokio::time::sleep(if is_initialized { usual } else { INITIALIZATION_POLL }).await;
@@ -279,8 +281,8 @@ impl Handle {
         self.shared.election_timeout.clamp(shortest, longest)
     }
 
-    /// Returns this member's state, which includes at least everything that was committed more than two probe intervals ago. A member
-    /// that has just started or was paused does a linearizable read first, so that it does not act on stale settings.
+    /// Returns this member's state, which is at most two readiness probe intervals out of date. A member that has just started or was
+    /// paused does a linearizable read first, so that it does not act on stale settings.
     pub async fn current_overview(&self) -> Result<Arc<Overview>, CallError> {
         let at_us = self.shared.current_at_us.load(Ordering::Acquire);
         if at_us == 0 || clock::now().0 > at_us + 2 * micros(self.probe_every()) {
@@ -289,7 +291,8 @@ impl Handle {
         Ok(self.overview())
     }
 
-    /// The newest applied state of this member; may be behind the cluster. While it is held, writes cost more.
+    /// Returns the newest applied state of this member, which may be behind the cluster. Writes cost more while the caller holds the
+    /// view.
     pub fn view(&self) -> Arc<View> {
         self.shared.state.view()
     }
@@ -337,12 +340,13 @@ impl Handle {
         self.shared.events.subscribe()
     }
 
-    /// Subscribes to notifications with the number of each transaction whose record changes.
+    /// Subscribes to notifications about changed transaction records. Each change is reported with the transaction's number.
     pub(crate) fn transaction_notices(&self) -> broadcast::Receiver<TransactionNotice> {
         self.shared.transactions.subscribe()
     }
 
-    /// The term in which this member considers itself a ready leader. No quorum confirms this.
+    /// Returns the current term if this member considers itself the leader and has applied the no-op entry of that term. The leadership
+    /// is not confirmed with a quorum.
     pub(crate) fn term_led(&self) -> Option<Term> {
         let raft = &self.status().raft;
         let is_ready = raft.noop_index.is_some_and(|at| self.overview().applied_index() >= at);

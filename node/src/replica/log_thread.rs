@@ -110,8 +110,9 @@ impl<D: Disk> LogThread<'_, D> {
         Ok(())
     }
 
-    /// Appends a batch, retrying while the volume is full. This is safe because a rejected batch has no effect. Meanwhile `watch`
-    /// reports a stall, so a leader transfers leadership; heartbeats and reads continue. Returns false if the process is exiting.
+    /// Appends a batch, and retries while the volume is full. Retrying is safe because a rejected batch has no effect. During the
+    /// retries, `watch` reports a disk stall, which makes a leader transfer leadership. Heartbeats and reads continue. Returns false if
+    /// the process is exiting.
     fn append(&mut self, batch: &[(WriteSeq, Record)]) -> Result<bool, LogError> {
         let start = clock::now();
         let _busy = self.began.begin();

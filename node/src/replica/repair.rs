@@ -1,7 +1,7 @@
 //! Repairs a corrupt log with entries from other members.
 //!
-//! `quorate_log::Repair` accepts or rejects each entry by the log's own checksums. This module only fetches the
-//! entries: at startup for the whole log, and during a scrub for finished segments.
+//! `quorate_log::Repair` accepts or rejects each fetched entry by the checksums in the local log. This module only fetches the entries.
+//! At startup it does so for the whole log, and during a periodic scrub for the finished segments.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,8 @@ use crate::replica::shared::Shared;
 use crate::tls::ListenerGroup;
 use crate::transport::{self, ConnectionPurpose, Hello};
 
-/// The number of attempts before the log counts as beyond repair. It allows for members that restart at the same time.
+/// The number of repair attempts before the log counts as beyond repair. Several attempts are needed because other members may be
+/// restarting at the same time.
 const ROUNDS_MAX: u32 = 20;
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
 /// The scrub's read rate, which is a fraction of a slow disk's throughput.
@@ -30,8 +31,8 @@ const SCRUB_BYTES_PER_SECOND: u64 = 8 << 20;
 /// How often the scrub checks whether the process is exiting.
 const SCRUB_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Marks damage that neither a restart nor another member can repair. It is reported, so that the operator can replace the member
-/// without waiting for a timeout.
+/// An error marker for damage that neither a restart nor another member can repair. The member reports such damage, so that the
+/// operator can replace the member without waiting for a timeout.
 #[derive(Debug, thiserror::Error)]
 #[error("data that this member needs is permanently lost")]
 pub(crate) struct PermanentLoss;
@@ -64,9 +65,9 @@ pub(crate) async fn at_start(
     let mut repair = Repair::new(*options, hints);
     for round in 0..ROUNDS_MAX {
         match repair.examine(&mut disk, None).map_err(mark_if_permanent).context("the log cannot be repaired")? {
-            // The read error was transient.
+            // The log is intact, so the earlier read error was transient.
             RepairStatus::Intact if found.is_of_reading() => return Ok(disk),
-            // This kind of damage cannot be repaired.
+            // The log cannot be opened, but the repair finds no damage that it could fix.
             RepairStatus::Intact => return Err(mark_if_permanent(found)),
             RepairStatus::Repairable(rewritten) => {
                 repair.write(&mut disk)?;
@@ -117,7 +118,7 @@ fn log_repairs(rewritten: &[RepairNote]) {
     }
 }
 
-/// Rereads the finished log segments once per `interval`. It repairs corruption if some member still has the affected entries in
+/// Rereads the finished log segments once per `interval`, and repairs corruption if some member still has the affected entries in
 /// memory.
 pub(crate) struct Scrubber {
     pub dir: PathBuf,

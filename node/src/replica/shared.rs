@@ -39,7 +39,7 @@ pub(crate) struct Shared {
     /// Changes of transaction records.
     pub transactions: broadcast::Sender<TransactionNotice>,
     pub waiters: Waiters<Applied>,
-    /// Callers that wait for the replicas of a write. `None` means that no leader reported them.
+    /// The callers that wait to learn which members have stored a write. They receive `None` if no leader sent a report.
     pub replicas: Waiters<Option<ReplicationReport>>,
     pub numbers: AtomicU64,
     pub timeouts: RequestTimeouts,
@@ -57,7 +57,7 @@ pub(crate) struct Shared {
     pub initialized: tokio::sync::watch::Sender<bool>,
     /// True once this member has been removed, or is stopping and is not the leader. Clients are then disconnected.
     pub leaving: tokio::sync::watch::Sender<bool>,
-    /// Reads that wait for a view.
+    /// The number of reads that are waiting for a view.
     pub reads: AtomicUsize,
     /// When the most recent successful linearizable read began, or 0 if there has been none.
     pub current_at_us: AtomicU64,
@@ -78,11 +78,13 @@ impl Drop for Reading<'_> {
 
 impl Shared {
     pub fn incarnation_of(&self, state: &quorate_state::Overview) -> u64 {
-        // A replica cluster adopts the incarnation of its source, which may be lower than the incarnation in which its own log began.
+        // A replica cluster uses the incarnation of its source cluster, even if that is lower than the incarnation in which the
+        // replica's own log began.
         if state.catalog().site().replica_id != 0 {
             return state.catalog().incarnation();
         }
-        // A member that joined a restored cluster has no state until its first snapshot.
+        // A member that joined a restored cluster has no state until its first snapshot, so also consider the incarnation in its
+        // identity.
         state.catalog().incarnation().max(self.identity.incarnation)
     }
 

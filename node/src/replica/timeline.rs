@@ -7,13 +7,13 @@ use quorate_state::request::provenance::{self, ChangeAuthor, TimeMark};
 
 /// The number of write batches whose time is kept exactly.
 const RECENT_MAX: usize = 1 << 16;
-/// For writes older than the recent batches, only the last batch of each second is kept, for up to this many seconds. This covers 18
-/// hours of continuous writes.
+/// The maximum number of timestamps that are kept for writes older than the recent batches. For those writes, only the last batch of
+/// each second is kept, so this number covers 18 hours of continuous writes.
 const OLDER_MAX: usize = 1 << 16;
 const AUTHOR_RUNS_MAX: usize = 1 << 15;
 const SECOND_US: u64 = 1_000_000;
 
-/// Consecutive revisions with the same author.
+/// A sequence of consecutive revisions that have the same author.
 #[derive(Debug)]
 struct AuthorRun {
     first_revision: i64,
@@ -23,7 +23,7 @@ struct AuthorRun {
 
 #[derive(Debug, Default)]
 pub(crate) struct RevisionTimeline {
-    /// One mark per second, for the time before `recent`.
+    /// The revision timestamps that are older than those in `recent`, reduced to one per second.
     older: VecDeque<TimeMark>,
     recent: VecDeque<TimeMark>,
     authors: VecDeque<AuthorRun>,
@@ -64,7 +64,7 @@ impl RevisionTimeline {
         if self.authors.len() == AUTHOR_RUNS_MAX {
             self.authors.pop_front();
         }
-        // The name is copied, because a slice would keep its whole log entry in memory.
+        // Copy the user name, because a slice would keep its whole log entry in memory.
         let author = ChangeAuthor { cause: author.cause, user: Bytes::copy_from_slice(&author.user) };
         self.authors.push_back(AuthorRun { first_revision: revision, last_revision: revision, author });
     }
@@ -74,7 +74,8 @@ impl RevisionTimeline {
         (run.first_revision <= revision).then_some(&run.author)
     }
 
-    /// Returns the marks starting at the last mark for which `is_before` holds, or all marks if it holds for none.
+    /// Returns the recorded timestamps, starting at the last timestamp for which `is_before` is true. If it is true for none, returns
+    /// all timestamps.
     fn marks_from(&self, is_before: impl Fn(&TimeMark) -> bool) -> impl Iterator<Item = TimeMark> {
         let (older, recent) = match self.recent.partition_point(&is_before) {
             0 => (self.older.partition_point(&is_before).saturating_sub(1), 0),
@@ -99,7 +100,8 @@ impl RevisionTimeline {
         provenance::revision_at(self.marks_from(|mark| mark.applied_us <= time_us), time_us)
     }
 
-    /// The first revision whose time and author are both recorded. Entries that a member replays at startup have no time.
+    /// The first revision for which both the time and the author are recorded. No time is recorded for entries that a member replays at
+    /// startup.
     pub(crate) fn first_known_revision(&self) -> Option<i64> {
         let timed = self.marks_from(|_| false).find(|mark| mark.complete_us > 0)?.revision + 1;
         let oldest_author = self.authors.front().filter(|_| self.authors.len() == AUTHOR_RUNS_MAX);

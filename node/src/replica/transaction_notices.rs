@@ -6,8 +6,9 @@ use quorate_raft::types::Index;
 /// A change to the transactions that this cluster coordinates.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum TransactionNotice {
-    /// After the entry at index `at`, the record is in this state, which may be unchanged.
+    /// The state of the record of transaction `number` after the log entry at index `at`. The state may be the same as before that
+    /// entry.
     Changed { at: Index, number: u64, state: TransactionState },
-    /// A snapshot or restore replaced all records. The individual changes are not reported.
+    /// A snapshot or a restore replaced all transaction records. The individual changes are not reported.
     Jumped,
 }

@@ -16,8 +16,8 @@ pub(super) type Answered<T> = oneshot::Receiver<Result<T, CallError>>;
 
 type Awaiting<T> = BTreeMap<Token, oneshot::Sender<Result<T, CallError>>>;
 
-/// The callers that wait for a write to be applied on this member. The apply thread answers them directly, because a detour
-/// through the driver would cost two wake-ups per write. Only the driver's `Member` tracks a write's progress.
+/// The callers that wait for a write to be applied on this member. The apply thread answers them directly, because answering through
+/// the driver would cost two wake-ups per write. The progress of each write is tracked only by the driver's `Member`.
 #[derive(Debug)]
 pub(crate) struct Waiters<T>(Mutex<Awaiting<T>>);
 
@@ -52,7 +52,7 @@ impl<T> Waiters<T> {
         self.answer(token, Err(error));
     }
 
-    /// Fails the remaining callers after the driver has exited. Their requests never reached it.
+    /// Fails the callers that are still waiting after the driver has exited. Their requests never reached the driver.
     pub(crate) fn end(&self) {
         for sender in std::mem::take(&mut *self.lock()).into_values() {
             let _ = sender.send(Err(CallError::Stopped));
@@ -60,7 +60,7 @@ impl<T> Waiters<T> {
     }
 }
 
-/// Notifies the driver if a write's caller goes away before the response.
+/// A guard that notifies the driver if the caller of a write stops waiting before the response arrives.
 pub(super) struct GiveUp<'a, T> {
     pub(super) waiters: &'a Waiters<T>,
     pub(super) inbox: &'a Inbox,

@@ -31,7 +31,7 @@ pub(crate) struct OpenedDirectory {
     pub recovered: Recovered,
     pub identity: DirectoryOwner,
     pub generation: u64,
-    /// The members that a bootstrapping or joining member knows before its log has a configuration.
+    /// The membership that a bootstrapping or joining member uses until its log contains a configuration.
     pub known: Membership,
 }
 
@@ -40,8 +40,8 @@ fn sorted(urls: &[String]) -> Vec<&str> {
     set.into_iter().collect()
 }
 
-/// The member ID, cluster ID and initial configuration. Members with the same flags compute the same cluster ID and
-/// configuration.
+/// Derives the member ID, cluster ID and initial configuration from the flags. Members with the same flags compute the same cluster ID
+/// and configuration.
 pub(super) fn initial_identity(args: &Args) -> Result<(MemberId, u64, Membership)> {
     let members = parse_cluster(&args.initial_cluster)?;
     let token = args.initial_cluster_token.as_str();
@@ -69,8 +69,8 @@ pub(super) fn initial_identity(args: &Args) -> Result<(MemberId, u64, Membership
     Ok((id(own), hash(&parts), config))
 }
 
-/// The hash of the cluster token, which is compared on joining. The default token matches any token, because a running member may have
-/// been restarted without its original flag.
+/// Returns the hash of the cluster token, which is compared when a member joins. The default token matches any token, because a running
+/// member may have been restarted without its original flag.
 pub(crate) fn token_hash(args: &Args) -> u64 {
     match args.initial_cluster_token.as_str() {
         "" | TOKEN_DEFAULT => transport::NO_TOKEN,
@@ -99,9 +99,9 @@ async fn resolve_to_same_member(some: &[String], others: &[String]) -> bool {
     are_among(&some, &others) && are_among(&others, &some)
 }
 
-/// The peer URLs under which the cluster may know this member: the advertised URLs, plus its entry in `--initial-cluster` if that
-/// resolves to the same addresses. The URLs of existing members are not resolved, because another member's name may still point to an
-/// address that this member has just been given.
+/// Returns the peer URLs under which the cluster may know this member. These are its advertised URLs, and its URLs in
+/// `--initial-cluster` if they resolve to the same addresses. The URLs of existing members are not resolved, because another member's
+/// name may still point to an address that this member has just been given.
 async fn own_urls(args: &Args, members: &BTreeMap<String, Vec<String>>) -> Vec<String> {
     let announced = &args.initial_advertise_peer_urls;
     match members.get(&args.name).filter(|named| *named != announced) {
@@ -119,7 +119,8 @@ async fn repair_damage(
     engine: Option<&SnapshotMeta>,
     found: LogError,
 ) -> Result<OpenedDirectory> {
-    // Possible snapshot positions that the repair can try: the checkpoint's position and the initial configuration.
+    // Collect the snapshot positions at which the damaged log may start, for the repair to try. They include the checkpoint's position
+    // and the position of the initial configuration.
     let mut hints: Vec<SnapshotMeta> = engine.into_iter().cloned().collect();
     if let Ok((_, _, config)) = initial_identity(args) {
         let config_at = ConfigId { incarnation: FIRST_INCARNATION, term: 0, index: 0 };
@@ -141,8 +142,8 @@ async fn repair_damage(
     Ok(opened(log, recovered, Membership::default()))
 }
 
-/// Opens the log. If there is no log, it first bootstraps or joins a cluster. If the cluster knows that this member has run before, the
-/// member cannot join, and the reason is published on `lost`.
+/// Opens the log. If there is no log, first bootstraps or joins a cluster. A member without a log cannot join a cluster that knows it
+/// has run before. In that case, the reason is sent on `lost`.
 pub(crate) async fn open(
     args: &Args,
     peer_tls: &ListenerGroup,
@@ -164,7 +165,7 @@ pub(crate) async fn open(
     }
 }
 
-/// Opens the log, retrying read errors. They may be temporary, and retrying is safe before the log is in use.
+/// Opens the log, and retries after read errors. Such errors may be temporary, and retrying is safe before the log is in use.
 async fn read(dir: &Path, options: Options) -> Result<Result<(Log<RealDisk>, Recovered), LogError>> {
     let mut pause = READ_PAUSE;
     loop {
@@ -363,7 +364,8 @@ mod tests {
     async fn a_host_name_and_its_address_identify_the_same_member() {
         let dir = tempfile::tempdir().expect("a directory");
         first_start(dir.path(), "http://localhost:1", "http://127.0.0.1:1").await.expect("bootstraps");
-        // A joining member matches either URL.
+        // The cluster may know a joining member by either its advertised URL or its `--initial-cluster` URL, if both resolve to the
+        // same address.
         let members = parse_cluster("a=http://localhost:1").expect("valid");
         let known = own_urls(&args("a", "http://127.0.0.1:1"), &members).await;
         assert_eq!(known, ["http://127.0.0.1:1", "http://localhost:1"]);

@@ -11,7 +11,8 @@ use crate::features::registers::Registers;
 use crate::replica::handle::{Handle, INITIALIZATION_POLL};
 use crate::transport::Local;
 
-/// The longest wait while a leader is known. A leader of release 0.1 writes the initial entries only after every member has started.
+/// The longest wait for the initial log entries while a leader is known. The limit is needed because a leader of release 0.1 writes
+/// these entries only after every member has started.
 const WAIT_MAX: Duration = Duration::from_micros(3 * INITIAL_MEMBERS_WAIT_US);
 
 pub(super) async fn run(handle: Handle, local: Arc<Local>, registers: Registers) {
@@ -33,7 +34,8 @@ fn is_complete(handle: &Handle, local: &Local, registers: &Registers) -> bool {
     let config = &handle.status().raft.committed_config.config;
     let has_urls = |id: &MemberId| config.members.get(id).is_some_and(|info| !info.client_urls.is_empty());
     let mut connected = config.voters.iter().filter(|id| local.versions.of(**id).is_some());
-    // The first register epoch follows the first cluster version in the log.
+    // There is no separate check for the cluster version, because the first register epoch is written to the log after the first
+    // cluster version.
     let has_epoch = handle.overview().catalog().register_epoch().is_some() && registers.worker().epoch().number > 0;
     has_epoch && has_urls(&local.hello.member) && connected.all(has_urls)
 }

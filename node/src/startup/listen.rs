@@ -12,9 +12,9 @@ use tokio::net::{TcpListener, TcpSocket, UnixListener, UnixStream, lookup_host};
 use crate::config::urls::{host_and_port, socket_path};
 use crate::tls::{self, Listener, Mode};
 
-/// Connections that the kernel holds until they are accepted.
+/// The maximum number of connections that the kernel queues until they are accepted.
 const BACKLOG: u32 = 1024;
-/// How long to retry at startup, since DNS names and local addresses can appear after the process starts.
+/// How long a failed bind is retried at startup. DNS names and local addresses can appear after the process has started.
 const NAME_COMES_WITHIN: Duration = Duration::from_secs(30);
 const ADDRESS_COMES_WITHIN: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -52,7 +52,7 @@ impl Drop for SocketFile {
     }
 }
 
-/// Replaces a socket file that a killed process has left behind, but no other file.
+/// Binds a Unix socket. A socket file that a killed process has left behind is replaced, but any other file at `path` causes an error.
 async fn bind_unix(path: &str) -> Result<(UnixListener, SocketFile)> {
     if let Ok(found) = std::fs::symlink_metadata(path) {
         ensure!(
@@ -90,7 +90,7 @@ struct BoundSocket {
 impl BoundSocket {
     fn is_at(&self, address: SocketAddr) -> bool {
         let is_everywhere = self.address.ip().is_unspecified() && address.ip().is_unspecified();
-        // Port 0 gets a different port each time.
+        // An address with port 0 never matches an existing socket, because each bind to port 0 gets a different port.
         address.port() != 0
             && self.address.port() == address.port()
             && (self.address.ip() == address.ip() || is_everywhere)
@@ -105,7 +105,7 @@ enum RefusedUrl {
 }
 
 impl RefusedUrl {
-    /// The period after startup during which a bind that fails with this error is retried.
+    /// Returns for how long after startup a bind that fails with this error is retried.
     fn passes_within(&self) -> Duration {
         match self {
             RefusedUrl::NoName(_) => NAME_COMES_WITHIN,
@@ -138,7 +138,7 @@ impl RefusedUrl {
     }
 }
 
-/// Whether the machine lacks the address or does not support its family.
+/// Whether the error means that the machine does not have the address or does not support its address family.
 fn is_absent(error: &io::Error) -> bool {
     let no_protocol = rustix::io::Errno::AFNOSUPPORT.raw_os_error();
     error.kind() == ErrorKind::AddrNotAvailable || error.raw_os_error() == Some(no_protocol)
@@ -202,15 +202,16 @@ async fn addresses(host_and_port: &str) -> io::Result<Vec<SocketAddr>> {
     if found.is_empty() { Err(io::Error::new(ErrorKind::NotFound, "it has no address")) } else { Ok(found) }
 }
 
-/// As in etcd, `0.0.0.0` and `[::]` each listen on all IPv4 and IPv6 addresses, so the flags need not depend on the network's
-/// family.
+/// Listens on `address`. As in etcd, both `0.0.0.0` and `[::]` listen on all IPv4 and IPv6 addresses, so the same flags work on IPv4
+/// and IPv6 networks.
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     if address.ip().is_unspecified() { everywhere(address.port()) } else { on(address) }
 }
 
 fn everywhere(port: u16) -> io::Result<TcpListener> {
     match on((Ipv6Addr::UNSPECIFIED, port).into()) {
-        // If the IPv6 port is in use, the IPv4 port is too. Any other error means that the machine has no IPv6.
+        // Fall back to IPv4 unless the port is in use, in which case it is in use for IPv4 too. Any other error means that the machine
+        // has no IPv6.
         Err(error) if error.kind() != ErrorKind::AddrInUse => on((Ipv4Addr::UNSPECIFIED, port).into()),
         outcome => outcome,
     }
@@ -273,7 +274,7 @@ mod tests {
         let taken = TcpListener::bind("127.0.0.1:0").await.expect("a port").into_std().expect("a socket");
         let url = format!("http://localhost:{}", taken.local_addr().expect("bound").port());
         let in_use = format!("{:#}", bound(&url).await.expect_err("taken"));
-        // This address is reserved for documentation.
+        // The address 192.0.2.1 is reserved for documentation, so this machine does not have it.
         let absent = format!("{:#}", bound("http://192.0.2.1:2379").await.expect_err("the address is not local"));
         for (text, words) in [(in_use, [url.as_str(), "another process"]), (absent, ["192.0.2.1:2379", "0.0.0.0"])] {
             assert!(text.contains("--listen-client-urls") && words.iter().all(|word| text.contains(word)), "{text}");

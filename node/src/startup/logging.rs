@@ -14,7 +14,7 @@ use crate::system::log_file::LogFile;
 pub(super) struct MemberLogs {
     messages: Log,
     pub requests: RequestLogs,
-    /// Every output of the three logs.
+    /// All outputs of the member's log, the audit log and the slow-request log.
     all: Log,
     has_stderr: bool,
 }
@@ -59,7 +59,7 @@ impl MemberLogs {
         let slow = open("--slow-log-outputs", &flags.slow_log_outputs)?;
         messages.report_panics();
         let subscriber = tracing_subscriber::fmt()
-            // The WebSocket library logs whole messages, which can contain passwords.
+            // Turn off the WebSocket library's logging. It logs whole messages, which can contain passwords.
             .with_env_filter(filter.add_directive("tungstenite=off".parse()?))
             .with_writer(messages.clone())
             .log_internal_errors(false)

@@ -63,8 +63,8 @@ use crate::{api, random, transport};
 const LAST_ANSWERS: Duration = Duration::from_millis(50);
 /// A shutdown that takes longer than an election timeout plus this is considered hung.
 const STOPS_WITHIN: Duration = Duration::from_secs(2);
-/// The default size limit of the in-memory log tail. If `--snapshot-catchup-entries` is raised above its default, the Raft core's
-/// larger limit applies instead.
+/// The default size limit for the recent log entries that are kept in memory for slow followers. If `--snapshot-catchup-entries` is
+/// raised above its default, the Raft core's larger limit applies instead.
 const CATCHUP_BYTES_DEFAULT: usize = 32 << 20;
 
 pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_runtime: Runtime) -> Result<()> {
@@ -79,7 +79,7 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     let Some(listeners) = interrupts.unless_stopped(AllListeners::bind(&args)).await? else { return Ok(()) };
     tasks::spawn(tls.clone().keep_fresh());
     restore::force_new_cluster(&args, &tls.peer).await?;
-    // This can take long: the checkpoint may be gigabytes, or the disk may hang.
+    // Let a stop signal interrupt the loading, which can take long because the checkpoint may be gigabytes or the disk may hang.
     let Some(found) = interrupts.unless_stopped(load_checkpoint(&args)).await? else { return Ok(()) };
     let boot_nonce = random()?;
     let recovered = recover(&args, &tls, &listeners, boot_nonce, &found, &mut interrupts).await?;
@@ -113,7 +113,7 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     let holds = VoteHoldService::new(handle.clone(), local.clone())?;
     let load = LoadService::start(handle.clone(), local.clone(), !args.disable_load_accounting);
 
-    // The first input: the core must know the checkpoint's position before any peer message.
+    // Send this input first, because the Raft core must know the checkpoint's position before it receives any peer message.
     if has_checkpoint {
         inbox.send(MemberInput::Persisted { meta: at_start.clone() })?;
     }
@@ -137,9 +137,9 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
 
 /// Locks the data directory and installs the signal handlers.
 fn take_directory(args: &Args) -> Result<Interrupts> {
-    // A file size limit must fail the write, not kill the process.
+    // Handle SIGXFSZ, so that exceeding a file size limit fails the write instead of killing the process.
     let _ = signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw()))?;
-    // Log rotation tools send these signals, whose default action would end the process.
+    // Ignore SIGUSR1 and SIGUSR2. Log rotation tools send these signals, and their default action would end the process.
     let _ = (signal(SignalKind::user_defined1())?, signal(SignalKind::user_defined2())?);
     let stops_within = STOPS_WITHIN + Duration::from_millis(args.election_timeout);
     tasks::spawn(exit_after_deadline(Interrupts::new()?, stops_within));
@@ -160,8 +160,8 @@ async fn load_checkpoint(args: &Args) -> Result<checkpoints::Opened> {
     Ok(found)
 }
 
-/// Opens the log, or bootstraps or joins a cluster. Returns `None` after a stop signal. A member that has halted permanently
-/// keeps running and reports the reason.
+/// Opens the log, or bootstraps or joins a cluster. Returns `None` after a stop signal. If the member was permanently halted, the
+/// process keeps running and reports the reason.
 async fn recover(
     args: &Args,
     tls: &Tls,
@@ -200,8 +200,8 @@ fn adopt(
     unreadable: &[Unreadable],
 ) -> Result<SnapshotMeta> {
     let mark = opened.recovered.snapshot.clone();
-    // The log was truncated up to a checkpoint that is currently unreadable. That checkpoint may be intact, so no data is known to be
-    // lost.
+    // If the log was truncated up to a checkpoint that cannot be read at the moment, fail without reporting permanent data loss. That
+    // checkpoint may be intact.
     let hidden = unreadable.iter().find(|run| run.may_pass);
     if let Some(Unreadable { path, error, .. }) = hidden
         && engine.map_or(0, |meta| meta.index) < mark.index
@@ -237,7 +237,7 @@ pub(crate) fn halted_file(args: &Args) -> std::path::PathBuf {
     args.data_dir.join(layout::HALTED)
 }
 
-/// The reason for which an earlier run halted this member permanently.
+/// Returns the reason why an earlier process halted this member permanently, if it did.
 fn why_halted(args: &Args) -> Result<Option<String>> {
     match std::fs::read_to_string(halted_file(args)) {
         Ok(why) => Ok(Some(why.trim_end().to_owned())),
@@ -283,8 +283,8 @@ impl Origin<'_> {
         MemberId(self.opened.identity.member_id)
     }
 
-    /// Builds the Raft core. After a restart, the core refuses to vote until any leader lease that an earlier run of this member
-    /// supported has expired.
+    /// Builds the Raft core. Before a restart, this member may have promised a leader not to vote during the leader's lease. The core
+    /// therefore refuses to vote until any such lease has expired.
     fn node(&self, memory: &Memory) -> Result<Node> {
         let args = self.args;
         let promise = VotePromise::begin(args.data_dir.join("promise"), args.election_timeout * 1_000)?;
@@ -329,8 +329,8 @@ impl Origin<'_> {
             transactions: tokio::sync::broadcast::channel(EVENT_BATCHES_BUFFERED).0,
             waiters: Waiters::default(),
             replicas: Waiters::default(),
-            // Start at a random number, so that request numbers are not reused across runs: an entry of an earlier run may still be
-            // applied.
+            // Start at a random number, so that request numbers are not reused after a restart. An entry that the previous process
+            // proposed may still be applied.
             numbers: AtomicU64::new(self.boot_nonce >> 2),
             timeouts: RequestTimeouts::of(self.args.election_timeout * 1_000),
             election_timeout: Duration::from_millis(self.args.election_timeout),
@@ -378,7 +378,8 @@ impl Origin<'_> {
             before: *self.opened.log.lineage(),
             to: MemberId(0),
             token_hash: bootstrap::token_hash(self.args),
-            // Announce the version limit, so that every leader respects it, including a leader of an older release.
+            // Announce the configured version limit as the highest supported version, so that every leader respects the limit, even a
+            // leader of an older release.
             version: self.args.version_max(),
             peer_urls: self.args.initial_advertise_peer_urls.clone(),
         };
@@ -421,7 +422,7 @@ fn serve_peers(
     runtime: &Runtime,
 ) -> Result<()> {
     for socket in sockets {
-        // Convert the socket, because it must be registered with the runtime that polls it.
+        // Convert the socket to a standard socket, so that it can be registered again with the Tokio runtime that will poll it.
         let (socket, local, slots) = (socket.into_std()?, local.clone(), connections.peers.clone());
         runtime.spawn(async move {
             match TcpListener::from_std(socket) {
@@ -474,7 +475,7 @@ async fn until_the_end(
     tokio::select! {
         ended = tokio::task::spawn_blocking(move || driver.join()) => {
             let result = ended?.map_err(|_| anyhow::anyhow!("the driver panicked: a broken invariant"))?;
-            // The last responses may not have been sent yet.
+            // Wait briefly, because the last responses may not have been sent yet.
             tokio::time::sleep(LAST_ANSWERS).await;
             result
         }

@@ -22,7 +22,7 @@ use crate::recovery::seed::{SeedMember, SeedOptions, SeedState};
 use crate::tls::ListenerGroup;
 use crate::transport::{self, ConnectionPurpose, Frame, Hello};
 
-/// How long the other members have to show that they still form a quorum.
+/// How long to wait for another member to respond that the old cluster still has a quorum.
 const QUORUM_PROBE: Duration = Duration::from_secs(3);
 
 /// Completes an interrupted recovery, and locks the data directory against other members until the result is dropped.
@@ -58,8 +58,8 @@ fn restore_from(args: &Args, source: &Path) -> Result<()> {
     );
     let options = SeedOptions { version_max: args.version_max(), confirms_participants: args.confirm_participants };
     let state = SeedState::read(source, DataLoss::from_flag(args.accept_data_loss), options)?;
-    // Use a random cluster ID. If the ID were derived from the flags, a member with a leftover `--restore-from` flag and a replaced
-    // disk would create a newer incarnation that supersedes the live cluster.
+    // Use a random cluster ID instead of deriving it from the flags. Otherwise, if a member's disk were replaced while `--restore-from`
+    // was still set, the member would create a newer incarnation of the same cluster and supersede the running cluster.
     install(args, state, crate::random()?.max(1), id)
 }
 
@@ -84,7 +84,8 @@ pub(super) async fn force_new_cluster(args: &Args, peer_tls: &ListenerGroup) -> 
     let survivor = block_in_place(|| Survivor::read_with(&args.data_dir, loss)).context("--force-new-cluster")?;
     refuse_live_quorum(args, peer_tls, &survivor).await?;
     let (cluster_id, id) = (survivor.owner.cluster_id, MemberId(survivor.owner.member_id));
-    // If the member's address has changed, this directory may have been copied from a member that is still running.
+    // If the member's address has changed, this directory may be a copy from a member that is still running. The new cluster may then
+    // write to its transaction participants only after an administrator confirms them.
     let old_urls = survivor.config.members.get(&id).map_or(&[][..], |info| &info.client_urls);
     let has_moved = !old_urls.is_empty() && !old_urls.iter().any(|url| args.advertise_client_urls.contains(url));
     let confirms_participants = args.confirm_participants || !has_moved;
@@ -93,7 +94,8 @@ pub(super) async fn force_new_cluster(args: &Args, peer_tls: &ListenerGroup) -> 
         .context("--force-new-cluster")
 }
 
-/// Fails if the old cluster still has a quorum. A member reports the configuration only after a quorum has confirmed it.
+/// Fails if the old cluster still has a quorum. The check asks the other members for the cluster configuration, which a member reports
+/// only after a quorum has confirmed it.
 async fn refuse_live_quorum(args: &Args, peer_tls: &ListenerGroup, survivor: &Survivor) -> Result<()> {
     let hello = &Hello::anonymous(ConnectionPurpose::Members, bootstrap::token_hash(args));
     let others = survivor.config.members.iter().filter(|(id, _)| id.0 != survivor.owner.member_id);

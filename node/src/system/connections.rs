@@ -19,7 +19,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub(crate) struct Connections {
     pub clients: Arc<ConnectionSlots>,
-    /// Admin and metrics connections.
+    /// The slots for connections to the admin and metrics ports.
     pub others: Arc<ConnectionSlots>,
     pub peers: Arc<ConnectionSlots>,
 }

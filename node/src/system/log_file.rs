@@ -28,7 +28,8 @@ pub struct LogRotation {
 pub(crate) struct LogFile {
     path: PathBuf,
     rotation: Option<LogRotation>,
-    /// `None` until the first write if the path is a named pipe, because opening a pipe waits for a reader.
+    /// The open file. If the path is a named pipe, this is `None` until the first write, because opening a pipe blocks until it has a
+    /// reader.
     file: Option<File>,
     /// The thread that deletes and compresses rotated files.
     cleanup: Option<JoinHandle<()>>,
@@ -75,7 +76,7 @@ impl Write for LogFile {
         let identity = |file: Metadata| (file.dev(), file.ino());
         let opened = self.file.as_ref().and_then(|file| file.metadata().ok());
         if opened.is_none() || opened.map(identity) != at_path.map(identity) {
-            // If the path cannot be opened, the lines still go to the moved file.
+            // If the path cannot be opened, keep writing to the file that was moved away.
             self.file = append_to(&self.path).ok().or_else(|| self.file.take());
         }
         self.file.as_mut().ok_or(io::ErrorKind::NotFound)?.write(lines)

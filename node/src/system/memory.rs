@@ -19,8 +19,8 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use budget::ClientBudgets;
 
-/// The default quota is at most 1/`STATE_PART` of the memory. The rest is for requests, the log, a received snapshot and a restore,
-/// and for deletions, which use memory before they free any.
+/// The default quota is at most 1/`STATE_PART` of the memory. The remaining memory is needed for requests, the log, a received snapshot
+/// and a restore. Deletions need it too, because they use memory before they free any.
 const STATE_PART: u64 = 3;
 /// The default quota is at most 1/`VOLUME_PART` of the volume, which must also hold the previous checkpoint and the log.
 const VOLUME_PART: u64 = 3;
@@ -29,7 +29,7 @@ const QUOTA_BYTES_FALLBACK: u64 = 2 << 30;
 /// Memory is low when less than the reserve is free. The reserve is 1/`RESERVE_PART` of the limit, up to `RESERVE_BYTES_MAX`.
 const RESERVE_PART: u64 = 8;
 const RESERVE_BYTES_MAX: u64 = 128 << 20;
-/// How often the process's memory use is sampled during writes. Limits are read every `SURVEY_EVERY`.
+/// How often the process's memory use is sampled during writes. The memory limits are read once per `SURVEY_EVERY`.
 const SAMPLE_INTERVAL_US: u64 = 10_000;
 const SURVEY_EVERY: Duration = Duration::from_secs(1);
 
@@ -42,8 +42,8 @@ pub struct Bounds {
 }
 
 impl Bounds {
-    /// Returns the quota for `asked`, the value of --quota-backend-bytes: 0 derives it from the limits, and a negative
-    /// value disables it.
+    /// Returns the storage quota. `asked` is the value of --quota-backend-bytes. If it is 0, the quota is derived from the memory and
+    /// disk limits. A negative value disables the quota.
     pub fn quota_bytes(&self, asked: i64) -> u64 {
         match u64::try_from(asked) {
             Ok(0) if self.memory_bytes == u64::MAX => QUOTA_BYTES_FALLBACK.min(self.volume_bytes / VOLUME_PART),
@@ -63,8 +63,8 @@ impl Bounds {
         (self.memory_bytes / 32).min(64 << 20)
     }
 
-    /// Limits the Raft core's buffers to fractions of the memory. Only the limit on the log retained during a snapshot transfer can
-    /// rise above its default, because a larger state takes longer to transfer.
+    /// Lowers the Raft core's buffer limits to fractions of the memory. One limit can instead rise above its default: the size of the
+    /// log that is retained during a snapshot transfer. A larger state takes longer to transfer.
     pub(crate) fn lower(&self, cfg: &mut Settings) {
         let part = |of: u64| usize::try_from(self.memory_bytes / of).unwrap_or(usize::MAX);
         // Always leave space for a few entries of the maximum size.
@@ -82,7 +82,7 @@ impl Bounds {
 /// A source of a memory limit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum MemoryBound {
-    /// The directory of a cgroup.
+    /// The directory of a version 2 cgroup.
     V2(PathBuf),
     V1(PathBuf),
     Machine(PathBuf),
@@ -109,7 +109,7 @@ impl MemoryBound {
             }
             MemoryBound::V1(dir) => {
                 let stat = read_to_string(dir.join("memory.stat")).unwrap_or_default();
-                // This includes the limits of ancestor cgroups that are not visible inside a container.
+                // This field also reflects the limits of ancestor cgroups that are not visible inside a container.
                 let above = field(&stat, "hierarchical_memory_limit");
                 let limit = number(dir.join("memory.limit_in_bytes"))?.min(if above == 0 { u64::MAX } else { above });
                 let cache = field(&stat, "total_active_file") + field(&stat, "total_inactive_file");
@@ -179,13 +179,13 @@ pub struct Memory {
     allowed: AtomicU64,
     is_low: AtomicBool,
     sampled_us: AtomicU64,
-    /// Permits, in KiB, for large commands in flight. The total, `large_kib`, is fixed at startup.
+    /// The permits for large commands in flight, one permit per KiB. The total, `large_kib`, is fixed at startup.
     large: Semaphore,
     large_kib: u32,
     budgets: Arc<ClientBudgets>,
 }
 
-/// Smaller commands need no permit, because their number is limited.
+/// Commands below this size need no memory permit, because the number of commands in flight is limited.
 const LARGE_BYTES_MIN: u64 = 64 << 10;
 
 impl Memory {
@@ -306,16 +306,16 @@ impl Memory {
     }
 }
 
-/// Whether memory is low. Once it is low, 1.5 times the reserve must be free before the state clears, so that it does not change with
-/// every put.
+/// Whether memory is low. After memory has become low, it counts as low until 1.5 times the reserve is free. This keeps the result from
+/// changing with every put.
 fn is_low(was_low: bool, used: u64, allowed: u64, limit: u64) -> bool {
     let reserve = (limit / RESERVE_PART).min(RESERVE_BYTES_MAX);
     let wanted = if was_low { reserve + reserve / 2 } else { reserve };
     used.saturating_add(wanted) > allowed
 }
 
-/// Returns a function that checks two conditions: memory is low, and freeing the given number of bytes would significantly relieve the
-/// shortage.
+/// Returns a function that takes a number of bytes that could be freed. The function returns true if memory is low and freeing those
+/// bytes would significantly relieve the shortage.
 pub(crate) fn shortage_probe() -> impl Fn(u64) -> bool + Sync {
     let memory = Memory::open_at(Path::new("/"), Path::new("/"), 0);
     move |freeable_bytes| {

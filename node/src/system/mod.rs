@@ -1,4 +1,4 @@
-//! The operating system: clock, threads, tasks, log files, and memory and file descriptor limits.
+//! Interfaces to the operating system: the clock, threads, tasks, log files, and the limits on memory and file descriptors.
 
 pub(crate) mod clock;
 pub(crate) mod connections;

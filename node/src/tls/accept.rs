@@ -22,17 +22,17 @@ const HANDSHAKES_MAX: usize = 256;
 /// Maximum number of established connections that are queued for the server.
 const READY_MAX: usize = 16;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// A connection over the limit must send its first bytes within this time to be recognized as a health probe.
+/// A connection that exceeds the connection limit must send its first bytes within this time to be recognized as a health probe.
 const PROBE_FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Connections accepted beyond the connection limit, in case they are health probes.
+/// The maximum number of connections that are accepted beyond the connection limit, because they may be health probes.
 const EXCESS_CONNECTIONS_MAX: usize = 8;
 /// The polling interval while a connection has sent too few bytes to detect its protocol.
 const TRICKLE_PAUSE: Duration = Duration::from_millis(10);
 /// The number of bytes needed to distinguish TLS from other protocols.
 const DETECTION_BYTES: usize = 3;
 
-/// Whether the bytes start a TLS handshake record with version 3.x. No HTTP request starts this way. Neither does a plain peer
-/// connection, which starts with the length of a hello frame, and that length is below 64 KiB.
+/// Whether the bytes start a TLS handshake record with version 3.x. No HTTP request starts with these bytes. A plain peer connection
+/// cannot start with them either, because it starts with the length of a hello frame, which is below 64 KiB.
 fn is_tls(first: [u8; DETECTION_BYTES]) -> bool {
     first[0] == 0x16 && first[1] == 0x03 && (1..=4).contains(&first[2])
 }
@@ -85,13 +85,13 @@ fn explain_error(error: io::Error) -> anyhow::Error {
             PeerIncompatible::SupportedVersionsExtensionRequired | PeerIncompatible::Tls12NotOfferedOrEnabled,
         )) => {
             anyhow::anyhow!(
-                "the caller does not support TLS 1.3: enable it there, or allow 1.2 for clients with --tls-min-version=TLS1.2"
+                "the caller does not support TLS 1.3: enable TLS 1.3 on the caller, or allow 1.2 for clients with --tls-min-version=TLS1.2"
             )
         }
         Some(rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext { time, not_before })) => {
             let seconds = not_before.as_secs().saturating_sub(time.as_secs());
             anyhow::anyhow!(
-                "the caller's certificate is not valid for another {seconds} s: check the clocks of both machines"
+                "the caller's certificate becomes valid only in {seconds} s: check the clocks of both machines"
             )
         }
         Some(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { time, not_after })) => {
@@ -124,7 +124,8 @@ pub(crate) fn is_silence(error: &anyhow::Error) -> bool {
     matches!(kind, Some(io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::NotConnected))
 }
 
-/// Whether the connection uses plain HTTP/1, as health probes do. Also true if it is closed, which the next read detects.
+/// Whether the connection uses plain HTTP/1, as health probes do. Also returns true for a closed connection, because the next read
+/// detects that case.
 async fn is_probe(stream: &TcpStream) -> bool {
     let mut first = [0; DETECTION_BYTES];
     while let Ok(seen) = stream.peek(&mut first).await {
@@ -213,7 +214,8 @@ pub(crate) fn incoming(
                 {
                     return slots.refuse(group.role.name());
                 }
-                // Connections waiting at the gate may use only half of the handshake permits, leaving the rest for probes.
+                // Connections that wait for the member to become ready may use only half of the handshake permits. The rest are left
+                // for health probes.
                 if has_capacity {
                     accept_gate.wait(&stream).await;
                 }
@@ -265,7 +267,7 @@ mod tests {
             (&[0x16, 3, 1, 2, 0, 1][..], true),
             (b"PRI * HTTP/2.0", false),
             (b"GET / HTTP/1.1", false),
-            // The length prefixes of peer hello frames of 278 and 790 bytes.
+            // The next two cases resemble TLS, but are the length prefixes of peer hello frames of 278 and 790 bytes.
             (&[0x16, 1, 0, 0], false),
             (&[0x16, 3, 0, 0], false),
         ] {

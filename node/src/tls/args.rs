@@ -73,15 +73,16 @@ pub struct TlsArgs {
     /// Certificate authorities of the operator
     #[arg(long)]
     pub admin_trusted_ca_file: Option<PathBuf>,
-    /// Common names that are accepted on the admin port, instead of certificates with the URI quorate://CLUSTER/admin
+    /// Common names of certificates that are accepted on the admin port. Without this flag, a certificate must have the URI
+    /// quorate://CLUSTER/admin
     #[arg(long, value_delimiter = ',')]
     pub admin_cert_allowed_cn: Vec<String>,
     /// Certificate revocation lists for the admin port
     #[arg(long)]
     pub admin_crl_file: Option<PathBuf>,
-    /// Accept only certificates with a URI for this cluster: quorate://NAME/client on the client port, quorate://NAME/peer on the peer
-    /// port, quorate://NAME/admin on the admin port. Without this flag, the name in the URI does not matter, and a certificate without
-    /// such a URI is accepted on the client and peer ports
+    /// Accept only certificates that have a URI with this cluster name: quorate://NAME/client on the client port, quorate://NAME/peer
+    /// on the peer port, and quorate://NAME/admin on the admin port. Without this flag, any cluster name is accepted, and the client
+    /// and peer ports also accept certificates that have no such URI
     #[arg(long, value_name = "NAME")]
     pub tls_cluster: Option<String>,
     /// Whether clients use TLS. `preferred` accepts both TLS and plain text on one port [default: by the scheme of each URL]

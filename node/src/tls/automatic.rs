@@ -20,7 +20,8 @@ use super::{Facts, unix_seconds};
 
 const RENEW_BEFORE: Duration = Duration::days(30);
 
-/// Returns the certificate in `dir`. Issues a new certificate if it is missing, expires soon, or lacks a host of `urls`.
+/// Returns the certificate in `dir`. Issues a new certificate if the existing certificate is missing, expires soon, or does not cover
+/// every host in `urls`.
 pub(super) fn provide(dir: &Path, prefix: &'static str, urls: &[&String], years: u16) -> Result<Paths> {
     let paths = Paths { prefix, cert: dir.join("cert.pem"), key: dir.join("key.pem"), trusted: None };
     let host = |url: &&String| match url.parse::<http::Uri>() {

@@ -19,7 +19,7 @@ use super::automatic::UnverifiedPeers;
 use super::protocols::TlsProtocols;
 use super::roles::{Called, Callers, Facts, Role, Rule};
 
-/// The paths of one listener group's certificate, key and CA files.
+/// The paths of the certificate, key and CA files for the client, peer or admin listeners.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Paths {
     /// The prefix of the flags that set these paths, such as `peer-`.
@@ -31,13 +31,14 @@ pub struct Paths {
 }
 
 impl Paths {
-    /// A flag and its value, for error messages.
+    /// Formats a flag and its value for error messages.
     fn named(&self, flag: &str, path: &Path) -> String {
         format!("--{}{flag} {}", self.prefix, path.display())
     }
 }
 
-/// The contents of the files at one point in time. Does not implement `Debug`, because it includes the private key.
+/// The contents of the certificate, key and CA files at one point in time. This type does not implement `Debug`, because it includes
+/// the private key.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Content {
     cert: Vec<u8>,
@@ -76,7 +77,7 @@ pub(super) struct Loaded {
     /// Identifies callers by their certificates. Present if there are trusted CAs.
     pub callers: Option<Arc<Callers>>,
     pub facts: Facts,
-    /// The hexadecimal SHA-256 fingerprints of the leaf certificate and, in the next field, of the trusted CAs.
+    /// The hexadecimal SHA-256 fingerprint of the leaf certificate. `trust_sha256` is the corresponding fingerprint of the trusted CAs.
     pub leaf_sha256: String,
     pub trust_sha256: String,
 }
@@ -125,12 +126,12 @@ pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, protocols: &Tl
     }
     .with_single_cert(chain.clone(), key.clone_key())
     .with_context(pair)?;
-    // Disable resumption: a resumed session would stay valid after its CA is removed.
+    // Disable TLS session resumption, because a resumed session would stay valid after its CA is removed.
     server.send_tls13_tickets = 0;
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.alpn_protocols = protocols.alpn.iter().map(|protocol| protocol.to_vec()).collect();
     let client = match roots.is_empty() {
-        // Only --peer-auto-tls configures the peer port without CAs.
+        // The peer port has no CAs only with --peer-auto-tls. In that mode, the certificates of peers are not verified.
         true if rule.role == Role::Peer => {
             let peers = UnverifiedPeers(provider.signature_verification_algorithms);
             Some(Arc::new(dialling(peers, protocols, chain.clone(), key).with_context(pair)?))

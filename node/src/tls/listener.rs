@@ -17,7 +17,7 @@ pub enum Listener {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ClientAddress {
     Tcp(SocketAddr),
-    /// The client of a Unix socket has no address, but the kernel reports its user and process.
+    /// The client of a Unix socket has no address, but the kernel reports the client's user and process.
     Unix {
         uid: u32,
         pid: i32,
@@ -25,7 +25,7 @@ pub(crate) enum ClientAddress {
 }
 
 impl Listener {
-    /// Accepts a connection. A TCP connection gets keepalive probes after `keepalive` without traffic.
+    /// Accepts a connection. A TCP connection sends keepalive probes after it has been idle for the duration `keepalive`.
     pub(super) async fn accept(&self, keepalive: Duration) -> io::Result<(TcpStream, ClientAddress)> {
         match self {
             Listener::Tcp(listener) => {

@@ -1,8 +1,8 @@
 //! TLS for all listeners: which callers are accepted, with which protocol versions, and certificate reloading.
 //!
-//! A [`ListenerGroup`] is a group of listeners that share a certificate and an access rule: client (including metrics), peer or
-//! admin. Its files are polled, so certificates can be rotated without a restart. Invalid or mismatched files, as seen
-//! during a partial update, are ignored. Key material must never appear in logs or errors.
+//! A [`ListenerGroup`] is a group of listeners that share a certificate and an access rule. There are three groups: client (including
+//! metrics), peer and admin. Each group polls its files, so certificates can be rotated without a restart. Invalid or mismatched files,
+//! which can appear during a partial update, are ignored. Key material must never appear in logs or errors.
 
 mod accept;
 mod args;
@@ -78,7 +78,7 @@ impl Mode {
 /// A group of listeners that share one certificate and one access rule.
 pub struct ListenerGroup {
     pub role: Role,
-    /// The mode for connecting to other members, which is also reported to the operator.
+    /// The TLS mode for outgoing connections to other members. It is also reported to the operator.
     pub mode: Mode,
     source: Option<CertificateFiles>,
     loaded: ArcSwapOption<Loaded>,
@@ -100,7 +100,8 @@ struct CertificateFiles {
 
 #[derive(Default)]
 struct Seen {
-    /// Digests of the files in use and of the last invalid files, so that each change is logged once.
+    /// `used` is the digest of the files in use, and `unusable` is the digest of the last invalid files. They ensure that each change
+    /// is logged only once.
     used: Option<[u8; 32]>,
     unusable: Option<[u8; 32]>,
     is_unreadable: bool,
@@ -138,7 +139,7 @@ impl ListenerGroup {
         }
     }
 
-    /// Loads the files. Unlike on a reload, invalid files are an error.
+    /// Loads the certificate files for the first time. Invalid files are an error here, whereas a reload ignores them.
     fn open(rule: Rule, mode: Mode, paths: Paths, protocols: TlsProtocols) -> Result<ListenerGroup> {
         let content = Content::read(&paths)?;
         let loaded = files::load(&content, &paths, &rule, &protocols)?;
@@ -270,12 +271,13 @@ impl ListenerGroup {
         }
     }
 
-    /// Returns the caller's rights. The handshake has already verified the certificate, but does not record whether it
-    /// belongs to a client or to a transaction participant, which has fewer rights.
+    /// Returns the caller's rights. The handshake has already verified the certificate, but has not recorded whether the caller is a
+    /// client or a member of another cluster that takes part in transactions. Such a member has fewer rights.
     fn caller(&self, stream: &Stream) -> Result<CallRights> {
         let Stream::Tls(stream) = stream else { return Ok(CallRights::All) };
         let Some(callers) = self.loaded()?.callers.clone() else { return Ok(CallRights::All) };
-        // Check even if no participant is configured now: one may have been removed during the handshake.
+        // Skip the check only on ports that never accept transaction participants. An empty list of participants is not enough, because
+        // the caller's cluster may have been removed from the list during the handshake.
         if callers.rule.participants.is_none() {
             return Ok(CallRights::All);
         }
@@ -283,7 +285,7 @@ impl ListenerGroup {
         Ok(callers.caller(leaf, chain, UnixTime::now())?)
     }
 
-    /// Whether a TLS connection needs a trusted certificate.
+    /// Whether a caller that uses TLS must present a trusted certificate.
     pub(crate) fn verifies_callers(&self) -> bool {
         self.loaded().is_ok_and(|loaded| loaded.callers.is_some())
     }

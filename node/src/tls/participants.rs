@@ -1,7 +1,7 @@
 //! CAs and permissions of transaction participants in other clusters.
 //!
-//! A participant's CAs authenticate only members of that cluster, and such members may call only the `Participant` service. These CAs
-//! must never be consulted on the peer or admin port.
+//! The CAs of a participant cluster authenticate only the members of that cluster, and those members may call only the `Participant`
+//! service. These CAs must never be consulted on the peer or admin port.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,7 +24,7 @@ use super::protocols::TlsProtocols;
 use super::roles::{Called, Role, Rule};
 use super::{ListenerGroup, Stream};
 
-/// Maximum CAs per cluster. More than one allows for rotation.
+/// The maximum number of CAs per participant cluster. Several CAs are allowed so that a CA can be rotated.
 const CAS_MAX: usize = 8;
 const CLUSTER_BYTES_MAX: usize = 253;
 /// The only service that a member of another cluster may call.
@@ -34,10 +34,10 @@ const SERVICE: &str = "/quorate.v1.Participant/";
 #[derive(Clone, Debug)]
 pub(crate) enum CallRights {
     All,
-    /// Like `All`, with the common name of a verified certificate.
+    /// A caller with the same rights as `All`, identified by the common name of its verified certificate.
     Named(Bytes),
-    /// A member of another cluster, with that cluster's participant name. Its rights end when the participant is removed from the
-    /// settings.
+    /// A member of another cluster, identified by that cluster's participant name. The caller loses its rights when the participant is
+    /// removed from the settings.
     Participant(Weak<str>),
 }
 
@@ -52,11 +52,12 @@ impl CallRights {
 
 /// Another cluster, as the setting `participant-tls/NAME` describes it.
 struct Participant {
-    /// The role that its members' certificates must have.
+    /// The role that the certificates of the other cluster's members must have.
     members: Rule,
     callers: ClientVerifier,
     called: Arc<Called>,
-    /// The participant's name. Connections hold weak references to it, so they survive a CA rotation but not a removal.
+    /// The participant's name. Each connection holds a weak reference to this value. A connection therefore keeps its rights when the
+    /// participant's CAs are rotated, and loses them when the participant is removed.
     stands: Arc<str>,
 }
 
@@ -118,7 +119,8 @@ impl fmt::Debug for Participants {
 }
 
 impl Participants {
-    /// Applies the current settings. A value that cannot be parsed, presumably from a newer release, grants no access.
+    /// Applies the current settings. A value that cannot be parsed grants no access. Such a value was presumably written by a newer
+    /// release.
     pub fn set<'a>(&self, settings: impl Iterator<Item = (&'a str, &'a str)>) {
         let texts: BTreeMap<String, String> = settings.map(|(name, text)| (name.to_owned(), text.to_owned())).collect();
         let known = self.0.load();

@@ -35,7 +35,7 @@ pub(super) struct TlsProtocols {
 }
 
 impl TlsProtocols {
-    /// TLS 1.3 only, for connections between Quorate's own programs.
+    /// Returns settings that allow only TLS 1.3, for connections between Quorate's own programs.
     pub(super) fn newest(is_http: bool) -> TlsProtocols {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         TlsProtocols { alpn: if is_http { HTTP } else { &[] }, versions: &NEWEST, provider }
@@ -49,7 +49,8 @@ impl TlsProtocols {
         let asked = &args.cipher_suites;
         let has_suites = asked.is_empty() || asked.iter().any(|asked| known.contains(asked));
         let newest = args.tls_max_version.unwrap_or(Version::Tls13);
-        // Many clients support only TLS 1.2, so allow it by default unless --cipher-suites has no suite for it.
+        // Allow TLS 1.2 by default, because many clients support no later version. The exception is a --cipher-suites list that has no
+        // suite for TLS 1.2.
         let oldest = args.tls_min_version.unwrap_or(if has_suites { Version::Tls12 } else { newest });
         let versions: TlsVersions = match (oldest, newest) {
             (Version::Tls13, Version::Tls13) => &NEWEST,

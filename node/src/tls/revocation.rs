@@ -27,7 +27,7 @@ pub(super) struct RevocationList {
     revoked: ArcSwap<BTreeSet<CertificateId>>,
     /// A counter that is incremented after each change of `revoked`.
     generation: AtomicU64,
-    /// The content at the last poll, or `None` if the file was unreadable. Each change is reported once.
+    /// The file's content at the last poll, or `None` if the file was unreadable. It is kept so that each change is reported only once.
     last_content: Mutex<Option<Vec<u8>>>,
 }
 
@@ -66,7 +66,7 @@ fn parse(content: &[u8]) -> Result<BTreeSet<CertificateId>> {
     let blocks: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&normalize_pem(content)).collect();
     let from_pem: Vec<u8> = blocks.context(INVALID)?.iter().flat_map(|block| block.iter().copied()).collect();
     let mut rest = if from_pem.is_empty() { content } else { &from_pem[..] };
-    // An empty file is most likely being rewritten, and must not lift the revocations.
+    // Reject an empty file. It is most likely being rewritten, and must not make revoked certificates valid again.
     ensure!(!rest.is_empty(), INVALID);
     let mut revoked = BTreeSet::new();
     while !rest.is_empty() {

@@ -1,7 +1,7 @@
 //! Certificate roles, and the rules for which certificates a port accepts.
 //!
-//! A role is a URI subject alternative name: `quorate://CLUSTER/peer`, `…/client`, `…/admin` or `…/server`. A role
-//! check is meaningful only after the chain, validity period and key usage have been verified.
+//! A certificate's role is a URI in its subject alternative names: `quorate://CLUSTER/peer`, `…/client`, `…/admin` or `…/server`.
+//! Checking the role is meaningful only after the chain, validity period and key usage have been verified.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -19,11 +19,11 @@ use super::participants::{CallRights, Participants};
 /// The role of a certificate, which determines what its owner may do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// Acts as a member, on the peer port.
+    /// Allows the owner to act as a member on the peer port.
     Peer,
-    /// Reads and writes, on the client port.
+    /// Allows the owner to read and write keys on the client port.
     Client,
-    /// Changes the membership, on the admin port.
+    /// Allows the owner to change the membership on the admin port.
     Admin,
     /// Identifies a member to clients. Grants no access to any port.
     Server,
@@ -89,9 +89,9 @@ impl Facts {
 #[derive(Clone, Debug)]
 pub struct Rule {
     pub role: Role,
-    /// The cluster that the role must name. If set, a certificate without a role is rejected.
+    /// The cluster name that the certificate's role URI must contain. If it is set, a certificate without a role URI is rejected.
     pub cluster: Option<String>,
-    /// Common names allowed; empty allows all.
+    /// The common names that are accepted. An empty list accepts every name.
     pub common_names: Vec<String>,
     /// Participant clusters whose members the port also accepts.
     pub(crate) participants: Option<Arc<Participants>>,
@@ -107,7 +107,8 @@ impl Rule {
             return Err(Wrong::CommonName { found: facts.common_name.clone() });
         }
         if facts.roles.is_empty() {
-            // A trusted CA alone never grants admin access: that also needs a role or an allowed common name.
+            // A signature from a trusted CA is never enough for admin access. The certificate must also have the admin role or an
+            // allowed common name.
             let needs_role = self.cluster.is_some() || (self.role == Role::Admin && self.common_names.is_empty());
             return if needs_role { Err(Wrong::NoRole { wanted: self.wanted() }) } else { Ok(()) };
         }
@@ -129,7 +130,8 @@ impl Rule {
     }
 }
 
-/// The signature methods, which both verifiers delegate to their `chain` field.
+/// Generates the signature methods of the client and server certificate verifiers. The methods delegate to the verifier's `chain`
+/// field.
 macro_rules! signatures_by_the_chain {
     () => {
         fn verify_tls12_signature(

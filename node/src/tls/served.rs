@@ -33,13 +33,13 @@ impl ConnectionOrigin {
         Arc::new(ConnectionOrigin { address, certificate, address_text: OnceLock::new(), idle_exemptions: 0.into() })
     }
 
-    /// The address as every audit record of the connection shows it.
+    /// The client's address, formatted as it appears in every audit record of the connection.
     pub(crate) fn address_text(&self) -> &str {
         self.address_text.get_or_init(|| self.address.to_string())
     }
 
-    /// Suspends the connection's idle timeout until the result is dropped. HTTP/1 has no pings, so a client that waits for a lock or for
-    /// watch events sends nothing. TCP keepalive still detects a dead client.
+    /// Suspends the connection's idle timeout until the returned guard is dropped. This is needed because HTTP/1 has no pings, so a
+    /// client that waits for a lock or for watch events sends nothing. TCP keepalive still detects a dead client.
     pub(crate) fn exempt_from_idle_timeout(self: &Arc<Self>) -> IdleExemption {
         self.idle_exemptions.fetch_add(1, Ordering::Relaxed);
         IdleExemption(self.clone())

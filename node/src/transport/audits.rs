@@ -1,4 +1,5 @@
-//! The auditor's requests to other members. They occur only every few seconds, so each uses a new connection.
+//! Requests that the leader's consistency auditor sends to other members. They occur only every few seconds, so each request uses a new
+//! connection.
 
 use std::sync::Arc;
 

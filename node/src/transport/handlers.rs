@@ -14,7 +14,7 @@ use super::frame::{AuditAnswer, AuditQuestion, LeaseAnswer, LeaseQuestion};
 #[derive(Debug, Default)]
 pub(crate) struct PeerHandlers {
     pub leases: PeerHandler<LeaseQuestion, LeaseAnswer>,
-    /// Returns `None` if this member has lost its registers.
+    /// Answers a register request. The handler returns `None` if this member has lost its registers.
     pub registers: PeerHandler<Asked, Option<Reply>>,
     pub audits: PeerHandler<AuditQuestion, AuditAnswer>,
     pub holds: PeerHandler<HoldUpdate, ()>,

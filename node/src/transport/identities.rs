@@ -1,11 +1,11 @@
 //! This member's durable record of the other members' data directories.
 //!
-//! [`quorate_member::check_identity`] implements the rule. An outdated copy of a data directory is refused. If a member has two
-//! directories, both processes must halt permanently, because it is unknown which directory has the member's votes and
-//! acknowledgements.
+//! [`quorate_member::check_identity`] decides whether a peer's data directory is accepted. A peer that runs on an outdated copy of its
+//! data directory is refused. If a member runs on two directories, both processes must halt permanently, because it is unknown which
+//! directory has the member's votes and acknowledgements.
 //!
-//! A member sends its record to each peer that connects to it. A new member therefore knows the other members' earlier process starts
-//! before it answers its first heartbeat, and so before it can be promoted.
+//! A member sends the process starts that it has recorded to each peer that connects to it. A new member therefore knows the other
+//! members' earlier starts before it answers its first heartbeat, which is before it can be promoted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -44,16 +44,16 @@ pub struct KnownStart {
     pub is_halted: bool,
 }
 
-/// The file has one line per member: its ID, generation and nonce in hexadecimal, and `halted` if it has two data directories.
-/// The last line is a checksum of the others.
+/// The durable record of the peers' data directories. Its file has one line per member, with the member's ID, generation and nonce in
+/// hexadecimal. The line ends with `halted` if the member has two data directories. The last line is a checksum of the other lines.
 #[derive(Debug)]
 pub(crate) struct Identities {
     file: PathBuf,
-    /// Read for every incoming frame, so it must not be locked during a disk write.
+    /// The current record of the peers. It is read for every incoming frame, so it must not be locked during a disk write.
     seen: ArcSwap<PeersSeen>,
-    /// Held while a change is made durable.
+    /// A lock that is held while a change of the record is written to disk.
     noting: Mutex<()>,
-    /// The nonces of this member's own earlier starts, by generation.
+    /// The nonces of this member's own earlier process starts, by generation number.
     own_starts: BTreeMap<u64, u64>,
 }
 
@@ -61,12 +61,13 @@ pub(crate) struct Identities {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 struct PeersSeen {
     boots: BTreeMap<MemberId, Boot>,
-    /// Members with two data directories.
+    /// The members that were seen with two data directories and must therefore halt.
     halted: BTreeSet<MemberId>,
-    /// The list of earlier process starts that each member presented together with its entry in `boots`.
+    /// For each member, the list of earlier process starts that it presented when its current start in `boots` was recorded.
     lineages: BTreeMap<MemberId, Arc<Lineage>>,
-    /// Process starts of a member that other peers have reported. The member's next hello must be consistent with them. They do not
-    /// replace the member's entry in `boots`, because the reporting peer may have admitted a copy of the member's data directory.
+    /// The process starts of a member that other peers have reported. The member's next hello must be consistent with these starts.
+    /// They do not replace the member's entry in `boots`, because the reporting peer may have admitted a copy of the member's data
+    /// directory.
     reported: BTreeSet<(MemberId, Boot)>,
 }
 
@@ -130,14 +131,15 @@ impl Identities {
         seen.boots.iter().map(known).collect()
     }
 
-    /// Whether a connection that was admitted at `generation` must now be closed.
+    /// Whether a connection must now be closed. `generation` identifies the peer's process start at which the connection was admitted.
     pub(crate) fn is_revoked(&self, member: MemberId, generation: u64) -> bool {
         let seen = self.seen.load();
         seen.halted.contains(&member) || seen.starts_of(member).any(|boot| boot.generation > generation)
     }
 
-    /// Returns this peer's recorded process start if it must be verified with an extra request. That is the case if the list of earlier
-    /// starts in the hello is too short to include it, and the peer supports the request.
+    /// Returns the process start that is recorded for this peer, if an extra request is needed to verify it. The request is needed if
+    /// the list of earlier starts in the hello does not reach back to the recorded start. Returns `None` if the peer does not support
+    /// the request.
     pub(crate) fn start_to_verify(&self, hello: &Hello) -> Option<Boot> {
         let known = self.seen.load().boots.get(&hello.member).copied();
         known.filter(|known| hello.version >= ClusterVersion::V0_4 && is_beyond_lineage(*known, &hello.before))
@@ -176,7 +178,8 @@ impl Identities {
         checked
     }
 
-    /// Merges a peer's record into this member's record. May block on the disk, but only if the record changes.
+    /// Merges the process starts that a peer has recorded into this member's record. May block on the disk, but only if the record
+    /// changes.
     pub(crate) fn merge(&self, starts: &[KnownStart]) -> Result<(), String> {
         let merged = |seen: &PeersSeen| {
             let mut next = seen.clone();
@@ -193,8 +196,8 @@ impl Identities {
         self.replace(seen, next)
     }
 
-    /// Writes `next` to disk and makes it the current record. The caller must hold `noting`. If the write fails, `seen` stays in
-    /// effect, so that the next attempt writes again.
+    /// Writes `next` to disk and makes it the current record. The caller must hold the lock `noting`. If the write fails, the previous
+    /// record `seen` stays in effect, so that the next attempt repeats the write.
     fn replace(&self, seen: Arc<PeersSeen>, next: PeersSeen) -> Result<(), String> {
         let is_stored = next.boots == seen.boots && next.halted == seen.halted;
         if !is_stored && let Err(error) = durable_file::write_durably(&self.file, print(&next).as_bytes()) {
@@ -206,7 +209,8 @@ impl Identities {
     }
 }
 
-/// For fuzzing: parses the text as it is and with a corrected checksum, and checks that the result survives a round trip.
+/// A fuzzing entry point. It parses the text twice, first unchanged and then with a corrected checksum, and checks that the result
+/// survives a round trip.
 #[doc(hidden)]
 pub(crate) fn reread_identities(text: &str) {
     let _ = parse(text);
@@ -349,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_running_from_two_copies_of_its_data_directory_is_halted_permanently_on_both() {
+    fn both_processes_halt_permanently_if_a_member_runs_on_two_copies_of_its_data_directory() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("peers");
         let first = Identities::open(file.clone()).expect("nothing there yet");

@@ -55,11 +55,11 @@ pub(super) async fn connect(urls: &[String], peer_tls: &ListenerGroup, hello: &H
     connect_as(urls, peer_tls, Dialer { hello, local: None }).await
 }
 
-/// This side of a handshake.
+/// The connecting side of a handshake.
 #[derive(Clone, Copy)]
 struct Dialer<'a> {
     hello: &'a Hello,
-    /// Present on control and bulk connections, whose handshake can include [`IdentityMessage`]s.
+    /// The transport's shared state. It is set only for control and bulk connections, whose handshake can include [`IdentityMessage`]s.
     local: Option<&'a Arc<Local>>,
 }
 
@@ -78,15 +78,15 @@ async fn connect_as(urls: &[String], peer_tls: &ListenerGroup, caller: Dialer<'_
     Err(last)
 }
 
-/// Resolves the name on every call, because a restarted pod has a new address.
+/// Resolves the host name of a URL. The result is not cached, because a restarted pod has a new address.
 pub(crate) async fn addresses(url: &str) -> Result<Vec<SocketAddr>> {
     let found = tokio::time::timeout(CONNECT_TIMEOUT, lookup_host(host_and_port(url)?)).await;
     let found = found.with_context(|| format!("no address within {} s", CONNECT_TIMEOUT.as_secs()))??;
     Ok(found.collect())
 }
 
-/// Tries each address of a URL. A DNS name that covers all members also resolves to this member, which may accept the connection but
-/// not respond yet. That must not prevent the other addresses from being tried.
+/// Tries each address of a URL in turn, with a separate timeout for each. A DNS name that covers all members also resolves to this
+/// member, which may accept the connection but not respond yet. Such an address must not prevent the other addresses from being tried.
 async fn connect_any(
     url: &str,
     addresses: Vec<SocketAddr>,
@@ -120,7 +120,7 @@ struct RefusedByPeer(Refused);
 
 async fn dial(url: &str, address: SocketAddr, peer_tls: &ListenerGroup, caller: Dialer<'_>) -> Result<Stream> {
     match introduced(url, address, peer_tls, peer_tls.mode, caller).await {
-        // A peer without TLS closes the connection instead of answering the ClientHello.
+        // Fall back to plain text. A peer without TLS closes the connection instead of answering the ClientHello.
         Err(error) if peer_tls.mode == Mode::Preferred && is_no_tls(&error) => {
             introduced(url, address, peer_tls, Mode::Disabled, caller).await
         }
@@ -200,9 +200,9 @@ pub(super) async fn keep(
         };
         match connected {
             Ok(stream) => {
-                // This is etcd's wording, because third-party start scripts wait for it.
+                // Keep etcd's wording for this message, because third-party start scripts wait for it.
                 tracing::info!(%to, ?purpose, "established TCP streaming connection with remote peer");
-                // The driver may have queued frames for the previous connection after it ended.
+                // Discard any frames that the driver queued for the previous connection after that connection had ended.
                 discard(&line, &mut queued);
                 (pause, last_logged) = (BACKOFF.0, String::new());
                 let socket = Arc::new(SharedSocket::new(stream));
@@ -238,7 +238,7 @@ pub(super) async fn keep(
     }
 }
 
-/// Drops the data that was queued for a closed connection. It is stale, and may start in the middle of a frame.
+/// Drops the data that was queued for a closed connection. That data is stale, and may start in the middle of a frame.
 fn discard(line: &ConnectionLine, queued: &mut mpsc::UnboundedReceiver<Queued>) {
     while let Ok(stale) = queued.try_recv() {
         line.queued_bytes.fetch_sub(stale.size_bytes(), Ordering::Release);
@@ -278,7 +278,7 @@ async fn carry(
                     return error.into();
                 }
             }
-            // The peer never sends on this connection, so this read returns only when it closes.
+            // The peer never sends on this connection, so this read returns only when the connection closes.
             read = reader.read(&mut nothing) => match read {
                 Ok(0) => return anyhow::anyhow!("closed by the peer"),
                 Ok(_) => return anyhow::anyhow!("the peer sent unexpected data"),

@@ -22,7 +22,7 @@ use crate::system::connections::ConnectionSlots;
 use crate::system::tasks;
 use crate::tls::{Stream, is_silence};
 
-/// The time for a caller to send its hello.
+/// The time within which a caller must send its hello frame.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// The member stops reading from a connection while this many KiB of its input are waiting for the driver.
@@ -70,7 +70,8 @@ async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>) 
     let Frame::Hello(mut hello) = first else { bail!("the first frame is not a hello") };
     let is_link = matches!(hello.purpose, ConnectionPurpose::Control | ConnectionPurpose::Bulk);
     if let Some(recorded) = local.identities.start_to_verify(&hello).filter(|_| is_link) {
-        // The process start that the caller reports replaces the oldest start in its list, so that the recent starts are still checked.
+        // Ask the caller about the process start that is recorded here, and add the answer to the caller's list of earlier starts. The
+        // answer replaces the oldest start in the list, so that the recent starts are still checked.
         let reported = ask_for_start(&mut stream, recorded).await?;
         hello.before = Lineage::of(hello.before.boots().take(LINEAGE_MAX - 1).chain([reported]));
     }
@@ -117,8 +118,8 @@ async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>) 
     }
 }
 
-/// Asks the caller for the nonce of its process start at the recorded generation. A missing record of that start is not a reason to
-/// refuse the caller.
+/// Asks the caller for the nonce of its process start at the recorded generation. The caller is not refused if it has no record of that
+/// start.
 async fn ask_for_start(stream: &mut Stream, recorded: Boot) -> Result<Boot> {
     write_frame(stream, &Frame::Identity(IdentityMessage::NonceRequest { generation: recorded.generation })).await?;
     let response = tokio::time::timeout(HELLO_TIMEOUT, read_frame(stream)).await.context("no nonce in time")??;
@@ -133,8 +134,8 @@ async fn share_known_starts(stream: &mut Stream, local: &Local, to: MemberId) ->
     write_frame(stream, &Frame::Identity(IdentityMessage::KnownStarts(starts))).await
 }
 
-/// Checks a peer's identity: it must have the same cluster and incarnation, and must not run on an old or duplicate copy of a data
-/// directory.
+/// Checks a peer's identity. The peer must belong to the same cluster and incarnation, and must not run on an old or duplicate copy of
+/// a data directory.
 pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
     let own = &local.hello;
     if hello.purpose == ConnectionPurpose::Members {
@@ -162,13 +163,15 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
         return Err(format!("incarnation {} is not {}", hello.incarnation, own.incarnation).into());
     }
     if hello.purpose == ConnectionPurpose::Repair {
-        // A repair connection only reads. Its caller has no generation to check, because it cannot open its own log.
+        // Skip the check of the data directory. A repair connection only reads, and its caller cannot report its process generation
+        // because it cannot open its own log.
         return Ok(());
     }
     if hello.member == own.member {
         let why =
             format!("the peer uses this member's own id {}: two processes run with the same identity", hello.member);
-        // This member may have dialed itself through another member's outdated address.
+        // Halt only if the caller is a different process. This member may have connected to itself through another member's outdated
+        // address.
         let halts = hello.boot_nonce != own.boot_nonce;
         if halts {
             local.inbox.post(DriverInput::Halt { why: why.clone() });
@@ -232,7 +235,7 @@ fn begins_with_frame(bytes: &[u8]) -> bool {
 }
 
 impl Local {
-    /// Records the URLs from a hello. They are used until a configuration has URLs for that member.
+    /// Records the peer URLs from a member's hello frame. They are used until a configuration has URLs for that member.
     fn learn_urls_if_unknown(&self, id: MemberId, urls: &[String]) {
         if id.0 != 0 && self.urls_of(id).is_empty() {
             self.learn_urls(id, urls);

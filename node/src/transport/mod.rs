@@ -1,9 +1,9 @@
 //! Messages between members over TCP, plain or TLS.
 //!
-//! Each member dials every other member twice: a control connection for small messages, so that votes and responses never queue behind
-//! entries, and a bulk connection for appends and forwarded proposals. Snapshots use their own connection. A message that cannot be
-//! sent is dropped. The Raft core is notified immediately of a dropped append, and again when the bulk connection ends, which loses the
-//! appends in flight. The core retries all other messages by itself.
+//! Each member opens two connections to every other member. The control connection carries small messages, so that votes and responses
+//! never queue behind entries. The bulk connection carries appends and forwarded proposals. Snapshots use their own connection. A
+//! message that cannot be sent is dropped. The Raft core is notified immediately of a dropped append. It is also notified when the bulk
+//! connection ends, because the appends in flight are then lost. The core retries all other messages by itself.
 //!
 //! This module must not make consensus decisions, and must not block the driver.
 
@@ -77,8 +77,8 @@ pub(crate) struct Local {
     pub hello: Hello,
     pub inbox: Inbox,
     pub snapshots: Arc<Snapshots>,
-    /// The peer URLs of each member. They come from configurations or, for a member that is in no known configuration yet, from its
-    /// hello.
+    /// The peer URLs of each member, taken from the cluster configurations. For a member that is in no known configuration yet, the
+    /// URLs come from its hello frame.
     pub addresses: Mutex<BTreeMap<MemberId, Vec<String>>>,
     /// The newest committed configuration, which is sent to joining members.
     pub members: Mutex<(ConfigId, Arc<Membership>)>,
@@ -116,7 +116,8 @@ impl Queued {
     fn size_bytes(&self) -> usize {
         match self {
             Queued::Frame(frame) => frame.size_bytes(),
-            // Count an empty remainder as one byte, because it still needs a flush, during which the driver must not write.
+            // Count an empty remainder as one byte. The task must still flush the stream, and a nonzero count keeps the driver from
+            // writing during that flush.
             Queued::Rest(rest) => rest.len().max(1),
         }
     }
@@ -132,7 +133,7 @@ pub(crate) struct ConnectionLine {
     pub traffic: Arc<PeerTraffic>,
 }
 
-/// The driver's end of one connection's queue. The connection's task has the other end, and exits when this is dropped.
+/// The driver's end of one connection's queue. The connection's task has the other end, and exits when this value is dropped.
 #[derive(Debug)]
 pub(crate) struct Queue {
     sender: mpsc::UnboundedSender<Queued>,
@@ -140,7 +141,7 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    /// Sends or queues the frames. Returns false if they were all dropped.
+    /// Sends or queues the frames. Returns false if all frames were dropped.
     fn push(&self, frames: Vec<Frame>) -> bool {
         let is_taken = self.is_taken(frames);
         if !is_taken {
@@ -149,8 +150,8 @@ impl Queue {
         is_taken
     }
 
-    /// Returns whether the frames were written or queued. Only the driver pushes, so nothing can be queued between its check of
-    /// `queued_bytes` and its write.
+    /// Returns whether the frames were written or queued. Only the driver adds frames to the queue, so nothing can be queued between
+    /// the check of `queued_bytes` and a direct write.
     fn is_taken(&self, frames: Vec<Frame>) -> bool {
         let bytes: usize = frames.iter().map(Frame::size_bytes).sum();
         let queued = self.line.queued_bytes.load(Ordering::Acquire);
@@ -166,8 +167,8 @@ impl Queue {
         }
     }
 
-    /// Writes small frames directly from the driver's thread. Waking the task would cost more than the write, and a linearizable read
-    /// waits for a round trip of such messages to each follower.
+    /// Writes small frames directly from the driver's thread, because waking the connection's task would cost more than the write. This
+    /// reduces the latency of linearizable reads, which wait for a round trip of small messages to the followers.
     fn write(&self, stream: &SharedSocket, frames: &[Frame]) -> bool {
         let bytes = frames.iter().map(|frame| FRAME_HEADER_BYTES + frame.size_bytes());
         let mut out = BytesMut::with_capacity(bytes.sum());
@@ -210,8 +211,8 @@ impl Peers {
         Peers { local, runtime, peers: BTreeMap::new() }
     }
 
-    /// Records the members' addresses and connects to each, so that an election does not wait for dialing and all members learn
-    /// each other's identities.
+    /// Records the members' addresses and connects to each member. Connecting early means that an election does not wait for new
+    /// connections, and that all members learn each other's identities.
     pub(crate) fn set_members(&mut self, config: &Membership) {
         for (id, info) in &config.members {
             self.local.learn_urls(*id, &info.peer_urls);
@@ -221,7 +222,7 @@ impl Peers {
         }
     }
 
-    /// Publishes the committed configuration to joining members.
+    /// Stores the committed configuration, which is sent to members that ask to join.
     pub(crate) fn set_committed(&self, at: ConfigId, config: Arc<Membership>) {
         *self.local.members.lock().unwrap_or_else(PoisonError::into_inner) = (at, config);
     }
@@ -300,8 +301,9 @@ impl Peers {
         }
     }
 
-    /// Streams the newest checkpoint to a peer in a separate task, and cancels any earlier transfer to it. A receiver accepts the
-    /// newest connection and drops the previous connection, so two transfers that keep reconnecting would never finish.
+    /// Streams the newest checkpoint to a peer in a separate task, and cancels any earlier transfer to that peer. A receiver drops its
+    /// previous connection when it accepts a new connection, so two concurrent transfers would keep interrupting each other and never
+    /// finish.
     pub(crate) fn send_snapshot(&mut self, to: MemberId, term: Term) {
         let local = self.local.clone();
         let sending = self.runtime.spawn(async move {
@@ -323,8 +325,8 @@ impl Peers {
 }
 
 impl Peer {
-    /// Queues forwarded writes, and returns refusals for the writes that do not fit. Writes are queued in batches, because the backlog
-    /// from an election may exceed the queue, and its first writes must still be sent.
+    /// Queues forwarded writes, and returns refusals for the writes that do not fit. The writes that accumulate during an election may
+    /// exceed the queue's capacity. They are therefore queued in batches, so that the earliest writes are still sent.
     fn push_forwards(&mut self, to: MemberId) -> Vec<MemberInput> {
         let mut refusals = Vec::new();
         let mut forwards = std::mem::take(&mut self.forwards).into_iter().map(Frame::Peer).peekable();
@@ -362,7 +364,7 @@ fn dial(local: &Arc<Local>, runtime: &tokio::runtime::Handle, to: MemberId, purp
 /// has this hash.
 pub(crate) const NO_TOKEN: u64 = 0;
 
-/// The index reported for a snapshot that could not be started.
+/// The log index that is reported for a snapshot transfer that could not be started.
 pub(crate) const NO_SNAPSHOT: Index = 0;
 
 #[cfg(test)]
@@ -407,7 +409,8 @@ mod tests {
 
     const TO: MemberId = MemberId(2);
 
-    /// Creates a member with a slow peer. Also returns the starts and ends of the peer's connections of this purpose.
+    /// Creates a member whose peer never confirms a snapshot. Also returns a channel that reports when each connection of the given
+    /// purpose to that peer starts and ends.
     async fn beside_slow_peer(
         member: &CheckpointedMember,
         purpose: ConnectionPurpose,

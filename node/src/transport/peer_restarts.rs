@@ -1,4 +1,5 @@
-//! Notifies dialers when a peer has restarted, so that they stop waiting for its old address or for their backoff and reconnect.
+//! Notifies the tasks that connect to a peer when that peer has restarted. They then reconnect at once, instead of waiting for the old
+//! address to respond or for their backoff to end.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -7,12 +8,12 @@ use quorate_raft::types::MemberId;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 
-/// Number of buffered notifications. A dialer that misses notifications reconnects immediately.
+/// The number of buffered restart notifications. A connection task that misses notifications reconnects immediately.
 const WAITING_MAX: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct PeerRestarts {
-    /// The boot nonce of each member's latest process.
+    /// For each member, the random number that identifies its latest process.
     boots: Mutex<BTreeMap<MemberId, u64>>,
     notifications: broadcast::Sender<MemberId>,
 }

@@ -22,13 +22,14 @@ pub(crate) trait Inquiry: Send + 'static {
     type Question: Send + 'static;
     type Answer: Send + 'static;
     const PURPOSE: ConnectionPurpose;
-    /// Whether a response depends on the member's disk, so that the member must prove the identity of its data directory.
+    /// Whether the responding member must prove the identity of its data directory. This is necessary if its responses depend on the
+    /// contents of its disk.
     const NEEDS_IDENTITY: bool;
     /// The maximum number of requests in flight on one connection. Further requests wait in the socket.
     const AT_ONCE: usize;
     /// The pause after a failed connection.
     const REDIAL_PAUSE: Duration;
-    /// After this time the caller retries, possibly with another member.
+    /// How long a caller waits for a response. After this time the caller retries, possibly with another member.
     const ANSWER_TIMEOUT: Duration;
     fn asked(number: u64, question: Self::Question) -> Frame;
     fn answered(number: u64, answer: Self::Answer) -> Frame;
@@ -58,7 +59,7 @@ impl<I: Inquiry> std::fmt::Debug for SentQuestion<I> {
 }
 
 impl<I: Inquiry> QuestionLink<I> {
-    /// Dials the member. The link ends with its connection.
+    /// Connects to the member. The link does not reconnect, so it becomes unusable when its connection ends.
     pub(crate) fn begin(local: Arc<Local>, to: MemberId) -> QuestionLink<I> {
         let (sender, mut questions) = mpsc::channel(I::AT_ONCE);
         tasks::spawn(async move {
@@ -75,7 +76,7 @@ impl<I: Inquiry> QuestionLink<I> {
         self.0.is_closed()
     }
 
-    /// `None` if no response arrived in time.
+    /// Sends a request and returns the response, or `None` if no response arrived in time.
     pub(crate) async fn ask(&self, question: I::Question) -> Option<I::Answer> {
         let (answer, answered) = oneshot::channel();
         let asked = async move {
@@ -85,13 +86,13 @@ impl<I: Inquiry> QuestionLink<I> {
         tokio::time::timeout(I::ANSWER_TIMEOUT, asked).await.ok().flatten()
     }
 
-    /// Queues a request without waiting for its response. It is dropped if the queue is full.
+    /// Queues a request without waiting for its response. The request is dropped if the queue is full.
     pub(crate) fn send(&self, question: I::Question) {
         let _ = self.0.try_send(SentQuestion { question, answer: oneshot::channel().0 });
     }
 }
 
-/// One link to each member, dialed on first use and again after it has ended.
+/// One connection to each member. A connection is opened on first use, and is reopened on the next use after it has closed.
 #[derive(Debug)]
 pub(crate) struct MemberLinks<I: Inquiry> {
     local: Arc<Local>,
@@ -145,7 +146,7 @@ async fn carry<I: Inquiry>(
                 bail!("it answered something else")
             };
             if let Some(waiting) = lock().remove(&number) {
-                // The caller may have given up.
+                // Ignore a send error, because the caller may have stopped waiting.
                 let _ = waiting.send(answer);
             }
         }

@@ -16,7 +16,7 @@ pub(crate) const ANSWER_BYTES_MAX: usize = 8 << 20;
 /// Timeout for one response.
 const ANSWER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// Fetches the consecutive entries that the member at `url` has from the start of `range`.
+/// Fetches consecutive log entries from the member at `url`, beginning at the start of `range`.
 pub(crate) async fn ask_entries(
     url: &str,
     peer_tls: &ListenerGroup,

@@ -36,7 +36,7 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// After this many consecutive connections without progress, the failure is reported to the Raft core.
 const STALLED_ATTEMPTS_MAX: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(100);
-/// Maximum retransmissions of one damaged chunk. More would indicate a persistent fault.
+/// The maximum number of retransmissions of one damaged chunk. Further failures would indicate a persistent fault.
 const ASKED_MAX: u32 = 3;
 
 async fn timely<T>(what: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
@@ -50,7 +50,8 @@ pub(super) async fn send(local: &Arc<Local>, to: MemberId, term: Term) -> (Index
     let hello = Hello { purpose: ConnectionPurpose::Snapshot, to, ..local.hello.clone() };
     let (mut held, mut fruitless) = (0, 0);
     loop {
-        // Use the newest checkpoint for each attempt. It often shares its first files with the previous checkpoint.
+        // Use the newest checkpoint for each attempt. Its first files are often the same as in the previous checkpoint, so the transfer
+        // can still resume.
         let Some(chain) = local.snapshots.newest() else {
             return (NO_SNAPSHOT, Err(anyhow::anyhow!("there is no checkpoint to send yet")));
         };
@@ -73,7 +74,8 @@ pub(super) async fn send(local: &Arc<Local>, to: MemberId, term: Term) -> (Index
     }
 }
 
-/// Sends over one connection. Updates `held` to the number of chunks that the peer reports, since sent chunks may have been lost.
+/// Sends the snapshot over one connection. Sets `held` to the number of chunks that the peer reports having, because some of the sent
+/// chunks may have been lost.
 async fn attempt(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     term: Term,
@@ -114,8 +116,8 @@ async fn attempt(
     }
 }
 
-/// Reads the chunks of a checkpoint chain, numbered across all of its files. It keeps the files open, so the chain may be removed
-/// meanwhile.
+/// Reads the chunks of a checkpoint, numbered across all of its files. The reader keeps the files open, so it can continue even if the
+/// checkpoint is deleted.
 #[derive(Debug)]
 struct ChainReader {
     runs: Vec<(RunFile, PathBuf, RunReader)>,
@@ -220,7 +222,7 @@ pub(super) async fn receive(
                     }
                 }
             }
-            // This end marker was in flight when a retransmission was requested.
+            // Skip an end marker that was already in flight when a retransmission was requested.
             Frame::SnapshotEnd if !incoming.is_complete() => continue,
             Frame::SnapshotEnd => break,
             other => bail!("unexpected frame {other:?} within a snapshot"),
@@ -229,7 +231,7 @@ pub(super) async fn receive(
     let chunks = incoming.have();
     let loaded = keeping_alive(stream, chunks, KEEP_ALIVE_INTERVAL, load(incoming)).await;
     let staged = loaded.inspect_err(|error| {
-        // In both cases the member exits and keeps its data.
+        // If this member cannot decode the snapshot or lacks the memory to load it, the member exits and keeps its data.
         if is_undecodable(error) {
             let what = format!("the snapshot from member {from} ({})", error.root_cause());
             inbox.post(DriverInput::TooOld { why: why_undecodable(&what) });
@@ -242,19 +244,21 @@ pub(super) async fn receive(
     write_frame(stream, &Frame::SnapshotTaken).await
 }
 
-/// Loads a complete snapshot at a low CPU priority. The thread is not pooled, because it could not raise its priority again.
+/// Loads a complete snapshot at a low CPU priority. It uses a new thread, because a thread from the pool could not raise its priority
+/// again afterwards.
 async fn load(incoming: IncomingSnapshot) -> Result<Staged> {
     let (sender, loaded) = oneshot::channel();
     std::thread::Builder::new().name("snapshot-load".to_owned()).spawn(move || {
         quorate_process::lower_thread_priority();
-        // If the receiver is gone, dropping the snapshot removes its files.
+        // If the caller has stopped waiting, the snapshot is dropped, which removes its files.
         let _ = sender.send(incoming.finish(&memory::shortage_probe()));
     })?;
     loaded.await.context("the thread that loads the snapshot failed")?
 }
 
-/// Runs `work`, which may take longer than the sender's timeout. To keep the connection alive, it repeatedly requests the chunk after
-/// the final chunk, which a sender of any release answers with another end marker. `work` completes even if the connection breaks.
+/// Runs `work`, which may take longer than the sender's timeout. To keep the connection alive, this function repeatedly requests the
+/// chunk after the final chunk. A sender of any release answers that request with another end marker. `work` runs to completion even if
+/// the connection breaks.
 async fn keeping_alive<T>(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     chunks: u64,

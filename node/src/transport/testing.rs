@@ -7,7 +7,7 @@ use quorate_state::{Command, Machine, Put};
 use super::*;
 use crate::tls::Role;
 
-/// Small enough that a few keys make a stream of many chunks.
+/// A chunk size that is small enough for a few keys to fill many chunks.
 const CHUNK_BYTES: usize = 150;
 
 pub(crate) struct CheckpointedMember {

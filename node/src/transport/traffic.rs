@@ -77,7 +77,7 @@ impl PeerTraffic {
                 return;
             };
             *awaited = None;
-            // A reply to a later round means that the timed heartbeat or its reply was lost.
+            // Record no time if the reply is for a later heartbeat round. In that case, the timed heartbeat or its reply was lost.
             if heartbeat.round == round {
                 self.round_trips.record(clock::now().since(heartbeat.sent));
             }
@@ -109,14 +109,14 @@ mod tests {
         assert_eq!(answered(1, 1), 0, "no heartbeat was sent");
         sent(1, 5);
         sent(1, 6);
-        assert_eq!(answered(1, 4), 0, "a late reply to an earlier heartbeat");
+        assert_eq!(answered(1, 4), 0, "a late reply to an earlier heartbeat is not timed");
         assert_eq!(answered(1, 5), 1);
         assert_eq!(answered(1, 6), 1, "only one heartbeat is timed at a time");
         sent(1, 7);
         assert_eq!(answered(1, 8), 1, "the answer to 7 was lost");
         sent(1, 9);
         sent(2, 1);
-        assert_eq!(answered(1, 9), 1, "a reply from an earlier term");
+        assert_eq!(answered(1, 9), 1, "a reply from an earlier term is not timed");
         assert_eq!(answered(2, 1), 2);
     }
 }

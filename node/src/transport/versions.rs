@@ -11,7 +11,7 @@ use quorate_state::ClusterVersion;
 #[derive(Debug, Default)]
 pub(crate) struct ConnectedVersions(Mutex<PeerVersions>);
 
-/// Removes the peer's version when its connection closes.
+/// A guard that removes the peer's recorded version when the peer's connection closes.
 #[derive(Debug)]
 pub(crate) struct Connected {
     versions: Arc<ConnectedVersions>,

@@ -7,7 +7,7 @@
 //!
 //! # Layers
 //!
-//! Each module imports only those listed before it.
+//! Each module imports only the modules that are listed before it in this table.
 //!
 //! | Module | Contents |
 //! |---|---|
@@ -37,11 +37,11 @@
 //!
 //! # Compaction
 //!
-//! Compaction at revision `C` discards the history below `C`, and reads and watches that start there are refused from then on. Each key
-//! keeps its newest version at or below `C`, and all later versions. A tombstone at exactly `C` is kept too, so that a watch may start
-//! at `C`, but the version that it deleted is not. Readers see the effect at once, and memory is freed over the following entries in
-//! bounded steps ([`machine::COMPACTION_STEP`]). These steps are part of the deterministic state, so all members free the same versions
-//! at the same entry.
+//! Compaction at revision `C` discards the history below `C`. From then on, reads and watches that start below `C` are refused. Each
+//! key keeps its newest version at or below `C`, and all later versions. A tombstone at exactly `C` is also kept, so that a watch may
+//! start at `C`. The version that this tombstone deleted is discarded. Readers see the effect at once, but memory is freed in bounded
+//! steps while the following entries are applied ([`machine::COMPACTION_STEP`]). These steps are part of the deterministic state, so
+//! all members free the same versions at the same entry.
 //!
 //! # Checkpoints
 //!
@@ -62,18 +62,19 @@
 //!
 //! # Guarded writes
 //!
-//! A write may have a [`guard`]: a lock that its caller must still hold, and a request ID under which it is executed at most once.
+//! A write may have a [`guard`]. The guard can name a lock that the caller must still hold, and a request ID under which the write is
+//! executed at most once.
 //!
 //! # The catalog
 //!
 //! The [`catalog`] stores the cluster's internal data, separately from user keys and without creating revisions. Its [`setting`]s take
-//! effect on all members at the same entry. The [`register_epoch`] lists the members that store the registers, which are not part of
-//! the machine.
+//! effect on all members at the same entry. The [`register_epoch`] lists the members that store the registers. The registers themselves
+//! are not part of the state machine.
 //!
 //! # Transactions across clusters
 //!
-//! A [`transaction`] may change keys in several clusters. This cluster's part is prepared in the catalog, with locks on its keys, and
-//! becomes one revision when it is committed. Until then, writes to these keys are refused.
+//! A [`transaction`] may change keys in several clusters. When this cluster prepares its part, it stores the operations in the catalog
+//! and locks their keys. Other writes to the locked keys are refused. When the transaction commits, the operations create one revision.
 //!
 //! # Pending writes
 //!
@@ -81,7 +82,8 @@
 //!
 //! # Replica clusters
 //!
-//! A cluster can follow another cluster or etcd as a read-only [`replica`], and take over as the primary with the same revisions.
+//! A cluster can follow another Quorate cluster or an etcd cluster as a read-only [`replica`]. It can later take over as the primary
+//! and keep the same revisions.
 //!
 //! Lease timers, password checks, the storage quota and watch delivery are in other crates. This crate must not depend on Raft messages, protobuf,
 //! files or sockets.
@@ -149,7 +151,7 @@ pub mod command {
     };
 }
 
-/// Quotas, and each user's share of the tables that all users have in common.
+/// Quotas, and the limits on how much of each shared table one user may fill.
 pub mod quota {
     pub use crate::model::quota::{
         QUOTA_SETTING, QUOTAS_MAX, Quota, QuotaName, QuotaRefusal, Resource, is_within_share, tenant_name,

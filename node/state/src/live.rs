@@ -1,10 +1,11 @@
 //! The current state, shared by one writer thread and many readers.
 //!
-//! A view shares its data with the state machine, which must then copy whatever it modifies. Views are therefore created only on
-//! demand. While no view exists, entries modify the state machine in place, which is much cheaper.
+//! While a view exists, it shares its data with the state machine, so the state machine must copy any data before modifying it. Views
+//! are therefore created only on demand. While no view exists, entries modify the state machine in place, which is much cheaper.
 //!
-//! The writer applies entries in batches, called turns. A reader that arrives during a turn waits for at most one quickly applied
-//! entry. The writer then releases the lock and finishes the turn on a clone of the state.
+//! The writer applies entries in batches, called turns, and holds a lock while it does so. If a reader arrives during a turn, the
+//! writer releases the lock and finishes the turn on a clone of the state. The reader waits for at most one entry that is fast to
+//! apply.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
@@ -18,7 +19,7 @@ struct SharedState {
     live: Mutex<Live>,
     /// Number of readers waiting for the lock.
     waiting: AtomicUsize,
-    /// The latest state without its keys. It is updated before `live` is unlocked, so it is never older than any view.
+    /// The latest state without its keys. This field is updated before `live` is unlocked, so it is never older than any view.
     overview: RwLock<Arc<Overview>>,
 }
 
@@ -105,9 +106,9 @@ impl StateWriter {
 #[must_use]
 pub struct StateTurn<'a> {
     shared: &'a SharedState,
-    /// The locked state, modified in place while readers wait.
+    /// The state while the writer holds the lock. It is modified in place, and readers must wait.
     live: Option<MutexGuard<'a, Live>>,
-    /// A clone that is modified without the lock, while readers see the earlier state.
+    /// A clone of the state that the writer modifies after releasing the lock. Readers meanwhile see the earlier state.
     aside: Option<Machine>,
 }
 
@@ -140,7 +141,8 @@ impl StateTurn<'_> {
         self.aside.as_mut().expect(THERE).apply(index, term, command)
     }
 
-    /// Releases the lock before slow work and continues on a clone. Readers see the current state until this batch is published.
+    /// Releases the lock before slow work, and continues on a clone of the state. Until this batch is published, readers see the state
+    /// as it was when the lock was released.
     pub fn step_aside(&mut self) {
         if let Some(live) = self.live.take() {
             self.shared.publish_overview(&live);
@@ -148,7 +150,7 @@ impl StateTurn<'_> {
         }
     }
 
-    /// Replaces the machine and returns the old one, which may hold gigabytes and be slow to drop.
+    /// Replaces the state machine and returns the previous machine, which may hold gigabytes and be slow to drop.
     pub fn replace(&mut self, machine: Machine) -> Machine {
         let old = match (&mut self.aside, &mut self.live) {
             (Some(aside), _) => aside,
@@ -190,7 +192,7 @@ mod tests {
         Command::DeleteRange(DeleteRange { range: KeyRange::prefix(Bytes::new()), prev_kv: false })
     }
 
-    /// Reads between batches of various lengths. Each view must contain the published state and never change.
+    /// Takes views between batches of various lengths. Each view must contain the published state and must never change.
     #[test]
     fn views_are_immutable_and_contain_the_published_state() {
         let commands = [put("a", "1"), put("b", "22"), delete_all(), put("a", "333"), Command::Compact { revision: 3 }];

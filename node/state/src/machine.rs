@@ -64,7 +64,7 @@ impl<S: Store> Machine<S> {
 
     /// Applies the entry at `index` and `term`. `command` is `None` for a leader's no-op entry or a configuration change.
     ///
-    /// Also removes up to [`COMPACTION_STEP`] changes below the compact revision.
+    /// Each call also frees up to [`COMPACTION_STEP`] changes that are older than the compact revision.
     ///
     /// # Panics
     /// Panics if `index` is not the next index or `term` decreases, which means that entries were lost, duplicated or reordered.
@@ -198,8 +198,8 @@ impl Machine {
         restorer.finish()
     }
 
-    /// Builds a state with the contents of an etcd snapshot. Its [`View::snapshot_chunks`] are the initial data of a replica of that
-    /// etcd cluster.
+    /// Builds a state with the contents of an etcd snapshot. The [`View::snapshot_chunks`] of this state serve as the initial data for
+    /// a replica of that etcd cluster.
     ///
     /// # Errors
     /// Fails if a version or the compact revision contradicts the snapshot's revision.
@@ -215,7 +215,7 @@ impl Machine {
         Machine::restored_at(ClusterVersion::SUPPORTED, image, plan, term)
     }
 
-    /// Like [`Machine::restored`], at a cluster version that must support everything in the image.
+    /// Like [`Machine::restored`], but uses the given cluster version. That version must support everything in the image.
     ///
     /// # Errors
     /// Fails if the image is invalid.

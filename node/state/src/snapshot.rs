@@ -1,8 +1,9 @@
-//! Serializes the state as runs of checksummed chunks, and restores it.
+//! Serializes the state as sequences of checksummed chunks, called runs, and restores the state from them.
 //!
-//! A *run* is either full or incremental. A full run holds the whole state at one index. An incremental run holds the changes
-//! since the end of the previous run, which it names. Together they give the state at the index of the last run, so the cost of a
-//! checkpoint is proportional to the changes since the previous one, and older runs are never rewritten.
+//! A *run* is either full or incremental. A full run holds the whole state at one index. An incremental run identifies the previous run
+//! and holds the changes since the end of that run. A full run and the incremental runs after it together give the state at the index
+//! of the last run. The cost of a checkpoint is therefore proportional to the changes since the previous checkpoint, and older runs are
+//! never rewritten.
 //!
 //! A run is a sequence of chunks, each with a header of [`CHUNK_HEADER_BYTES`] and a body. The header holds a magic number, the
 //! format version, a last-chunk flag, a sequence number, the body length, the CRC32C of the previous chunk (0 for the first) and
@@ -13,8 +14,8 @@
 //! `meta`. The records are the key versions in (key, revision) order, then all leases, then the whole catalog. The last body ends
 //! with the record count. The restored state must match the hash in the newest run header.
 //!
-//! Merging runs reproduces compaction: a version is dropped once the change that replaced it is compacted, and a tombstone once its own
-//! change is compacted. The run header records how far compaction had progressed.
+//! Merging runs drops the same versions that compaction has removed. A version is dropped if the change that replaced it has been
+//! compacted. A tombstone is dropped if its own change has been compacted. The run header records how far compaction had progressed.
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;
@@ -34,10 +35,11 @@ use crate::storage::state::{ALARMS_MAX, State};
 use crate::storage::store::{Loader, Store, TreeStore};
 use crate::view::View;
 
-/// Target chunk size; a chunk ends with the record that reaches it. Large enough to stream at disk speed and small enough to
-/// resend.
+/// The target chunk size. A chunk ends with the first record that reaches this size. The size is large enough to stream at disk speed
+/// and small enough to resend a chunk.
 pub const CHUNK_BYTES: usize = 1 << 20;
-/// Maximum chunk size, including the header. The last record may be as large as a log entry (16 MiB).
+/// The maximum chunk size, including the header. It exceeds the target size because the last record of a chunk may be as large as a log
+/// entry (16 MiB).
 pub const CHUNK_BYTES_MAX: usize = 20 << 20;
 /// Field sizes: magic 4, version 1, last flag 1, sequence 4, body length 4, previous CRC 4, CRC 4.
 pub const CHUNK_HEADER_BYTES: usize = 22;
@@ -49,9 +51,10 @@ const RECORD: u8 = 1;
 const END: u8 = 2;
 /// Lease records follow the versions. They exist only if the cluster version supports leases, so older programs never see them.
 const LEASE: u8 = 3;
-/// Catalog records follow the leases and are gated on the cluster version in the same way.
+/// Catalog records follow the lease records. Like those, they exist only if the cluster version supports them.
 const CATALOG_ENTRY: u8 = 4;
-/// A position after every change. As the first unpruned position, it means that all retained changes are pruned.
+/// A position after every change. It is stored as `first_unpruned` if compaction has already removed the versions that all retained
+/// changes replaced.
 const AFTER_ALL: ChangePosition = (i64::MAX, u32::MAX);
 
 /// An invalid snapshot.
@@ -209,7 +212,8 @@ pub struct RunEnd {
     pub crc: u32,
 }
 
-/// An iterator over the chunks of one run. It owns its data, so it can run on any thread for any length of time.
+/// An iterator over the chunks of one full or incremental checkpoint. It owns its data, so it can be used on any thread for any length
+/// of time.
 #[derive(Clone, Debug)]
 pub struct SnapshotChunks {
     source: Source,
@@ -228,10 +232,10 @@ pub struct SnapshotChunks {
 
 #[derive(Clone, Debug)]
 enum Source {
-    /// All versions in a view. `after` is the last version written.
+    /// A full run, which contains all versions in `view`. `after` is the last version that has been written.
     Whole { view: Box<View>, after: Option<(Bytes, i64)> },
-    /// The changed versions in ascending order of (key, revision), and the position of the first change that compaction has not yet
-    /// pruned.
+    /// An incremental run. `versions` has the changed versions in ascending order of (key, revision). `first_unpruned` is the position
+    /// of the oldest change whose replaced version compaction has not yet removed.
     Changes { versions: Peekable<IntoIter<KeyValue>>, first_unpruned: ChangePosition },
 }
 
@@ -361,7 +365,7 @@ impl Iterator for SnapshotChunks {
     }
 }
 
-/// A summary of the state at the end of a run.
+/// The header of a full or incremental checkpoint run. It summarizes the state at the end of that run.
 #[derive(Clone, Debug)]
 pub struct RunHeader {
     pub applied_index: u64,
@@ -372,7 +376,7 @@ pub struct RunHeader {
     revision: i64,
     compact_revision: i64,
     first_change: Option<ChangePosition>,
-    /// The position of the first change that compaction has not yet pruned.
+    /// The position of the oldest change whose replaced version compaction has not yet removed.
     first_unpruned: ChangePosition,
     size_bytes: u64,
     hash: u64,
@@ -533,8 +537,8 @@ pub struct DecodedChunk {
     promised: Option<u64>,
 }
 
-/// Verifies and decodes one chunk. This is most of the work of loading and is pure, so chunks can be decoded in parallel. `at` is
-/// the chunk number for error messages.
+/// Verifies and decodes one chunk. This function does most of the work of loading and has no side effects, so chunks can be decoded in
+/// parallel. `at` is the chunk number for error messages.
 ///
 /// # Errors
 /// Fails if the chunk is corrupt.
@@ -603,7 +607,7 @@ fn is_after(before: &KeyValue, version: &KeyValue) -> bool {
     (before.key(), before.mod_revision()) < (version.key(), version.mod_revision())
 }
 
-/// The run that is being read.
+/// The full or incremental checkpoint run that is currently being read.
 #[derive(Default, Debug)]
 struct TakenRun {
     place: RunPosition,
@@ -648,8 +652,8 @@ impl TakenRun {
     }
 }
 
-/// Builds a machine from decoded chunks. Push the incremental runs first, oldest to newest, and then the full run on which they
-/// are based. The full run is merged as it streams in.
+/// Builds a state machine from decoded checkpoint chunks. Push the incremental runs first, from oldest to newest, and then the full run
+/// on which they are based. The chunks of the full run are merged with the changes as they arrive.
 ///
 /// # Errors
 /// After an error, the restorer must be discarded.
@@ -688,7 +692,7 @@ impl Restorer {
         if self.merge.is_none() {
             let newest = self.ended.last().map_or(header, |(newest, _)| newest);
             let mut changes = std::mem::take(&mut self.changes);
-            // The stable sort is fast on concatenated sorted runs.
+            // Use the stable sort, which is fast on input that consists of several sorted sequences.
             changes.sort_by(|a, b| (a.key(), a.mod_revision()).cmp(&(b.key(), b.mod_revision())));
             self.merge = Some(Merge::new(newest.clone(), changes));
         }
@@ -700,7 +704,8 @@ impl Restorer {
         let run = std::mem::take(&mut self.run);
         let header = run.header.expect("a completed run has a header");
         let end = RunEnd { index: header.applied_index, crc: run.place.crc };
-        // The full run is read last but is the oldest.
+        // Keep the leases and the catalog of the newest run. The full run is read last but is the oldest, so use its values only if
+        // there is no incremental run.
         if header.follows.is_some() || self.ended.is_empty() {
             (self.leases, self.catalog) = (run.leases, run.catalog);
         }
@@ -734,11 +739,11 @@ struct Merge {
     /// The versions of the key that is currently being merged.
     group: Vec<KeyValue>,
     loader: Loader,
-    /// The hash sum of the dropped versions.
+    /// The sum of the hashes of the versions that the merge has dropped.
     hash: u64,
     size_bytes: u64,
     pruned: usize,
-    /// The newest versions that name a lease.
+    /// The newest version of each key that is attached to a lease.
     leased: Vec<KeyValue>,
 }
 
@@ -779,7 +784,7 @@ impl Merge {
                 continue;
             }
             self.pruned += usize::from(first <= at && at < self.header.first_unpruned);
-            // A tombstone has no lease.
+            // No separate check for a deleted key is needed, because a tombstone has no lease.
             if versions.peek().is_none() && version.lease() != 0 {
                 self.leased.push(version.clone());
             }
@@ -852,8 +857,8 @@ impl View {
         SnapshotChunks::whole(self.clone(), meta)
     }
 
-    /// Serializes an incremental run from `follows` to this view. `changes` must contain every change in between, in any order,
-    /// as reported by [`crate::Applied::events`].
+    /// Serializes an incremental run, which covers the changes between the end of the run `follows` and this view. `changes` must
+    /// contain all of those changes, in any order, as reported by [`crate::Applied::events`].
     pub fn change_chunks(&self, changes: Vec<KeyValue>, follows: RunEnd, meta: &[u8]) -> SnapshotChunks {
         SnapshotChunks::changes(self, changes, follows, meta)
     }

@@ -330,7 +330,7 @@ async fn several_watchers_can_share_one_stream() {
 }
 
 #[tokio::test]
-async fn progress_notifications_never_precede_their_events() {
+async fn a_progress_notification_never_precedes_the_events_up_to_its_revision() {
     let member = Member::ready();
     let channel = member.channel().await;
     let mut kv = KvClient::new(channel.clone());
@@ -481,7 +481,8 @@ async fn a_member_reports_its_status() {
 async fn adding_a_learner_is_idempotent_and_checks_the_expected_configuration() {
     let member = Member::ready();
     let mut operator = member.admin().await;
-    // Wait until the member has published its name. Publishing the name is a membership change, which blocks other membership changes.
+    // Wait until the member has published its name. Publishing the name is itself a membership change, and it blocks other membership
+    // changes until it completes.
     let status = until("the member has published its name", || async {
         let status = member.cluster.members[0].status().await?;
         status.members.iter().all(|m| !m.client_urls.is_empty()).then_some(status)

@@ -32,7 +32,7 @@ pub async fn succeeds(cluster: &Cluster, members: &[usize], words: &[&str]) -> S
     said
 }
 
-/// Returns the part of the output from the key count to the checksum, without the revision.
+/// Extracts the key count and the checksum from the backup program's output.
 pub fn content(said: &str) -> (String, String) {
     let keys = said.split_whitespace().zip(said.split_whitespace().skip(1)).find(|(_, next)| *next == "keys");
     let checksum = said.split("checksum ").nth(1).and_then(|rest| rest.split(' ').next());
@@ -77,7 +77,7 @@ async fn backup_and_restore_preserve_the_keys_despite_member_failures() {
     assert_eq!(saved.0, ((KEYS_EACH - 1) * TRANSACTIONS).to_string());
     assert_eq!(in_directory(directory.path()).len(), 1, "nothing unfinished is left");
 
-    // The target's leader is paused before the first write and never resumes.
+    // The leader of the target cluster is paused before the restore's first write, and is never resumed.
     let mut copy = Cluster::start(3, &[]);
     let leader = copy.leader().await;
     copy.members[leader].freeze();
@@ -112,8 +112,8 @@ async fn a_member_without_a_quorum_can_still_be_backed_up() {
     for lost in [(left + 1) % 3, (left + 2) % 3] {
         cluster.members[lost].kill();
     }
-    // The member cannot rule out that newer writes exist, so the backup fails unless a stale backup is requested explicitly. The
-    // earlier backup file is kept.
+    // The member cannot rule out that newer writes exist, so the backup fails unless a stale backup is requested explicitly. The failed
+    // backup leaves the earlier backup file in place.
     assert!(!backup(&cluster, &[left], &["save", file]).await.status.success());
     assert_eq!(content(&succeeds(&cluster, &[left], &["check", file]).await), before);
     let alone = ["save", file, "--consistency", "eventual"];

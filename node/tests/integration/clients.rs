@@ -1,4 +1,5 @@
-//! Compatibility with etcd's tooling and clients: starting members with etcd's flags, and calling them as non-Rust clients do.
+//! Tests compatibility with etcd's tools and clients. The tests start members with etcd's flags, and send requests in the same way as
+//! client libraries for other languages.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -37,7 +38,7 @@ async fn voters(port: u16) -> Option<Vec<String>> {
 }
 
 #[tokio::test]
-async fn a_cluster_starts_with_etcd_flags_and_a_member_joins_with_the_variables_etcdctl_prints() {
+async fn a_cluster_starts_with_etcd_flags_and_a_member_joins_with_the_variables_printed_by_etcdctl() {
     let dir = tempfile::tempdir().expect("a directory");
     let url = |port: u16| format!("http://127.0.0.1:{port}");
     let ports: Vec<(u16, u16)> = (0..4).map(|_| (free_port(), free_port())).collect();
@@ -95,7 +96,7 @@ async fn a_cluster_starts_with_etcd_flags_and_a_member_joins_with_the_variables_
         ("ETCD_INITIAL_ADVERTISE_PEER_URLS", url(ports[3].1)),
         ("ETCD_INITIAL_CLUSTER_STATE", "existing".to_owned()),
     ];
-    // etcdctl does not print the cluster token, because etcd members can join without it.
+    // The variables that etcdctl prints do not include the cluster token, because etcd members can join without it.
     running.push(start(dir.path(), "m3", &own(3), &variables.map(|(name, value)| (name.to_owned(), value))));
     until("the new member is a voter and has published its name", || async {
         voters(ports[0].0).await?.iter().any(|name| name == "m3").then_some(())
@@ -160,7 +161,7 @@ fn over_http1(port: u16, method: &str, path: &str, kind: &str, body: &[u8]) -> (
     (code, answer.split_once("\r\n\r\n").expect("a body").1.to_owned())
 }
 
-/// A gRPC frame with a put of `h` = `i`.
+/// A gRPC frame with a `PutRequest` that sets the key `h` to the value `i`.
 const PUT: &[u8] = b"\0\0\0\0\x06\n\x01h\x12\x01i";
 
 #[tokio::test]
@@ -231,7 +232,8 @@ async fn compressed_requests_get_compressed_responses() {
         );
         assert_eq!(found.into_inner().kvs[0].value, value);
     }
-    // Most client libraries advertise compression. A response is compressed only if its request was compressed.
+    // Most client libraries advertise that they accept compression. The member compresses a response only if the request was compressed
+    // too.
     let mut kv = KvClient::new(channel(port)).accept_compressed(CompressionEncoding::Gzip);
     let found = kv.range(pb::RangeRequest { key: "k".into(), ..Default::default() }).await.expect("reads");
     assert!(found.metadata().get("grpc-encoding").is_none());
@@ -389,7 +391,7 @@ async fn the_json_gateway_serves_calls_and_watches() {
         assert!(code == wanted && why.contains(words), "{path} {json}: {code} {why}");
     }
     assert_eq!(cluster.members[0].get("foo").await.expect("reads").as_deref(), Some("bar"));
-    // The request body ends after the create request, and the watch must keep delivering events.
+    // The HTTP request body ends after the watch's create request. The watch must still deliver events afterward.
     let watch = br#"{"create_request": {"key": "Zm9v"}}"#;
     let mut socket = TcpStream::connect(("127.0.0.1", port)).expect("connects");
     let head = format!("POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n", watch.len());

@@ -91,7 +91,7 @@ async fn a_late_joiner_catches_up_by_snapshot_and_can_be_promoted_and_removed() 
 
 #[tokio::test]
 async fn a_stopping_leader_transfers_leadership_without_failing_requests() {
-    // With a long election timeout, a slow disk or a pause of the machine causes no other change of leader.
+    // Use a long election timeout, so that a slow disk or a pause of the machine does not cause an additional leader change.
     let mut cluster = Cluster::start(3, &["--election-timeout=3000"]);
     cluster.members[0].put_surely("k", "v").await;
     let leader = cluster.leader().await;

@@ -1,4 +1,4 @@
-//! The CORRUPT alarm that an administrator raises. `auditor.rs` tests the alarm that an audit raises.
+//! Tests the CORRUPT alarm when an administrator raises it. `auditor.rs` tests the same alarm when an audit raises it.
 
 use quorate_proto::etcdserverpb::MemberRemoveRequest;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Corrupt, reverted and copied data directories.
+//! Tests members whose data directory is corrupt, was reverted to an older state, or was copied.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -76,7 +76,7 @@ async fn irreparable_damage_is_reported_and_left_unchanged() {
     cluster.members[0].put_surely("k", "v").await;
     cluster.await_count(2, 1).await;
     cluster.members[2].kill();
-    // The identity and the vote cannot be restored from another member.
+    // This file holds the member's identity and its Raft vote, which cannot be restored from another member.
     let path = cluster.data_dir(2).join("log/meta");
     let damaged = vec![0xA5; std::fs::read(&path).expect("it is there").len()];
     std::fs::write(&path, &damaged).expect("it can be damaged");
@@ -97,7 +97,8 @@ async fn a_duplicated_data_directory_halts_both_the_copy_and_the_original() {
     cluster.members[2].kill();
     let (original, copy) = (cluster.data_dir(2), cluster.data_dir(2).with_extension("copy"));
     copy_dir(&original, &copy);
-    // After the copy is made, the member starts once from each data directory, so both have the same generation but different nonces.
+    // The member now starts once from the original directory and once from the copy. Each start increments the directory's generation
+    // and picks a random nonce, so the two directories end up with the same generation but different nonces.
     cluster.run(2, "new");
     cluster.await_count(2, 1).await;
     cluster.members[2].kill();
@@ -118,7 +119,8 @@ async fn a_duplicated_data_directory_halts_both_the_copy_and_the_original() {
 /// Opens and closes a stopped member's log, to simulate a start that fails before it reaches any peer.
 async fn start_unobserved(data_dir: &Path, nonces: std::ops::Range<u64>) {
     for boot_nonce in nonces {
-        // While another test starts a process, the child briefly holds a copy of the previous round's directory lock.
+        // Retry, because the lock from the previous iteration may still be held. When another test starts a process, the child briefly
+        // inherits the lock's file descriptor.
         let disk =
             until("the log directory is unlocked", || async { RealDisk::open_dir(&data_dir.join(layout::LOG)).ok() })
                 .await;
@@ -153,13 +155,14 @@ async fn lost_log_entries_are_detected_even_after_the_leader_has_failed() {
     let leader = cluster.leader().await;
     let (reverted, witness) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.members[reverted].put_surely("k", "v").await;
-    // The copy is taken while the member is running, so it has the current generation, which does not reveal that the copy is outdated.
+    // Copy the directory while the member is running. The copy then has the current generation (the member's start count), so the
+    // generation cannot reveal that the copy is outdated.
     let (original, copy) = (cluster.data_dir(reverted), cluster.data_dir(reverted).with_extension("copy"));
     cluster.members[reverted].signal(Signal::STOP).expect("the member runs");
     copy_dir(&original, &copy);
     cluster.members[reverted].signal(Signal::CONT).expect("the member runs");
-    // The test cannot observe the leader's reports of each member's stored index, so keep writing for longer than the reporting
-    // interval.
+    // The leader periodically reports the log index that each member has stored. The test cannot observe these reports, so it keeps
+    // writing for longer than the reporting interval.
     for _ in 0..30 {
         cluster.members[reverted].put_surely("k", "v").await;
         tokio::time::sleep(Duration::from_millis(50)).await;

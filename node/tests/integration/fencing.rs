@@ -61,7 +61,7 @@ async fn get(
     Ok(Some(member.kv().range(with(request, headers)).await?.into_inner()).filter(|found| found.count > 0))
 }
 
-/// Takes a lock through a member and returns its fence.
+/// Acquires a lock through a member, and returns the value to send in the fence header of a fenced write.
 async fn lock(member: &Member, name: &str, lease: i64) -> String {
     try_lock(member, name, lease).await.expect("it is this one's turn")
 }
@@ -119,7 +119,7 @@ async fn a_repeated_request_is_executed_once_across_killed_leaders_and_restarts(
     for round in 0..ROUNDS {
         let (key, id) = (format!("r{round}"), format!("{session:x}.{}", round + 1));
         let leader = cluster.leader().await;
-        // The request is sent repeatedly to all members at once while the leader is killed.
+        // Send the request repeatedly to all members at once, and kill the leader in the meantime.
         let members: Vec<_> = cluster.members.iter().map(Member::kv).collect();
         let sending = members.into_iter().map(|mut kv| {
             let (key, id) = (key.clone(), id.clone());
@@ -199,7 +199,7 @@ async fn a_session_token_gives_read_your_writes_on_every_member() {
 
 /// Tests each consistency level on a member whose two peers are paused.
 #[tokio::test]
-async fn a_partitioned_member_serves_only_the_reads_that_their_consistency_level_allows() {
+async fn a_partitioned_member_serves_a_read_only_if_the_consistency_level_allows_it() {
     let cluster = Cluster::start(3, &[]);
     let leader = cluster.leader().await;
     let alone = &cluster.members[(leader + 1) % 3];
@@ -229,7 +229,8 @@ async fn a_partitioned_member_serves_only_the_reads_that_their_consistency_level
     until("it is answered again", plain).await;
 }
 
-/// The default level applies only to `serializable` reads. Other reads, which locks rely on, still need the leader.
+/// The default consistency level applies only to `serializable` reads. All other reads still need the leader, because locks rely on
+/// them.
 #[tokio::test]
 async fn the_default_consistency_level_applies_only_to_serializable_reads() {
     let cluster = Cluster::start(3, &[]);

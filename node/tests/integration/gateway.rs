@@ -29,7 +29,7 @@ async fn ready() -> Cluster {
 }
 
 #[tokio::test]
-async fn errors_name_the_field_the_value_and_the_expected_form() {
+async fn json_errors_name_the_field_and_its_invalid_value_and_state_the_expected_form() {
     let cluster = ready().await;
     for (route, json, words) in [
         ("kv/range", r#"{"limit":"n/a"}"#, r#"RangeRequest.limit: invalid value "n/a": expected a signed"#),

@@ -1,7 +1,7 @@
-//! Tests every write path against every guarantee, over gRPC and JSON. Each guarantee either holds or is rejected with an error
-//! that names it.
+//! Tests every write RPC with every guarantee, over gRPC and over JSON. The RPC must either provide the guarantee or reject the request
+//! with an error that names the guarantee.
 //!
-//! Keys and values are written in their base64 form and never decoded.
+//! The tests use the base64 form of keys and values directly, and never decode it.
 
 mod client;
 
@@ -25,9 +25,9 @@ const ALL: &[&str] = &[FENCE, REQUEST_ID, ACK, SESSION, POLICY, LOCKS];
 
 const EXECUTE: &str = "quorate.v1.Transactions/Execute";
 
-/// Each gRPC method, its gateway path, and the guarantees that it supports. A header for any other guarantee is rejected with an error
-/// that names the header. A method without `POLICY` needs only a majority, and a method without `LOCKS` does not write the key in its
-/// request.
+/// Lists each gRPC method with its gateway path and the guarantees that it supports. A request with a header for any other guarantee is
+/// rejected with an error that names the header. A method without `POLICY` needs only a majority of the members. A method without
+/// `LOCKS` does not write the key that its request names.
 const PATHS: &[(&str, &str, &[&str])] = &[
     ("etcdserverpb.KV/Put", "v3/kv/put", ALL),
     ("etcdserverpb.KV/DeleteRange", "v3/kv/deleterange", ALL),
@@ -57,7 +57,7 @@ fn share(key: &str) -> Value {
     json!({"participant": "a", "operations": [{"request_put": {"key": key, "value": "new0"}}]})
 }
 
-/// Three members of which one is down, so that the policy `ALL` is never met.
+/// A cluster of three members with one member down, so that the replication policy `ALL` is never met.
 struct DegradedCluster(Cluster);
 
 impl DegradedCluster {
@@ -97,7 +97,8 @@ impl DegradedCluster {
         id
     }
 
-    /// Prepares a transactional write whose coordinator is unreachable. Returns the request that commits the write.
+    /// Prepares a write to `key` in a cross-cluster transaction whose coordinator is unreachable. Returns the request that commits the
+    /// write.
     async fn prepare(&self, key: &str) -> Value {
         let (id, own) = (format!("1.1.{}", unique()), self.ok("quorate.v1.Participant/Identify", json!({})).await);
         let vote = self.ok("quorate.v1.Participant/Prepare", json!({"id": id, "to": own, "share": share(key)})).await;

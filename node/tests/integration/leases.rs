@@ -28,7 +28,7 @@ async fn revoke(member: &Member, id: i64) -> Result<(), Status> {
     LeaseClient::new(channel(member)).lease_revoke(pb::LeaseRevokeRequest { id }).await.map(drop)
 }
 
-/// Returns the TTL of each lease, or 0 for a lease that no longer exists.
+/// Renews the leases. Returns the TTL of each lease, or 0 for a lease that no longer exists.
 async fn keep_alive(member: &Member, ids: impl IntoIterator<Item = i64>) -> Result<Vec<i64>, Status> {
     let requests: Vec<_> = ids.into_iter().map(|id| pb::LeaseKeepAliveRequest { id }).collect();
     let wanted = requests.len();
@@ -84,16 +84,17 @@ async fn list(member: &Member) -> Option<usize> {
 }
 
 #[tokio::test]
-async fn leases_expire_but_never_early_while_leaders_are_killed() {
+async fn leases_expire_but_never_before_their_ttl_even_if_leaders_are_killed() {
     const KILLS: usize = 4;
-    /// The maximum number of times that the leader is killed. An attempt is repeated if this machine was too slow to renew the leases
-    /// in time, because such an attempt proves nothing.
+    /// The maximum number of times that the test kills the leader. If this machine was too slow to renew the leases in time after a
+    /// kill, that round proves nothing and is repeated.
     const KILLS_MAX: usize = 12;
     const TTL: Duration = Duration::from_secs(15);
     let leases = test_size(100, 1_000);
     let mut cluster = Cluster::start(3, &[]);
     until("a lease is granted", || async { grant(&cluster.members[0], 5_000, 1).await.ok() }).await;
-    // By the client's clock, a lease's TTL starts when the call that granted or renewed the lease was sent.
+    // The earliest time at which a lease may expire. From the client's point of view, the TTL starts when the client sends the call
+    // that grants or renews the lease.
     let mut promised = Instant::now() + TTL;
     let ttl = i64::try_from(TTL.as_secs()).expect("short");
     let granted = futures::future::join_all((1..=leases).map(|id| grant(&cluster.members[0], id, ttl))).await;
@@ -117,7 +118,7 @@ async fn leases_expire_but_never_early_while_leaders_are_killed() {
             assert!(!ttls.contains(&0), "a lease ended early: {ttls:?}");
             seen += 1;
         } else {
-            // Leases may expire once their TTL has passed.
+            // The TTL passed before the renewal completed, so leases were allowed to expire. Grant the expired leases again.
             for (id, _) in (1..).zip(&ttls).filter(|(_, left)| **left == 0) {
                 until("it is granted again", || async { grant(&cluster.members[0], id, ttl).await.ok() }).await;
             }
@@ -159,7 +160,7 @@ fn requiring_leader<T>(message: T) -> tonic::Request<T> {
 }
 
 #[tokio::test]
-async fn streams_lock_waits_and_retryable_writes_end_when_the_leader_is_lost() {
+async fn streams_and_lock_calls_and_retryable_writes_all_end_when_the_leader_is_lost() {
     let mut cluster = Cluster::start(3, &[]);
     for id in [1, 2] {
         until("a lease is granted", || async { grant(&cluster.members[0], id, 600).await.ok() }).await;
@@ -238,7 +239,7 @@ async fn a_lock_goes_to_the_oldest_waiter_and_never_to_a_waiter_with_an_expired_
     assert_eq!(none.code(), Code::NotFound);
 }
 
-/// A client that gets no response retries on another member with the same lease.
+/// A client whose lock call gets no response retries the call on another member with the same lease.
 #[tokio::test]
 async fn a_retried_lock_call_keeps_its_place_in_the_queue() {
     let mut cluster = Cluster::start(3, &[]);
@@ -269,13 +270,15 @@ async fn a_retried_lock_call_keeps_its_place_in_the_queue() {
 
     members[first].resume();
     members[first].put_surely("awake", "v").await;
-    // Wait long enough that the abandoned call would have removed the lock key by now. It must not remove the key.
+    // The paused member now notices that its lock call was cancelled. It must not remove the lock key, which belongs to the retried
+    // call. Wait long enough for such a removal to happen.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let keys: Vec<_> = in_line(&members[leader], 2).await.into_iter().map(|kv| kv.key).collect();
     assert_eq!(keys, ["l/2", "l/3"], "the lock is taken from its holder");
     assert!(!behind.is_finished());
 
-    // The first call's key reaches the head of the queue, but that call is not notified.
+    // Second case: the key of the original call reaches the head of the queue while its member is paused, so the original call does not
+    // learn that it has the lock.
     LockClient::new(channel(&members[leader])).unlock(UnlockRequest { key: "l/2".into() }).await.expect("unlocked");
     assert_eq!(behind.await.expect("no panic").expect("its turn").into_inner().key, "l/3");
     let early = lock(&members[first], 2);
@@ -292,7 +295,8 @@ async fn a_retried_lock_call_keeps_its_place_in_the_queue() {
     in_line(&members[leader], 2).await;
     assert!(!behind.is_finished(), "the lock is taken from its holder");
 
-    // The first call's member stays paused, and the second call is cancelled.
+    // Third case: the member that serves the original call is killed, and then the retried call is cancelled. The lock key must leave
+    // the queue.
     let early = lock(&members[first], 1);
     in_line(&members[leader], 3).await;
     cluster.members[first].kill();

@@ -34,7 +34,7 @@ async fn small_member() -> Cluster {
     cluster
 }
 
-/// A new connection on which an unread stream does not block the others.
+/// Opens a new connection with a large connection window, so that an unread stream does not block the other streams.
 fn connect(member: &Member) -> Channel {
     let endpoint = Endpoint::from_shared(format!("http://{}", member.client_address())).unwrap();
     endpoint.initial_stream_window_size(64 << 10).initial_connection_window_size(1 << 30).connect_lazy()
@@ -134,7 +134,7 @@ async fn nested_ranges_cannot_multiply_the_work_of_applying_a_write() {
 }
 
 #[tokio::test]
-async fn an_applied_write_whose_response_cannot_be_sent_is_reported_as_applied() {
+async fn a_write_is_reported_as_applied_even_if_its_response_cannot_be_sent() {
     let cluster = small_member().await;
     let member = &cluster.members[0];
     let get = Op::RequestRange(pb::RangeRequest { key: "a".into(), ..Default::default() });
@@ -145,7 +145,7 @@ async fn an_applied_write_whose_response_cannot_be_sent_is_reported_as_applied()
 }
 
 #[tokio::test]
-async fn slow_readers_and_watchers_hold_no_copy_of_their_data() {
+async fn the_member_does_not_copy_data_for_slow_readers_and_watchers() {
     let cluster = small_member().await;
     let (member, channel) = (&cluster.members[0], connect(&cluster.members[0]));
     fill(member, 10, MB).await;
@@ -166,7 +166,7 @@ async fn slow_readers_and_watchers_hold_no_copy_of_their_data() {
 }
 
 #[tokio::test]
-async fn an_exhausted_response_budget_refuses_reads_but_answers_applied_writes() {
+async fn an_exhausted_response_memory_budget_refuses_reads_but_still_answers_applied_writes() {
     let cluster = small_member().await;
     let (member, channel) = (&cluster.members[0], connect(&cluster.members[0]));
     fill(member, 10_000, 100).await;
@@ -185,7 +185,7 @@ async fn an_exhausted_response_budget_refuses_reads_but_answers_applied_writes()
 }
 
 #[tokio::test]
-async fn incomplete_requests_are_bounded_and_do_not_block_other_connections() {
+async fn incomplete_requests_use_bounded_memory_and_do_not_block_other_connections() {
     let cluster = small_member().await;
     let (member, channel) = (&cluster.members[0], connect(&cluster.members[0]));
     let mut calls: stream::FuturesUnordered<_> =
@@ -212,7 +212,7 @@ async fn a_request_that_would_expand_in_memory_is_rejected_before_decoding() {
 }
 
 #[tokio::test]
-async fn watchers_beyond_the_budget_are_refused_and_the_stream_continues() {
+async fn watchers_beyond_the_memory_budget_are_refused_and_the_stream_continues() {
     let cluster = small_member().await;
     let member = &cluster.members[0];
     let large = RequestUnion::CreateRequest(pb::WatchCreateRequest { key: vec![1; MB].into(), ..Default::default() });
@@ -232,7 +232,7 @@ async fn watchers_beyond_the_budget_are_refused_and_the_stream_continues() {
 }
 
 #[tokio::test]
-async fn streams_beyond_the_budget_are_refused_and_other_calls_are_served() {
+async fn streams_beyond_the_memory_budget_are_refused_and_other_calls_are_served() {
     let cluster = small_member().await;
     let (member, channel) = (&cluster.members[0], connect(&cluster.members[0]));
     let (requests, receiver) = futures::channel::mpsc::unbounded();
@@ -283,7 +283,7 @@ async fn watchers_that_overflow_their_queue_receive_every_event_in_order() {
 }
 
 #[tokio::test]
-async fn a_revision_jump_without_events_cancels_watchers_as_compacted() {
+async fn a_revision_bump_cancels_watchers_as_compacted() {
     let cluster = small_member().await;
     let channel = connect(&cluster.members[0]);
     let future = pb::WatchCreateRequest { key: "a".into(), start_revision: 50, ..Default::default() };

@@ -1,4 +1,4 @@
-//! Log outputs that are files or blocked pipes.
+//! Tests logging to files and to pipes that are blocked.
 #![allow(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
 use std::io::{BufRead, BufReader};

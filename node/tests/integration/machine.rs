@@ -1,4 +1,4 @@
-//! Tests a member against its host environment: log readers, signals, resource limits and other users.
+//! Tests how a member copes with its host environment: processes that read its log output, signals, resource limits and other OS users.
 
 use std::fs::{self, File, Permissions};
 use std::io::{Read, Write};
@@ -38,7 +38,7 @@ async fn a_member_serves_and_stops_even_if_its_log_output_is_broken() {
     let cases: [(&str, Stdio); 3] =
         [("a full disk", file("/dev/full").into()), ("nobody reads", pipe.into()), ("the reader goes", of_gone.into())];
     for (what, log) in cases {
-        // This produces enough log output to fill a pipe.
+        // The `trace` level produces enough log output to fill a pipe.
         let mut cluster = alone(&["--log-level", "trace"]);
         cluster.run_under(0, "new", ":", log);
         cluster.members[0].put_surely("k", "before").await;
@@ -94,7 +94,7 @@ async fn data_files_are_not_readable_by_other_users() {
                 let mode = fs::metadata(&path).expect("it is there").permissions().mode() & 0o777;
                 let wanted = if path.is_dir() { 0o700 } else { 0o600 };
                 assert_eq!(mode, wanted, "umask {umask}, older {is_older}: {} is {mode:o}", path.display());
-                // Simulate the permissions that earlier releases used.
+                // Set the more permissive file modes that earlier releases used.
                 let open = if path.is_dir() { 0o755 } else { 0o644 };
                 fs::set_permissions(&path, Permissions::from_mode(open)).expect("ours");
             }
@@ -121,7 +121,7 @@ async fn connections_beyond_the_open_file_limit_are_refused_and_the_member_conti
     let idle: Vec<TcpStream> = (0..200)
         .map(|_| {
             let mut idle = TcpStream::connect(address).expect("the kernel takes it");
-            // The member has closed some of these connections by now.
+            // Ignore write errors, because the member may already have closed this connection.
             let _ = idle.write_all(IDLE);
             idle
         })
@@ -149,7 +149,7 @@ async fn connections_beyond_the_open_file_limit_are_refused_and_the_member_conti
 async fn a_file_size_limit_fails_checkpoints_but_not_the_member() {
     let mut cluster = alone(&["--snapshot-count", "50", "--log-segment-bytes", "1048576"]);
     let log = File::create(cluster.data_dir(0).with_extension("log")).expect("a log");
-    // The limit is in units of 512 bytes, and equals two log segments.
+    // `ulimit -f` counts in units of 512 bytes, so this limit equals the size of two log segments.
     cluster.run_under(0, "new", "ulimit -f 4096", log.into());
     for n in 0..120 {
         cluster.members[0].put_surely(&format!("k{n}"), &"v".repeat(50_000)).await;

@@ -41,7 +41,7 @@ async fn the_admin_status_agrees_with_the_metrics() {
     let mut cluster = Cluster::start(3, &["--audit-interval=50ms"]);
     let leader = cluster.leader().await;
     cluster.members[leader].put_surely("k", "v").await;
-    // After the restart, the member finds the leader without seeing an election.
+    // Restart a follower, so that one member learns of the leader without observing an election.
     let late = (leader + 1) % 3;
     cluster.members[late].kill();
     cluster.run(late, "existing");

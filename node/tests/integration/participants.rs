@@ -174,7 +174,7 @@ async fn members_of_another_cluster_may_only_take_part_in_transactions() {
         assert!(b.identify(&issue(by, roles, last_year)).await.is_err(), "{who} is let in");
     }
 
-    // Another server at b's address is not accepted as b.
+    // Configure the address of an untrusted server for cluster b. Cluster a must not accept that server as cluster b.
     let mut wrong = known(&[&a, &b]);
     wrong.insert("participant/b-1".to_owned(), untrusted.url());
     a.configure(&wrong).await;
@@ -207,7 +207,7 @@ async fn rotating_one_clusters_ca_does_not_interrupt_transactions() {
     for tls_cluster in [&a, &b] {
         tls_cluster.configure(&trust(&both)).await;
     }
-    // The CA is rotated on both the client port and the peer port.
+    // Both the client port and the peer port use this CA, so each file change is logged as two certificate reloads.
     let loads = || b.cluster.log(0).matches("took a new certificate").count();
     let before = loads();
     std::fs::write(b.files.path().join("ca.crt"), &both).expect("writable");

@@ -134,7 +134,7 @@ async fn each_restore_of_the_same_file_begins_a_new_incarnation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_overwriting_restore_cancels_watches_and_reaches_a_member_that_was_down() {
+async fn an_overwriting_restore_cancels_watches_and_also_applies_to_a_member_that_was_down() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_str().unwrap();
     let mut cluster = Cluster::start(3, &[SMALL, "--snapshot-catchup-entries=1"]);

@@ -32,7 +32,7 @@ async fn read(member: &Member, key: &str) -> Result<String, Status> {
     Ok(String::from_utf8(found.value.to_vec()).expect("text"))
 }
 
-/// Waits until each member in `at` reports an epoch that satisfies `fits`.
+/// Waits until each member in `at` reports a nonzero register epoch and a register status that satisfies `fits`.
 async fn epoch(cluster: &Cluster, at: &[usize], fits: impl Fn(&RegisterStatus) -> bool) {
     for at in at {
         until("the member reports the expected epoch", || async {
@@ -42,7 +42,7 @@ async fn epoch(cluster: &Cluster, at: &[usize], fits: impl Fn(&RegisterStatus) -
     }
 }
 
-/// Background clients that read and write until stopped, and the history that they record.
+/// Background clients that read and write until they are stopped, and the operation history that they record.
 struct Clients {
     order: Arc<AtomicU64>,
     is_done: Arc<AtomicBool>,
@@ -98,7 +98,7 @@ impl Clients {
         until("registers are read and written", || async { (count() >= wanted).then_some(()) }).await;
     }
 
-    /// Stops the clients and checks their history for linearizability.
+    /// Stops the clients and checks their operation history for linearizability.
     async fn judge(self) -> Covered {
         self.is_done.store(true, Ordering::SeqCst);
         for task in self.tasks {
@@ -260,8 +260,8 @@ async fn a_member_that_lost_its_disk_does_not_count_toward_quorums() {
     std::fs::remove_dir_all(cluster.data_dir(1)).expect("the directory can be removed");
     // With an empty disk and the same flags, the member bootstraps again under the same ID.
     cluster.run(1, "new");
-    // The wiped member halts as soon as it reaches a member that knew its old disk, so wait until it is up before starting another
-    // member.
+    // The wiped member halts as soon as it connects to a member that knows its previous data directory. Wait until the wiped member is
+    // up before starting another member.
     until("the member without its disk is up", || cluster.members[1].status()).await;
     cluster.run(2, "new");
     until("the other member is up", || cluster.members[2].status()).await;

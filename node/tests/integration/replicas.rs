@@ -1,5 +1,5 @@
-//! Tests the Replica service on real members, as clients and follower processes use it. The tests of `quoratectl replica` cover
-//! complete switchovers.
+//! Tests the Replica service on real members, as it is used by clients and by the follower processes that copy the source's log to a
+//! replica cluster. The tests of `quoratectl replica` cover complete switchovers.
 
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
@@ -113,8 +113,8 @@ async fn clients_continue_or_get_a_specific_error_at_each_step_of_a_switchover()
     lock(7).await.unwrap();
     old.put("key", "1").await.unwrap();
 
-    // Installing a copy of the source with a lower revision cancels the existing watchers, because their revisions are discarded.
-    // Watchers that start later miss no events.
+    // Seed the replica with a copy of the source whose revision is lower than the replica's own. This discards the revisions that
+    // existing watchers have seen, so those watchers are cancelled. Watchers that start later miss no events.
     for _ in 0..9 {
         new.put_surely("key", "discarded").await;
     }

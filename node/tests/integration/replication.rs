@@ -1,4 +1,5 @@
-//! Synchronous replication on real processes: reports on missing replicas, and rollback.
+//! Tests synchronous replication on real processes: how a write reports the replicas that did not acknowledge it, and how a write is
+//! rolled back.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -9,7 +10,8 @@ use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
 use quorate_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest};
 use tonic::{Code, Request, Response, Status};
 
-/// The environment variable that sets how many times a leader is killed between the two log entries of a write, and its default value.
+/// The name of an environment variable and its default value. The variable sets how many times the test kills the leader between the
+/// log entry that stores a pending write and the entry that executes or discards it.
 const KILLS: (&str, usize) = ("TEST_KILLS", 4);
 
 fn asking<T>(message: T, headers: &[(&'static str, &str)]) -> Request<T> {
@@ -81,7 +83,7 @@ async fn a_write_reports_acknowledging_and_missing_replicas() {
         assert_eq!((refused.code(), refused.message()), (Code::Aborted, &why[..]));
         assert_eq!(cluster.members[at].get("dropped").await.expect("reads"), None, "it never was");
     }
-    // If the request has no timeout header, the response must still arrive before the client's deadline.
+    // If the request has no `quorate-ack-timeout` header, the response must still arrive before the client's gRPC deadline.
     let message = PutRequest { key: "a".into(), ..PutRequest::default() };
     let mut with_deadline = asking(message, &[("quorate-ack", "ALL")]);
     with_deadline.set_timeout(Duration::from_secs(2));
@@ -156,8 +158,8 @@ async fn shows(member: &Member, key: &str) -> bool {
     member.kv().range(range).await.is_ok_and(|found| found.into_inner().count > 0)
 }
 
-/// The leader is killed while a write waits for a paused member. The next leader executes or discards the write. The response, the
-/// concurrent reads and the final state must agree.
+/// The test kills the leader while a write waits for a paused member. The next leader then executes or discards the write. The write's
+/// response, the concurrent reads and the final state must all agree on which of the two happened.
 #[tokio::test]
 async fn a_write_with_the_rollback_policy_is_never_half_applied_after_a_leader_crash() {
     let kills = std::env::var(KILLS.0).ok().and_then(|kills| kills.parse().ok()).unwrap_or(KILLS.1);
@@ -170,7 +172,8 @@ async fn a_write_with_the_rollback_policy_is_never_half_applied_after_a_leader_c
         let leader = cluster.leader().await;
         let (taker, hanging) = ((leader + 1) % 3, (leader + 2) % 3);
         let key = format!("kill{kill}");
-        // Either all members return before the timeout, or one stays down.
+        // In even rounds, the killed leader is restarted before the write times out. In odd rounds, it stays down until the write has
+        // returned.
         let comes_back = kill % 2 == 0;
         let timeout = if comes_back { "60s" } else { "1s" };
         cluster.members[hanging].freeze();
@@ -226,7 +229,7 @@ async fn a_write_with_the_rollback_policy_is_never_half_applied_after_a_leader_c
 }
 
 #[tokio::test]
-async fn a_member_that_was_frozen_uses_the_current_settings() {
+async fn a_member_that_resumes_after_a_pause_uses_the_current_settings() {
     let cluster = Cluster::start(3, &[]);
     let leader = &cluster.members[cluster.leader().await];
     let follower = &cluster.members[(cluster.leader().await + 1) % 3];
@@ -239,7 +242,7 @@ async fn a_member_that_was_frozen_uses_the_current_settings() {
         leader.kv().txn(TxnRequest { success: operations, ..TxnRequest::default() }).await.expect("it is written");
     }
     configure(leader, &[("synchronous", "ALL"), ("synchronous-timeout", "60s")]).await;
-    // A member treats its copy of the cluster settings as current for two seconds, so wait that long.
+    // A member treats its copy of the cluster settings as current for two seconds. Wait until the follower's copy has expired.
     tokio::time::sleep(Duration::from_secs(2)).await;
     follower.resume();
     let put = put(follower, "b", &[]).await.expect("all are there");

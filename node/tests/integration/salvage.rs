@@ -76,9 +76,10 @@ async fn recovery_after_any_flipped_byte_returns_all_data_or_reports_the_loss() 
     let (mut random, mut losses) = (fastrand::Rng::with_seed(seed), 0);
     for path in files(&data_dir) {
         let bytes = fs::read(&path).expect("the file is readable");
-        // Most bytes are unused space or value padding, so make most of the bit flips in the other bytes.
+        // Most bytes of the file are unused space or the padding in values. Aim most of the bit flips at the remaining bytes.
         let structure: Vec<usize> = (0..bytes.len()).filter(|offset| ![0, b'x'].contains(&bytes[*offset])).collect();
-        // Random bit flips might miss all the entries that no checkpoint covers, so one flip always targets such an entry.
+        // Random bit flips might miss all the log entries that were written after the last checkpoint, so one flip always targets such
+        // an entry.
         let value = format!("value-{}-", FIRST_UNCOVERED + 5);
         let mut offsets = Vec::from_iter(bytes.windows(value.len()).position(|window| window == value.as_bytes()));
         for round in 0..FLIPS_PER_FILE.min(bytes.len()).min(structure.len() + 2) {

@@ -94,7 +94,7 @@ impl CaIssuer {
 
 // ---- callers ---------------------------------------------------------------------------------------------------
 
-/// Opens a new connection. Without `pair` it presents no certificate, and without `ca` it uses plain text.
+/// Opens a new connection. If `pair` is `None`, the client presents no certificate. If `ca` is `None`, the connection does not use TLS.
 async fn channel(port: u16, ca: Option<&str>, pair: Option<&Pair>) -> Result<Channel, tonic::transport::Error> {
     let scheme = if ca.is_some() { "https" } else { "http" };
     let mut endpoint = Endpoint::from_shared(format!("{scheme}://127.0.0.1:{port}")).expect("a valid address");
@@ -326,7 +326,8 @@ async fn each_port_accepts_only_certificates_for_its_role() {
     );
     assert!(status(admin_port, ca, Some(&client)).await.is_err(), "the admin port accepted a client certificate");
     assert!(status(admin_port, ca, None).await.is_err(), "the admin port accepted a caller without a certificate");
-    // The peer port rejects these certificates in the TLS handshake, so it does not matter that the test sends gRPC.
+    // The peer port does not serve gRPC, but that does not affect the result, because it rejects these certificates during the TLS
+    // handshake.
     for (what, pair) in [("a client certificate", &client), ("an admin certificate", &admin)] {
         assert!(put(peer_port, ca, Some(pair)).await.is_err(), "the peer port accepted {what}");
         until("the rejection is logged", || async {
@@ -371,8 +372,8 @@ async fn leaf_and_ca_rotation_causes_no_failed_requests() {
     for at in 0..3 {
         reported.push(cluster.await_ready(at, Some(&old_ca), &admin).await.tls);
     }
-    // Waits until `is_new` holds for every listener of every member. It compares each listener's current TLS status with the previous
-    // status.
+    // Waits until `is_new` returns true for every listener of every member. `is_new` receives the listener's current TLS status and its
+    // previous TLS status.
     async fn await_reload(
         cluster: &Cluster,
         ca: &str,
@@ -447,7 +448,7 @@ async fn enabling_and_disabling_tls_member_by_member_causes_no_failed_requests()
     let writer = Writer::start(Access { ports, pair: test_ca.issue("client", VALID) });
     for mode in ["preferred", "required", "preferred", "disabled"] {
         for at in 0..3 {
-            // Clients use a protocol that the member accepts both before and after its restart.
+            // Make the clients use TLS or plain text, whichever the member accepts both before and after its restart.
             let by = (mode == "required" || cluster.log(at).contains("tls=\"required\"")).then_some(ca.as_str());
             let by = if mode == "disabled" { None } else { by };
             writer.change(|access| access.ports[at].1 = by.map(str::to_owned));

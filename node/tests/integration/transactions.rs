@@ -1,4 +1,5 @@
-//! Transfers between clusters of real processes, while leaders are killed and whole clusters are paused.
+//! Tests cross-cluster transactions that transfer money between clusters of real processes, while leaders are killed and whole clusters
+//! are paused.
 //!
 //! For a longer run, use `QUORATE_TRANSACTION_ROUNDS=20 cargo test -p quorate-node --test integration transactions`. The default is 2
 //! rounds.
@@ -64,7 +65,7 @@ fn share(participant: &str, compare: Vec<etcd::Compare>, operations: Vec<etcd::R
     Share { participant: participant.to_owned(), compare, operations }
 }
 
-/// Starts two clusters that are configured as each other's participants, named a and b.
+/// Starts two clusters named `a` and `b`, and configures them as each other's transaction participants.
 async fn start() -> [Cluster; 2] {
     let clusters = [Cluster::start(3, &[]), Cluster::start(3, &[])];
     introduce(&clusters, &NAMES, "http").await;
@@ -159,7 +160,8 @@ async fn a_transaction_across_two_clusters_is_atomic() {
         assert!(refused.message().contains(part), "{refused:?}");
     }
 
-    // The retry also returns the outcome if the cluster refuses new transactions and no longer has the participant in its settings.
+    // A retry still returns the outcome after the cluster has been configured to refuse new transactions and the participant has been
+    // removed from its settings.
     let closed = [("transactions", "refused"), ("participant/b", "")];
     let closed = closed.map(|(name, value)| (name.to_owned(), value.to_owned()));
     until("the settings are taken", || async {
@@ -173,7 +175,7 @@ async fn a_transaction_across_two_clusters_is_atomic() {
 }
 
 #[tokio::test]
-async fn a_learner_among_the_urls_of_a_participant_is_skipped() {
+async fn a_learner_in_the_url_list_of_a_participant_is_skipped() {
     let mut cluster = Cluster::start(1, &[]);
     let learner = cluster.add();
     let add = etcd::MemberAddRequest { peer_ur_ls: vec![cluster.members[learner].peer_url()], is_learner: true };
@@ -193,7 +195,7 @@ async fn reads_from_b(member: &Member) -> Option<()> {
 }
 
 #[tokio::test]
-async fn every_member_recognizes_a_recreated_participant() {
+async fn every_member_detects_that_a_participant_cluster_was_recreated() {
     let mut clusters = [Cluster::start(3, &[]), Cluster::start(1, &[])];
     introduce(&clusters, &NAMES, "http").await;
     for member in &clusters[0].members {
@@ -287,7 +289,8 @@ async fn a_bad_request_is_refused_with_the_reason_and_locks_nothing() {
     is_untouched(member, &["k0", "k1"]).await;
 }
 
-/// The test acts as the other cluster, and reports that the coordinator or the participant was restored.
+/// The test plays the role of the other cluster. It simulates a restore of the coordinator or of the participant by using a different
+/// incarnation in its requests.
 #[tokio::test]
 async fn after_a_restore_an_in_doubt_transaction_accepts_only_a_safe_manual_decision() {
     let clusters = [Cluster::start(1, &[])];
@@ -321,7 +324,7 @@ async fn after_a_restore_an_in_doubt_transaction_accepts_only_a_safe_manual_deci
     transactions(member).resolve(resolve(Decision::Abort)).await.expect("a person may");
     is_untouched(member, &["x"]).await;
 
-    // A transaction that is unknown to its coordinator counts as aborted, whatever an administrator requests.
+    // A transaction that its coordinator has no record of counts as aborted, even if an administrator requests a commit.
     assert!(participant.prepare(prepare(id(own), own)).await.expect("it answers").into_inner().yes);
     let commit = pb::ResolveRequest { id: id(own), decision: Decision::Commit.into(), ..Default::default() };
     let refused = transactions(member).resolve(commit).await.expect_err("it would not be safe");
@@ -344,7 +347,8 @@ async fn in_doubt_transactions_of_a_lost_coordinator_do_not_delay_other_transact
             (participant.clone(), pb::PrepareRequest { id, to: Some(own), share, ..Default::default() });
         async move { assert!(participant.prepare(request).await.expect("it answers").get_ref().yes) }
     };
-    // Cluster 1 sorts first by ID and is not configured as a participant.
+    // These transactions name cluster 1 as their coordinator. That cluster is not configured as a participant, so it cannot be reached,
+    // and its low ID makes its transactions sort first.
     futures::future::join_all((1..=LOST).map(|number| prepare(format!("1.1.{number}"), format!("lost/{number}"))))
         .await;
     prepare(format!("{:x}.{}.1", own.cluster_id, own.incarnation), "x".to_owned()).await;
@@ -397,7 +401,7 @@ async fn a_transaction_watch_reports_every_state_until_the_transaction_ends() {
         let (mut client, shares) = (client.clone(), vec![share("a", vec![], vec![get("x")])]);
         async move { client.execute(pb::ExecuteRequest { shares, ..Default::default() }).await }
     });
-    // Limit the concurrency. Otherwise most calls would fail on a busy machine before they cause any event.
+    // Limit the concurrency. Otherwise, most calls on a busy machine would fail before they produce a watch event.
     futures::stream::iter(many).buffer_unordered(64).count().await;
     let ended = loop {
         match tokio::time::timeout(Duration::from_secs(60), all.message()).await.expect("the watcher fell behind") {
@@ -502,8 +506,8 @@ async fn all(cluster: &Cluster, prefix: &str) -> BTreeMap<String, String> {
     found.await.kvs.iter().map(|kv| (text(&kv.key), text(&kv.value))).collect()
 }
 
-/// Whether an ordinary write to the key is refused because of a lock. The write keeps the current value, so it does not disturb the
-/// test.
+/// Whether an ordinary write to the key is refused because a transaction has locked the key. The write does not change the value, so it
+/// does not disturb the test.
 async fn is_locked(member: &Member, key: &str) -> bool {
     let range = etcd::RangeRequest { key: key.to_owned().into(), serializable: true, ..Default::default() };
     let found = member.kv().range(range).await.expect("it is read").into_inner().kvs;
@@ -518,9 +522,9 @@ async fn is_locked(member: &Member, key: &str) -> bool {
     }
 }
 
-/// Pauses the whole cluster `still` while `other` has prepared a transaction that `still` coordinates. Checks that the transaction's
-/// keys stay locked and other keys stay writable. A decision made just before the pause may still arrive, in which case the function
-/// retries.
+/// Pauses all members of the cluster `still` while the cluster `other` has prepared a transaction that `still` coordinates. Checks that
+/// the transaction's keys stay locked and that other keys stay writable. If a decision that was made just before the pause releases the
+/// locks, the function tries again.
 async fn pause_cluster(still: &Cluster, other: &Cluster, written: &AtomicU64) {
     until("a participant waits for a coordinator that stands still", || async {
         still.members.iter().for_each(|member| member.freeze());
@@ -591,8 +595,8 @@ async fn the_total_balance_is_preserved_while_leaders_are_killed_and_clusters_ar
     assert!(!reported.aborted.iter().any(|mark| done[0].contains_key(mark)), "what was told as aborted is not there");
 }
 
-/// Each round starts six transactions at once, and each needs a key in both clusters. Sometimes a younger transaction holds the key in
-/// one cluster while an older transaction holds it in the other, which is a deadlock.
+/// Each round starts six transactions at once, and each transaction needs a key in both clusters. Sometimes a younger transaction locks
+/// the key in one cluster while an older transaction locks the key in the other cluster. The two transactions are then deadlocked.
 #[tokio::test]
 async fn deadlocked_transactions_all_finish() {
     const ROUNDS: usize = 5;
@@ -675,8 +679,8 @@ async fn clusters_reach_each_other_over_tls() {
 async fn three_phase_participants_finish_without_the_coordinator() {
     let names = ["a", "b", "c", "coordinator"];
     let mut clusters: Vec<Cluster> = names.iter().map(|_| Cluster::start(1, &[])).collect();
-    // Only the coordinator is configured with all clusters. The participants vote no, because they could not reach each other to take
-    // over from the coordinator.
+    // At first, only the coordinator has the addresses of all clusters. The participants therefore vote no, because they would be
+    // unable to reach each other if they had to take over from the coordinator.
     introduce(&clusters[3..], &names[3..], "http").await;
     let url = |at: usize| format!("http://{}", clusters[at].members[0].client_address());
     let settings: std::collections::HashMap<_, _> =

@@ -1,4 +1,4 @@
-//! The JSON gateway over WebSocket, and calls from web pages.
+//! Tests the JSON gateway over WebSocket, and cross-origin calls from web pages.
 #![allow(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
 use std::time::Duration;
@@ -120,7 +120,7 @@ async fn an_invalid_message_gets_an_error_and_closes_the_socket() {
 }
 
 #[tokio::test]
-async fn a_slow_websocket_client_counts_against_its_budget_and_misses_no_events() {
+async fn a_slow_websocket_client_counts_against_the_memory_budget_and_misses_no_events() {
     const PUTS: i64 = 32;
     let cluster = ready(&[]).await;
     let member = &cluster.members[0];
@@ -145,7 +145,7 @@ async fn a_slow_websocket_client_counts_against_its_budget_and_misses_no_events(
 }
 
 #[tokio::test]
-async fn only_origins_listed_in_cors_may_call_the_gateway() {
+async fn only_origins_listed_in_the_cors_flag_may_call_the_gateway() {
     let cluster = ready(&["--cors=https://app.example/"]).await;
     for (origin, agent, socket_refusal, post_status) in [
         ("https://app.example", "Mozilla/5.0", None, 200),
@@ -176,7 +176,7 @@ async fn a_token_is_accepted_in_every_form_that_etcd_accepts() {
     let login = call("auth/authenticate", &[], root).await;
     let token = login["token"].as_str().unwrap();
     let (protocols, cookie) = (format!("Bearer, {token}"), format!("theme=dark; token={token}"));
-    // Browsers reject other characters in a subprotocol.
+    // The token is sent as a WebSocket subprotocol, so it must contain only characters that browsers accept in a subprotocol name.
     assert!(token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)), "{token}");
     for (headers, expected) in [
         (&[("authorization", token)][..], "events"),

@@ -9,12 +9,13 @@ use crate::repository::BackupRepository;
 use crate::units::DURATION_PATTERN;
 use crate::{Condition, Metadata, Resources};
 
-/// Label on the backups and the archiver of a schedule: the UID of the ConsistentScheduledBackup.
+/// Label on the backups and the archiver pod of a schedule. Its value is the UID of the ConsistentScheduledBackup.
 pub const LABEL_SCHEDULE_UID: &str = "quorate.dev/schedule-uid";
 /// Annotation on the backups of a schedule. See [`VerifiedBackup::source_hash`].
 pub const ANNOTATION_SOURCE_HASH: &str = "quorate.dev/source-hash";
 
-/// Condition of both resources: the backup, or the schedule's latest one, is verified and still in the repository.
+/// A condition type of both backup resources. It is true if the backup is verified and still in the repository. For a schedule, it
+/// refers to the latest backup.
 pub const READY: &str = "Ready";
 /// Condition of a schedule: the log is being archived. Absent if point-in-time restore is off.
 pub const ARCHIVING: &str = "Archiving";
@@ -47,23 +48,25 @@ pub struct BackupSettings {
     /// Name of the ConsistentCluster in this namespace.
     #[schemars(length(min = 1, max = 40))]
     pub cluster_name: String,
-    /// Other clusters in this namespace to back up at the same consistent cut, so that no transaction among them is restored in part.
+    /// Other clusters in this namespace to back up together with this cluster. The backups are consistent with each other, so a
+    /// transaction among these clusters is restored either completely or not at all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 7), inner(length(min = 1, max = 40)))]
     pub together_with: Vec<String>,
     pub repository: BackupRepository,
-    /// Which backups remain in the repository after a successful backup. By default, all do. The last verified one always does.
+    /// Which backups are kept in the repository after a successful backup. By default, all backups are kept. The last verified backup
+    /// is always kept.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retention: Option<BackupRetention>,
     /// Time after which an unfinished backup fails. Defaults to 1h.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32), pattern(DURATION_PATTERN))]
     pub deadline: Option<String>,
-    /// Resources of the backup, archiver and scan pods. A backup defaults to those of a member, because verification loads all data, with
-    /// ephemeral storage in proportion to the quota.
+    /// Resources of the backup, archiver and scan pods. By default, a backup pod gets the same resources as a member, because
+    /// verification loads all data. It also gets ephemeral storage in proportion to the cluster's storage quota.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
-    /// Labels and annotations of these pods, in addition to those in the cluster's spec.podTemplate.
+    /// Labels and annotations of the backup, archiver and scan pods, in addition to those in the cluster's spec.podTemplate.
     #[serde(default, skip_serializing_if = "Metadata::is_empty")]
     pub pod_metadata: Metadata,
 }
@@ -79,8 +82,9 @@ pub struct BackupRetention {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32), pattern(DURATION_PATTERN))]
     pub keep_for: Option<String>,
-    /// Removes the backups and the archive of each history that the cluster was restored from. The period begins with the first verified
-    /// backup of the current history that is taken with this field set. By default, earlier histories remain.
+    /// How long to keep the backups and the log archive from before a restore. Each restore begins a new backup history, and the
+    /// earlier histories are removed after this period. The period starts with the first verified backup of the current history that is
+    /// taken with this field set. By default, earlier histories are kept.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32), pattern(DURATION_PATTERN))]
     pub keep_histories_for: Option<String>,
@@ -105,7 +109,8 @@ pub struct ArchiveSettings {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct ConsistentBackupStatus {
-    /// Pending, Running, Completed or Failed. Completed and Failed are final, so see Ready for whether the backup still exists.
+    /// Pending, Running, Completed or Failed. Completed and Failed are final. The phase therefore does not show whether a completed
+    /// backup still exists; the condition Ready does.
     pub phase: BackupPhase,
     /// Name of the backup in the repository, and of its Job.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -119,7 +124,7 @@ pub struct ConsistentBackupStatus {
     /// What is missing from the backup, or needs attention after a restore.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// The last check that the completed backup is still in the repository.
+    /// The latest check of whether the completed backup is still in the repository.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_check: Option<BackupCheck>,
     /// Ready is true while the backup is verified and in the repository, and unknown if the repository cannot be checked.
@@ -153,7 +158,7 @@ pub enum BackupPhase {
 pub struct BackedUpCluster {
     /// Name of the ConsistentCluster.
     pub name: String,
-    /// The history that the backup belongs to. Every restore begins a new one.
+    /// The backup history to which the backup belongs. Every restore of the cluster begins a new history.
     pub history: String,
     /// Revision of the backup.
     pub revision: i64,
@@ -198,7 +203,7 @@ pub struct ConsistentScheduledBackupSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64))]
     pub time_zone: Option<String>,
-    /// Starts no further backups. A running backup and the archive continue.
+    /// If true, no further backups are started. A running backup finishes, and log archiving continues.
     #[serde(default)]
     pub suspend: bool,
     /// Archives the log for point-in-time restore. Defaults to true, unless togetherWith is set or the cluster version is below 0.3.
@@ -222,22 +227,25 @@ pub struct ScheduledBackupStatus {
     /// When the next backup or retry starts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_schedule_time: Option<String>,
-    /// When a successor of the last verified backup is overdue: its scheduled time plus spec.deadline.
+    /// The time at which the next verified backup becomes overdue. This is the first scheduled time after the last verified backup,
+    /// plus spec.deadline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overdue_time: Option<String>,
-    /// The newest backup that was restored into a scratch member, had the expected hash, and has not been lost since.
+    /// The newest verified backup that has not been lost. A backup is verified by restoring it into a temporary member and checking the
+    /// hash of the data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_verified_backup: Option<VerifiedBackup>,
-    /// The schedule's newest backup, if it is no longer in the repository or is damaged. Cleared when another one is verified.
+    /// The schedule's newest backup, if that backup is damaged or no longer in the repository. The field is cleared when another backup
+    /// is verified.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost_backup: Option<VerifiedBackup>,
-    /// The last check of the repository for lostBackup, or otherwise for lastVerifiedBackup.
+    /// The latest check of the repository. It refers to lostBackup if that field is set, and to lastVerifiedBackup otherwise.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_check: Option<BackupCheck>,
     /// The newest range in which any revision or time can be restored, as of the last scan of the repository.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub window: Option<PointInTimeWindow>,
-    /// Ready is true if the latest backup is verified and still in the repository, and Archiving if the log is being archived.
+    /// Ready is true if the latest backup is verified and still in the repository. Archiving is true if the log is being archived.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
@@ -252,7 +260,8 @@ pub struct VerifiedBackup {
     pub time: String,
     /// What was stored of each cluster.
     pub clusters: Vec<BackedUpCluster>,
-    /// Identifies the repository and the clusters' histories. When they change, a backup starts immediately.
+    /// A hash of the repository and of each cluster's backup history. If the repository or a history changes, a new backup starts
+    /// immediately.
     pub source_hash: String,
 }
 
@@ -279,9 +288,10 @@ impl BackupCheck {
     pub const INTACT: &str = "Intact";
     pub const MISSING: &str = "BackupMissing";
     pub const DAMAGED: &str = "BackupDamaged";
-    /// The backup exists, but is in cold storage, needs a key that is not available, or is denied to the credentials.
+    /// The backup exists but cannot be read: it is in cold storage, its encryption key is not available, or the credentials do not
+    /// permit access.
     pub const UNREADABLE: &str = "BackupUnreadable";
-    /// The backup is missing because the retention of a later backup has removed it.
+    /// The backup is missing because the retention policy removed it after a later backup.
     pub const EXPIRED: &str = "Expired";
 
     /// Whether the backup is known to be unrestorable, as opposed to intact or not checked.

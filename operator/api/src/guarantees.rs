@@ -29,8 +29,8 @@ pub struct Replication {
     /// condition ReplicationSatisfied reports this. Defaults to Block.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_unavailable: Option<OnUnavailable>,
-    /// Which policies a client may choose for a request. Any: all. Stricter: a request that weakens this policy is denied; requires cluster
-    /// version 0.3. Defaults to Any.
+    /// Which replication policies a client may choose for a request. Any: the client may choose any policy. Stricter: a request with a
+    /// weaker policy than this one is denied. Stricter requires cluster version 0.3. Defaults to Any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_overrides: Option<ClientOverrides>,
 }
@@ -65,7 +65,8 @@ pub enum OnUnavailable {
     Degrade,
 }
 
-/// How members answer the reads that etcd calls serializable. A read that does not request a level is always linearizable.
+/// How members answer the reads that etcd calls serializable. Other reads are always linearizable, unless they request a consistency
+/// level.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct ReadGuarantees {

@@ -8,20 +8,24 @@ use crate::{BackupLocation, ConsistentCluster, RestoredData, names};
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct StoredIdentity {
-    /// UID of the resource that this was written for. The annotation is ignored on a copy of the resource.
+    /// UID of the ConsistentCluster for which this annotation was written. The annotation is ignored on a copy of that resource, which
+    /// has a different UID.
     pub resource: String,
-    /// UID of the resource that first created the cluster. Labels and certificates keep it across adoptions.
+    /// UID of the ConsistentCluster that first created the cluster. Labels and certificates keep this UID when another
+    /// ConsistentCluster adopts the cluster.
     pub lineage: String,
-    /// Counts the rebuilds of the cluster. Objects labelled with a lower number are superseded.
+    /// Starts at 1 and increases each time the cluster is rebuilt. Objects that are labelled with a lower incarnation are obsolete.
     pub incarnation: u64,
     pub origin: DataOrigin,
     /// UID of the ConsistentRecovery that started this incarnation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<String>,
-    /// The data that this incarnation started from: as approved while `origin` is `Restore`, and as installed afterwards.
+    /// The data from which this incarnation started. While `origin` is `Restore`, this describes the data that was approved for the
+    /// restore. Afterward, it describes the data that was installed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<Box<RestoredData>>,
-    /// `status.participantHashes` at the start of this incarnation. The operator confirms only these participants after the rebuild.
+    /// The value of `status.participantHashes` when this incarnation started. After the rebuild, the operator automatically confirms
+    /// only these transaction participants.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub participant_hashes: Vec<String>,
 }
@@ -37,14 +41,16 @@ pub enum DataOrigin {
     Empty,
     /// The members resume from their own volumes. The cluster is never bootstrapped again.
     Volumes,
-    /// The volumes may be copies that have forgotten votes and writes, so members must not resume from them.
+    /// The volumes may be copies of the original volumes, for example from a backup tool. A copy can lack Raft votes and writes, so
+    /// members must not resume from these volumes.
     Copies,
     /// The first member is restored from this location.
     Restore(Box<BackupLocation>),
 }
 
 impl StoredIdentity {
-    /// Reads the annotation. Without a valid one, the cluster is in the first incarnation of its own lineage.
+    /// Reads the identity from the cluster's annotation. If the annotation is missing or invalid, returns the identity of a new
+    /// cluster: the first incarnation, with the resource's own UID as `lineage`.
     pub fn of(cluster: &ConsistentCluster) -> StoredIdentity {
         let uid = cluster.metadata.uid.clone().unwrap_or_default();
         let text = cluster.metadata.annotations.as_ref().and_then(|all| all.get(names::ANNOTATION_IDENTITY));

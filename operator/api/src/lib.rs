@@ -45,8 +45,8 @@ pub use status::{
 pub use transactions::{ClusterTransactions, ParticipantCertificates, ParticipantRef};
 pub use vocabulary::{ConditionReason, ConditionType, EventReason};
 
-// The derive macros refer to `::kube::core`, so alias this crate as `kube`. Depending on the real `kube` crate would delay these types
-// until its HTTP client has compiled.
+// The derive macros refer to `::kube::core`, so alias this crate as `kube`. With a dependency on the real `kube` crate, this crate
+// could not be compiled until the HTTP client of `kube` has been compiled.
 extern crate self as kube;
 use kube_core as core;
 use kube_core::CustomResourceExt;
@@ -60,7 +60,8 @@ pub struct GeneratedCrd {
     pub yaml: String,
 }
 
-/// Every custom resource. `crds/`, the chart's CRDs, its admission policies and its aggregated roles are generated from this list.
+/// Returns the definitions of all custom resources. The files in `crds/` are generated from this list, and so are the Helm chart's
+/// CRDs, admission policies and aggregated roles.
 pub fn definitions() -> Vec<GeneratedCrd> {
     vec![
         definition::<ConsistentCluster>(),

@@ -47,7 +47,7 @@ fn documents(text: &str) -> Result<Vec<Value>, quorate_yaml::Error> {
     Ok(quorate_yaml::documents(text)?.into_iter().flat_map(items).collect())
 }
 
-/// Drops nulls, as the API server does, and reports fields that the schema lacks.
+/// Removes null values, as the API server does, and reports each field that is not in the schema.
 fn prune(path: &str, value: &mut Value, schema: &Value, problems: &mut Vec<String>) {
     for (index, item) in value.as_array_mut().into_iter().flatten().enumerate() {
         prune(&format!("{path}[{index}]"), item, &schema["items"], problems);

@@ -1,14 +1,15 @@
-//! Names, labels and annotations of the objects that the operator owns, and the cluster token, which prevents members of different
-//! clusters from connecting to each other.
+//! Defines the names, labels and annotations of the objects that the operator owns. Also defines the cluster token, which prevents
+//! members of different clusters from connecting to each other.
 //!
 //! Object names only have to be unique and readable, because destructive calls identify objects by UID and members by ID.
 
-/// On every owned object: the UID of the ConsistentCluster that first created the cluster. Adoption keeps it.
+/// On every owned object: the UID of the ConsistentCluster that first created the cluster. The value does not change when another
+/// ConsistentCluster adopts the cluster.
 pub const LABEL_CLUSTER_UID: &str = "quorate.dev/cluster-uid";
 /// On every owned object: the name of the ConsistentCluster.
 pub const LABEL_CLUSTER: &str = "quorate.dev/cluster";
-/// On StatefulSets, pods and claims: the incarnation, which rises with each recovery. A terminating pod loses this label, which takes it
-/// out of its member's Service.
+/// On StatefulSets, pods and claims: the cluster's incarnation, which increases with each recovery. The label is removed from a
+/// terminating pod, so that its member's Service no longer selects the pod.
 pub const LABEL_INCARNATION: &str = "quorate.dev/incarnation";
 /// On pods and claims: the name of the member.
 pub const LABEL_MEMBER: &str = "quorate.dev/member";
@@ -16,10 +17,10 @@ pub const LABEL_MEMBER: &str = "quorate.dev/member";
 pub const LABEL_TASK: &str = "quorate.dev/task";
 /// On the pod that copies the source of a replica: `true`.
 pub const LABEL_FOLLOWER: &str = "quorate.dev/follower";
-/// On the StatefulSets and pods that the PodDisruptionBudget covers. A member loses it when it is marked for removal.
+/// On the StatefulSets and pods that the PodDisruptionBudget covers. The label is removed when the member is marked for removal.
 pub const LABEL_VOTER: &str = "quorate.dev/voter";
-/// On objects that have an owner: the name of the ConsistentCluster. Claims lack it, because tools such as Argo CD prune objects that have
-/// this label, no owner and no manifest.
+/// On objects that have an owner: the name of the ConsistentCluster. PersistentVolumeClaims do not get this label, because tools such
+/// as Argo CD delete objects that have the label but have neither an owner nor a manifest.
 pub const LABEL_INSTANCE: &str = "app.kubernetes.io/instance";
 /// On every managed object: `quorate`.
 pub const LABEL_MANAGED_BY: &str = "app.kubernetes.io/managed-by";
@@ -31,9 +32,9 @@ pub const ANNOTATION_MEMBER_ID: &str = "quorate.dev/member-id";
 pub const ANNOTATION_TEMPLATE_HASH: &str = "quorate.dev/template-hash";
 /// On StatefulSets: `seed` if the pod may bootstrap the cluster, otherwise `member`.
 pub const ANNOTATION_START: &str = "quorate.dev/start";
-/// On StatefulSets: the member that this one will replace.
+/// On StatefulSets: the existing member that this StatefulSet's member will replace.
 pub const ANNOTATION_SUCCEEDS: &str = "quorate.dev/succeeds";
-/// On StatefulSets: marks the member for removal, with the reason, as JSON.
+/// On StatefulSets: marks the member for removal. The value is the reason, encoded as JSON.
 pub const ANNOTATION_RETIRING: &str = "quorate.dev/retiring";
 /// On claims: the UID of the StatefulSet that the claim belongs to.
 pub const ANNOTATION_RECORD_UID: &str = "quorate.dev/record-uid";
@@ -45,11 +46,13 @@ pub const ANNOTATION_CLASS: &str = "quorate.dev/storage-class";
 pub const ANNOTATION_BOOTSTRAPPED: &str = "quorate.dev/bootstrapped";
 /// On the peer Service: the incarnation that `quorate.dev/bootstrapped` refers to. Defaults to 1.
 pub const ANNOTATION_BOOTSTRAPPED_INCARNATION: &str = "quorate.dev/bootstrapped-incarnation";
-/// On claims: the claim's own UID. A copy made by a backup tool has the annotation but another UID.
+/// On claims: the claim's own UID. If a backup tool copies the claim, the copy keeps the annotation but gets a different UID, which
+/// identifies it as a copy.
 pub const ANNOTATION_CLAIM_UID: &str = "quorate.dev/claim-uid";
 /// On the ConsistentCluster, written by the operator: the cluster's first UID, its incarnation and the origin of its data, as JSON.
 pub const ANNOTATION_IDENTITY: &str = "quorate.dev/identity";
-/// Set it on a ConsistentCluster to the `quorate.dev/cluster-uid` of the retained volumes to adopt, or to `none`.
+/// Set this annotation on a ConsistentCluster to choose which retained volumes it adopts. The value is the `quorate.dev/cluster-uid`
+/// label of those volumes, or `none`.
 pub const ANNOTATION_ADOPT: &str = "quorate.dev/adopt";
 /// On the shared Services and the NetworkPolicy: the hash of what the operator applied.
 pub const ANNOTATION_OBJECTS_HASH: &str = "quorate.dev/objects-hash";
@@ -59,17 +62,20 @@ pub const ANNOTATION_OBJECTS_HASH: &str = "quorate.dev/objects-hash";
 pub const ANNOTATION_DEFAULTS: &str = "quorate.dev/defaults";
 /// On the peer Service: the image of the operator that created the cluster. Members run it unless `spec.image` is set.
 pub const ANNOTATION_IMAGE: &str = "quorate.dev/founding-image";
-/// Set it on a ConsistentCluster to rotate the CA. The value is the CA's SHA-256, as in the annotation `quorate.dev/issuer` of its Secrets.
+/// Set this annotation on a ConsistentCluster to rotate the CA. The value is the SHA-256 hash of the CA to replace, as shown in the
+/// annotation `quorate.dev/issuer` of the cluster's Secrets.
 pub const ANNOTATION_ROTATE_CA: &str = "quorate.dev/rotate-authority";
 /// On pods: the TLS modes of the client and peer listeners, such as `Required/Preferred`.
 pub const ANNOTATION_TLS: &str = "quorate.dev/tls";
-/// Set it on a ConsistentCluster to `status.planHash` to approve that change.
+/// To approve a planned change, set this annotation on the ConsistentCluster to the value of `status.planHash`.
 pub const ANNOTATION_APPROVE: &str = "quorate.dev/approve";
-/// Set it on a ConsistentCluster to `status.replica.failoverToken` to promote the cluster without its primary.
+/// To promote a replica cluster without its primary, set this annotation on the ConsistentCluster to the value of
+/// `status.replica.failoverToken`.
 pub const ANNOTATION_FAILOVER: &str = "quorate.dev/failover";
-/// Set it on a ConsistentCluster to `status.replica.reseedToken` to discard the cluster's data and copy its source again.
+/// To discard a replica cluster's data and copy its source again, set this annotation on the ConsistentCluster to the value of
+/// `status.replica.reseedToken`.
 pub const ANNOTATION_RESEED: &str = "quorate.dev/reseed";
-/// Set it on a ConsistentCluster in place of `spec.maxClusterVersion`, which the 0.1 CRD lacks.
+/// An alternative to `spec.maxClusterVersion` on a ConsistentCluster, because the CRD of release 0.1 does not have that field.
 pub const ANNOTATION_MAX_CLUSTER_VERSION: &str = "quorate.dev/max-cluster-version";
 
 /// On StatefulSets: holds the deletion until the member has left the cluster.
@@ -115,7 +121,7 @@ pub fn is_member_of(cluster: &str, name: &str) -> bool {
         .is_some_and(|suffix| suffix.len() == SUFFIX_CHARS && suffix.bytes().all(|b| SUFFIX_ALPHABET.contains(&b)))
 }
 
-/// The finalizer of splitmix64: every input bit reaches every output bit.
+/// The final mixing step of splitmix64. Every input bit affects every output bit.
 fn mix(mut x: u64) -> u64 {
     x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -128,7 +134,7 @@ pub fn token(cluster_uid: &str, incarnation: u64) -> String {
     format!("{cluster_uid}-{incarnation}")
 }
 
-/// Headless Service of the members' peer listeners, published before they are ready.
+/// The headless Service for the members' peer listeners. It publishes the addresses of members that are not ready yet.
 pub fn peer_service(cluster: &str) -> String {
     format!("{cluster}-peer")
 }
@@ -202,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_was_not_generated_for_the_cluster_is_not_recognized_as_a_member_name() {
+    fn only_names_generated_for_the_cluster_are_recognized_as_member_names() {
         for name in ["orders", "orders-", "orders-abcde", "orders-b7xk", "orders-b7xk22", "order-b7xk2", "x"] {
             assert!(!is_member_of("orders", name), "{name}");
         }
@@ -213,7 +219,7 @@ mod tests {
     fn object_names_fit_the_length_limit_with_the_longest_cluster_name() {
         let cluster = "c".repeat(crate::spec::NAME_BYTES_MAX);
         let record = member(&cluster, 1, 1, 1);
-        // A StatefulSet's revision label adds eleven characters to its name.
+        // The `controller-revision-hash` label of a StatefulSet's pod is eleven characters longer than the StatefulSet's name.
         assert!(record.len() + 11 <= 63);
         assert!(pod(&record).len() <= 63 && volume(&record).len() <= 63 && leader_service(&cluster).len() <= 63);
     }

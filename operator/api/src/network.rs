@@ -13,7 +13,8 @@ use crate::scheduling::LabelSelectorRequirement;
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct Network {
-    /// Whether the operator creates a NetworkPolicy. Defaults to Enabled. Clusters created before that was the default keep Disabled.
+    /// Whether the operator creates a NetworkPolicy. Defaults to Enabled. For clusters that were created before Enabled became the
+    /// default, the default remains Disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<NetworkPolicyMode>,
     /// The sources that may connect to the client port. Defaults to every pod in the cluster's namespace.

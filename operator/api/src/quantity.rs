@@ -32,7 +32,7 @@ pub(crate) fn size(_: &mut SchemaGenerator) -> Schema {
     schema(r"^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$")
 }
 
-/// A size that is not nullable, so that the API server replaces null with the default.
+/// The schema of a size that is not nullable. The API server replaces a null value with the field's default.
 pub(crate) fn required_size(generator: &mut SchemaGenerator) -> Schema {
     let mut schema = size(generator);
     schema.insert("nullable".to_owned(), false.into());

@@ -27,8 +27,9 @@ pub struct BackupLocation {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(min = 1, max = 253))]
     pub claim_name: String,
-    /// With claimName, the path of the backup within the volume, by default its root; in local mode, relative to the manifest. A directory
-    /// of backups selects the newest one. With repository, the cluster's folder, by default NAMESPACE/NAME.
+    /// With claimName, the path of the backup within the volume, which defaults to the volume's root. In local mode, the path is
+    /// relative to the manifest. If the path is a directory of backups, the newest backup is used. With repository, the path is the
+    /// cluster's folder, which defaults to NAMESPACE/NAME.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = 1024))]
     pub path: String,
@@ -47,7 +48,7 @@ pub struct BackupLocation {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub to_time: Option<String>,
-    /// Selects one history in the cluster's folder. It is needed if unrelated clusters have used the folder.
+    /// Selects one backup history in the cluster's folder. This field is needed if unrelated clusters have used the folder.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub history: Option<String>,
@@ -73,12 +74,13 @@ impl BackupLocation {
         BackupLocation { claim_name, path, ..BackupLocation::default() }
     }
 
-    /// The claim or the URL, for messages.
+    /// Returns the name of the PersistentVolumeClaim or the URL of the repository, for use in messages.
     pub fn name(&self) -> &str {
         self.repository.as_ref().map_or(&self.claim_name, |repository| repository.location())
     }
 
-    /// The path within the claim or repository, without outer slashes, when the given cluster reads this location.
+    /// Returns the path within the claim or repository, without leading or trailing slashes. For a repository, an empty path defaults
+    /// to `namespace/cluster`.
     pub fn folder(&self, namespace: &str, cluster: &str) -> String {
         match self.path.trim_matches('/') {
             _ if self.path.is_empty() && self.repository.is_some() => format!("{namespace}/{cluster}"),
@@ -107,13 +109,14 @@ pub struct RestoredData {
     /// The backup in the repository. Not set if the log archive was replayed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_name: Option<String>,
-    /// The history in the repository.
+    /// The backup history in the repository from which the data was restored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<String>,
     /// The last revision of the source that was restored. The restored cluster continues at a higher revision.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<i64>,
-    /// The time at which the source had this revision. Not set if the source does not record it, as a member's volume does not.
+    /// The time at which the source had this revision. Not set if the source does not record the time. For example, a member's volume
+    /// does not record it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time: Option<String>,
     /// Number of keys that were restored.
@@ -182,16 +185,16 @@ pub struct ConsistentRecoverySpec {
     /// Backup to recover from if spec.backup is not set and no volume survives.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fallback_backup: Option<BackupLocation>,
-    /// Allows a backup of another cluster, by the ID that status.message reports for it. A history, or the folder of another cluster, in
-    /// spec.backup allows it too.
+    /// Allows recovery from a backup of another cluster. Set this to the ID that status.message reports for that cluster. It is not
+    /// needed if spec.backup names a backup history or the folder of the other cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 16), pattern(r"^[0-9a-f]+$"))]
     pub from_cluster: Option<String>,
-    /// Reads a volume whose log is damaged up to the damage, and reports the loss in status.possibleLoss. By default, such a volume is
-    /// unusable.
+    /// If a volume's log is damaged, uses the entries before the damage and reports the loss in status.possibleLoss. By default, such a
+    /// volume is unusable.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accept_data_loss: bool,
-    /// Replaces the data of a cluster that still has a quorum with spec.backup. The cluster serves clients until the plan is approved.
+    /// Restores spec.backup over the data of a cluster that still has a quorum. The cluster serves clients until the plan is approved.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replace_data: bool,
     /// Members that you confirm are permanently down, for example because their node was destroyed. The operator neither waits for their
@@ -218,13 +221,13 @@ pub struct RecoveryStatus {
     /// The volumes and the backup that were inspected, the most complete first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<InspectedCopy>,
-    /// The copy from which the cluster is rebuilt.
+    /// The volume or backup from which the cluster is rebuilt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<BackupLocation>,
     /// Which acknowledged writes may be missing after the recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub possible_loss: Option<String>,
-    /// Identifies this source and this loss. See spec.approve.
+    /// A hash that identifies the recovery plan, including its source and its possible loss. See spec.approve.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan_hash: Option<String>,
 }
@@ -252,7 +255,8 @@ pub struct InspectedCopy {
 }
 
 impl ConsistentRecovery {
-    /// Whether the operator has found that the current spec cannot proceed. A newer request then replaces this one.
+    /// Whether the operator has reported that this recovery is blocked with its current spec. A newer ConsistentRecovery replaces a
+    /// blocked one.
     pub fn is_blocked(&self) -> bool {
         let generation = self.metadata.generation.unwrap_or_default();
         self.status

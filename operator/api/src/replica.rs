@@ -1,4 +1,5 @@
-//! `spec.replica` and `status.replica`, which describe a cluster that replicates a source, and switchovers between the two.
+//! `spec.replica` and `status.replica`. These fields describe a replica cluster, the source that it replicates, and switchovers between
+//! the replica and its source.
 
 use kube_derive::KubeSchema;
 use schemars::JsonSchema;
@@ -19,10 +20,12 @@ pub struct ClusterReplica {
     /// clusters, in any order. A replica becomes the primary only after the old primary has handed over all writes, or after you request
     /// a failover with the annotation quorate.dev/failover.
     pub role: ReplicaRole,
-    /// What this cluster follows while it is a replica. On a primary, name the replica that takes over in a switchover.
+    /// The source that this cluster follows while it is a replica. On a primary, set this to the replica that takes over in a
+    /// switchover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<ReplicaSource>,
-    /// How long the replica holds back each write of a Quorate cluster or a repository, such as 1h. Defaults to no delay.
+    /// How long the replica waits before it applies each write from a Quorate cluster or a repository, such as 1h. Defaults to no
+    /// delay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20), pattern(DURATION_PATTERN))]
     pub delay: Option<String>,
@@ -60,11 +63,11 @@ pub struct ReplicaSource {
     /// The repository of a ConsistentScheduledBackup that archives the log of the source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repository: Option<Box<BackupRepository>>,
-    /// With repository, the folder of the source, which is its NAMESPACE/NAME.
+    /// The source cluster's folder in the repository, which is the source's NAMESPACE/NAME. Only with repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub path: Option<String>,
-    /// With repository, selects one history in the folder. It is needed if unrelated clusters have used the folder.
+    /// Selects one backup history in the folder. This field is needed if unrelated clusters have used the folder. Only with repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub history: Option<String>,
@@ -89,7 +92,7 @@ pub struct RemoteCluster {
     pub tls_server_name: Option<String>,
 }
 
-/// The role that the members have stored.
+/// The role of the cluster (primary, replica or demoted), as its members have stored it.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ObservedRole {
     #[default]
@@ -119,14 +122,16 @@ pub struct ClusterReplicaStatus {
     /// The age of completeTime, including spec.replica.delay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lag_seconds: Option<i64>,
-    /// On a primary, the status.clusterID of the replica that would take over in a switchover. Not set while no replica is ready to.
+    /// On a primary, the status.clusterID of the replica that would take over in a switchover. Not set while no replica is ready to
+    /// take over.
     #[serde(default, rename = "successorClusterID", skip_serializing_if = "Option::is_none")]
     pub successor_cluster_id: Option<String>,
     /// The pod that copies the source. Its log has the details of a failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub follower_pod: Option<String>,
-    /// Set while spec.replica.role is Primary, and the source has neither handed over nor responded. To take over without it, set the
-    /// annotation quorate.dev/failover to this value. The value expires when it is used, the source responds, or the spec is edited.
+    /// Set while spec.replica.role is Primary but the source has not handed over and does not respond. To make this cluster the primary
+    /// without the source, set the annotation quorate.dev/failover to this value. The value expires when it is used, when the source
+    /// responds, or when the spec is edited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover_token: Option<String>,
     /// Set while the cluster cannot follow its source with the data that it has. To discard that data and copy the source again, set the

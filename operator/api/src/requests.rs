@@ -1,11 +1,13 @@
 //! One-time requests, which `kubectl quorate` writes as annotations of the ConsistentCluster.
 //!
-//! Each request names a specific pod, member ID or term, so it has no effect once it is fulfilled and needs no cleanup. The exception
-//! is a request to fence a member, which stays in effect until it is removed.
+//! Each request names a specific pod, member ID or Raft term. A fulfilled request therefore has no further effect, and its annotation
+//! does not have to be removed. The exception is a request to fence a member (keep it stopped), which stays in effect until the
+//! annotation is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Set it on a ConsistentCluster to `MEMBER@TERM` to move leadership to that member during that term.
+/// To move leadership to a member, set this annotation on the ConsistentCluster to `MEMBER@TERM`. The request applies only during that
+/// Raft term.
 pub const ANNOTATION_TRANSFER: &str = "quorate.dev/transfer-leader-to";
 /// Set it on a ConsistentCluster to `MEMBER,…` to keep these members stopped.
 pub const ANNOTATION_FENCE: &str = "quorate.dev/fence";
@@ -19,9 +21,9 @@ pub const ANNOTATION_REPLACE: &str = "quorate.dev/replace";
 pub struct Requests {
     pub transfer: Option<Transfer>,
     pub fenced: BTreeSet<String>,
-    /// The UID of the pod to restart, by member.
+    /// Maps the name of each member to restart to the UID of its pod.
     pub restarts: BTreeMap<String, String>,
-    /// The hexadecimal ID of the member to replace, by name.
+    /// Maps the name of each member to replace to its hexadecimal member ID.
     pub replaced: BTreeMap<String, String>,
     /// One sentence for each invalid request.
     pub problems: Vec<String>,

@@ -108,7 +108,7 @@ pub struct PodAffinityTerm {
     /// Namespaces of the other pods. Defaults to the cluster's own namespace, unless namespaceSelector is set.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub namespaces: Vec<String>,
-    /// Labels of further namespaces of the other pods.
+    /// Selects additional namespaces of the other pods by their labels.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace_selector: Option<LabelSelector>,
 }
@@ -127,14 +127,16 @@ pub struct TopologySpreadConstraint {
     /// The pods that are counted. Defaults to the members of this cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub label_selector: Option<LabelSelector>,
-    /// Number of domains that must exist. With fewer, the emptiest domain counts as having no pods.
+    /// Minimum number of domains. If fewer domains exist, the skew is calculated as if one domain had no pods.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1_000))]
     pub min_domains: Option<i32>,
-    /// Whether nodes that the pod's nodeSelector or affinity excludes are counted. Honor: they are not. Ignore: they are. Defaults to Honor.
+    /// Whether the skew includes nodes that do not match the pod's nodeSelector or affinity. Honor: these nodes are excluded. Ignore:
+    /// they are included. Defaults to Honor.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_affinity_policy: Option<NodeInclusionPolicy>,
-    /// Whether nodes with taints that the pod does not tolerate are counted. Honor: they are not. Ignore: they are. Defaults to Ignore.
+    /// Whether the skew includes nodes with taints that the pod does not tolerate. Honor: these nodes are excluded. Ignore: they are
+    /// included. Defaults to Ignore.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_taints_policy: Option<NodeInclusionPolicy>,
 }

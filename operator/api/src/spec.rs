@@ -21,9 +21,9 @@ use crate::user::ClusterAuthentication;
 /// The range of the number of voters. With 0, all members are stopped. More than nine members only make writes slower.
 pub const REPLICAS_MIN: i32 = 0;
 pub const REPLICAS_MAX: i32 = 9;
-/// Longest cluster name, in bytes: member, pod and volume names derived from it stay within 63.
+/// The maximum length of a cluster name, in bytes. It keeps the derived member, pod and volume names within 63 bytes.
 pub const NAME_BYTES_MAX: usize = 40;
-/// The members' image if the operator does not know its own. `cargo xtask` loads this image into a kind cluster.
+/// The default image of the members if the operator cannot determine its own image. `cargo xtask` loads this image into a kind cluster.
 pub const DEFAULT_IMAGE: &str = "quorate:dev";
 pub const DEFAULT_SIZE: &str = "1Gi";
 
@@ -35,7 +35,7 @@ pub const DEFAULT_SIZE: &str = "1Gi";
     kind = "ConsistentCluster",
     plural = "consistentclusters",
     shortname = "cc",
-    // Cluster API also uses the short name `cc`.
+    // A second short name, because Cluster API also uses `cc`.
     shortname = "qcc",
     namespaced,
     doc = "A replicated key-value store that answers the etcd v3 API.",
@@ -81,8 +81,8 @@ pub const DEFAULT_SIZE: &str = "1Gi";
 )]
 #[serde(rename_all = "camelCase")]
 pub struct ConsistentClusterSpec {
-    /// Number of voters, 0 to 9; use an odd number. 0 stops every member and keeps the volumes, so that a later change to another number
-    /// starts the same members with their data.
+    /// Number of voters, from 0 to 9. Use an odd number. Setting this to 0 stops every member and keeps the volumes. A later change to
+    /// a nonzero number starts the same members with their data.
     #[serde(default = "default_replicas")]
     #[schemars(range(min = 0, max = 9))]
     pub replicas: i32,
@@ -107,20 +107,21 @@ pub struct ConsistentClusterSpec {
     /// Stops the operator from changing the cluster. Members keep running, and the cluster can still be deleted.
     #[serde(default)]
     pub paused: bool,
-    /// Which changes need your approval, given by the annotation quorate.dev/approve=<status.planHash>. Automatic: none.
-    /// Disruptive: changes that restart or remove a healthy voter, or move leadership; repairs need none. Manual: every
-    /// change to members and volumes, including repairs.
+    /// Which changes need your approval. To approve a change, set the annotation quorate.dev/approve to the value of status.planHash.
+    /// Automatic: no change needs approval. Disruptive: changes that restart or remove a healthy voter, or move leadership, need
+    /// approval, but repairs do not. Manual: every change to members and volumes needs approval, including repairs.
     #[serde(default)]
     pub approval: Approval,
-    /// How long one step, or the addition of one voter, may take before the condition Stalled becomes True, such as 10m.
+    /// How long one step of an operation, or the addition of one voter, may take, such as 10m. After this time, the condition Stalled
+    /// becomes True.
     #[serde(default = "default_progress_deadline")]
     #[schemars(length(max = 20), regex(pattern = units::DURATION_PATTERN))]
     pub progress_deadline: String,
     /// The initial data of a new cluster. By default, a new cluster is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bootstrap: Option<ClusterBootstrap>,
-    /// Makes this cluster a read-only replica of a source, or the primary of such a replica. While this is absent, the operator does not
-    /// change the cluster's role and runs no follower. For the number of members, see replicas.
+    /// Makes this cluster a read-only replica of a source, or the primary of such a replica. While this field is absent, the operator
+    /// does not change the cluster's role and runs no follower pod to copy a source. To set the number of members, use spec.replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<ClusterReplica>,
     #[serde(default)]
@@ -229,7 +230,7 @@ pub struct Topology {
     #[serde(default = "FailureDomainKey::all")]
     #[schemars(length(max = 2), extend("x-kubernetes-list-type" = "set"))]
     pub failure_domain_keys: Vec<FailureDomainKey>,
-    /// Whether two members may run on one node. Preferred: only if no other node has room. Required: never.
+    /// Whether two members may run on one node. Preferred: only if no other node has enough capacity. Required: never.
     #[serde(default)]
     pub pod_anti_affinity: PodAntiAffinity,
 }
@@ -283,7 +284,7 @@ impl Default for Repair {
 
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum PodAntiAffinity {
-    /// Two members share a node only if no other node has room.
+    /// Two members share a node only if no other node has enough capacity.
     #[default]
     Preferred,
     /// Two members never share a node; a member without a node of its own stays pending.
@@ -298,8 +299,8 @@ pub enum PodAntiAffinity {
         .message("spec.storage.storageClassName cannot change while changePolicy is Expand; set it back, or set changePolicy to Replace")
 )]
 pub struct Storage {
-    /// Size of each member's volume, such as 20Gi. It can be raised if the storage class allows expansion, and lowered again
-    /// to status.expandingFrom while no volume has reached it.
+    /// Size of each member's volume, such as 20Gi. The size can be raised if the storage class allows expansion. While no volume has
+    /// reached the new size, it can be lowered again as far as status.expandingFrom.
     #[serde(default = "default_size", deserialize_with = "quantity::read")]
     #[schemars(schema_with = "quantity::required_size")]
     pub size: String,
@@ -308,12 +309,13 @@ pub struct Storage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub storage_class_name: Option<String>,
-    /// Which changes of size and class are allowed. Expand: volumes can only grow, in place. Replace: a smaller size, another class,
-    /// or a larger size on a class that cannot expand is allowed too, and members are replaced one at a time by new ones with new volumes.
+    /// Which changes of volume size and storage class are allowed. Expand: volumes can only grow, and they are expanded in place.
+    /// Replace: also allows a smaller size, another class, or a larger size on a class that cannot expand. For these changes, members
+    /// are replaced one at a time by new members with new volumes.
     #[serde(default)]
     pub change_policy: ChangePolicy,
-    /// Whether volumes are kept (Retain) or deleted (Delete) when the ConsistentCluster is deleted. Retain also keeps the CA Secret, and
-    /// a new ConsistentCluster of the same name adopts both.
+    /// Whether volumes are kept (Retain) or deleted (Delete) when the ConsistentCluster is deleted. Retain also keeps the CA Secret. A
+    /// new ConsistentCluster of the same name adopts the retained volumes and the CA Secret.
     #[serde(default = "ReclaimPolicy::retain")]
     pub on_cluster_delete: ReclaimPolicy,
     /// Whether a member's volume is kept (Retain) or deleted (Delete) when the member is removed.
@@ -372,8 +374,8 @@ impl ReclaimPolicy {
         .message("spec.timing.election must be at least 3 heartbeats; raise election or lower heartbeat")
 )]
 pub struct Timing {
-    /// LAN: a heartbeat every 50 ms, an election after 150 to 300 ms without one. WAN: 100 ms and 1 to 2 s. Custom: as set in heartbeat
-    /// and election.
+    /// LAN: the leader sends a heartbeat every 50 ms, and an election starts after 150 to 300 ms without a heartbeat. WAN: the
+    /// heartbeat interval is 100 ms, and the election timeout is 1 to 2 s. Custom: the fields heartbeat and election set these values.
     #[serde(default)]
     pub profile: TimingProfile,
     /// Time between two heartbeats of the leader, such as 50ms. At least 5ms. Only with profile Custom.
@@ -401,7 +403,8 @@ pub enum TimingProfile {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct Resources {
-    /// What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
+    /// The resources that each member requests. If a resource has neither a request nor a limit, the request defaults to 100m for CPU
+    /// and 256Mi for memory.
     #[serde(default)]
     pub requests: ResourceAmounts,
     /// The most that each member may use. Members hold all data in memory, so the memory limit bounds how much they can store.
@@ -431,7 +434,7 @@ pub struct ResourceAmounts {
     pub ephemeral_storage: Option<String>,
 }
 
-/// Settings of the member program; most have the name of etcd's flag.
+/// Settings of the member program. Most fields are named after the corresponding etcd flag.
 #[derive(KubeSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
@@ -447,8 +450,9 @@ pub struct Options {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20), regex(pattern = format!("^[0-9]{{1,9}}$|{}", units::DURATION_PATTERN)))]
     pub auto_compaction_retention: Option<String>,
-    /// How much data the cluster may hold. Members keep it in memory. When it is reached, writes that add data fail until data is deleted
-    /// and compacted. At least 16Mi. Defaults to a third of the memory limit or of the volume, whichever is less.
+    /// The maximum amount of data that the cluster may hold. Members keep all data in memory. When this quota is reached, writes that
+    /// add data fail until data is deleted and compacted. At least 16Mi. Defaults to a third of the memory limit or a third of the
+    /// volume size, whichever is less.
     #[serde(default, deserialize_with = "quantity::read_optional", skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "quantity::size")]
     pub quota_backend_bytes: Option<String>,
@@ -471,8 +475,9 @@ pub struct Options {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20), regex(pattern = units::DURATION_PATTERN))]
     pub slow_request_threshold: Option<String>,
-    /// Lets the leader answer reads of level `lease` without asking the other members, as long as its lease lasts. This is faster, but safe only
-    /// if the clocks of all nodes run at the same speed to within 5 % and do not stop when a machine is paused.
+    /// Lets the leader answer reads with the consistency level `lease` without contacting the other members, as long as its leader
+    /// lease is valid. This is faster, but it is safe only if the clocks of all nodes run at the same speed to within 5 % and do not
+    /// stop when a machine is paused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lease_reads: bool,
     /// Number of log entries between two checkpoints of the data on disk. Defaults to 100000.
@@ -539,8 +544,8 @@ pub enum AuditLogScope {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct Disruption {
-    /// Whether the operator keeps a PodDisruptionBudget, with which a drain evicts at most one voter at a time and none that the quorum
-    /// needs.
+    /// Whether the operator maintains a PodDisruptionBudget. With the budget, a node drain evicts at most one voter at a time, and
+    /// never evicts a voter that the quorum needs.
     #[serde(default)]
     pub pod_disruption_budget: PodDisruptionBudget,
 }
@@ -552,8 +557,8 @@ pub enum PodDisruptionBudget {
     Disabled,
 }
 
-/// TLS for clients and between members. The modes can be changed while the cluster runs. The operator's own connections to members use the
-/// stricter of the two modes.
+/// TLS settings for client connections and for connections between members. The TLS modes can be changed while the cluster runs. The
+/// operator's own connections to members use the client mode or the peer mode, whichever is stricter.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct Tls {

@@ -1,5 +1,5 @@
 //! `ConsistentCluster.status`, which reports what the operator observed. The whole status is derived from one observation of the
-//! cluster, and data about a member from different sources is matched by member ID.
+//! cluster. When several sources report on the same member, their data is matched by member ID.
 //!
 //! 64-bit IDs are strings, because JSON readers lose digits of such large numbers. Times are in RFC 3339 format.
 
@@ -23,7 +23,8 @@ pub struct ConsistentClusterStatus {
     /// When the members were last read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_observed_time: Option<String>,
-    /// The operator that manages this cluster. Other operators do not touch the cluster while this one renews its entry.
+    /// The operator installation that manages this cluster. Other installations do not change the cluster as long as the managing
+    /// operator keeps renewing this entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operator: Option<OperatorStatus>,
     /// Number of voters in the cluster's membership.
@@ -38,7 +39,8 @@ pub struct ConsistentClusterStatus {
     /// The ID that members report to clients. A rebuilt cluster has a new one.
     #[serde(default, rename = "clusterID", skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
-    /// Identifies the data across restores and recoveries. It is assigned by the first backup, and begins the name of each history.
+    /// Identifies the cluster's data, and stays the same across restores and recoveries. The first backup assigns this ID. The name of
+    /// each backup history starts with it.
     #[serde(default, rename = "datasetID", skip_serializing_if = "Option::is_none")]
     pub dataset_id: Option<String>,
     /// The source, revision and time of the latest restore or recovery.
@@ -189,7 +191,7 @@ pub struct OperationStatus {
     pub step: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<String>,
-    /// When this step became the next one. spec.progressDeadline counts from here.
+    /// When this step became the next step of the plan. spec.progressDeadline is measured from this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
 }
@@ -197,7 +199,8 @@ pub struct OperationStatus {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct AwaitedVoterStatus {
-    /// When the need arose, or when the voters last changed. spec.progressDeadline counts from here, however many learners are tried.
+    /// When the cluster began to need a new voter, or when the set of voters last changed. spec.progressDeadline is measured from this
+    /// time, regardless of how many learners are tried.
     pub since: String,
     /// Hash of the IDs of the voters at that time.
     pub voters_hash: String,
@@ -212,7 +215,7 @@ pub struct PlannedStepStatus {
     /// Why the step cannot be taken yet, in one word.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits: Option<String>,
-    /// Current value of what the step waits for; need is the value that it waits for.
+    /// The current value of the quantity that the step waits for. The field need has the required value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub have: Option<i64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -245,8 +248,8 @@ pub struct MemberStatus {
     /// Zone of the node on which the member runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// Where this information comes from. Direct: the member itself. Leader: only the leader, because the member did not answer. None: no
-    /// member.
+    /// The source of this information. Direct: the member itself reported it. Leader: only the leader reported it, because the member
+    /// did not answer. None: no member reported it.
     pub source: String,
 }
 
@@ -286,7 +289,8 @@ pub enum ConditionStatus {
 }
 
 impl ConsistentClusterStatus {
-    /// Whether an operator has written this status. Until then, the API server supplies the default generation of -1.
+    /// Whether an operator has written this status. Before the first write, `observedGeneration` has the default value -1, which the
+    /// API server supplies.
     pub fn is_written(&self) -> bool {
         self.observed_generation.is_none_or(|generation| generation >= 0)
     }
@@ -296,13 +300,14 @@ impl ConsistentClusterStatus {
     }
 }
 
-/// Whether the new status must be written. Changes to volatile numbers alone are written only together with another change.
+/// Whether the new status must be written. A change that affects only frequently changing numbers, such as log indexes and lags, does
+/// not require a write. Those numbers are written with the next significant change.
 pub fn status_differs(old: &ConsistentClusterStatus, new: &ConsistentClusterStatus) -> bool {
     steady(old) != steady(new)
 }
 
-/// The status without the values that change on a healthy, idle cluster: the observation time, the commit and applied indexes, lags,
-/// heartbeat ages, and the numbers that messages and plan lines repeat.
+/// Returns the status without the values that change even on a healthy, idle cluster. These are the observation time, the commit and
+/// applied indexes, lags, heartbeat ages, and such numbers within messages and plan lines.
 fn steady(status: &ConsistentClusterStatus) -> ConsistentClusterStatus {
     let mut status = status.clone();
     status.last_observed_time = None;

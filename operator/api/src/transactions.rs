@@ -12,13 +12,13 @@ pub const PARTICIPANTS_MAX: usize = 15;
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterTransactions {
-    /// The other clusters. Each of them must name this cluster too, or allow its namespace. The condition ParticipantsReady says what is
-    /// missing.
+    /// The other clusters. Each of them must list this cluster as a participant too, or allow this cluster's namespace. The condition
+    /// ParticipantsReady reports missing configuration.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 15))]
     pub participants: Vec<ParticipantRef>,
-    /// Other namespaces whose clusters may name this one as a participant without being named here. Clusters in the same namespace must
-    /// always name each other.
+    /// Other namespaces whose clusters may list this cluster as a participant without being listed in this cluster's participants.
+    /// Clusters in the same namespace must always list each other.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 15), inner(length(min = 1, max = 63)), extend("x-kubernetes-list-type" = "set"))]
     pub allowed_namespaces: Vec<String>,

@@ -94,7 +94,7 @@ pub struct ConsistentUserSpec {
     /// Name of the ConsistentCluster in this namespace.
     #[schemars(length(min = 1, max = 40))]
     pub cluster_name: String,
-    /// The keys that the user may access. Permissions add up.
+    /// The keys that the user may access. The user has the union of all listed permissions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     pub permissions: Vec<DeclaredPermission>,
@@ -114,24 +114,28 @@ pub struct ConsistentUserSpec {
     pub secret_metadata: Metadata,
     #[serde(default)]
     pub rotation: CredentialRotation,
-    /// Limits on what the user may take of the cluster. An empty quota only reports the usage. Requires cluster version 0.4.
+    /// Limits on the cluster resources that the user may consume. An empty quota sets no limits and only reports the usage. Requires
+    /// cluster version 0.4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<UserQuota>,
 }
 
-/// Limits on what a user may take of the cluster. A resource that is not set is unlimited. Deletes and lease renewals are never refused.
+/// Limits on the cluster resources that a user may consume. A resource without a value is unlimited. Deletes and lease renewals are
+/// never refused.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct UserQuota {
-    /// The keys that bytes, historyBytes and registerBytes apply to, for all writers. Defaults to the prefixes that the user may write.
+    /// The key prefixes to which bytes, historyBytes and registerBytes apply. These limits count all keys under the prefixes,
+    /// regardless of which user wrote them. Defaults to the prefixes that the user may write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64), inner(length(max = 1024)))]
     pub prefixes: Option<Vec<String>>,
-    /// Size of the current keys and values, such as 100Mi. Each key also counts 256 bytes.
+    /// Total size of the current keys and values, such as 100Mi. Each key counts an additional 256 bytes.
     #[serde(default, deserialize_with = "quantity::read_optional", skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "quantity::size")]
     pub bytes: Option<String>,
-    /// Size of the replaced and deleted versions that have not been compacted. Above it, puts are refused until the next compaction.
+    /// Total size of the replaced and deleted versions that have not been compacted. When this limit is exceeded, puts are refused
+    /// until the next compaction.
     #[serde(default, deserialize_with = "quantity::read_optional", skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "quantity::size")]
     pub history_bytes: Option<String>,
@@ -151,7 +155,7 @@ pub struct UserQuota {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 2_147_483_647))]
     pub leases: Option<i64>,
-    /// Number of leases that carry request IDs.
+    /// Number of sessions. A session is a lease under which the cluster stores request IDs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 2_147_483_647))]
     pub sessions: Option<i64>,
@@ -171,7 +175,8 @@ pub struct UserQuota {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 2_147_483_647))]
     pub lock_waiters: Option<i64>,
-    /// Counts breaches in the members' metrics, and refuses or delays nothing.
+    /// If true, the limits are not enforced. Requests that exceed a limit are only counted in the members' metrics, and are neither
+    /// refused nor delayed.
     #[serde(default)]
     pub report_only: bool,
 }
@@ -183,10 +188,11 @@ pub struct UserQuotaStatus {
     /// The limits in force, under the names of spec.quota. Sizes are in bytes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub limits: BTreeMap<String, i64>,
-    /// The usage, under the same names. It is read about every 15 seconds. Rates, watchers and lock waiters are only in the members' metrics.
+    /// The current usage, with the same field names as spec.quota. The operator reads it about every 15 seconds. The usage of rates,
+    /// watchers and lock waiters is reported only in the members' metrics.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub used: BTreeMap<String, i64>,
-    /// Whether the limits are only reported.
+    /// Whether the limits are only reported and not enforced.
     #[serde(default)]
     pub report_only: bool,
     /// When a change of the limits or the usage was last recorded.
@@ -204,7 +210,8 @@ pub enum LoginMethod {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct CredentialRotation {
-    /// Time between automatic rotations, such as 30d. At least 1m and at least gracePeriod. By default, there are none.
+    /// Time between automatic rotations, such as 30d. It must be at least 1m, and at least as long as gracePeriod. By default,
+    /// credentials are not rotated automatically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20), regex(pattern = units::DURATION_PATTERN))]
     pub interval: Option<String>,

@@ -44,13 +44,13 @@ vocabulary! {
     ConditionType {
         /// The cluster matches its spec: it serves reads and writes, follows its source as a replica, or is scaled to zero.
         Ready [],
-        /// A linearizable read succeeded. On a replica, the members have a quorum and a copy of the source.
+        /// A linearizable read succeeded. On a replica cluster, the members have a quorum and hold a copy of the source's data.
         Available [],
         /// The leader commits writes, no alarm restricts them, and the replication policy can be met.
         Writable [],
         /// An operation is in progress.
         Progressing [],
-        /// The cluster has a fault, whether or not clients notice it.
+        /// The cluster has a fault, even if clients are not affected.
         Degraded [],
         /// Manual intervention is required, or an operation has exceeded `spec.progressDeadline`.
         Stalled [],
@@ -58,29 +58,30 @@ vocabulary! {
         LeaderServing [],
         /// The cluster can lose its leader, and a caught-up follower can take over.
         FailoverReady [],
-        /// No member is joining, leaving or unmanaged.
+        /// No member is joining or leaving, and every member is managed by the operator.
         MembershipStable [],
         /// The quorum survives the loss of any one failure domain.
         TopologySatisfied [],
         /// The members that respond have free space, responsive disks and intact logs.
         StorageHealthy [],
-        /// The auditor has run and found no violation.
+        /// The consistency auditor has run and found no violation.
         DataConsistent [],
-        /// The replicas that `spec.replication` requires are reachable.
+        /// The members that `spec.replication` requires for writes are reachable.
         ReplicationSatisfied [],
         /// A prepared transaction has waited more than 10 s for its outcome.
         TransactionsInDoubt [],
-        /// All transaction participants are configured on both sides. Absent if there are none.
+        /// This cluster and each of its transaction participants are configured for each other. The condition is absent if there are no
+        /// participants.
         ParticipantsReady [],
         /// The certificates are valid. Absent without TLS.
         TLSReady [],
-        /// The cluster is a replica, and keeps up with its source. Absent on a primary without `spec.replica`.
+        /// The cluster is a replica, and keeps up with its source. The condition is absent on a primary without `spec.replica`.
         Following [],
     }
 }
 
 vocabulary! {
-    /// The reasons of conditions. The tags in brackets name the conditions that can have each reason.
+    /// The reasons that a condition can report. The tags in brackets name the conditions that can have each reason.
     ConditionReason {
         /// The cluster matches its spec.
         Reconciled [Ready],
@@ -90,7 +91,7 @@ vocabulary! {
         Unavailable [Ready],
         /// Writes fail. The condition `Writable` has the cause.
         WritesRefused [Ready],
-        /// A step failed, usually because of a quota, a permission or an admission rule.
+        /// A step of the operator failed, usually because of a resource quota, a missing permission or an admission rule.
         ReconcileFailed [Ready, Degraded],
         /// No member's pod is ready, so the Services have no endpoints.
         NoEndpoints [Ready, Writable],
@@ -102,20 +103,20 @@ vocabulary! {
         ProbeFailed [Available, Writable, Degraded],
         /// Nothing is known to restrict writes.
         WritesAccepted [Writable],
-        /// Writes have failed for at most 5 s, as during an election.
+        /// Writes have been failing for no more than 5 s, for example during an election.
         Interrupted [Writable],
         /// The members of a new or resumed cluster are starting.
         Starting [Writable],
-        /// A NOSPACE alarm is active: the data has reached the quota, a member is short of memory, or an administrator
-        /// raised it.
+        /// A NOSPACE alarm is active, because the data has reached the quota, a member is short of memory, or an administrator raised
+        /// the alarm.
         NoSpace [Writable, Degraded, StorageHealthy],
         /// The disk of the leader, or of too many voters, is nearly full.
         DiskFull [Writable, Degraded],
         /// An administrator raised the CORRUPT alarm.
         CorruptAlarm [Writable, Degraded],
-        /// The leader has entries that no majority has stored for at least 3 s.
+        /// The leader has waited at least 3 s for a majority of the voters to store a log entry.
         CommitStalled [Writable, Degraded],
-        /// Writes wait for replicas that the replication policy requires.
+        /// Writes are waiting for members that the replication policy requires.
         ReplicationUnsatisfied [Writable, Degraded],
         /// No operation is in progress.
         Idle [Progressing],
@@ -141,7 +142,7 @@ vocabulary! {
         MemberUnhealthy [Degraded],
         /// A pod cannot be created, scheduled or started.
         PodRejected [Degraded, Stalled],
-        /// Writes are acknowledged without a replica that the policy requires.
+        /// Writes are acknowledged although a member that the replication policy requires has not stored them.
         ReplicationDegraded [Degraded],
         /// Transactions in doubt hold locks, so requests for their keys fail.
         TransactionsInDoubt [Degraded],
@@ -157,13 +158,13 @@ vocabulary! {
         Paused [Ready, Progressing, Stalled],
         /// A step is pending, but `spec.approval` requires the user to approve it.
         WaitingForApproval [Ready, Progressing, Stalled],
-        /// A member is stopped by request.
+        /// A member is kept stopped (fenced) at the user's request.
         MemberFenced [Ready, Progressing, Stalled],
         /// An annotation that requests an action is invalid.
         RequestRefused [Ready, Progressing, Stalled],
-        /// The first member with a changed spec did not start, so the rolling update stopped.
+        /// The first member that was restarted with the changed spec did not start, so the rolling update stopped.
         CanaryFailed [Ready, Progressing, Stalled],
-        /// A learner that the operator did not add prevents it from adding one.
+        /// The operator cannot add a learner, because the cluster already has a learner that the operator did not add.
         ForeignLearner [Ready, Progressing, Stalled],
         /// Two members have the same name.
         AmbiguousMember [Ready, Progressing, Stalled],
@@ -171,13 +172,13 @@ vocabulary! {
         BootstrapRefused [Ready, Progressing, Stalled],
         /// It is not clear which retained volumes to adopt.
         AdoptionAmbiguous [Ready, Progressing, Stalled],
-        /// A recovery has no usable copy, or a setting or quota prevents it.
+        /// A recovery has no usable volume or backup to rebuild the cluster from, or a setting or quota prevents the recovery.
         RecoveryBlocked [Ready, Progressing, Stalled],
         /// A recovery waits for approval.
         RecoveryUnapproved [Ready, Progressing, Stalled],
         /// The first member could not be restored from its source.
         RestoreFailed [Ready, Progressing, Stalled],
-        /// Too few voters have a volume to elect a leader.
+        /// A leader cannot be elected, because too few voters still have a volume.
         QuorumLost [Ready, Progressing, Stalled, Available, Writable],
         /// The leader serves requests.
         OwnTermApplied [LeaderServing],
@@ -189,7 +190,7 @@ vocabulary! {
         CaughtUpFollower [FailoverReady],
         /// The cluster has one voter.
         SingleMember [FailoverReady],
-        /// No quorum would remain without the leader.
+        /// The remaining voters would not form a quorum if the leader failed.
         NoMargin [FailoverReady],
         /// All followers are behind.
         NoCaughtUpFollower [FailoverReady],
@@ -211,7 +212,7 @@ vocabulary! {
         TopologyUnknown [TopologySatisfied],
         /// No storage fault is known.
         Healthy [StorageHealthy],
-        /// No storage fault is known, but the memory limit is too low for the quota.
+        /// No storage fault is known, but the members' memory limit is too low for the storage quota.
         MemoryBelowQuota [StorageHealthy],
         /// A member's disk is nearly full.
         SpaceAlarm [StorageHealthy, Degraded],
@@ -223,37 +224,38 @@ vocabulary! {
         NoViolation [DataConsistent],
         /// No audit has finished recently.
         NotAudited [DataConsistent],
-        /// The auditor found a stale read or diverged data.
+        /// The consistency auditor found a stale read, or members whose data has diverged.
         ViolationFound [DataConsistent, Degraded],
         /// A member's data differs from the majority's, so that member refuses clients.
         MemberQuarantined [DataConsistent, Degraded],
-        /// Writes reach all required replicas.
+        /// Writes reach all members that the replication policy requires.
         PolicyMet [ReplicationSatisfied],
-        /// Writes skip a required replica, because `spec.replication.onUnavailable` is Degrade.
+        /// Writes do not wait for a required member that is unavailable, because `spec.replication.onUnavailable` is Degrade.
         Degraded [ReplicationSatisfied],
-        /// Writes wait for a required replica.
+        /// Writes are waiting for a member that the replication policy requires.
         WritesWait [ReplicationSatisfied],
-        /// No prepared transaction is overdue.
+        /// No prepared transaction has waited too long for its outcome.
         NoneInDoubt [TransactionsInDoubt],
-        /// A prepared transaction waits for another cluster.
+        /// A prepared transaction is waiting for its outcome from another cluster.
         OutcomeUnknown [TransactionsInDoubt],
         /// The leader runs an older release that does not report this information.
         NotTold [ReplicationSatisfied, TransactionsInDoubt],
         /// All participants are configured.
         Known [ParticipantsReady],
-        /// The operator has not reconciled a participant since it started.
+        /// The operator has not yet reconciled one of the participant clusters since the operator started.
         NotSeenYet [ParticipantsReady],
         /// A participant does not exist, is being deleted, or is in a namespace that is not watched.
         ParticipantMissing [ParticipantsReady],
-        /// A participant does not name this cluster.
+        /// A participant does not list this cluster as its own participant.
         NotMutual [ParticipantsReady],
-        /// A participant does not allow this namespace.
+        /// A participant does not allow transactions with clusters in this namespace.
         NotAllowed [ParticipantsReady],
-        /// One side requires TLS, and the operator does not issue the necessary certificates.
+        /// This cluster or a participant requires TLS, but the necessary certificates are not issued by the operator.
         NoCertificates [ParticipantsReady],
         /// There are more participants than a cluster supports.
         TooManyParticipants [ParticipantsReady],
-        /// The cluster was restored with the participants of its source, and does not write to them until they are confirmed.
+        /// The cluster was restored from a backup that lists transaction participants. It does not write to those participants until
+        /// they are confirmed.
         Unconfirmed [ParticipantsReady],
         /// All certificates are valid.
         CertificatesValid [TLSReady],
@@ -277,13 +279,14 @@ vocabulary! {
         ChangingRole [Progressing],
         /// `spec.replica.role` cannot be applied without discarding data or letting two clusters accept writes.
         RoleConflict [Ready, Progressing, Stalled],
-        /// The replica is more than 30 s behind a cluster or 3 min behind a repository, not counting `spec.replica.delay`.
+        /// The replica is more than 30 s behind a source cluster, or more than 3 min behind a source repository. `spec.replica.delay`
+        /// does not count toward this lag.
         Lagging [Following],
-        /// The follower cannot reach the source.
+        /// The follower pod, which copies the source's data, cannot reach the source.
         SourceUnavailable [Following],
-        /// The source refuses the follower's credentials.
+        /// The source refuses the follower pod's credentials.
         AccessDenied [Following],
-        /// The follower does not run, or fails for another reason.
+        /// The follower pod is not running, or fails for a cause that no other reason covers.
         FollowerFailing [Following],
         /// The source no longer has the changes that the replica needs next.
         LogGap [Following],
@@ -293,7 +296,7 @@ vocabulary! {
         SourceChanged [Following],
         /// The source has a higher cluster version than the replica.
         SourceNewer [Following],
-        /// The replica of this primary was promoted without a handover, so both clusters accept writes.
+        /// The replica of this primary was promoted by a failover, so both clusters accept writes.
         Superseded [Following, Degraded],
         /// The cluster has no serving leader.
         NoLeader [Available, Writable, FailoverReady, MembershipStable, TopologySatisfied, DataConsistent, ReplicationSatisfied, TransactionsInDoubt, Following],
@@ -327,7 +330,7 @@ vocabulary! {
         SettingsChanged [Normal],
         /// Clients must authenticate from now on.
         AuthenticationEnabled [Normal],
-        /// Clients no longer authenticate.
+        /// Clients no longer have to authenticate.
         AuthenticationDisabled [Normal],
         /// The expansion of a volume was requested.
         VolumeGrown [Normal],
@@ -335,13 +338,14 @@ vocabulary! {
         VolumeDeleted [Normal],
         /// The cluster continues with the data on its volumes.
         VolumesAdopted [Normal],
-        /// Retained volumes may be copies, so the cluster is rebuilt from them.
+        /// The retained volumes may be outdated copies of the original volumes. Members cannot safely resume from such volumes, so the
+        /// cluster is rebuilt from their data.
         VolumesFound [Normal],
         /// A restore or recovery installed data. The message gives its source, revision and time, as does `status.lastRestore`.
         Restored [Normal],
         /// A rolling update began.
         UpgradeStarted [Normal],
-        /// All members have the changed spec.
+        /// All members run with the changed spec.
         UpgradeFinished [Normal],
         /// A certificate was renewed or replaced.
         CertificateRotated [Normal],
@@ -361,7 +365,8 @@ vocabulary! {
         FailedOver [Warning],
         /// A replica stopped following its source, or a failover has replaced this primary.
         NotFollowing [Warning],
-        /// `Writable` became False, or has a new cause. Elections, starts, scaling to zero and replicas are exempt.
+        /// `Writable` became False, or has a new cause. This Event is not emitted during elections, at startup, when scaling to zero,
+        /// or on a replica.
         WritesRefused [Warning],
         /// Fewer members respond than an election needs.
         QuorumLost [Warning],
@@ -373,21 +378,21 @@ vocabulary! {
         Stalled [Warning],
         /// A step failed.
         ReconcileFailed [Warning],
-        /// A new member is removed before it became a voter. The message gives the cause.
+        /// A new member is being removed before it has become a voter. The message gives the cause.
         LearnerAbandoned [Warning],
         /// A member was not added by the operator.
         ForeignMember [Warning],
         /// The spec is invalid.
         InvalidSpec [Warning],
-        /// The first member with a changed spec did not start.
+        /// The first member that was restarted with the changed spec did not start.
         UpgradePaused [Warning],
         /// A step waits for approval.
         ApprovalNeeded [Warning],
-        /// A step needs manual intervention for another reason, which `Ready` names.
+        /// A step needs manual intervention for a cause that no other Event covers. The condition `Ready` names the cause.
         StepBlocked [Warning],
-        /// A prepared transaction is overdue.
+        /// A prepared transaction has waited too long for its outcome.
         TransactionsInDoubt [Warning],
-        /// Stopping or deleting the cluster waits for transactions.
+        /// The operator is waiting for open cross-cluster transactions before it stops or deletes the cluster.
         TransactionsOpen [Warning],
         /// `ParticipantsReady` became False.
         ParticipantsNotReady [Warning],
@@ -395,7 +400,7 @@ vocabulary! {
         AdoptionAmbiguous [Warning],
         /// An earlier cluster left its CA but no volumes, so the new cluster is empty.
         NoVolumesRetained [Warning],
-        /// The repository has no data of this cluster, so it starts empty.
+        /// The backup repository has no data for this cluster, so the cluster starts empty.
         NoBackupFound [Warning],
         /// A recovery waits for approval.
         RecoveryUnapproved [Warning],

@@ -29,8 +29,8 @@ impl CertificateInfo {
         self.is_due(now) && self.not_after < issuer.not_after
     }
 
-    /// Whether only a tenth of the lifetime is left. Renewal is due after two thirds of the lifetime, so this means that renewal has
-    /// failed.
+    /// Whether at most a tenth of the certificate's lifetime is left. Renewal is due after two thirds of the lifetime, so a certificate
+    /// in this state has failed to renew.
     pub fn is_overdue(&self, now: i64) -> bool {
         now.saturating_sub(self.not_before) >= (self.not_after - self.not_before) / 10 * 9
     }
@@ -41,9 +41,9 @@ impl CertificateInfo {
 pub struct ClusterCas {
     /// The CA that issues certificates.
     pub issuer: CertificateInfo,
-    /// During a rotation, the new CA: already trusted, but not issuing yet.
+    /// The new CA during a rotation. It is already trusted, but does not issue certificates yet.
     pub next: Option<CertificateInfo>,
-    /// During a rotation, the old CA: still trusted, but no longer issuing.
+    /// The old CA during a rotation. It is still trusted, but no longer issues certificates.
     pub previous: Option<CertificateInfo>,
     /// The digest of the trust bundle, which contains all of these CAs.
     pub trust_sha256: String,
@@ -81,7 +81,8 @@ pub struct InUse {
 pub struct CertificateInventory {
     pub cas: Option<ClusterCas>,
     pub held: BTreeMap<CertificateHolder, IssuedCertificate>,
-    /// The certificates that each running member uses, or `None` if it did not report them.
+    /// The certificates that each running member uses, by member name. The value is `None` if the member did not report its
+    /// certificates.
     pub running: BTreeMap<String, Option<InUse>>,
     /// The digests of the CA bundles with which other clusters verify this cluster's members. They are compared with
     /// `ClusterCas::trust_sha256`.
@@ -116,7 +117,8 @@ impl CertificateChange {
         }
     }
 
-    /// Whether this change is a phase of a CA rotation. Each phase must wait until all certificate holders have the previous change.
+    /// Whether this change is a phase of a CA rotation. A phase must not start until all certificate holders have received the previous
+    /// change.
     pub fn is_phase(&self) -> bool {
         matches!(self, CertificateChange::TrustNext | CertificateChange::IssueByNext | CertificateChange::DropPrevious)
     }
@@ -155,12 +157,12 @@ fn due(
     }
 }
 
-/// How long a CA rotation waits for other clusters to trust the new CA. They may be paused or broken. After this time the rotation
-/// continues, and transactions with those clusters stall until they receive the new CA.
+/// How long a CA rotation waits for other clusters to trust the new CA. The wait is limited because those clusters may be paused or
+/// broken. After this time the rotation continues, and transactions with those clusters stall until the clusters receive the new CA.
 const ELSEWHERE_SECONDS_MAX: i64 = 3_600;
 
-/// Decides whether a CA rotation can advance to its next phase. It is called once all Secrets are up to date, so the result depends on
-/// which certificates the members have loaded.
+/// Decides whether a CA rotation can advance to its next phase. This function is called only when all Secrets are up to date, so it
+/// checks which certificates the members have loaded.
 fn next_phase(
     inventory: &CertificateInventory,
     cas: &ClusterCas,
@@ -187,11 +189,13 @@ fn next_phase(
             && (inventory.trusted_elsewhere.iter().all(|trust| trust == trust_sha256)
                 || now >= next.not_before.saturating_add(ELSEWHERE_SECONDS_MAX));
         let is_time = now >= next.not_before.saturating_add(grace_seconds);
-        // Do not wait if the CA has expired: its certificates are rejected, so the members cannot be queried.
+        // Do not wait for the members if the CA has expired. Its certificates are then rejected, so the operator cannot query the
+        // members.
         let is_over = issuer.not_after <= now;
         return ((all && is_time) || is_over).then_some(CertificateChange::IssueByNext);
     }
-    // The rotation request names the old CA, so it stops matching after the rotation and the user does not have to remove it.
+    // A rotation request names the digest of the CA to replace. After the rotation, the request no longer matches the issuer, so the
+    // user does not have to remove the request.
     let is_asked = rotate == Some(issuer.sha256.as_str());
     (is_asked || issuer.is_due(now)).then_some(CertificateChange::TrustNext)
 }

@@ -1,4 +1,5 @@
-//! Decides what the operator does next. From an observation, an intent and the time, it returns at most one step and a report.
+//! The planner, which decides what the operator does next. It takes the observed state of a cluster, the validated spec and the current
+//! time. It returns at most one step, and a report for the status.
 //!
 //! The crate has no I/O, clock or randomness, so the same planner drives Kubernetes, local mode and the test model. The caller observes
 //! the cluster, calls [`plan`], executes the step, and observes again.
@@ -28,8 +29,9 @@
 //! # Inputs
 //!
 //! An [`Observation`] holds the member records (StatefulSets), pods and volumes, and a fresh [`MemberReport`] from each member that
-//! answered. Only members know which of them leads, votes and is caught up, so only their reports authorize a step on which a quorum
-//! depends. If anything could not be read, it is listed in `unread`, and no step is taken.
+//! answered. Only the members know which member is the leader, which members are voters, and which are caught up. A step that affects
+//! the quorum is therefore based only on the members' reports. If an object could not be read, it is listed in `unread`, and no step is
+//! taken.
 //!
 //! An [`Intent`] is the validated spec with its defaults. An invalid spec is rejected as a whole and changes nothing.
 //!
@@ -46,8 +48,9 @@
 //! Steady         the cluster matches its spec
 //! ```
 //!
-//! A [`MemberStep`] is sent to a member, and an [`ObjectStep`] creates, changes or deletes an object. Both carry their preconditions:
-//! UIDs, resource versions or the committed configuration. If one no longer holds, the step fails without effect.
+//! A [`MemberStep`] is sent to a member, and an [`ObjectStep`] creates, changes or deletes an object. Both kinds of step carry their
+//! preconditions: UIDs, resource versions or the committed Raft configuration. If a precondition no longer holds, the step fails
+//! without effect.
 //!
 //! # Operations
 //!

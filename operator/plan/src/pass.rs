@@ -10,7 +10,7 @@ use crate::model::report::{Decision, Operation, Report, Waiting};
 use crate::model::step::{MemberStep, Step};
 use crate::view::{ClusterView, ConfirmedLeader};
 
-/// A pod younger than this receives leadership only if there is no other candidate.
+/// A member whose pod is younger than this receives leadership only if there is no other candidate.
 const NEWCOMER_MS: u64 = 10_000;
 
 /// The decision of one group of planner rules (a concern), or `None` if it has nothing to do.
@@ -48,7 +48,7 @@ impl<'a> Pass<'a> {
         self.voter_records(leader).into_iter().filter(|r| r.retirement.is_none()).collect()
     }
 
-    /// The managed voters of the committed configuration, including those marked for removal.
+    /// The voters of the committed configuration that have a member record (StatefulSet), including voters that are marked for removal.
     pub fn voter_records(&self, leader: ConfirmedLeader<'_>) -> Vec<&'a MemberRecord> {
         let is_voter = |r: &&&MemberRecord| r.member_id.and_then(|id| leader.member(id)).is_some_and(|m| !m.is_learner);
         self.view.records.values().filter(is_voter).copied().collect()
@@ -87,7 +87,8 @@ impl<'a> Pass<'a> {
         failed.find(|tried| tried.step.without_versions() == step.without_versions()).map(|tried| tried.why.as_str())
     }
 
-    /// Whether the step failed recently and is waiting for a retry. If so, its error is reported and later planner rules proceed.
+    /// Whether the step failed recently and is postponed until its retry. If so, this function adds the step's error to the report, and
+    /// the caller lets later planner rules proceed.
     pub fn is_put_off(&mut self, step: &Step) -> bool {
         let Some(why) = self.recent_failure(step).filter(|_| step.may_be_put_off()) else { return false };
         let waiting = Waiting::StepRefused { step: step.name(), why: why.to_owned() };

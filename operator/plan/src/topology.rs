@@ -14,7 +14,8 @@ pub struct VoterPlace<'a> {
     pub is_caught_up: bool,
 }
 
-/// Whether the cluster keeps serving after the loss of any one domain. None if too few domains are known.
+/// Returns whether the cluster keeps serving after the loss of any single failure domain. Returns `None` if the domains of too few
+/// voters are known.
 pub fn survives(places: &[VoterPlace<'_>]) -> Option<bool> {
     let domains: BTreeSet<&str> = places.iter().filter_map(|p| p.domain).collect();
     let needed = quorum(places.len());
@@ -104,11 +105,7 @@ mod tests {
             assert_eq!(builds_majority(&before, &after), Some((worse, 2)));
         }
         let before = [at("m"), at("m"), at("n"), at("o")];
-        assert_eq!(
-            builds_majority(&before, &[at("m"), at("m"), at("o"), at("p")]),
-            None,
-            "the domain had as many voters before"
-        );
+        assert_eq!(builds_majority(&before, &[at("m"), at("m"), at("o"), at("p")]), None, "no domain gained a voter");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Derives facts from an observation: the leader, the caught-up members, and the state of each member record (StatefulSet).
 //!
-//! Disruptions are authorized only by the leader's progress table and fresh reports, never by pod readiness. A member whose state is
-//! unknown does not count.
+//! The planner decides whether a disruption is safe only from the leader's replication progress and from recent member reports, never
+//! from pod readiness. A member whose state is unknown does not count as available.
 
 use std::collections::BTreeMap;
 
@@ -86,7 +86,7 @@ impl<'a> ClusterView<'a> {
     /// Returns the report with the newest committed configuration. That is the leader's report, if there is a leader.
     pub fn configuration(&self) -> Option<&'a MemberReport> {
         // A member that restarts without a quorum reports the configuration of its last checkpoint, which may be from before its peers
-        // joined.
+        // joined. A report is therefore used only if it lists every member that has been started and is not marked for removal.
         let joined = || self.records.values().filter(|r| r.start.is_some() && r.retirement.is_none());
         let is_current = |w: &&MemberReport| joined().all(|r| w.members.iter().any(|m| m.name == r.name));
         let with_config =
@@ -96,8 +96,8 @@ impl<'a> ClusterView<'a> {
             .or_else(|| with_config().max_by_key(|w| (w.config_at, w.record.as_str())).filter(is_current))
     }
 
-    /// Whether the pod's status proves that the member's process is not running, and no member has heard from it. Unreachability alone
-    /// is not proof.
+    /// Returns whether the pod's status proves that the member's process is not running, and no other member has heard from this
+    /// member. Being unreachable is not proof by itself.
     pub fn is_proven_down(&self, record: &MemberRecord) -> bool {
         let Some(pod) = &record.pod else { return false };
         let is_heard = |leader: &ConfirmedLeader<'_>| record.member_id.is_some_and(|id| leader.is_reachable(id));
@@ -128,14 +128,14 @@ impl<'a> ClusterView<'a> {
         record.pod.as_ref().is_some_and(|pod| pod.termination == Termination::Terminating)
     }
 
-    /// Why the pod cannot be created or cannot start. None during a normal start.
+    /// Returns the reason why the pod cannot be created or cannot start. Returns `None` during a normal start.
     pub fn refusal(record: &MemberRecord) -> Option<&str> {
         let Some(pod) = &record.pod else { return record.refused.as_deref() };
         let reason = pod.waiting_reason.as_deref()?;
         (!STARTING.contains(&reason)).then_some(reason)
     }
 
-    /// Why a member does not answer, according to its pod.
+    /// Uses the pod's status to explain why a member does not answer.
     pub fn why_down(record: &MemberRecord) -> String {
         match &record.pod {
             None => match &record.refused {
@@ -168,7 +168,7 @@ impl<'a> ClusterView<'a> {
     }
 }
 
-/// The confirmed leader of the highest term. Without one, the current membership is unknown.
+/// Returns the confirmed leader with the highest term. If there is no confirmed leader, the current membership is unknown.
 fn confirmed_leader(observed: &Observation) -> Option<ConfirmedLeader<'_>> {
     let ours = |id: ClusterId| observed.objects.bootstrapped.is_none_or(|bootstrapped| bootstrapped == id);
     let confirmed = |w: &&MemberReport| {
@@ -272,7 +272,8 @@ pub fn quorum(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// The `minAvailable` for this many voters: all but one, and at least a quorum.
+/// Returns the disruption budget's `minAvailable` for this number of voters. The value is the number of voters minus one, but at least
+/// a quorum.
 ///
 /// The disruption budget uses an absolute `minAvailable`, because `maxUnavailable: 1` allows further evictions while the number of pods
 /// changes.

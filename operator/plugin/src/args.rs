@@ -102,7 +102,7 @@ the cluster's backups, users and pending recoveries, and says so if you may not 
         #[arg(short, long, value_enum, default_value = "text")]
         output: Output,
     },
-    /// Serve a read-only web console on loopback, with your Kubernetes credentials
+    /// Serve a read-only web console on the loopback interface, using your Kubernetes credentials
     Console(crate::console::ConsoleCommand),
     /// Show the operator's next steps, or those it would take after an edit. Changes nothing
     #[command(after_help = "\
@@ -172,7 +172,7 @@ be fenced.")]
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Replace a member by a new one that has caught up
+    /// Replace a member with a new member, after the new member has caught up
     #[command(after_help = "\
 Example:
   kubectl quorate replace orders orders-b7xk2
@@ -185,7 +185,7 @@ whether the old member's volume is kept or deleted.")]
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Restart all members, one at a time and the leader last, or a single member
+    /// Restart one member, or all members one at a time with the leader last
     #[command(after_help = "\
 Examples:
   kubectl quorate restart orders
@@ -197,7 +197,7 @@ Examples:
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Print the logs of all members, merged by time, each line with the name of its member
+    /// Print the logs of all members in time order, with the member's name on each line
     #[command(after_help = "\
 Examples:
   kubectl quorate logs orders --since 10m
@@ -213,7 +213,7 @@ Examples:
         /// Print only lines that are newer than this, such as 30s, 10m or 2h
         #[arg(long, value_parser = duration)]
         since: Option<Duration>,
-        /// Print only this many of the last lines of each member
+        /// Number of most recent lines to print for each member
         #[arg(long)]
         tail: Option<u32>,
         /// Print the logs of the previous containers, from before the last restart
@@ -283,11 +283,11 @@ CLUSTER-admin-tls), and get and create on pods/portforward.")]
         /// The member to read from [default: any]
         #[arg(long)]
         member: Option<String>,
-        /// Include every acknowledged write (linearizable), or accept the data that the member has (eventual)
+        /// `linearizable` includes every acknowledged write; `eventual` accepts whatever data the member has
         #[arg(long, value_name = "LEVEL", default_value = "linearizable")]
         consistency: String,
     },
-    /// Write the keys of a backup, or of a snapshot of etcd, into a new cluster
+    /// Restore the keys from a backup or an etcd snapshot into a new cluster
     #[command(after_help = "\
 Example:
   kubectl quorate restore orders-2 orders-20261224T033000Z.db
@@ -383,8 +383,8 @@ pub enum TransactionsCommand {
         /// The cluster that receives the request: the coordinator, or a participant in doubt [default: the coordinator]
         #[arg(long)]
         cluster: Option<String>,
-        /// The outcome that you determined by comparing the clusters. Accepted only if neither the coordinator nor the participants can
-        /// determine it, as after a restore
+        /// The transaction outcome that you determined by comparing the clusters. It is accepted only if the coordinator and the
+        /// participants cannot determine the outcome, for example after a restore
         #[arg(long, value_enum)]
         decision: Option<ResolveDecision>,
         /// Declare the coordinating cluster permanently lost, so that --decision applies. Refused if that cluster responds
@@ -425,7 +425,7 @@ pub struct WaitArgs {
     pub timeout: Duration,
 }
 
-/// A duration, or a number of seconds without a unit.
+/// Parses a duration such as `90s`. A number without a unit means seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
     text.parse().map(Duration::from_secs).or_else(|_| quorate_duration::parse(text).map_err(|error| error.to_string()))
 }

@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use quorate_api::spec::REPLICAS_MAX;
 
-/// The maximum size of a ConsistentCluster, which is the last row of the table.
+/// The maximum number of members of a ConsistentCluster. The availability table ends at this size.
 const MEMBERS_MAX: usize = REPLICAS_MAX as usize;
 const MINUTES_PER_YEAR: f64 = 365.25 * 24.0 * 60.0;
 
@@ -19,13 +19,13 @@ pub struct AvailabilityArgs {
     /// Number of members
     #[arg(long, default_value_t = 3)]
     pub members: usize,
-    /// Share of the time that one node is up, with its disk and network, such as 0.999 or 99.9%
+    /// Fraction of the time that one node is up, including its disk and network, such as 0.999 or 99.9%
     #[arg(long, value_parser = share, value_name = "SHARE")]
     pub node: f64,
     /// Number of zones over which the members are spread evenly
     #[arg(long, requires = "zone")]
     pub zones: Option<usize>,
-    /// Share of the time that one zone is up
+    /// Fraction of the time that one zone is up
     #[arg(long, value_parser = share, requires = "zones", value_name = "SHARE")]
     pub zone: Option<f64>,
 }
@@ -63,7 +63,7 @@ struct UpCount {
 const NAMED: usize = 2;
 
 impl Fleet {
-    /// Without zones, each member is its own domain.
+    /// Spreads the members evenly over the zones. Without zones, each member is its own failure domain.
     fn of(members: usize, args: &AvailabilityArgs) -> Fleet {
         let count = args.zones.unwrap_or(members).min(members);
         let domains = (0..count).map(|zone| members / count + usize::from(zone < members % count)).collect();
@@ -142,7 +142,7 @@ pub fn availability(args: &AvailabilityArgs) -> Result<String> {
     Ok(out)
 }
 
-/// Prints the availability of each kind of request, and how many arbitrary member failures it tolerates.
+/// Prints, for each kind of request, its availability and the number of arbitrary member failures that it tolerates.
 fn requests(out: &mut String, fleet: &Fleet) {
     let (members, domains) = (fleet.members(), fleet.domains.len());
     row(out, &format!("WITH {members}, SERVED ARE"), ["MAY FAIL", "OF THE TIME", "MINUTES A YEAR NOT"]);
@@ -197,7 +197,7 @@ mod tests {
 
     use super::*;
 
-    /// Computes the same probability by enumerating every up/down combination of nodes and domains.
+    /// Computes the same probability as `Fleet::lacks` by enumerating every combination of nodes and domains being up or down.
     fn enumerated(fleet: &Fleet, holds: &dyn Fn(UpCount) -> bool) -> f64 {
         let (members, domains) = (fleet.members(), fleet.domains.len());
         let chance = |is_up: bool, share: f64| if is_up { share } else { 1.0 - share };

@@ -1,6 +1,7 @@
 //! The support bundle: an archive of diagnostic data that never includes Secrets.
 //!
-//! Read failures are listed in the bundle and are not fatal, because bundles are collected from broken clusters.
+//! An item that cannot be read is listed in the bundle and does not cause an error, because bundles are usually collected from broken
+//! clusters.
 
 use std::fs::File;
 use std::path::Path;
@@ -188,7 +189,7 @@ fn event_line(event: &Event) -> String {
     )
 }
 
-/// Adds the members' status reports and the resulting plan.
+/// Adds the members' status reports to the bundle, together with the plan that is computed from them.
 async fn reports(bundle: &mut Bundle, connection: &Connection, found: &OwnedObjects, seconds: u64) -> Result<()> {
     let intent = Intent::of(&found.cluster);
     let (seen, refusal) = observe::observed(connection, &intent).await?;

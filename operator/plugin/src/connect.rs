@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_cluster_error_lists_existing_clusters() {
+    fn the_error_for_a_missing_cluster_lists_the_existing_clusters() {
         let other = ConsistentCluster::new("orders", quorate_api::ConsistentClusterSpec::default());
         assert!(missing("order", "shop", &[other]).contains("there is orders"));
         assert!(missing("order", "shop", &[]).contains("--namespace"));

@@ -32,7 +32,7 @@ pub async fn run_command(connect: &ConnectArgs, cluster: &str, command: Quoratec
     run_through(connect, cluster, command, MemberPort::privileged).await
 }
 
-/// Like [`run_command`], for a command that may enable authentication while it runs.
+/// Like [`run_command`], but uses the admin port by default. This is for commands that may enable authentication while they run.
 ///
 /// # Errors
 /// Fails in the same cases as [`run`].
@@ -40,7 +40,8 @@ pub async fn run_on_admin_port(connect: &ConnectArgs, cluster: &str, command: Qu
     run_through(connect, cluster, command, MemberPort::admin).await
 }
 
-/// `default_port` chooses the port unless the command has credentials of its own.
+/// Runs the command through port-forwards. A command with its own credentials uses the client port. For any other command,
+/// `default_port` chooses the port.
 async fn run_through(
     connect: &ConnectArgs,
     cluster: &str,

@@ -1,6 +1,6 @@
 //! Collects details that the status does not contain: each member's node, resource usage and latest warning Event.
 //!
-//! A missing permission hides only the details that need it.
+//! If the user lacks a permission, only the details that need that permission are omitted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
 use crate::connect::Connection;
 
-/// Timeout for reading a member's metrics. A slower member is shown without them.
+/// The timeout for reading a member's metrics. A member that responds more slowly is shown without metrics.
 const FIGURES_LIMIT: Duration = Duration::from_secs(2);
 /// A member's metrics page is about 20 kB, so this limit is generous.
 const PAGE_BYTES_MAX: u64 = 1 << 20;
@@ -130,7 +130,7 @@ pub(crate) fn at_ms(event: &Event) -> Option<i64> {
     last.map(|time| time.as_millisecond())
 }
 
-/// Reads the member's metrics through a port-forward. They need no TLS.
+/// Reads the member's metrics through a port-forward. The metrics endpoint does not need TLS.
 async fn figures(pods: &Api<Pod>, pod: &Pod) -> Option<Figures> {
     let containers = &pod.spec.as_ref()?.containers;
     let ports = containers.iter().flat_map(|c| c.ports.iter().flatten());
@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(
             detail("orders-b7xk2", false, None, &[]),
             MemberDetails::default(),
-            "unreadable pods leave all details unknown"
+            "if pods cannot be read, all details are unknown"
         );
     }
 

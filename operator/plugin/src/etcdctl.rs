@@ -70,7 +70,8 @@ pub async fn running_members(connection: &Connection, cluster: &str) -> Result<(
     Ok((found, members))
 }
 
-/// Whether the arguments name a user or certificate. Such a caller expects that user's permissions, which the admin port would ignore.
+/// Returns whether the arguments or the environment supply credentials. A caller with credentials expects that user's permissions to
+/// apply, but the admin port would ignore them.
 fn has_own_credentials(args: &[String]) -> bool {
     let variables = ["ETCDCTL_USER", "ETCDCTL_CERT", "ETCDCTL_AUTH_JWT_TOKEN"];
     variables.iter().any(|name| std::env::var_os(name).is_some() || is_given(name, args))
@@ -122,7 +123,8 @@ async fn etcdctl(program: &Path, args: &[String], variables: &[(&str, String)]) 
         .with_context(|| format!("cannot start {}; install etcdctl, or name it with --program", program.display()))?;
     let status = tokio::select! {
         status = child.wait() => status?,
-        // Ctrl-C reaches both processes. Handle it here, so that the certificate is still deleted.
+        // Ctrl-C is delivered to both etcdctl and this process. Catch the signal, so that this process can still delete the temporary
+        // certificate.
         interrupt = interrupted() => {
             interrupt?;
             if tokio::time::timeout(TIME_ALLOWED, child.wait()).await.is_err() {
@@ -139,7 +141,8 @@ fn wants_one_member(args: &[String]) -> bool {
     args.windows(2).any(|words| words == ["snapshot", "save"])
 }
 
-/// Whether `args` has the flag that corresponds to this variable. etcdctl rejects a setting that is given both ways.
+/// Returns whether `args` contains the flag that corresponds to this environment variable. etcdctl rejects a setting that is given both
+/// as a flag and as a variable.
 fn is_given(variable: &str, args: &[String]) -> bool {
     let flag = format!("--{}", variable.trim_start_matches("ETCDCTL_").to_ascii_lowercase().replace('_', "-"));
     args.iter().any(|arg| arg.split('=').next() == Some(&flag))

@@ -37,7 +37,7 @@ pub async fn forward(pods: Api<Pod>, pod: String, port: u16, failed: ForwardFail
                 match pods.portforward(&pod, &[port]).await {
                     Ok(mut forwarder) => {
                         if let Some(mut stream) = forwarder.take_stream(port) {
-                            // Either side may close the connection.
+                            // Ignore the result, because either side may close the connection at any time.
                             let _ = copy_bidirectional(&mut socket, &mut stream).await;
                         }
                     }

@@ -21,7 +21,7 @@ use crate::merge::{self, LogLine};
 
 /// With `--follow`, each line is buffered this long so that earlier lines from other members can precede it.
 const WINDOW: Duration = Duration::from_millis(300);
-/// With `--follow`, delay before reopening a log stream that has ended.
+/// The delay before a log stream that has ended is reopened. Used only with `--follow`.
 const REOPEN_AFTER: Duration = Duration::from_secs(1);
 /// Maximum number of queued lines.
 const QUEUE: usize = 4_096;
@@ -97,7 +97,7 @@ pub async fn print(connection: &Connection, cluster: &str, wanted: &LogSelection
         format!("{name} {}{}\n", time.unwrap_or_default(), line.text)
     };
     let mut held: Vec<LogLine> = Vec::new();
-    // When the oldest buffered line must be printed.
+    // The time at which the oldest buffered line must be printed.
     let mut due = None;
     loop {
         let come = match due {
@@ -155,7 +155,8 @@ impl LogReader {
         while wanted.follow && !self.sender.is_closed() && self.is_there().await {
             tokio::time::sleep(REOPEN_AFTER).await;
             let params = match last {
-                // Request the log from one second earlier, because the API rounds this time to whole seconds.
+                // Request the log from one second before the last line that was read, because the API rounds `since_time` to whole
+                // seconds.
                 Some(last) => LogParams {
                     since_time: Some(last - Duration::from_secs(1)),
                     since_seconds: None,
@@ -164,7 +165,7 @@ impl LogReader {
                 },
                 None => wanted.clone(),
             };
-            // This fails if the container does not exist yet or its node is unreachable.
+            // Opening the stream fails if the container does not exist yet or its node is unreachable. The loop then tries again.
             if let Ok(next) = self.pods.log_stream(&pod, &params).await {
                 self.some(next, &mut last).await;
             }

@@ -189,7 +189,7 @@ async fn show_plan(
             let name = manifest["metadata"]["name"].as_str().unwrap_or_default();
             if let Some(asked) = cluster.filter(|asked| *asked != name) {
                 bail!(
-                    "{} describes the cluster {name:?}, not {asked:?}; leave out the name on the command line",
+                    "{} describes the cluster {name:?}, not {asked:?}; omit the cluster name from the command line",
                     path.display()
                 );
             }

@@ -5,7 +5,7 @@ use k8s_openapi::jiff::Timestamp;
 /// A log line from the kubelet, split into timestamp and text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogLine {
-    /// `None` if the line has no timestamp. Such a line stays after its predecessor.
+    /// The timestamp, or `None` if the line has none. A line without a timestamp stays after the preceding line of the same member.
     pub time: Option<Timestamp>,
     pub member: usize,
     pub text: String,

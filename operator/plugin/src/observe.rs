@@ -17,7 +17,8 @@ use quorate_plan::{ClusterIdentity, Intent};
 use crate::connect::Connection;
 use crate::forward::{ForwardFailure, forward};
 
-/// Returns an observation with the reports of all reachable members, and the reason why others were unreachable, if known.
+/// Returns an observation with the reports of all reachable members. Also returns the reason why the other members were unreachable, if
+/// it is known.
 ///
 /// # Errors
 /// Fails if no local port can be bound.

@@ -15,7 +15,7 @@ use crate::screen::plan_lines;
 pub struct Planned {
     /// Steady, Act, Wait or Blocked.
     pub decision: &'static str,
-    /// A stable identifier: the name of the step, or the reason.
+    /// A stable identifier: the name of the step, or the reason why the operator takes no step.
     pub reason: String,
     pub message: String,
     /// The changed fields, as `path: old -> new`.
@@ -130,7 +130,7 @@ pub fn last_applied(cluster: &ConsistentCluster) -> Option<Value> {
     serde_json::from_str(annotations.get("kubectl.kubernetes.io/last-applied-configuration")?).ok()
 }
 
-/// Lists the information that was unavailable to the plan.
+/// Lists the information that was unavailable when the plan was computed.
 pub fn caveats(plan: &Plan, silent: &[String], refusal: Option<String>) -> Vec<String> {
     let silence_caveat = |member: &String| {
         format!("{member} did not answer through a port-forward, so this plan treats it as unreachable")

@@ -16,11 +16,11 @@ use crate::colors::{Colors, Tone};
 use crate::connect::{Connection, explain};
 use crate::screen::ago;
 
-/// Maximum number of users that the summary names, and of unready users that it explains.
+/// The maximum number of users that the summary line names. It also limits the number of unready users for which a reason is shown.
 const USERS_SHOWN_MAX: usize = 5;
 
-/// The backups, users and recoveries that refer to a cluster. If a resource kind cannot be listed, an error message is stored, so that
-/// the kind is not shown as empty.
+/// The backups, users and recoveries that refer to a cluster. If a resource kind cannot be listed, the error message is stored, so that
+/// the status screen does not suggest that no such resources exist.
 #[derive(Deserialize, Debug, Clone, Default)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct RelatedResources {
@@ -104,8 +104,8 @@ impl RelatedResources {
         lines
     }
 
-    /// Returns a summary line for the users, and lines that explain the users that are not ready. Returns no lines for a cluster
-    /// without users and without authentication.
+    /// Returns a summary line for the users, followed by the reasons why users are not ready. Returns no lines if the cluster has no
+    /// users and authentication is disabled.
     pub(crate) fn user_lines(&self, has_authentication: bool, colors: Colors) -> Vec<String> {
         if let Some(unknown) = unknown(self.users_error.as_deref(), colors) {
             return vec![unknown];
@@ -137,7 +137,7 @@ fn unknown(error: Option<&str>, colors: Colors) -> Option<String> {
     Some(format!("{}: {}", colors.tone(Tone::Warning, "unknown"), error?))
 }
 
-/// Why the condition of this kind is not True, or None if it is.
+/// Returns the reason why the condition of this kind is not True. Returns `None` if the condition is True.
 fn problem(conditions: &[Condition], kind: &str) -> Option<String> {
     match conditions.iter().find(|condition| condition.kind == kind) {
         Some(condition) if condition.status == ConditionStatus::True => None,

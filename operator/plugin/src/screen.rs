@@ -1,6 +1,6 @@
 //! Renders the status of a ConsistentCluster as text.
 //!
-//! The output warns if the status is old or the pods contradict it.
+//! The output includes a warning if the status is old or if the state of the pods contradicts it.
 
 use std::fmt::Write as _;
 
@@ -15,14 +15,14 @@ use crate::colors::{Colors, Tone};
 use crate::details::{DetailsByMember, Figures, MemberDetails};
 use crate::related::RelatedResources;
 
-/// A running operator writes the status about every 30 s, so an older one means that it has stopped.
+/// A running operator writes the status about every 30 s. A status older than this limit therefore means that the operator has stopped.
 const STALE_MS: i64 = 75_000;
 /// The width of the left column.
 const LABEL: usize = 10;
 const UNKNOWN: &str = "-";
 /// The maximum number of unresponsive members for which a reason is shown.
 const EXPLAINED_MAX: usize = 3;
-/// The quota usage, in percent, that is shown as a warning.
+/// The quota usage, in percent, at which the screen starts to show a warning.
 const NEARLY_FULL: u64 = 90;
 
 /// Renders the status screen of one cluster.
@@ -137,7 +137,8 @@ fn message(condition: Option<&Condition>) -> &str {
     condition.map_or("", |c| c.message.as_str())
 }
 
-/// Returns the condition `Writable` if it is False, unless that is intended because the cluster is scaled to zero or is a replica.
+/// Returns the condition `Writable` if it is False. Returns `None` if writes are refused by design, which is the case for a replica and
+/// for a cluster that is scaled to zero.
 fn write_refusal(status: &ConsistentClusterStatus) -> Option<&Condition> {
     status
         .condition("Writable")
@@ -148,7 +149,7 @@ fn degraded(status: &ConsistentClusterStatus) -> Option<&Condition> {
     status.condition("Degraded").filter(|c| c.status == ConditionStatus::True)
 }
 
-/// Why the status may no longer be true: it is old, or the pods contradict it.
+/// Returns a reason why the status may no longer be accurate: either the status is old, or the state of the pods contradicts it.
 fn reason_to_doubt(status: &ConsistentClusterStatus, details: &DetailsByMember, now_ms: i64) -> Option<String> {
     let is_down = |m: &&MemberStatus| m.ready && details.get(&m.name).is_some_and(|d| d.is_running == Some(false));
     let down: Vec<_> = status.members.iter().filter(is_down).map(|member| member.name.as_str()).collect();
@@ -162,12 +163,12 @@ fn reason_to_doubt(status: &ConsistentClusterStatus, details: &DetailsByMember, 
     (age_ms > STALE_MS).then(|| format!("this status is {} old", ago(age_ms)))
 }
 
-/// Returns the alert that follows the cluster's name in the first line, or `None` while clients are unaffected.
+/// Returns the alert that follows the cluster's name in the first line of the screen, or `None` if clients are unaffected.
 fn alert(status: &ConsistentClusterStatus, is_outdated: bool) -> Option<&str> {
     if is_outdated {
         return Some("the status is out of date");
     }
-    // The condition's message begins with the effect on clients, which becomes the alert.
+    // The part of the condition's message before the colon describes the effect on clients. Use that part as the alert.
     if let Some(refusal) = write_refusal(status) {
         return refusal.message.split(':').next();
     }
@@ -176,7 +177,7 @@ fn alert(status: &ConsistentClusterStatus, is_outdated: bool) -> Option<&str> {
         ConditionStatus::False => Some("writes are refused"),
         ConditionStatus::Unknown => Some("writes may be failing"),
         ConditionStatus::True => (is(status, "TransactionsInDoubt") == ConditionStatus::True)
-            .then_some("writes to the keys of transactions in doubt are refused"),
+            .then_some("writes to keys locked by in-doubt transactions are refused"),
     }
 }
 
@@ -219,7 +220,7 @@ fn margin(status: &ConsistentClusterStatus, colors: Colors) -> String {
         return match is_scaled_to_zero(status) {
             true => "none: no member is running".to_owned(),
             false if status.members.iter().any(|member| member.source == "Direct") => {
-                colors.tone(Tone::Bad, "unknown: no member that answers knows the current membership")
+                colors.tone(Tone::Bad, "unknown: no reachable member knows the current membership")
             }
             false => colors.tone(Tone::Bad, "unknown: no member answers"),
         };
@@ -281,7 +282,7 @@ fn role(status: &ConsistentClusterStatus) -> Option<String> {
     })
 }
 
-/// The condition's reason and message if it is False.
+/// Returns the reason and message of the condition `kind` if that condition is False.
 fn trouble(status: &ConsistentClusterStatus, kind: &str, colors: Colors) -> Option<String> {
     let condition = status.condition(kind).filter(|condition| condition.status == ConditionStatus::False)?;
     Some(format!("{}: {}", colors.tone(Tone::Bad, &condition.reason), condition.message))
@@ -404,7 +405,7 @@ fn row(member: &MemberStatus, detail: &MemberDetails) -> [String; 10] {
     ]
 }
 
-/// Explains why members do not answer, except those that were stopped on purpose.
+/// Explains why each unresponsive member does not answer. Members that were stopped on purpose are skipped.
 fn silent(status: &ConsistentClusterStatus, asked: &Requests, details: &DetailsByMember, now_ms: i64) -> Vec<String> {
     let nowhere = MemberDetails::default();
     let is_silent = |m: &&MemberStatus| m.source == "None" || m.role == "Unknown";

@@ -24,7 +24,7 @@ use crate::forward::{ForwardFailure, forward};
 use crate::port::MemberPort;
 use crate::screen::{ago, table};
 
-/// The timeout of a call. It includes time for the member to wait for a leader.
+/// The timeout of a call to a member. It is long enough for the member to wait for a leader to be elected.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The connection timeout, which includes opening the port-forward.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -124,8 +124,8 @@ async fn resolve(
     Ok(print(&shown(&ended))?)
 }
 
-/// Describes what a request to resolve a transaction would do. The coordinating cluster can also be a participant that has prepared the
-/// transaction.
+/// Describes what a request to resolve a transaction would do. The coordinator case is checked first, because the coordinating cluster
+/// can also be a participant that has prepared the transaction.
 fn intended(
     cluster: &ConsistentCluster,
     id: &str,
@@ -137,7 +137,7 @@ fn intended(
     if coordinator_among(std::slice::from_ref(cluster), id).is_some() {
         let word = word.unwrap_or("abort");
         return format!(
-            "{name} coordinates {id} and would be asked to {word} it; it refuses unless the transaction can still be aborted"
+            "{name} coordinates {id} and would be asked to {word} it; the request is refused unless the transaction can still be aborted"
         );
     }
     let Some(one) = in_doubt else {
@@ -156,7 +156,7 @@ fn intended(
     }
 }
 
-/// Waits for one attempt of a call. A refusal is reported with the member's message.
+/// Awaits the response to a call, without retrying. If the member rejects the call, the error contains the member's message.
 async fn response<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T> {
     match tokio::time::timeout(CALL_TIMEOUT, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),

@@ -17,7 +17,7 @@ use tokio::sync::mpsc::Sender;
 
 use crate::connect::{Connection, explain};
 
-/// The buffer for each output stream of the command in the pod.
+/// The size of the buffer for each output stream of the command that runs in the pod.
 const STREAM_BUFFER_BYTES: usize = 1 << 20;
 
 #[derive(Args, Clone, Debug)]
@@ -156,8 +156,8 @@ impl ClusterArchiver {
             }
             anyhow::Ok(())
         };
-        // If the connection is lost, the output stream never ends. Detect that case through the exit status, which then fails to
-        // arrive.
+        // If the connection is lost, the output stream never ends, but the future for the exit status completes without a value. Await
+        // that future concurrently to detect a lost connection.
         let ending = async { status.await.with_context(|| format!("the connection to pod {name} was lost")) };
         let ((), status) = tokio::try_join!(forwarding, ending)?;
         let mut errors = String::new();

@@ -37,11 +37,11 @@ pub enum Goal {
     Runs {
         member: String,
     },
-    /// Each member to restart, with the UID of the pod that must be replaced.
+    /// A restart is complete when these pods have been replaced. Each entry is a member name and the UID of its old pod.
     Renewed {
         pods: Vec<(String, String)>,
     },
-    /// The member to replace, with the ID that must leave the cluster.
+    /// A replacement is complete when the old member's ID has left the cluster.
     Replaced {
         member: String,
         id: String,
@@ -190,7 +190,9 @@ fn fence(
     known(status, member)?;
     let entry = status.members.iter().find(|m| m.name == member);
     if entry.is_some_and(|m| m.role == "Learner") {
-        return Err(format!("{member} is a learner and has no vote; fence voters, or lower spec.replicas to drop it"));
+        return Err(format!(
+            "{member} is a learner, and only voters can be fenced; to remove the learner, lower spec.replicas"
+        ));
     }
     if let Some(other) = requests.fenced.iter().find(|name| *name != member && seen.is_stopped(name)) {
         return Err(format!("{other} is fenced already, and one voter at a time is taken down; unfence it first"));
@@ -244,7 +246,7 @@ pub fn progress(seen: ClusterObjects<'_>, goal: &Goal) -> RequestProgress {
                 RequestProgress::Done(format!("{member} leads, in term {}", leader.term))
             }
             Some(leader) if leader.term > *term => RequestProgress::Missed(format!(
-                "{} became the leader of term {}, so the request for term {term} has no effect any more; ask again",
+                "{} became the leader of term {}, so the request for term {term} no longer applies; run the command again",
                 leader.name, leader.term
             )),
             Some(_) | None => waiting(),
@@ -293,7 +295,7 @@ pub fn progress(seen: ClusterObjects<'_>, goal: &Goal) -> RequestProgress {
     }
 }
 
-/// The operator's current activity or blocker, taken from the status conditions.
+/// Describes what the operator is doing or what blocks it, based on the status conditions.
 fn why(status: &ConsistentClusterStatus) -> String {
     let text = |kind: &str| status.condition(kind).filter(|c| c.reason != "Idle").map(|c| c.message.clone());
     let held = status.condition("Stalled").filter(|c| c.status == ConditionStatus::True).map(|c| c.message.clone());

@@ -10,9 +10,10 @@ pub(super) fn role_changed(change: &RoleChange) -> EventDraft {
         RoleChange::BecomeReplica { discard_revision: None } => {
             (EventReason::BecameReplica, "the cluster refuses writes, and waits for a copy of its source".to_owned())
         }
-        RoleChange::BecomeReplica { discard_revision: Some(revision) } => {
-            (EventReason::BecameReplica, format!("a copy of the source replaces the data of revision {revision}"))
-        }
+        RoleChange::BecomeReplica { discard_revision: Some(revision) } => (
+            EventReason::BecameReplica,
+            format!("the cluster's data at revision {revision} is replaced with a copy of its source"),
+        ),
         RoleChange::Demote { .. } => {
             (EventReason::Demoted, "the cluster stopped accepting writes, so that its replica can take over".to_owned())
         }

@@ -47,8 +47,8 @@ use observe::cache;
 use observe::participants::NeighbourDirectory;
 use render::objects;
 
-/// How long a stopping operator continues to remove the finalizers of deleted clusters. It is shorter than the pod's termination grace
-/// period.
+/// How long an operator that is shutting down continues to remove the finalizers of deleted clusters. This time is shorter than the
+/// pod's termination grace period.
 pub const SHUTDOWN_WAIT_MAX: Duration = Duration::from_secs(20);
 const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -241,8 +241,8 @@ pub async fn run(args: RunArgs) -> Result<()> {
     outcome
 }
 
-/// If the operator's own namespace is being deleted, keeps working until the finalizers of the clusters in it are removed, or until
-/// `SHUTDOWN_WAIT_MAX`.
+/// Delays the shutdown if the operator's own namespace is being deleted. Waits until the finalizers of all clusters in that namespace
+/// are removed, but at most for `SHUTDOWN_WAIT_MAX`.
 async fn finish_pending_deletions(client: &Client, home: &str) {
     if !observe::namespace_ends(client, home).await {
         return;

@@ -29,9 +29,9 @@ use crate::platform::{ActError, PrunableVolume, RenamedRevision, TerminatingPod}
 use crate::reconcile::PassResult;
 use crate::{clock, events};
 
-/// The API server rejects an Event with a longer note.
+/// The maximum size of an Event's note. The API server rejects an Event with a longer note.
 const NOTE_BYTES_MAX: usize = 1_024;
-/// How often the status is written if only frequently changing values, such as log indexes and lags, have changed.
+/// The interval between status writes if the only changes are in volatile values, such as log indexes and lags.
 const VOLATILE_EVERY: Duration = Duration::from_secs(30);
 
 pub(super) struct Publisher {
@@ -80,8 +80,8 @@ impl Publisher {
                 self.detach_from_service(identity, pod).await;
             }
         }
-        // Remove the label by which GitOps tools prune volumes even while the cluster is paused, because this disrupts nothing and may
-        // save a member's data.
+        // Remove the label that would make GitOps tools prune the volumes. This is done even while the cluster is paused, because it
+        // disrupts nothing and may save a member's data.
         for volume in &pass.seen.prunable {
             self.keep_from_pruning(identity, volume).await;
         }
@@ -93,7 +93,8 @@ impl Publisher {
         self.write_recoveries(identity, pass).await
     }
 
-    /// Annotates each claim with its own UID, so that a later adoption can distinguish the original claims from copies.
+    /// Annotates each PersistentVolumeClaim with its own UID. A copy of the claim has a different UID, so a later adoption can
+    /// distinguish original claims from copies.
     async fn mark_original_claims(&self, identity: &ClusterIdentity, pass: &PassResult) {
         let observed = &pass.seen.observation;
         let api = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &identity.namespace);
@@ -174,7 +175,7 @@ impl Publisher {
             return Ok(());
         }
         let api = Api::<EndpointSlice>::namespaced(self.client.clone(), &identity.namespace);
-        // The slices are read each time, because they may have been edited or deleted.
+        // Read the EndpointSlices on every call, because they may have been edited or deleted externally.
         let of_leader = format!("{},{LABEL_SLICE_MANAGED_BY}={SLICE_MANAGED_BY}", names::selector(&identity.lineage));
         let live = timed(api.list(&ListParams::default().labels(&of_leader))).await?.items;
         let leader = match leads_to(&pass.status, &live) {
@@ -190,9 +191,10 @@ impl Publisher {
         Ok(())
     }
 
-    /// Removes a terminating pod from its member's Service. That Service includes unready pods so that members can find each other at
-    /// startup, so it would otherwise keep a dead address for a while. A client that connects to a dead address waits up to twenty
-    /// seconds, whereas a Service without endpoints refuses the connection immediately. Established connections continue.
+    /// Removes a terminating pod from its member's Service. The Service includes unready pods so that members can find each other at
+    /// startup, and would therefore keep the pod's address for a while after the pod has stopped. A client that connects to such an
+    /// address waits for up to twenty seconds, whereas a Service without endpoints refuses the connection immediately. Established
+    /// connections are not affected.
     async fn detach_from_service(&self, identity: &ClusterIdentity, pod: &TerminatingPod) {
         let api = Api::<Pod>::namespaced(self.client.clone(), &identity.namespace);
         let unlabel = json!({"metadata": {"uid": pod.uid, "labels": {names::LABEL_INCARNATION: null}}});
@@ -216,8 +218,8 @@ impl Publisher {
         }
     }
 
-    /// Updates the pod's revision label. Otherwise, a widely used Prometheus alert would report indefinitely that the StatefulSet is
-    /// not rolled out.
+    /// Sets the pod's revision label to the StatefulSet's newest revision. Otherwise, a widely used Prometheus alert would report
+    /// indefinitely that the StatefulSet is not rolled out.
     async fn count_as_rolled_out(&self, identity: &ClusterIdentity, renamed: &RenamedRevision) {
         let api = Api::<Pod>::namespaced(self.client.clone(), &identity.namespace);
         let label = json!({"metadata": {"uid": renamed.uid, "labels": {LABEL_REVISION: renamed.revision}}});
@@ -255,7 +257,7 @@ impl Publisher {
         let status = ConsistentClusterStatus { operator, ..pass.status.clone() };
         let mut body = json!({
             "apiVersion": ConsistentCluster::api_version(&()), "kind": ConsistentCluster::kind(&()),
-            // The UID makes the write conflict if the cluster has been re-created.
+            // Include the UID, so that the write fails with a conflict if the cluster has been re-created.
             "metadata": {"name": identity.name, "uid": identity.uid},
             "status": status,
         });
@@ -321,8 +323,8 @@ fn leads_to(status: &ConsistentClusterStatus, now: &[impl Borrow<EndpointSlice>]
     }
 }
 
-/// Returns the desired EndpointSlices of the leader Service, given the current slices in `now`. While the leader is unknown, an address
-/// is kept only if it has not changed.
+/// Returns the desired EndpointSlices of the leader Service, given the current slices in `now`. If it is unknown whether a leader is
+/// serving, the current address is kept only if the last known leader's pod still has that address. Otherwise the slices are emptied.
 fn slices(
     identity: &ClusterIdentity,
     status: &ConsistentClusterStatus,
@@ -337,8 +339,8 @@ fn slices(
     objects::leader_slices(identity, None)
 }
 
-/// Whether a cached pass leaves nothing to publish: the status and the leader Service are current, and no Service selects a
-/// terminating pod.
+/// Returns whether a pass on the watch cache has nothing to publish. That is the case if the status and the leader Service are up to
+/// date, and no Service selects a terminating pod.
 pub(super) fn is_up_to_date(cache: &Cache, cluster: &ConsistentCluster, intent: &Intent, pass: &PassResult) -> bool {
     let identity = intent.identity();
     let now = cache.leader_slices(identity);

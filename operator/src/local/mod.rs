@@ -47,7 +47,7 @@ pub struct LocalArgs {
     /// Manifest of one ConsistentCluster. Edits take effect while this runs
     #[arg(short = 'f', long = "file", value_name = "FILE")]
     pub file: PathBuf,
-    /// Directory for the members' data and logs. A later run continues with it
+    /// Directory for the members' data and logs. A later run with the same directory resumes the cluster
     #[arg(long, default_value = "quorate-data", value_name = "DIR")]
     pub data_dir: PathBuf,
     /// The program that runs as each member
@@ -228,7 +228,7 @@ fn find_program(program: &Path) -> Result<PathBuf> {
     )
 }
 
-/// SIGINT, SIGTERM and SIGHUP.
+/// Listens for SIGINT, SIGTERM and SIGHUP.
 struct StopSignals {
     int: tokio::signal::unix::Signal,
     term: tokio::signal::unix::Signal,

@@ -94,7 +94,7 @@ impl LocalPlatform {
         Ok(identity)
     }
 
-    /// Client endpoints of the members that run, by name.
+    /// Returns the client endpoints of the running members, with their names.
     pub fn endpoints(&self, pass: &PassResult) -> Vec<MemberEndpoint> {
         let observed = &pass.seen.observation;
         let leader = pass.status.leader.as_ref().map(|l| l.id.as_str());
@@ -166,7 +166,8 @@ fn shared_objects(cluster: Option<&ClusterFile>) -> SharedObjects {
     }
 }
 
-/// A directory has no storage class, so it reports the class in the spec.
+/// Converts a volume file to the planner's type. A directory has no storage class, so the volume is reported with the class from the
+/// spec.
 fn volume(file: VolumeFile, class: Option<String>) -> Volume {
     Volume {
         name: file.record.clone(),

@@ -48,7 +48,7 @@ pub(super) struct Template {
     pub image: String,
     pub heartbeat_ms: u64,
     pub election_ms: u64,
-    /// The storage quota. It is set only in older member records, which have no `flags`.
+    /// The storage quota. It is set only in member records from older releases, which have no `flags`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota_bytes: Option<u64>,
     /// The flags from `spec.options`.
@@ -153,8 +153,8 @@ pub(super) fn take(dir: &Path) -> Result<Taken> {
 }
 
 impl Taken {
-    /// Loads the local cluster's directory. If `fresh` is set, the directory is cleared first; in that case, no member may still be
-    /// running in it.
+    /// Loads the local cluster's directory. If `fresh` is set, the directory is cleared first, and the caller must ensure that no
+    /// member is still running in it.
     ///
     /// # Errors
     /// Fails if a file cannot be read or removed.
@@ -301,7 +301,7 @@ pub(super) fn write_if_changed(path: &Path, text: &str) -> Result<()> {
     write_whole(path, text.as_bytes())
 }
 
-/// Replaces a file. On return the new content is durable.
+/// Atomically replaces a file. The new content is durable when this function returns.
 pub(super) fn write_whole(path: &Path, bytes: &[u8]) -> Result<()> {
     let dir = path.parent().with_context(|| format!("{} has no directory", path.display()))?;
     let temporary = path.with_extension("new");

@@ -1,7 +1,8 @@
 //! Supervises member processes as a kubelet supervises containers: starts them from the template in the member record, restarts them
 //! when they exit, and stops them gracefully.
 //!
-//! The member records determine which members run. A process keeps its original template until it is recreated.
+//! The member records determine which members run. A process keeps the template that it was created with until the process is
+//! recreated.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -29,7 +30,7 @@ const LOG_BYTES_MAX: u64 = 16 << 20;
 const LOG_TAIL_BYTES: u64 = 4096;
 const STRAY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A member's process and its restart state. Like a pod, it outlives restarts of the child process.
+/// A member's process and its restart state. Like a pod, this value persists across restarts of the child process.
 #[derive(Debug)]
 pub(super) struct MemberProcess {
     pub uid: String,
@@ -90,7 +91,8 @@ impl Supervisor {
     }
 
     fn run(&mut self, store: &LocalStore, record: &RecordFile, start: StartMode) -> Result<()> {
-        // Do not start without the original volume: a member that lost its disk must not rejoin under its old ID with an empty one.
+        // Do not start the member without its original volume. A member that lost its disk must not rejoin under its old ID with an
+        // empty disk.
         if store.volume(&record.name)?.is_none_or(|v| v.record_uid != record.uid) {
             return Ok(());
         }
@@ -218,7 +220,7 @@ impl MemberProcess {
     fn signal(&self, signal: Signal) {
         let pid = self.child.as_ref().and_then(Child::id).and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         if let Some(pid) = pid {
-            // The process may have exited already.
+            // Ignore the error, because the process may have exited already.
             let _ = kill_process(pid, signal);
         }
     }
@@ -301,7 +303,7 @@ pub(super) async fn end_strays(dir: &Path) -> Result<()> {
         let is_graceful = since.elapsed() < GRACE;
         for pid in strays {
             tracing::info!(pid = pid.as_raw_nonzero().get(), "stopping a member that an earlier run left behind");
-            // The process may exit between the scan and the signal.
+            // Ignore the error, because the process may have exited since it was listed.
             let _ = kill_process(pid, if is_graceful { Signal::TERM } else { Signal::KILL });
         }
         tokio::time::sleep(STRAY_POLL_INTERVAL).await;

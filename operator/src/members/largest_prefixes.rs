@@ -28,7 +28,7 @@ fn bytes_of(entry: &SizesEntry) -> u64 {
     entry.sizes.map_or(0, |sizes| sizes.live_bytes + sizes.history_bytes)
 }
 
-/// Chooses the largest prefixes. A prefix is replaced by its largest subprefixes if they hold most of its data, because
+/// Chooses the largest prefixes to report. If a prefix's largest subprefixes hold most of its data, they are reported instead, because
 /// `/registry/events/` is more informative than `/registry/`.
 fn select(entries: &[SizesEntry]) -> Vec<PrefixSize> {
     let (mut chosen, mut rest) = (Vec::new(), entries);

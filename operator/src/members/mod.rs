@@ -1,6 +1,7 @@
 //! The client of the members' admin ports: status, alarms, a linearizable read, and membership changes.
 //!
-//! Every call has a deadline, and every membership call carries the configuration it was decided on. Nothing is retried here.
+//! Every call has a deadline. Every membership change includes the Raft configuration on which the planner based it, as a precondition.
+//! This module never retries a call.
 
 mod alarms;
 mod largest_prefixes;
@@ -34,10 +35,10 @@ const STATUS_LIMIT: Duration = Duration::from_millis(1_500);
 const PROBE_LIMIT: Duration = Duration::from_millis(2_500);
 /// The timeout of a membership change, which must be flushed to the disks of a majority.
 const CHANGE_LIMIT: Duration = Duration::from_secs(5);
-/// The maximum number of cached connections. Each takes 54 KiB, measured with TLS. Members beyond this limit need a new handshake in
-/// every pass.
+/// The maximum number of cached connections. Each connection takes 54 KiB of memory, as measured with TLS. Members whose connections do
+/// not fit need a new handshake in every pass.
 const CHANNELS_MAX: usize = 96;
-/// A connection that is unused for this long may be evicted. Every managed cluster is polled more often.
+/// A connection that is unused for this long may be evicted from the cache. Every managed cluster is polled more often than this.
 const UNUSED: Duration = Duration::from_secs(60);
 
 /// Connections to members.
@@ -58,8 +59,8 @@ impl Channels {
         Some(channel.clone())
     }
 
-    /// Caches the channel unless the cache is full. LRU eviction is not used: clusters are polled in turn, so the least recently used
-    /// channel is the one that is needed next.
+    /// Caches the channel if there is space after evicting unused channels. LRU eviction would not work: clusters are polled in turn,
+    /// so the least recently used channel is the next one that is needed.
     fn keep(&mut self, known_as: String, channel: Channel, now: Instant) {
         if self.0.len() >= CHANNELS_MAX {
             self.0.retain(|_, (_, used)| now.duration_since(*used) < UNUSED);
@@ -79,7 +80,7 @@ pub struct AdminCredentials {
     pub sha256: String,
 }
 
-/// Omits the private key.
+/// Formats the credentials without the private key.
 impl std::fmt::Debug for AdminCredentials {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("AdminCredentials").field("sha256", &self.sha256).finish_non_exhaustive()
@@ -87,7 +88,7 @@ impl std::fmt::Debug for AdminCredentials {
 }
 
 impl AdminCredentials {
-    /// All arguments are in PEM format.
+    /// Creates the credentials from the CA bundle, the certificate and the private key, all in PEM format.
     pub fn new(cas: Vec<u8>, cert: Vec<u8>, key: Vec<u8>) -> AdminCredentials {
         let mut context = ring::digest::Context::new(&ring::digest::SHA256);
         [&cas, &cert].into_iter().for_each(|part| context.update(part));
@@ -186,7 +187,8 @@ fn config_at(at: ConfigId) -> wire::ConfigId {
 }
 
 impl MemberClients {
-    /// Adds each member's report and alarms, a linearizable read and the authentication status to the observation.
+    /// Queries the members, and adds the results to the observation: each member's report and alarms, the outcome of a linearizable
+    /// read, and the authentication status.
     pub async fn ask(&self, seen: &mut ObservedCluster) {
         let asked = seen.observation.records.iter().filter_map(|record| {
             let pod_uid = record.pod.as_ref()?.uid.clone();
@@ -302,15 +304,15 @@ impl MemberClients {
     /// Carries out one member call.
     ///
     /// # Errors
-    /// Fails with `Conflict` if the member refused because of a changed configuration, term or lag, and with `Failed` if the outcome is
-    /// unknown.
+    /// Fails with `Conflict` if the member rejected the call because the configuration, the term or a member's lag had changed. Fails
+    /// with `Failed` if the outcome is unknown.
     pub async fn call(&self, call: MemberCall, seen: &ObservedCluster) -> Result<(), ActError> {
         let Some(url) = seen.admin_url_of(call.to) else {
             return Err(ActError::Conflict(format!("member {} has no address now", call.to)));
         };
         let channel = self.channel(url, seen.admin_tls.get(url))?;
-        // Treat a rejected role change as a failure, so that the status shows it. The rejection usually has a lasting cause, such as
-        // quorum registers that would not be replicated.
+        // Treat a rejected role change as a failure rather than a conflict, so that the status shows it. Such a rejection usually has a
+        // lasting cause. For example, the cluster may contain quorum registers, which are not copied to a replica.
         let is_role_change = matches!(call.request, MemberRequest::ChangeRole(_));
         match tokio::time::timeout(CHANGE_LIMIT, send(channel, call.request)).await {
             Ok(Ok(())) => Ok(()),
@@ -370,7 +372,7 @@ async fn send(channel: Channel, request: MemberRequest) -> Result<(), Status> {
     }
 }
 
-/// The root cause of a failed request. None for a refused connection, which is normal while a member starts.
+/// Returns the root cause of a failed request. Returns `None` for a refused connection, which is normal while a member starts.
 fn why_unreachable(status: &Status) -> Option<String> {
     let causes = || std::iter::successors(status.source(), |error| (**error).source());
     let io = causes().find_map(|error| error.downcast_ref::<std::io::Error>());
@@ -393,7 +395,7 @@ fn refusal(status: &Status) -> ActError {
     }
 }
 
-/// Converts a status response. None if another member answered at this address.
+/// Converts a status response into a member report. Returns `None` if a different member answered at this address.
 fn member_report(answer: wire::StatusResponse, record: &MemberRecord, pod_uid: String) -> Option<MemberReport> {
     if answer.name != record.name {
         tracing::debug!(member = record.name, answered = answer.name, "another member answers at this address");
@@ -462,8 +464,8 @@ fn last_restore(restore: wire::LastRestore) -> RestoreReport {
     }
 }
 
-/// Whether the cluster version supports settings, which need version 0.1. Members that report an earlier version, or none, would reject
-/// them.
+/// Returns whether the cluster version supports cluster settings, which require version 0.1. Members that report an earlier version, or
+/// no version, would reject settings.
 fn knows_settings(cluster_version: &str) -> bool {
     let parts =
         cluster_version.split_once('.').and_then(|(major, minor)| Some((major.parse().ok()?, minor.parse().ok()?)));

@@ -51,7 +51,7 @@ pub(super) fn report(status: wire::ReplicaStatus) -> ReplicaReport {
         Halt::SourceChanged => Some(HaltCause::SourceChanged),
         Halt::SourceNewer => Some(HaltCause::SourceNewer),
     };
-    // Every replica sees the demotion of its source, but only the named successor may act on it.
+    // Every replica sees the demotion of its source, but only the replica that the demotion names as the successor may be promoted.
     let is_own_token =
         role == ObservedRole::Demoted || (status.successor != 0 && status.successor == status.replica_id);
     ReplicaReport {

@@ -9,11 +9,12 @@ use quorate_proto::admin::v1::StatusResponse;
 /// The timers of a pod are dropped once it has not reported for this long.
 const FORGET_AFTER: Duration = Duration::from_secs(300);
 
-/// A log index, and a second counter whose change also counts as progress.
+/// A log index paired with a second counter, which is the number of snapshot chunks or the term. A change in either value counts as
+/// progress.
 type LogPosition = (u64, u64);
 
-/// The position that each stage of a member's log (appending, flushing and committing) has reached. It is `None` while the stage has no
-/// work to do.
+/// The position that each stage of a member's log (appending, flushing and committing) has reached. A stage's position is `None` while
+/// that stage has no work to do.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct LogPositions {
     appended: Option<LogPosition>,

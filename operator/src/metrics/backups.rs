@@ -1,4 +1,5 @@
-//! `quorate_operator_backup_*`. Each scrape derives them from the status of the schedules, so they survive a restart.
+//! The metrics `quorate_operator_backup_*`. Each scrape derives them from the status of the backup schedules, so they survive a restart
+//! of the operator.
 
 use std::sync::OnceLock;
 

@@ -103,7 +103,7 @@ fn every_chart_value_has_a_schema() {
 }
 
 /// If the operator's own namespace is deleted, the operator must remove the finalizers of the clusters in that namespace before it
-/// exits. Otherwise they block the deletion forever.
+/// exits. Otherwise those finalizers block the deletion of the namespace forever.
 #[test]
 fn the_termination_grace_period_is_long_enough_to_remove_the_cluster_finalizers() {
     let text = read("templates/deployment.yaml");

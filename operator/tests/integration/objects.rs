@@ -104,7 +104,7 @@ fn wanted(spec: &Value) -> ValidatedCluster {
     }
 }
 
-/// A manually expanded volume may hold more data than fits in the size from the spec.
+/// A volume that was expanded manually may hold more data than a volume of the size in the spec could.
 #[test]
 fn new_claim_is_as_large_as_the_largest_existing_volume() {
     let of = |policy: &str| {
@@ -301,7 +301,7 @@ fn client_service_follows_the_spec_and_omits_an_unset_type() {
 }
 
 #[test]
-fn only_the_seed_member_may_bootstrap() {
+fn only_the_first_member_may_bootstrap_a_new_cluster() {
     let args = |start, others: &[String]| {
         let template = pod::template(&cluster(), facts(start, others));
         template.spec.unwrap().containers[0].args.clone().unwrap()

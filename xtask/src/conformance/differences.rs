@@ -1,4 +1,5 @@
-//! The cases that pass on etcd and deliberately fail on Quorate. `docs/reference/etcd-compatibility.md` lists the behavior.
+//! The conformance test cases that pass on etcd and are expected to fail on Quorate. `docs/reference/etcd-compatibility.md` describes
+//! these differences.
 
 use super::ConformanceSuite;
 

@@ -49,7 +49,7 @@ fn isolated(program: &Path) -> Run {
 }
 
 impl SuiteRun {
-    /// Installs the programs. Discards the saved outcomes if any program differs from the previous run.
+    /// Installs the suite's programs. If any program differs from the one used in the previous run, the saved outcomes are discarded.
     fn prepare(&self) -> Result<()> {
         let programs = programs::build(self.suite, self.target)?;
         let is_installed = |(name, path): &programs::NamedProgram| {
@@ -62,7 +62,7 @@ impl SuiteRun {
             fs::remove_dir_all(&self.dir)?;
         }
         fs::create_dir_all(self.dir.join("bin"))?;
-        // The tests look for `../fixtures`.
+        // The tests expect their certificates in `../fixtures`.
         symlink(programs::fixtures()?, self.dir.join("fixtures"))?;
         for (name, path) in programs {
             fs::copy(&path, self.dir.join("bin").join(name))

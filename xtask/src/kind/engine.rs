@@ -21,9 +21,9 @@ const RUNTIME_DIR: &str = "/run/quorate";
 const CAP_SYS_RESOURCE: u32 = 24;
 /// The timeout for the Docker daemon's response, which is immediate unless the machine is busy.
 const ANSWER_LIMIT_SECONDS: u64 = 5;
-/// Startup takes about two seconds, or longer if an interrupted run left containers behind.
+/// The time limit for starting the engine. Startup takes about two seconds, or longer if an interrupted run left containers behind.
 const START_LIMIT: Duration = Duration::from_secs(60);
-/// Shutdown gives each container ten seconds to stop.
+/// The time limit for stopping the engine, which gives each container ten seconds to stop.
 const STOP_LIMIT: Duration = Duration::from_secs(40);
 
 /// A script that raises the containers' CPU shares under cgroup v1. By default, all containers together have the weight of a single
@@ -31,10 +31,12 @@ const STOP_LIMIT: Duration = Duration::from_secs(40);
 /// not exist.
 const WEIGH_CONTAINERS: &str = "f=/sys/fs/cgroup/cpu/docker/cpu.shares; [ ! -e $f ] || echo 16384 >$f";
 
-/// Saves the IP forwarding setting and the FORWARD policy, which Docker changes, so that they can be restored at shutdown.
+/// A script that saves the IP forwarding setting and the iptables FORWARD policy. Docker changes both, and they are restored at
+/// shutdown.
 const NOTE_FORWARDING: &str = "{ cat /proc/sys/net/ipv4/ip_forward; iptables -S FORWARD | sed -n 's/^-P FORWARD //p'; } \
      >/run/quorate/forwarding";
-/// A script that removes only the private engine's iptables chains and the rules that jump to them.
+/// A script that restores the saved forwarding settings. Of the iptables rules, it removes only the private engine's chains and the
+/// rules that jump to them.
 const RESTORE_FORWARDING: &str = "set -eu
     [ -e /run/quorate/forwarding ] || exit 0
     { read -r forward; read -r policy; } </run/quorate/forwarding
@@ -45,7 +47,7 @@ const RESTORE_FORWARDING: &str = "set -eu
 /// A running Docker engine.
 #[derive(Debug, Clone)]
 pub struct Engine {
-    /// `None` uses the environment's engine (`DOCKER_HOST`, the current context or the default socket).
+    /// The engine's address, or `None` for the environment's engine (`DOCKER_HOST`, the current context or the default socket).
     host: Option<String>,
 }
 

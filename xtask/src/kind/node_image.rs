@@ -1,7 +1,8 @@
-//! The image that a kind node is made from: the published one where it can be had, else one built here.
+//! Provides the image from which kind creates its nodes. The published image is used if it is available, and otherwise an image is
+//! built locally.
 //!
-//! The built one is Debian with systemd and containerd, the Kubernetes programs, and what kind expects of a node:
-//! `/kind/version`, manifests for network and storage, and an entrypoint. Must not start or change a cluster.
+//! The local image contains Debian with systemd and containerd, and the Kubernetes programs. It also has the files that kind expects on
+//! a node: `/kind/version`, the network and storage manifests, and an entrypoint. This module must not start or change a cluster.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -15,22 +16,22 @@ use crate::cmd::{cache_dir, root};
 use crate::tools::run::{Run, step};
 use crate::tools::{self, apt, as_root, content_hash, write};
 
-/// What kind 0.32 runs nodes from if nothing else is said.
+/// The default node image of kind 0.32.
 const PUBLISHED: &str = "kindest/node:v1.36.1@sha256:3489c7674813ba5d8b1a9977baea8a6e553784dab7b84759d1014dbd78f7ebd5";
-/// Whether a registry can be reached is known by then or not worth waiting for.
+/// The time limit for checking whether the registry is reachable. A registry that takes longer counts as unreachable.
 const PROBE_LIMIT_SECONDS: u64 = 8;
 const PULL_LIMIT_SECONDS: u64 = 15 * 60;
 const DEBOOTSTRAP_LIMIT_SECONDS: u64 = 15 * 60;
-/// Overrides the choice: `local`, `published` or the name of an image.
+/// The environment variable that selects the node image. Its value is `local`, `published` or an image name.
 const CHOICE_VARIABLE: &str = "QUORATE_NODE_IMAGE";
 
-/// What node images built here are called, followed by what they were built from.
+/// The repository name of locally built node images. The tag consists of the Kubernetes version and a hash of the build inputs.
 const REPOSITORY: &str = "quorate.dev/node";
 const DEBIAN_RELEASE: &str = "bookworm";
-/// What a node needs beside the base system.
+/// The Debian packages that a node needs in addition to the base system.
 const PACKAGES: &str = "systemd,systemd-sysv,dbus,containerd,runc,containernetworking-plugins,iptables,nftables,iproute2,\
 conntrack,kmod,procps,curl,jq,socat,ethtool,openssl,ca-certificates,hostname,mount";
-/// Units that wait for hardware or do housekeeping a container has no use for.
+/// The systemd units that are masked, because they wait for hardware or perform maintenance that a container does not need.
 const MASKED_UNITS: [&str; 14] = [
     "apt-daily.timer",
     "apt-daily-upgrade.timer",
@@ -48,20 +49,21 @@ const MASKED_UNITS: [&str; 14] = [
     "systemd-update-utmp.service",
 ];
 
-/// A shell and small tools, for volume helpers and probes: Debian's static busybox in an image of its own.
+/// The name of an image that contains Debian's static busybox. It provides a shell and basic tools for volume helpers and probes.
 pub const BUSYBOX: &str = "quorate.dev/busybox:1.35";
 const LOCAL_PATH: &str = "quorate.dev/local-path-provisioner:0.0.30";
 const ON_PATH: &str = "ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// An image that kind can make nodes from.
+/// An image from which kind can create nodes.
 #[derive(Debug)]
 pub struct NodeImage {
     pub name: String,
-    /// Built here: with our own network, and without a name server to forward to.
+    /// Whether the image was built locally. Such an image uses this project's own pod network, and has no upstream name server to
+    /// forward DNS queries to.
     pub local: bool,
 }
 
-/// The node image to use, pulled or built if need be.
+/// Returns the node image to use, after pulling or building it if necessary.
 pub fn ensure(engine: &Engine) -> Result<NodeImage> {
     if is_built_here(engine)? {
         return local(engine);
@@ -72,7 +74,8 @@ pub fn ensure(engine: &Engine) -> Result<NodeImage> {
     }
 }
 
-/// Whether the node image is built on this machine, by choice or because the published one cannot be pulled.
+/// Returns whether the locally built node image is used. That is the case if the user selected it, if it already exists, or if the
+/// published image cannot be pulled.
 fn is_built_here(engine: &Engine) -> Result<bool> {
     let choice = std::env::var(CHOICE_VARIABLE).unwrap_or_default();
     if !choice.is_empty() {
@@ -104,10 +107,11 @@ fn local(engine: &Engine) -> Result<NodeImage> {
     Ok(NodeImage { name, local: true })
 }
 
-/// Named by everything it is made of, so that a change makes a new one.
+/// Returns the name of the locally built image. The name includes a hash of all build inputs, so a change to any input causes a new
+/// image to be built.
 fn local_name() -> Result<String> {
     let version = tools::kubernetes_version()?;
-    // This file is the recipe: packages, masked units, names and what goes where.
+    // This source file is itself a build input, because it defines the packages, the masked units, the image names and the file layout.
     let mut inputs: Vec<Vec<u8>> = vec![include_str!("node_image.rs").into()];
     for folder in ["node", "go/kubernetes", "go/etcd", "go/addons"] {
         for path in files_below(&rig().join(folder))? {
@@ -127,7 +131,7 @@ fn build_dir() -> PathBuf {
     cache_dir().join("build")
 }
 
-/// Files below a directory in the order of their paths.
+/// Returns all files below a directory, sorted by path.
 fn files_below(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut entries = fs::read_dir(dir)
         .and_then(|entries| entries.map(|entry| entry.map(|entry| entry.path())).collect::<Result<Vec<_>, _>>())
@@ -159,10 +163,11 @@ fn build(engine: &Engine, name: &str) -> Result<()> {
     busybox(engine)?;
     let overlay = build_dir().join("overlay");
     fresh_dir(&overlay)?;
-    step("kind", "building the images of the control plane", || pod_images(engine, &bin, &rootfs, &overlay))?;
+    step("kind", "building the control plane images", || pod_images(engine, &bin, &rootfs, &overlay))?;
     step("kind", &format!("building the node image {name}"), || {
         lay_overlay(&bin, &overlay)?;
-        // Both together in a third tree; links instead of copies keep that cheap.
+        // Combine the root file system and the overlay in a new directory. The root file system is hard-linked rather than copied, to
+        // save time and space.
         let merged = build_dir().join("node");
         let run = |program: &str, args: &[&str], paths: &[&Path]| {
             as_root(program, "laying the node's files together").args(args).args(paths).limit(120).run()
@@ -184,7 +189,7 @@ fn build(engine: &Engine, name: &str) -> Result<()> {
     fs::remove_dir_all(&overlay).with_context(|| format!("cannot remove {}", overlay.display()))
 }
 
-/// Removes node images that an earlier state of the rig was built into: more than a gigabyte each.
+/// Removes all locally built node images except `kept`. Each obsolete image takes more than a gigabyte.
 pub fn remove_others(engine: &Engine, kept: &NodeImage) -> Result<()> {
     let list =
         engine.docker("listing node images").args(["images", "--format", "{{.Repository}}:{{.Tag}}", REPOSITORY]);
@@ -195,7 +200,8 @@ pub fn remove_others(engine: &Engine, kept: &NodeImage) -> Result<()> {
     Ok(())
 }
 
-/// Debian's base system with what a node needs, in a directory of the cache.
+/// Installs Debian's base system and the node's packages into a directory in the cache, unless that directory already exists. Returns
+/// the directory.
 fn root_file_system() -> Result<PathBuf> {
     let _lock = tools::lock("rootfs")?;
     let hash = content_hash([DEBIAN_RELEASE.as_bytes(), PACKAGES.as_bytes()]);
@@ -213,7 +219,7 @@ fn root_file_system() -> Result<PathBuf> {
             .arg(&part)
             .limit(DEBOOTSTRAP_LIMIT_SECONDS)
             .run()?;
-        // What apt downloaded would be a third of the image.
+        // Delete the downloaded package files, which would make up a third of the image.
         let downloads = part.join("var/cache/apt/archives");
         as_root("find", "removing downloaded packages").arg(&downloads).args(["-name", "*.deb", "-delete"]).run()?;
         as_root("mv", "keeping the file system").arg(&part).arg(&dir).run()
@@ -221,7 +227,8 @@ fn root_file_system() -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// Debian's static busybox, taken out of its package: installing it would replace another busybox.
+/// Returns the path of Debian's static busybox. The program is extracted from its package, because installing the package would replace
+/// any busybox that is already installed.
 fn busybox_program() -> Result<PathBuf> {
     let path = cache_dir().join("bin").join("busybox");
     if path.exists() {
@@ -237,14 +244,14 @@ fn busybox_program() -> Result<PathBuf> {
     Ok(path)
 }
 
-/// The busybox image in the engine, made if it is not there.
+/// Builds the busybox image, unless the Docker engine already has it.
 pub fn busybox(engine: &Engine) -> Result<()> {
     if engine.has_image(BUSYBOX) {
         return Ok(());
     }
     step("kind", &format!("building {BUSYBOX}"), || {
         let program = busybox_program()?;
-        let applets = Run::new(&program, "asking busybox for its applets").arg("--list").output()?;
+        let applets = Run::new(&program, "listing the busybox applets").arg("--list").output()?;
         let tree = build_dir().join("tree");
         fresh_dir(&tree)?;
         copy(&program, &tree.join("bin/busybox"))?;
@@ -257,7 +264,7 @@ pub fn busybox(engine: &Engine) -> Result<()> {
     })
 }
 
-/// The images that kubeadm's manifests name, made of the programs in `bin` and put into archives in the overlay.
+/// Builds the images that kubeadm's manifests refer to from the programs in `bin`, and saves them as archives in the overlay directory.
 fn pod_images(engine: &Engine, bin: &Path, rootfs: &Path, overlay: &Path) -> Result<()> {
     let wanted = kubeadm_images(bin)?;
     let named = |part: &str| -> Result<&str> {
@@ -273,7 +280,7 @@ fn pod_images(engine: &Engine, bin: &Path, rootfs: &Path, overlay: &Path) -> Res
         program_image(engine, named("coredns")?, &bin.join("coredns"), &[], None)?,
         program_image(engine, LOCAL_PATH, &bin.join("local-path-provisioner"), &[], None)?,
         program_image(engine, named("kube-proxy")?, &bin.join("kube-proxy"), &[], Some(rootfs))?,
-        // What holds a pod's namespaces open may be anything that sleeps.
+        // The pause container only keeps a pod's namespaces open, so any program that sleeps can serve as one.
         program_image(engine, named("pause")?, &busybox_program()?, &["sleep", "infinity"], None)?,
         BUSYBOX.to_owned(),
     ];
@@ -285,18 +292,19 @@ fn pod_images(engine: &Engine, bin: &Path, rootfs: &Path, overlay: &Path) -> Res
     save("control-plane.tar", &control_plane)?;
     save("all.tar", &everywhere)?;
     let used_up = control_plane.iter().chain(&everywhere).filter(|image| *image != BUSYBOX);
-    engine.docker("removing images that are in the archives").args(["image", "rm"]).args(used_up).run()
+    engine.docker("removing the images that were saved to archives").args(["image", "rm"]).args(used_up).run()
 }
 
-/// Names of the images that this version's kubeadm puts into its manifests.
+/// Returns the names of the images that this version of kubeadm uses in its manifests.
 fn kubeadm_images(bin: &Path) -> Result<Vec<String>> {
     let version = format!("--kubernetes-version={}", tools::kubernetes_version()?);
-    let list =
-        Run::new(bin.join("kubeadm"), "asking kubeadm for its images").args(["config", "images", "list", &version]);
+    let list = Run::new(bin.join("kubeadm"), "listing the images that kubeadm needs")
+        .args(["config", "images", "list", &version]);
     Ok(list.output()?.lines().map(str::to_owned).collect())
 }
 
-/// An image of one program and its libraries; with `nft_from`, also of nft and its libraries, which kube-proxy runs.
+/// Builds an image that contains one program and its libraries. If `nft_from` names a root file system, `nft` and its libraries are
+/// also copied from there, because kube-proxy runs `nft`.
 fn program_image(
     engine: &Engine,
     image: &str,
@@ -329,9 +337,10 @@ fn copy_dynamic(rootfs: &Path, program: &str, tree: &Path) -> Result<()> {
 
 /// Copies the shared libraries and the loader of a program into the tree of an image. A static program has none.
 pub fn copy_libraries(program: &Path, tree: &Path) -> Result<()> {
-    // ldd fails for a static program, and then lists no path.
+    // Ignore the exit status. For a static program, ldd fails and lists no paths.
     let listing = Run::new("ldd", format!("asking for the libraries of {}", program.display())).arg(program).end()?;
-    // A position-independent Go program needs the loader, but no library, and ldd lists nothing for it either.
+    // Find the dynamic loader with readelf. A position-independent Go program needs the loader but no library, and ldd lists nothing
+    // for such a program.
     let headers = Run::new("readelf", "asking for the loader").arg("--program-headers").arg(program).env("LC_ALL", "C");
     let headers = headers.output()?;
     let loader = headers.lines().find_map(|line| line.split_once("interpreter: ")?.1.strip_suffix(']'));
@@ -343,7 +352,7 @@ fn copy_listed(listing: &str, rootfs: &Path, tree: &Path) -> Result<()> {
     paths.try_for_each(|path| copy(&rootfs.join(path), &tree.join(path)))
 }
 
-/// Everything that makes the base system a kind node.
+/// Writes to `overlay` the files that turn the Debian base system into a kind node.
 fn lay_overlay(bin: &Path, overlay: &Path) -> Result<()> {
     let source = rig().join("node");
     for program in ["kubelet", "kubeadm", "kubectl"] {
@@ -368,13 +377,14 @@ fn lay_overlay(bin: &Path, overlay: &Path) -> Result<()> {
     }
     fs::create_dir_all(overlay.join("opt/cni")).context("cannot make the overlay's CNI directory")?;
     link("/usr/lib/cni", &overlay.join("opt/cni/bin"))?;
-    // On workers nothing makes it, and kubelet complains about that every second.
+    // Create the static pod directory. Nothing else creates it on worker nodes, and the kubelet logs an error every second while it is
+    // missing.
     fs::create_dir_all(overlay.join("etc/kubernetes/manifests"))
         .context("cannot make the overlay's manifest directory")?;
     let pause = kubeadm_images(bin)?
         .into_iter()
         .find(|image| image.contains("/pause:"))
-        .context("kubeadm names no pause image")?;
+        .context("kubeadm lists no pause image")?;
     let fill = |from: &str, to: &str| -> Result<()> {
         let path = source.join(from);
         let text = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
@@ -391,7 +401,7 @@ fn link(target: &str, path: &Path) -> Result<()> {
     symlink(target, path).with_context(|| format!("cannot link {}", path.display()))
 }
 
-/// Copies a file with its mode, making the directories above it.
+/// Copies a file together with its mode, and creates the parent directories of the destination.
 pub fn copy(from: &Path, to: &Path) -> Result<()> {
     if let Some(parent) = to.parent() {
         fs::create_dir_all(parent).with_context(|| format!("cannot make {}", parent.display()))?;
@@ -399,7 +409,7 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
     fs::copy(from, to).map(drop).with_context(|| format!("cannot copy {} to {}", from.display(), to.display()))
 }
 
-/// An empty directory, whatever was there before.
+/// Creates an empty directory. If the directory already exists, its contents are deleted.
 pub fn fresh_dir(dir: &Path) -> Result<()> {
     if dir.exists() {
         fs::remove_dir_all(dir).with_context(|| format!("cannot remove {}", dir.display()))?;

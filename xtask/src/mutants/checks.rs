@@ -18,7 +18,7 @@ use crate::cmd;
 pub const SIMULATOR: &str = "quorate-sim";
 
 const BASELINE_LIMIT: Duration = Duration::from_secs(900);
-/// A check counts as hung if it takes this many times as long as without the mutant, plus `HANG_MARGIN`.
+/// A check counts as hung if it exceeds its duration without a mutant multiplied by this factor, plus `HANG_MARGIN`.
 const HANG_FACTOR: u32 = 10;
 const HANG_MARGIN: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -60,7 +60,8 @@ impl fmt::Display for MutantCheck {
 }
 
 impl MutantCheck {
-    /// Returns this check. For a simulator check, also returns the same check with each other seed up to `seeds_max`.
+    /// Returns a list that starts with this check. For a simulator check, the list continues with the same check for every other seed
+    /// up to `seeds_max`.
     pub fn with_other_seeds(&self, seeds_max: u64) -> Vec<MutantCheck> {
         let mut checks = vec![self.clone()];
         if let MutantCheck::Sim { seed: listed, flags } = self {

@@ -54,7 +54,7 @@ impl SourceEdit {
 /// Source code without whitespace and line comments.
 struct SqueezedCode {
     bytes: Vec<u8>,
-    /// For each remaining byte, its position in the original source.
+    /// The position in the original source of each byte that remains after whitespace and comments are removed.
     offsets: Vec<usize>,
 }
 
@@ -75,7 +75,8 @@ impl SqueezedCode {
     }
 }
 
-/// Applies all edits of one file. Edits can share a site or be nested, but cannot otherwise overlap.
+/// Applies all edits of one file. Two edits may replace the same byte range, or one may be nested in the other, but they must not
+/// overlap partially.
 pub fn apply(source: &str, edits: &[&SourceEdit]) -> Result<String> {
     let code = SqueezedCode::new(source);
     let (mut sites, mut problems) = (Vec::new(), Vec::new());
@@ -90,7 +91,8 @@ pub fn apply(source: &str, edits: &[&SourceEdit]) -> Result<String> {
     render(source, 0..source.len(), &sites)
 }
 
-/// Renders one span of the source with its edits. `sites` start within the span, and each site precedes the sites that it contains.
+/// Renders one span of the source with its edits applied. `sites` pairs each edit with the byte range that it replaces. All ranges
+/// start within the span, and each range comes before the ranges that it contains.
 fn render(source: &str, span: Range<usize>, mut sites: &[(Range<usize>, &SourceEdit)]) -> Result<String> {
     let (mut text, mut done) = (String::new(), span.start);
     while let [(site, edit), rest @ ..] = sites {

@@ -1,4 +1,4 @@
-//! Parses the table of mutants. The format is described at the top of the table.
+//! Parses the table of mutants in `e2e/mutants.txt`. The format is described at the top of that file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -71,8 +71,8 @@ impl MutatedTree {
             MutantCheck::Sim { .. } => None,
         });
         command.args(targets.collect::<BTreeSet<_>>().into_iter().flatten());
-        // Third-party crates are shared with ordinary builds. Cargo caches workspace crates separately for each
-        // wrapper, so a wrapper that does nothing keeps mutated and ordinary artifacts apart.
+        // Share the build directory with ordinary builds, to reuse the compiled third-party crates. Cargo caches workspace crates
+        // separately for each compiler wrapper, so set a wrapper that does nothing to keep mutated and ordinary artifacts apart.
         command.env("CARGO_BUILD_BUILD_DIR", cmd::target_dir()).env("RUSTC_WORKSPACE_WRAPPER", "env");
         command.env("CARGO_TARGET_DIR", self.dir.join("target"));
         let messages = cmd::output(&mut command)?;

@@ -25,8 +25,8 @@ pub fn files(programs: &Programs) -> Result<()> {
     package(programs, tempfile::tempdir()?.path())
 }
 
-/// Checks that the chart renders with numeric image tags, and with the values of earlier charts, as `helm upgrade --reuse-values`
-/// supplies them.
+/// Checks that the chart renders with numeric image tags. Also checks that it renders with the values of earlier chart versions, which
+/// `helm upgrade --reuse-values` would supply.
 fn chart() -> Result<()> {
     let render = |chart: &Path| anyhow::Ok(helm("template")?.arg("quorate").arg(chart));
     let chart = cmd::root().join("charts/quorate");
@@ -76,7 +76,8 @@ fn package(programs: &Programs, dir: &Path) -> Result<()> {
     Run::new("tar", "extracting the plugin").args(["-xf", &ReleasePlatform::host()?.plugin_archive()]).dir(dir).run()
 }
 
-/// Packages a release outside the checkout, then installs it on kind, upgrades to it from `from` and rolls back.
+/// Packages a release outside the checkout, and tests it on kind. The test installs the release, upgrades to it from the earlier
+/// release `from`, and rolls back.
 pub fn on_kind(programs: &Programs, from: &Baseline, all: bool) -> Result<()> {
     let (work, host) = (tempfile::tempdir()?, ReleasePlatform::host()?);
     let dir = work.path();

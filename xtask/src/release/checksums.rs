@@ -13,7 +13,7 @@ pub const SIGNATURE: &str = "SHA256SUMS.sig";
 /// The SSH signature namespace. It ensures that a signature made with the same key for another purpose is not accepted.
 const SIGNATURE_NAMESPACE: &str = "quorate-release";
 
-/// Lists every file in `dir`, and signs the list if there is a key.
+/// Writes the checksums of all files in `dir`, and signs that list if a key is given.
 pub fn create(dir: &Path, key: Option<&Path>) -> Result<()> {
     let list = Run::new("sha256sum", "computing checksums").args(file_names(dir)?).dir(dir).limit(600).output()?;
     if let Some(key) = key {
@@ -65,7 +65,7 @@ mod tests {
         assert!(!verifies(dir, &public_key), "a changed file");
         let forged = Run::new("sha256sum", "forging").arg("downloaded").dir(dir).output().unwrap();
         write(&dir.join(CHECKSUMS), forged).unwrap();
-        assert!(!verifies(dir, &public_key), "a changed file with a matching checksum");
+        assert!(!verifies(dir, &public_key), "a changed file must fail verification even with a matching checksum");
 
         assert!(sign(&dir.join("downloaded"), "").unwrap_err().to_string().contains("--signing-key"));
     }

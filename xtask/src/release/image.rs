@@ -40,7 +40,8 @@ pub fn parse_repository(repository: &str) -> Result<String> {
     Ok(repository.to_owned())
 }
 
-/// Returns the fully qualified name of an image. The kubelet looks images up by that name, and containerd imports a name unchanged.
+/// Returns the fully qualified name of an image. The archive must use this name, because the kubelet finds images by their qualified
+/// names and containerd does not qualify a name on import.
 fn qualified(repository: &str) -> String {
     match split_registry(repository) {
         (Some(_), _) => repository.to_owned(),

@@ -1,4 +1,4 @@
-//! The packaged chart, install.yaml and the krew manifest.
+//! Builds the packaged Helm chart, install.yaml and the krew manifest.
 
 use std::fs;
 use std::path::Path;
@@ -35,7 +35,7 @@ pub(super) fn helm(verb: &str) -> Result<Run> {
     Ok(Run::new(tools::helm()?, format!("helm {verb}")).args(flags))
 }
 
-/// The chart with its default values, preceded by its namespace.
+/// Returns the contents of install.yaml: a Namespace object, followed by the chart rendered with its default values.
 pub fn install_yaml(chart: &Path) -> Result<String> {
     let rendered = helm("template")?.arg("quorate").arg(chart).output()?;
     let helm_only = ["# Source: ", "helm.sh/chart: ", "app.kubernetes.io/managed-by: Helm"];
@@ -44,7 +44,7 @@ pub fn install_yaml(chart: &Path) -> Result<String> {
     Ok(format!("# Quorate {VERSION}\napiVersion: v1\nkind: Namespace\nmetadata:\n  name: {NAMESPACE}\n{objects}"))
 }
 
-/// The manifest for the plugin archives in `dist`, which will be published under `url`.
+/// Returns the krew manifest for the plugin archives in `dist`, which will be published under `url`.
 pub fn krew(platforms: &[ReleasePlatform], dist: &Path, url: &str) -> Result<String> {
     let mut manifest = format!(
         "\

@@ -52,7 +52,7 @@ pub struct ReleaseArgs {
     /// Package the programs in DIR/PLATFORM, such as DIR/darwin-arm64, instead of building for the host
     #[arg(long, value_name = "DIR")]
     programs_from: Option<PathBuf>,
-    /// Only build the host's programs, into DIR/PLATFORM, for a later --programs-from
+    /// Only build the host's programs and write them to DIR/PLATFORM, for a later run with --programs-from
     #[arg(long, value_name = "DIR", conflicts_with_all = ["out", "image_repository", "download_url", "programs_from"])]
     programs_to: Option<PathBuf>,
 }
@@ -98,7 +98,7 @@ pub fn release(args: &ReleaseArgs) -> Result<()> {
     Ok(())
 }
 
-/// Strips the host's programs into `staged/PLATFORM` and checks them.
+/// Writes stripped copies of the host's programs to `staged/PLATFORM`, and checks them.
 fn stage(built: &Programs, staged: &Path, packaging: Packaging) -> Result<()> {
     let host = ReleasePlatform::host()?;
     let dir = staged.join(host.to_string());
@@ -204,7 +204,7 @@ mod tests {
     use crate::tools::run::Run;
 
     #[test]
-    fn programs_of_other_platforms_are_packaged_under_their_own_platform() {
+    fn programs_built_for_another_platform_are_packaged_under_that_platforms_name() {
         let work = tempfile::tempdir().unwrap();
         let [from, staged, dist] = ["from", "staged", "dist"].map(|name| work.path().join(name));
         let linux = if ReleasePlatform::host().unwrap() == LINUX_AMD64 { LINUX_ARM64 } else { LINUX_AMD64 };
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn the_download_url_names_a_directory() {
+    fn the_download_url_must_be_a_valid_directory_url() {
         assert_eq!(parse_url("https://example.com/v1/").unwrap(), "https://example.com/v1");
         for url in ["", "example.com", "https://", "https://example.com/a b", "https://example.com/?a"] {
             assert!(parse_url(url).is_err(), "{url}");

@@ -27,7 +27,7 @@ impl ReleasePlatform {
         ReleasePlatform { os, arch, triple }
     }
 
-    /// Packaging needs GNU tar and the CA bundle, so the host must run Linux.
+    /// Returns the host's platform. The host must run Linux, because packaging needs GNU tar and the system's CA bundle.
     pub fn host() -> Result<ReleasePlatform> {
         match (OS, ARCH) {
             ("linux", "x86_64") => Ok(LINUX_AMD64),

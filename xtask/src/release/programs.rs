@@ -16,7 +16,7 @@ use crate::tools::run::Run;
 const ARM64_PAGE_BYTES: u64 = 64 << 10;
 const PAGE_SIZE_SETTING: &str = "AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE";
 
-/// Copies programs of the host without their debug sections. A release keeps the symbols, for backtraces.
+/// Copies the host's programs without their debug sections. For a release, the symbols are kept so that backtraces are readable.
 pub fn strip(programs: &Programs, names: &[&str], into: &Path, packaging: Packaging) -> Result<()> {
     fs::create_dir_all(into).with_context(|| format!("cannot create {}", into.display()))?;
     let level = if packaging == Packaging::Release { "--strip-debug" } else { "--strip-all" };
@@ -61,7 +61,7 @@ pub fn check_headers(platform: ReleasePlatform, dir: &Path, packaging: Packaging
     Ok(())
 }
 
-/// Runs the checks that must execute a program, and that therefore apply only to the host's platform.
+/// Runs the checks that need to execute a program. These checks apply only to programs for the host's platform.
 pub fn check_native(dir: &Path, packaging: Packaging) -> Result<()> {
     for name in ["quorate-node", "quorate-operator"] {
         let run = Run::new(dir.join(name), format!("running {name}")).arg("--version");
@@ -104,7 +104,7 @@ pub mod tests {
     }
 
     #[test]
-    fn import_refuses_missing_programs_other_platforms_and_dynamic_linking() {
+    fn import_rejects_programs_that_are_missing_dynamically_linked_or_for_another_platform() {
         let dir = tempfile::tempdir().unwrap();
         let (from, into) = (dir.path().join("from"), dir.path().join("into"));
         let error = || format!("{:#}", import(LINUX_ARM64, &from, &into).unwrap_err());
@@ -123,7 +123,7 @@ pub mod tests {
     }
 
     #[test]
-    fn an_unknown_platform_is_not_skipped() {
+    fn a_directory_for_an_unknown_platform_causes_an_error() {
         let dir = tempfile::tempdir().unwrap();
         assert!(platforms_in(dir.path()).is_err());
         fs::create_dir(dir.path().join("darwin-arm64")).unwrap();

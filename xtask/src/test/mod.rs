@@ -21,7 +21,7 @@ use parts::{Lane, Needs, PARTS, TestPart, TestRun, Tier};
 pub struct TestArgs {
     /// Run only these parts
     parts: Vec<String>,
-    /// Leave out kind, upgrades, the Go and Python clients and most simulation seeds
+    /// Skip the tests on kind, the upgrade tests, the Go and Python clients, and most simulation seeds
     #[arg(long, conflicts_with = "full")]
     fast: bool,
     /// Also run the long suites, which take hours
@@ -161,8 +161,8 @@ fn run_lanes(report: &TestReport, parts: &[&TestPart], tier: Tier) {
     };
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            // Lower the priority, which on Linux applies to the calling thread and its children. A failure only increases CPU
-            // contention.
+            // Lower the scheduling priority, which on Linux affects only the calling thread and its children. Ignore a failure, because
+            // it only increases CPU contention.
             let _ = rustix::process::nice(19);
             run(Lane::Background);
         });

@@ -35,7 +35,7 @@ pub enum Needs {
 }
 
 impl Needs {
-    /// Installs this prerequisite. It runs in parallel with the first build.
+    /// Installs this prerequisite. The installation runs in parallel with the first build.
     pub fn install(self) -> Result<()> {
         match self {
             Needs::Servers => {
@@ -53,11 +53,11 @@ impl Needs {
 /// A group of test parts that run one after another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lane {
-    /// Parts that run real processes. Running two at once would be no faster, because each one generates load and polls throughout its
-    /// run.
+    /// Parts that run real processes. Running two such parts at once would be no faster, because each part generates load and polls
+    /// throughout its run.
     Foreground,
-    /// Parts that do not depend on real time. They run at the lowest CPU priority, and so use the time in which the foreground lane is
-    /// idle.
+    /// Parts whose results do not depend on timing. They run at the lowest CPU priority, so they use only the CPU time that the
+    /// foreground lane leaves idle.
     Background,
     /// Long parts that need the whole machine. They run after the other lanes.
     Exclusive,
@@ -108,8 +108,8 @@ pub static PARTS: &[TestPart] = {
         part("packaging", Default, Foreground, &[Build, History, Go, Python], |run| {
             release::check::files(&run.programs()?)
         }),
-        // This part precedes `integration`, because its scenarios mostly wait. That leaves the processors free for the background lane,
-        // which builds the tests.
+        // The `kubernetes` part runs before `integration` because the Kubernetes scenarios mostly wait. That leaves the processors free
+        // for the background lane, which builds the tests in the meantime.
         part("kubernetes", Default, Foreground, &[Build, Kind, Servers, Go], |run| {
             suite::kubernetes_suite(&run.programs()?, &E2eArgs::on_kind(false)).and(kind::down())
         }),
@@ -184,7 +184,7 @@ fn xtask(args: &[&str]) -> Result<()> {
 
 fn simulation(run: &TestRun) -> Result<()> {
     let mut command = Command::new(run.programs()?.sim());
-    // The simulator's seed ledger records the commit, so it needs a git checkout.
+    // Write the report of simulated seeds only in a git checkout, because the report records the current commit.
     if cmd::root().join(".git").exists() {
         command.arg("--ledger").arg(cmd::report_path("seeds.md")?);
     }

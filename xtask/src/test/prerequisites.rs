@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn installable_and_unneeded_tools_are_not_reported() {
+    fn missing_tools_are_not_reported_if_they_can_be_installed_or_are_not_needed() {
         let host =
             HostFacts { absent_programs: vec!["curl", "make"], can_install_packages: true, ..HostFacts::default() };
         assert_eq!(missing(&[Needs::Servers, Needs::Kind], &host), [""; 0]);

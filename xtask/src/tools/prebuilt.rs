@@ -9,7 +9,7 @@ use super::run::{Run, step};
 use super::{found, lock};
 use crate::cmd::cache_dir;
 
-/// If set, every tool is built from its Go module.
+/// If this environment variable is set, every tool is built from its Go module instead of being installed prebuilt.
 const FROM_SOURCE_VARIABLE: &str = "QUORATE_TOOLS_FROM_SOURCE";
 const INSTALL_LIMIT_SECONDS: u64 = 15 * 60;
 const KUBERNETES_VERSION: &str = "1.34.3";
@@ -33,14 +33,15 @@ const PACKAGES: [CondaPackage; 5] = [
     CondaPackage { name: "minio-server", version: "2025.01.20.14.49.07", programs: &["minio"] },
 ];
 
-/// Returns the conda client, but only on the platform for which the pinned versions are known to be published.
+/// Returns the path of a conda client, or `None` if source builds are requested. Conda is used only on x86-64 Linux, the one platform
+/// for which the pinned versions are known to be published.
 fn client() -> Option<PathBuf> {
     let is_wanted = cfg!(all(target_os = "linux", target_arch = "x86_64"))
         && std::env::var_os(FROM_SOURCE_VARIABLE).is_none_or(|value| value.is_empty());
     ["micromamba", "mamba", "conda"].into_iter().filter(|_| is_wanted).find_map(found)
 }
 
-/// The package that provides a program, if it can be installed on this machine.
+/// Returns the conda package that provides a program, if that package can be installed on this machine.
 pub fn package_of(program: &str) -> Option<&'static CondaPackage> {
     PACKAGES.iter().find(|package| package.programs.contains(&program)).filter(|_| client().is_some())
 }
@@ -57,7 +58,8 @@ impl CondaPackage {
     }
 }
 
-/// Creates one conda environment with all packages, because each run of the client spends seconds reading the channel's index.
+/// Creates a single conda environment with all packages. Separate environments would be slower, because each run of the conda client
+/// spends seconds reading the channel's index.
 fn environment() -> Result<PathBuf> {
     let specs = PACKAGES.each_ref().map(CondaPackage::spec);
     let dir = cache_dir().join(format!("conda-{}", super::content_hash(specs.iter().map(String::as_bytes))));

@@ -1,7 +1,7 @@
 //! Runs external programs with a time limit, and captures their output for error messages.
 //!
-//! External programs typically fail by hanging or by burying the cause in a log. Every run therefore has a stated purpose and a timeout,
-//! and a failure shows the last lines of output. This module does not interpret the output.
+//! When an external program fails, it typically hangs or reports the cause only in a long log. Every run therefore has a stated purpose
+//! and a timeout, and an error includes the last lines of output. This module does not interpret the output.
 
 use std::ffi::OsStr;
 use std::io::{Read, Write};
@@ -81,7 +81,7 @@ impl Run {
         self
     }
 
-    /// Runs the program to completion, regardless of its exit status. An error means that it could not be started.
+    /// Runs the program to completion, and returns its result regardless of the exit status. Fails if the program could not be started.
     pub fn end(mut self) -> Result<Ended> {
         let program = self.command.get_program().to_string_lossy().into_owned();
         self.command.stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -176,7 +176,7 @@ fn last_lines(stdout: &str, stderr: &str) -> String {
 /// Runs `body`, and prints its description and duration.
 pub fn step<T>(area: &str, what: &str, body: impl FnOnce() -> Result<T>) -> Result<T> {
     let started = Instant::now();
-    // Print whole lines, because steps of different threads overlap.
+    // Print only whole lines, because several threads may run steps at the same time.
     eprintln!("[{area}] {what} …");
     let result = body();
     let outcome = if result.is_ok() { "done in" } else { "FAILED after" };
@@ -184,7 +184,7 @@ pub fn step<T>(area: &str, what: &str, body: impl FnOnce() -> Result<T>) -> Resu
     result
 }
 
-/// Polls `ask` until it succeeds. A timeout error names `what` and includes the last failure.
+/// Calls `ask` repeatedly until it succeeds. After `limit`, returns an error that names `what` and includes the last failure.
 pub fn wait_for<T>(what: &str, limit: Duration, mut ask: impl FnMut() -> Result<T>) -> Result<T> {
     let started = Instant::now();
     loop {

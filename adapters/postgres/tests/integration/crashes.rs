@@ -6,7 +6,8 @@ use quorate_testbed::{free_port, wait_for};
 use crate::relay::Step::{self, After, Before};
 use crate::shop::{Shop, assert_contains, sale};
 
-/// The protocol steps, each with the transaction's outcome if it is already decided at that step.
+/// The protocol steps at which a process is killed. Each is paired with the transaction's outcome (true for commit), or with `None` if
+/// the outcome is not decided yet.
 const STEPS: [(Step, Option<bool>); 8] = [
     (Before("BEGIN ISOLATION"), None),
     (Before("PREPARE TRANSACTION"), None),
@@ -78,7 +79,8 @@ fn recovery_fetches_a_decision_that_the_coordinator_could_not_deliver() {
     assert_contains(&shop.run(&["resolve", &id, "abort", "--coordinator-is-gone"]).unwrap_err(), "could not be asked");
     shop.config["clusters"][0]["secretDir"].take();
 
-    // Recovery succeeds even if the adapter moves to an address unknown to the coordinator and has an invalid statement.
+    // Move the adapter to an address that the coordinator does not know, and make one of its statements invalid. Recovery must still
+    // succeed.
     shop.address = format!("127.0.0.1:{}", free_port());
     shop.config["listen"] = shop.address.clone().into();
     shop.config["statements"]["record"]["sql"] = "SELECT * FROM missing".into();

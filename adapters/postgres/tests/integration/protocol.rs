@@ -83,7 +83,7 @@ fn an_abort_releases_the_row_locks_of_a_prepare_in_progress() {
         assert_contains(&prepare(shop, number).reason, "already ended");
     };
 
-    // A statement is still running.
+    // Case 1: the abort arrives while a statement is still running.
     let (mut participant, mut hanging) = (shop.participant(), request(&shop, 1));
     hanging.share = Some(share("billing", &[("charge", r#"["alice",1]"#), ("hang", "[]")]));
     shop.runtime.spawn(async move { participant.prepare(hanging).await });
@@ -91,7 +91,7 @@ fn an_abort_releases_the_row_locks_of_a_prepare_in_progress() {
     wait_for("the statement to start", || (shop.postgres.sql(sleepers) == "1").then_some(()));
     assert_released(&shop, 1);
 
-    // The adapter has died, and its last command is still on the way to the server.
+    // Case 2: the abort arrives after the adapter has died, while its `PREPARE TRANSACTION` is still on the way to the server.
     let (mut participant, delayed) = (shop.participant(), request(&shop, 2));
     let pause = shop.relay.pause_at(Step::Before("PREPARE TRANSACTION"), || {
         shop.runtime.spawn(async move { participant.prepare(delayed).await });
@@ -101,7 +101,7 @@ fn an_abort_releases_the_row_locks_of_a_prepare_in_progress() {
     drop(pause);
     assert_eq!(shop.postgres.prepared(), 0);
 
-    // A transaction that may wait for keys locks no rows until the other participants have voted.
+    // Case 3: a transaction that may wait for locked keys locks no rows until the other participants have voted.
     let waiting = pb::PrepareRequest { may_defer: true, waits: true, ..request(&shop, 3) };
     assert!(shop.call(shop.participant().prepare(waiting)).unwrap().deferred);
     assert_eq!(inspect(&shop, 3), (ShareState::Absent, None));

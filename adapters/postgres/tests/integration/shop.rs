@@ -1,4 +1,4 @@
-//! The fixture: a cluster named `stock` that coordinates, and a database named `billing`.
+//! The test fixture: a coordinating cluster named `stock`, and a participating database named `billing`.
 
 use std::fs::{self, File};
 use std::net::TcpStream;
@@ -153,7 +153,8 @@ impl Shop {
         wait_for("the list of transactions", list).coordinated
     }
 
-    /// Waits for the coordinator to finish, checks that both sides agree and nothing is prepared, and returns the sales.
+    /// Waits until the coordinator has finished all transactions, and returns the IDs of the sales. Checks that the cluster and the
+    /// database list the same sales, and that no transaction is still prepared.
     pub fn settled_sales(&self) -> Vec<String> {
         wait_for("all transactions to finish", || self.open_transactions().is_empty().then_some(()));
         assert_eq!(self.postgres.prepared(), 0);

@@ -9,7 +9,7 @@ use crate::protocol::request;
 use crate::shop::{Shop, assert_contains, sale, share};
 
 #[test]
-fn a_failed_statement_aborts_both_sides_and_names_the_cause() {
+fn a_failed_statement_aborts_the_transaction_in_cluster_and_database_and_reports_the_cause() {
     let mut shop = Shop::without_adapter(Testbed::start(1, &[]));
     shop.config["statements"]["large"] = json!({"sql": "SELECT repeat('x', 1000) FROM generate_series(1, 300)"});
     shop.restart_adapter();
@@ -126,7 +126,8 @@ fn session_settings_roles_and_locks_do_not_leak_to_the_next_caller() {
     assert_eq!(shop.settled_sales(), ["apple"]);
     assert_eq!(shop.postgres.sql("SELECT string_agg(author, ' ') FROM notes"), "tenant tenant");
 
-    // In release 0.3, the role that a statement had set became the owner of the prepared transaction.
+    // The adapter can commit a prepared transaction that another role owns. In release 0.3, the role that a statement had set became
+    // the owner.
     let (id, to) = ("1f.1.1".to_owned(), request(&shop, 1).to);
     let gid = format!("quorate:{:x}:{id}", to.unwrap().cluster_id);
     shop.postgres.sql(&format!("BEGIN; SET LOCAL ROLE tenant; DELETE FROM notes; PREPARE TRANSACTION '{gid}'"));

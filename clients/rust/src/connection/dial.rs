@@ -36,9 +36,10 @@ pub(super) struct MemberLink {
     sender: http2::SendRequest<Body>,
     pub endpoint: Uri,
     pub config: Arc<LoadedConfig>,
-    /// The position of the endpoint in the rotation.
+    /// The index of this member's endpoint in the round-robin order. It is not reduced modulo the number of endpoints.
     pub turn: usize,
-    /// Set when the client abandons the member because the member cannot reach its peers. Each open call has a receiver.
+    /// Set to true when the client abandons this member because the member cannot reach its peers. Each open call subscribes to this
+    /// flag.
     pub is_isolated: watch::Sender<bool>,
 }
 
@@ -120,7 +121,7 @@ async fn one(
     probe: Option<&QuorumProbe>,
 ) -> Result<http2::SendRequest<Body>> {
     if socket_path(endpoint).is_some() {
-        // `open_socket` ignores the address of a Unix socket.
+        // Pass a placeholder address, because `open_socket` ignores the address for a Unix socket.
         return any_address(options, endpoint, tls, vec![SocketAddr::from(([0, 0, 0, 0], 0))], probe).await;
     }
     let resolved = lookup_host((host(endpoint), endpoint.port_u16().unwrap_or_default())).await;
@@ -247,7 +248,8 @@ async fn handshake(
         .handshake(TokioIo::new(socket))
         .await?;
     tokio::spawn(driver);
-    // The kernel accepts connections for a frozen process, so wait for a response. Any gRPC status will do.
+    // Send a request and wait for its response, because the kernel accepts connections even for a frozen process. Any gRPC status
+    // counts as a response.
     let mut uri = endpoint.clone().into_parts();
     uri.path_and_query = Some("/grpc.health.v1.Health/Check".parse()?);
     let probe = Request::post(uri).header("content-type", "application/grpc").header("te", "trailers");

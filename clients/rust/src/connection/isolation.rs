@@ -1,8 +1,8 @@
 //! Detects a member that answers its clients but cannot reach its peers.
 //!
-//! Such a member may not detect its own isolation: if only its outgoing traffic is lost, it still receives the leader's messages. The
-//! client therefore probes it while calls are open, and fails over only to a member that passes the same probe. An election or a
-//! cluster-wide overload interrupts no call.
+//! Such a member may not detect its own isolation: if only its outgoing traffic is lost, it still receives the leader's messages. While
+//! calls are open, the client therefore probes the member with a read that needs a quorum. The client fails over only to a member that
+//! passes the same probe, so an election or a cluster-wide overload does not interrupt calls.
 
 use std::time::Duration;
 
@@ -23,12 +23,14 @@ const GRACE: Duration = Duration::from_millis(200);
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 const REPROBE_DELAY: Duration = Duration::from_millis(50);
 
-/// Reports when the client abandons a member that is cut off from its peers. The member is probed while this value exists.
+/// A handle that reports when the client abandons a member that cannot reach its peers. The client keeps probing the member while this
+/// handle exists.
 #[derive(Debug)]
 pub struct Isolation(pub(super) Option<watch::Receiver<bool>>);
 
 impl Isolation {
-    /// Completes once later calls go to another member. Streams on the old member should then be reopened.
+    /// Completes when the client has abandoned the member and sends new calls to another member. The caller should then reopen its
+    /// streams.
     ///
     /// This method is cancel safe.
     pub async fn detected(&mut self) -> Error {

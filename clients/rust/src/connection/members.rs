@@ -1,4 +1,4 @@
-//! Chooses the member for each call and authenticates it.
+//! Chooses the member for each call, and attaches the auth token to the call.
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub(super) struct MemberSelector {
     token: Mutex<Option<AuthToken>>,
     /// The index of the next endpoint to try. This mutex is held while connecting or logging in.
     next: tokio::sync::Mutex<usize>,
-    /// How long a call is retried while only replica clusters answer it.
+    /// How long a call is retried while it reaches only replica clusters and not the primary cluster.
     pub primary_wait: Mutex<Duration>,
 }
 
@@ -50,7 +50,8 @@ impl MemberSelector {
             primary_wait: Mutex::new(Duration::MAX),
         });
         members.adopt(link);
-        // Report a wrong password now. If there is no leader, the first call logs in.
+        // Log in now, so that a wrong password is reported immediately. If the cluster has no leader, the login is left to the first
+        // call.
         let login = tokio::time::timeout(members.config.dial_timeout, members.prepare()).await;
         match login {
             Ok(Err(error)) if !error.is_transient() => Err(error),
@@ -68,8 +69,8 @@ impl MemberSelector {
         link
     }
 
-    /// Probes a link for as long as it has open calls, even after new calls use another link. The future is boxed because it starts the
-    /// same task for the replacement link.
+    /// Probes the member of `link` for as long as the link has open calls, even after new calls have moved to another link. The future
+    /// is boxed because it is recursive: it starts the same task for the replacement link.
     fn watch_quorum(members: Weak<MemberSelector>, link: Weak<MemberLink>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             loop {
@@ -136,7 +137,7 @@ impl MemberSelector {
     async fn prepare(&self) -> Result<(Arc<MemberLink>, AuthToken)> {
         match self.open_link().zip(self.token()) {
             Some(ready) => Ok(ready),
-            // Boxed to keep the future of every call small.
+            // The future is boxed so that it does not enlarge the future of every call.
             None => self.reconnect().boxed().await,
         }
     }
@@ -146,7 +147,8 @@ impl MemberSelector {
         let link = match self.open_link() {
             Some(link) => link,
             None => {
-                // This configuration has worked before, so a certificate error may be a rotation in progress.
+                // Report every connection error as transient. This configuration has worked before, so a certificate error may only
+                // mean that a rotation is in progress.
                 let dialed = dial::any(&self.config, &mut next, None).await;
                 self.adopt(dialed.map_err(|error| Error::new(Reason::Unavailable, error.message()))?)
             }
@@ -216,7 +218,8 @@ impl MemberSelector {
         })
     }
 
-    /// Sends the request. If it is denied and new credentials may help, sends the copy that `again` returns.
+    /// Sends the request. If access is denied and new credentials may help, renews them and retries once with the request that `again`
+    /// builds.
     async fn send(
         &self,
         mut request: Request<Body>,
@@ -260,8 +263,8 @@ impl MemberSelector {
 
     /// Returns whether the next attempt will present different credentials.
     fn renew_credentials(&self, link: &Arc<MemberLink>, sent: &AuthToken, error: &Error) -> bool {
-        // If authentication was enabled after the client connected, the request has no token, and the member takes the user name from
-        // the client certificate.
+        // A request without a token also calls for a login, whatever the error. This happens if authentication was enabled after the
+        // client connected; the member then takes the user name from the client certificate.
         let needs_login = link.config.login.is_some() && (sent.is_none() || error.reason() == Reason::Unauthenticated);
         if self.is_outdated(link) {
             self.abandon(link);
@@ -277,7 +280,8 @@ fn isolation_of(link: &MemberLink) -> Isolation {
     Isolation(Some(link.is_isolated.subscribe()))
 }
 
-/// Returns the contents of the body if they are all available, as in a unary call. Otherwise returns an equivalent body as the error.
+/// Returns the body's data if all of it is available without waiting, as in a unary call. Otherwise returns `Err` with an equivalent
+/// body.
 fn buffer(mut body: Body) -> Result<Bytes, Body> {
     let Some(first) = body.frame().now_or_never() else { return Err(body) };
     let Some(first) = first else { return Ok(Bytes::new()) };

@@ -37,7 +37,7 @@ pub struct Connection(Route);
 enum Route {
     Members(Arc<MemberSelector>),
     Channel(Channel),
-    /// `service` is `inner` wrapped in a layer.
+    /// A connection with a tower layer. `service` is the result of wrapping `inner` in that layer.
     Layered {
         inner: Arc<Connection>,
         service: BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Status>,
@@ -45,7 +45,7 @@ enum Route {
 }
 
 impl Connection {
-    /// Connects and logs in. If no endpoint responds, the error names the cause for each.
+    /// Connects and logs in. If no endpoint responds, the error gives the cause for each endpoint.
     pub async fn open(config: ClientConfig) -> Result<Connection> {
         Ok(Connection(Route::Members(MemberSelector::open(config).await?)))
     }
@@ -81,8 +81,8 @@ impl Connection {
         }
     }
 
-    /// Limits how long a call is retried while only replica clusters answer it. It then fails with
-    /// [`Reason::Replica`](crate::Reason::Replica). By default, a call waits for a switchover until its timeout.
+    /// Limits how long a call is retried while it reaches only replica clusters. After `limit`, the call fails with
+    /// [`Reason::Replica`](crate::Reason::Replica). By default, a call waits until its own timeout for a switchover to complete.
     pub fn limit_primary_wait(&self, limit: Duration) {
         if let Some(members) = self.members() {
             *locked(&members.primary_wait) = limit;
@@ -93,14 +93,16 @@ impl Connection {
         self.members().map_or(Duration::MAX, |members| *locked(&members.primary_wait))
     }
 
-    /// Reads the credentials and logs in before the next call. Use it if a stream reports an invalid token in a message.
+    /// Makes the connection reread its credentials and log in before the next call. Call this if a stream message reports an invalid
+    /// token.
     pub fn reauthenticate(&self) {
         if let Some(members) = self.members() {
             members.reauthenticate();
         }
     }
 
-    /// Monitors the member that the next call will use, for streams of generated stubs. Connects and logs in if necessary.
+    /// Returns a handle that reports when the current member is abandoned because it cannot reach its peers. Use it with the streams of
+    /// generated stubs. Connects and logs in if necessary.
     pub async fn isolation(&self) -> Result<Isolation> {
         match self.members() {
             Some(members) => members.isolation().await,
@@ -116,7 +118,7 @@ impl Connection {
         }
     }
 
-    /// One attempt of a call. The metadata of the response includes its trailers.
+    /// Makes one attempt of a unary call. The metadata of the response includes its trailers.
     pub(crate) async fn unary<R>(&self, call: &UnaryCall<'_>, timeout: Option<HeaderValue>) -> Result<Response<R>>
     where
         R: prost::Message + Default,

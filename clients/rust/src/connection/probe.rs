@@ -9,8 +9,8 @@ use crate::{Error, Result};
 
 /// A linearizable read that needs no permission. A member can answer it only after an exchange with a quorum.
 pub(super) struct QuorumProbe {
-    /// The auth token. Without it the probe is denied, which still shows that a quorum is reachable, because Quorate confirms a denial
-    /// with a quorum.
+    /// The auth token, if any. A probe without a token is denied. The denial still shows that a quorum is reachable, because a member
+    /// confirms with a quorum before it denies a request.
     pub token: Option<HeaderValue>,
 }
 
@@ -31,7 +31,7 @@ impl QuorumProbe {
     }
 }
 
-/// A request that a member answers without its peers.
+/// Builds a request that a member can answer without contacting its peers.
 pub(super) fn ping() -> Result<Request<Body>> {
     Ok(UnaryCall::new("/grpc.health.v1.Health/Check", &())?.request(None))
 }

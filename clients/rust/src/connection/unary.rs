@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 
 use crate::{Error, Reason, Result};
 
-/// A compression flag and the length of the message.
+/// The size of the gRPC message prefix, which holds a compression flag and the message length.
 const PREFIX_BYTES: usize = 5;
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 /// The number of headers added to each request: the content type, `te`, the timeout and the auth token.
@@ -94,8 +94,8 @@ fn first_message(mut frames: Bytes) -> Result<Bytes, Status> {
     }
 }
 
-/// Builds the error for a response without a gRPC status, which means that a proxy answered instead of the member or truncated the
-/// response.
+/// Builds the error for a response that has no gRPC status. Such a response comes from a proxy instead of the member, or was truncated
+/// by a proxy.
 fn without_status(http: StatusCode) -> Status {
     let code = match http.as_u16() {
         401 => Code::Unauthenticated,

@@ -13,8 +13,8 @@ use crate::{connect, until, version};
 /// The time limit for a failover. It is shorter than the time that the first member needs to detect its own isolation.
 const LIMIT: Duration = Duration::from_secs(25);
 
-/// Starts a cluster with a relay task. After the task is aborted, the first member receives nothing from its peers, but they still
-/// execute the writes that it forwards.
+/// Starts a cluster in which the first member receives its peer traffic through a relay task. After the task is aborted, that member
+/// receives nothing from its peers, but the peers still execute the writes that it forwards.
 async fn cluster_with_relay() -> (Testbed, JoinHandle<()>) {
     let mut cluster = Testbed::configure(3, "http", &[]);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -42,7 +42,7 @@ async fn cancelled_waiters_and_dropped_guards_leave_the_queue() {
 }
 
 #[tokio::test]
-async fn a_lost_lock_rejects_writes_and_a_waiter_queues_again() {
+async fn deleting_its_queue_key_makes_a_holder_lose_the_lock_and_a_waiter_queue_again() {
     let (_cluster, client) = single().await;
     let first = client.lock("l", TTL).await.unwrap();
     let revoke = async {
@@ -64,7 +64,7 @@ async fn a_lost_lock_rejects_writes_and_a_waiter_queues_again() {
 }
 
 #[tokio::test]
-async fn a_lock_holder_that_polls_detects_that_its_lock_key_was_deleted() {
+async fn is_lost_becomes_true_after_the_lock_key_is_deleted() {
     let (_cluster, client) = single().await;
     let lock = client.lock("l", Duration::from_secs(5)).await.unwrap();
     client.delete(lock.key()).await.unwrap();
@@ -77,7 +77,7 @@ async fn a_leader_that_cannot_renew_its_lease_stops_before_its_successor_is_elec
     let leader = cluster.leader();
     let [own, other] = [1, 2].map(|offset| &cluster.members[(leader + offset) % 3]);
     let (isolated, client) = (connect([&own.client_url]).await, connect([&other.client_url]).await);
-    // The lease survives a stall of almost two thirds of its TTL.
+    // The TTL is long enough for the lease to survive a stall of the test. A stall can last almost two thirds of the TTL.
     let ttl = Duration::from_secs(12);
     let first = isolated.campaign("e", "first", ttl).await.unwrap();
     let mut observer = client.observe("e");
@@ -122,7 +122,7 @@ async fn a_lock_waiter_keeps_its_queue_position_when_the_client_fails_over() {
 #[tokio::test]
 async fn a_semaphore_grants_all_its_permits_and_never_exceeds_its_limit() {
     let (_cluster, client) = single().await;
-    // With ten permits, a waiting client is blocked by too many keys to watch each key individually.
+    // Ten permits cover the case in which too many keys block a waiter for each key to be watched individually.
     for permits in [3, 10] {
         let (holders, has_filled) = (AtomicU32::new(0), tokio::sync::watch::Sender::new(false));
         let tasks = (0..2 * permits + 1).map(|_| async {
@@ -154,7 +154,7 @@ async fn only_shared_locks_and_semaphores_need_cluster_version_0_4() {
 }
 
 #[tokio::test]
-async fn a_shared_waiter_that_loses_its_key_queues_again_behind_a_later_writer() {
+async fn a_shared_lock_waiter_whose_key_is_deleted_queues_again_behind_a_later_exclusive_waiter() {
     let (_cluster, client) = single().await;
     let queue = async || client.range(Keys::prefix("l/")).await.unwrap().kvs;
     let spawn = |options: LockOptions| {
@@ -205,7 +205,8 @@ async fn an_interceptor_can_add_a_fence() {
         request.metadata_mut().insert("quorate-fence", fence.clone());
         Ok(request)
     });
-    // The interceptor's fence would make the lease grant for request IDs fail, so send the first write without the interceptor.
+    // Send the first write without the interceptor. That write also grants the lease for request IDs, and the grant would fail with a
+    // fence.
     client.put("k", "").await.unwrap();
     intercepted.put("k", "").await.unwrap();
     lock.release().await.unwrap();

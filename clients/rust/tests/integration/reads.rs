@@ -9,7 +9,7 @@ use crate::proxy::LossyProxy;
 use crate::{LONG, assert_fails, single, soon, version};
 
 #[tokio::test]
-async fn a_weak_read_waits_for_the_session_token() {
+async fn an_eventual_read_waits_for_the_revision_in_the_session_token() {
     let (_cluster, client) = single().await;
     client.put("k", "").await.unwrap();
     let eventual = client.with_consistency(Consistency::Eventual);
@@ -41,7 +41,7 @@ async fn unread_watches_do_not_block_large_reads_and_dropped_watches_are_closed(
 }
 
 #[tokio::test]
-async fn a_restore_invalidates_tokens_locks_and_watches_but_the_client_keeps_working() {
+async fn a_restore_invalidates_session_tokens_locks_and_watches_but_the_client_keeps_working() {
     let (cluster, client) = single().await;
     let backup = async |args: &[&str]| {
         let mut command = tokio::process::Command::new(program("quorate-backup"));

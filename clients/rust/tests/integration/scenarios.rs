@@ -37,11 +37,11 @@ struct Scenario {
 }
 
 type Values = BTreeMap<String, String>;
-/// `None` requires that the key is absent.
+/// Maps each key to the value that it must have. `None` means that the key must be absent.
 type Conditions = BTreeMap<String, Option<String>>;
 type Amounts = BTreeMap<String, i64>;
 
-/// A step without the arguments that select its client, and without its expectations.
+/// The action of one scenario step. It excludes the step's expected results and the arguments that select its client.
 #[derive(Clone, Deserialize)]
 #[serde(tag = "do", rename_all = "snake_case", deny_unknown_fields)]
 enum Step {
@@ -120,7 +120,7 @@ struct Runner<'a> {
     client: Client,
     b: Client,
     methods: Arc<Mutex<BTreeSet<String>>>,
-    /// Clients with a fence, which remain after their lock is released.
+    /// The fenced client of each lock. It is kept after the lock is released.
     fenced: BTreeMap<String, Client>,
     locks: BTreeMap<String, Lock>,
     waiters: BTreeMap<String, JoinHandle<Result<Lock>>>,
@@ -211,7 +211,7 @@ struct Workers<A> {
 }
 
 impl<A: Send + Sync + 'static> Workers<A> {
-    /// Runs each worker in its own task, which also checks that the futures of updates are `Send`.
+    /// Runs each worker in its own task. Spawning the tasks also makes the compiler check that update futures are `Send`.
     async fn run<F>(step: UpdateStep<A>, intruder: &Client, work: impl Fn(Arc<Self>) -> F) -> Result<Value>
     where
         F: Future<Output = Result<(), UpdateError>> + Send + 'static,
@@ -261,7 +261,8 @@ async fn add_across(client: Client, workers: Arc<Workers<BTreeMap<String, Amount
     update.await
 }
 
-/// Returns the number of snapshots in which the keys had different values.
+/// Repeatedly writes one value to all `keys` in a single transaction while reading the cache. Returns the number of snapshots in which
+/// the keys had different values.
 async fn churn(client: &Client, mut cache: PrefixCache, keys: &[String], rounds: u32) -> Result<Value> {
     let write = async {
         for round in 1..=rounds {
@@ -321,7 +322,8 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Removes and applies the arguments `on`, `via` and `idempotency_key`.
+    /// Returns the client that the step's arguments `on`, `via` and `idempotency_key` select, and removes those arguments from
+    /// `fields`.
     fn select_client(&self, fields: &mut Map<String, Value>) -> Client {
         let mut take = |name: &str| fields.remove(name).map(|value| value.as_str().unwrap().to_owned());
         let client = match (take("on").as_deref(), take("via")) {

@@ -16,7 +16,7 @@ async fn an_update_runs_again_only_if_it_certainly_did_not_commit() {
     let (cluster, direct) = single().await;
     let (proxy, client) = LossyProxy::start(&cluster).await;
 
-    // The response to 100 puts is too large to store, so the retry learns only that the commit succeeded.
+    // The response to 100 puts is too large to store with the request ID, so the retry learns only that the commit succeeded.
     let runs = AtomicU32::new(0);
     let large = client.update(async |tx| {
         (0..100).for_each(|number| tx.put(format!("large/{number}"), ""));
@@ -81,7 +81,7 @@ async fn concurrent_calls_with_one_idempotency_key_apply_once_and_leave_an_expir
     once("put").put("k", "").await.unwrap();
     let transaction = || Transaction::new().on("own", Txn::new().put("k", ""));
     once("execute").execute(transaction()).await.unwrap();
-    // A repeated call attaches the lease if the first call could not do so in time.
+    // If the first call could not attach a lease to the marker key in time, a repeated call attaches it.
     until(async || {
         assert_fails(once("execute").execute(transaction()).await, Reason::AlreadyApplied, Outcome::Applied);
         client.get("done/execute").await.unwrap().unwrap().lease != 0

@@ -40,7 +40,7 @@ async fn a_hundred_writes_with_lost_responses_are_each_applied_once() {
 }
 
 #[tokio::test]
-async fn a_write_that_cannot_be_deduplicated_is_reported_unknown_and_not_repeated() {
+async fn a_write_that_cannot_be_deduplicated_has_an_unknown_outcome_and_is_not_repeated() {
     let (cluster, direct) = single().await;
     let (proxy, client) = LossyProxy::start(&cluster).await;
     let expire = async {
@@ -85,7 +85,7 @@ async fn writes_and_watches_survive_a_frozen_and_a_killed_leader() {
             }
         }
         writers.await.unwrap();
-        // The first endpoint of this new client is still down.
+        // A new client must be able to connect although its first endpoint is still down.
         assert_eq!(version(&connect(endpoints).await, key).await, 160);
         if freezes {
             cluster.members[leader].resume();

@@ -11,8 +11,8 @@ use crate::error::ArchiveError;
 
 pub(super) fn settle_all(mut sources: Vec<CutSource>) -> Result<Vec<SettledCluster>, ArchiveError> {
     let open: BTreeSet<_> = sources.iter().flat_map(CutSource::open_transactions).collect();
-    // Collect what each cluster records about every transaction first, because finishing one transaction can evict the recorded outcome
-    // of another.
+    // Before finishing any transaction, collect what each cluster records about all of them. Finishing one transaction can evict the
+    // recorded outcome of another.
     let cases: Vec<_> = open.into_iter().map(|id| OpenAtCut::new(&sources, id)).collect();
     for case in cases {
         if let Some(commits) = case.decision()? {
@@ -51,7 +51,8 @@ impl OpenAtCut {
         OpenAtCut { id, evidence, coordinator, record, fate }
     }
 
-    /// The index of each participant's source cluster. `None` if any participant is outside the cut.
+    /// Returns the index in the source clusters of each participant. Returns `None` if the coordinator's record is missing or a
+    /// participant is not among the source clusters.
     fn participants(&self) -> Option<Vec<usize>> {
         self.record.as_ref()?.participants.iter().map(|one| position(&self.evidence, one.history)).collect()
     }
@@ -85,7 +86,7 @@ impl OpenAtCut {
             }
         }
         let Some(coordinator) = self.coordinator.filter(|_| self.record.is_some()) else { return Ok(()) };
-        // The transaction record ignores any of these steps that it has already taken.
+        // The coordinator's transaction record ignores a step that it has already taken, so all of the following steps can be applied.
         let why = "it was in progress when the clusters were backed up".to_owned();
         let mut steps = vec![CoordinatorStep::Impose { commits, why }, CoordinatorStep::Commit];
         let has_applied = |at: &usize| !commits || self.evidence[*at].share != ShareStatus::Absent;
@@ -117,7 +118,7 @@ impl CutSource {
         outcome.map(drop).map_err(|why| ArchiveError::NoCut(format!("an open transaction cannot be finished: {why}")))
     }
 
-    /// Returns a warning for each recent transaction participant that is not part of the cut.
+    /// Returns a warning for each participant in this cluster's recent transactions that is not among the clusters being backed up.
     fn outsiders(&self, group: &[TransactionEvidence]) -> Vec<String> {
         let records = [true, false].into_iter().flat_map(|is_over| self.machine.catalog().transactions(is_over, 0));
         let participants = records.flat_map(|(_, record)| record.participants);

@@ -7,7 +7,8 @@ use quorate_state::{BeginTransaction, Caller, Command, TransactionCommand, Txn, 
 
 use crate::recorder::{LogRecorder, put};
 
-/// Rounds of commands with their clusters. The commands of one round run in any order.
+/// The commands of one transaction, grouped into consecutive rounds. Each command is paired with the index of its cluster. The commands
+/// of one round run in any order.
 type CommandRounds = Vec<Vec<(usize, TransactionCommand)>>;
 
 fn history(cluster: usize) -> ClusterHistory {
@@ -17,7 +18,7 @@ fn history(cluster: usize) -> ClusterHistory {
 struct CutWorld {
     clusters: [LogRecorder; 3],
     running: Vec<CommandRounds>,
-    /// Each transaction writes its key in all clusters.
+    /// One key for each transaction. The transaction writes that key in all clusters.
     keys: Vec<String>,
     rng: fastrand::Rng,
 }
@@ -53,7 +54,7 @@ impl CutWorld {
             (Protocol::TwoPhase, false) => {
                 vec![[prepare, step(CoordinatorStep::Abort { why: AbortReason::default() })].concat(), decide]
             }
-            // The participants may act before the coordinator learns the outcome.
+            // With three-phase commit, the participants may apply the outcome before the coordinator learns it.
             (Protocol::ThreePhase, _) => {
                 vec![
                     prepare,
@@ -68,7 +69,7 @@ impl CutWorld {
         self.keys.push(id.to_string());
     }
 
-    /// Lets the transactions run for a while and returns the last index of a cluster.
+    /// Runs a random number of transaction commands, and then returns the last log index of `cluster`.
     fn observe(&mut self, cluster: usize) -> usize {
         for _ in 0..self.rng.usize(..40) {
             if self.running.len() < 3 {
@@ -77,7 +78,7 @@ impl CutWorld {
             let rounds = self.rng.choice(&mut self.running).unwrap();
             let next = self.rng.usize(..rounds[0].len());
             let (at, command) = rounds[0].swap_remove(next);
-            // With authentication, entries carry their caller.
+            // Attach a caller to half of the commands, as a cluster with authentication does.
             let command = Command::Transaction(command);
             self.clusters[at].apply(&if self.rng.bool() { command.on_behalf_of(Caller::System) } else { command });
             rounds.retain(|round| !round.is_empty());
@@ -91,7 +92,8 @@ impl CutWorld {
     }
 }
 
-/// Takes a cut of the first `count` clusters. Also returns the clusters' states at the lowest log indexes that the cut may use.
+/// Computes a consistent cut of the first `count` clusters. Also returns the clusters' states at the lowest log indexes that the cut
+/// may use.
 fn cut(seed: u64, count: usize) -> (CutWorld, Vec<SettledCluster>, [View; 3]) {
     let (clusters, rng) = ([(); 3].map(|()| LogRecorder::new()), fastrand::Rng::with_seed(seed));
     let mut world = CutWorld { clusters, running: Vec::new(), keys: Vec::new(), rng };

@@ -70,7 +70,7 @@ fn a_target_time_is_refused_if_nearby_writes_have_unknown_times() {
 }
 
 #[test]
-fn an_interrupted_read_continues_on_another_member() {
+fn a_partly_received_segment_accepts_overlapping_entries_but_rejects_a_gap() {
     let log = recorded();
     let mut received = log.segment(1, 5);
     received.extend(log.segment(5, 9).entries, &[]).unwrap();
@@ -112,7 +112,7 @@ fn replay_omits_a_transaction_that_is_applied_after_the_restore_target() {
     let step = |step| Command::Transaction(TransactionCommand::step(1, 2, step));
     let prepare =
         TransactionCommand::Prepare { message, now_ms: 1, began_ms: 1, waits: false, share, acceptors: Vec::new() };
-    // Entries 2 to 8. Another write creates revision 2 while the transaction is prepared.
+    // These commands become log entries 2 to 8. A separate put creates revision 2 while the transaction is prepared.
     for command in [
         Command::Transaction(TransactionCommand::Begin(begin)),
         step(CoordinatorStep::Prepare),

@@ -16,7 +16,7 @@ impl HistoryBuilder {
         self
     }
 
-    /// A call from `times.0` to `times.1`.
+    /// Adds a call that is invoked at `times.0` and returns at `times.1`.
     fn call(self, id: u64, times: (u64, u64), call: Call, answer: Answer) -> HistoryBuilder {
         let mut builder = self.called(id, times.0, call);
         builder.0.push(Line::Return { id, order: times.1, answer });
@@ -106,7 +106,7 @@ fn overlapping_calls_may_be_linearized_in_either_order() {
 }
 
 #[test]
-fn a_stale_read_is_rejected_unless_it_is_serializable() {
+fn a_stale_read_is_a_violation_unless_the_read_was_requested_as_serializable() {
     let writes = || HistoryBuilder::default().put(1, (1, 2), ("a", "1"), 2).put(2, (3, 4), ("a", "2"), 3);
     let stale = writes().read(3, (5, 6), 2, vec![a1()]).changes(&[a1(), a2()]).end(3);
     assert_eq!(both_refuse(&stale), Violation::RealTime { earlier: 2, later: 3 });
@@ -116,7 +116,7 @@ fn a_stale_read_is_rejected_unless_it_is_serializable() {
 }
 
 #[test]
-fn a_serializable_read_may_be_old_but_not_wrong() {
+fn a_serializable_read_may_be_stale_but_must_match_the_state_at_its_revision() {
     let answer = Answer::Range { revision: 2, kvs: vec![a2()], count: 1 };
     let builder = HistoryBuilder::default().put(1, (1, 2), ("a", "1"), 2).put(2, (3, 4), ("a", "2"), 3);
     let wrong = builder.call(3, (5, 6), all(true), answer).changes(&[a1(), a2()]).end(3);
@@ -128,7 +128,7 @@ fn a_history_with_a_lost_write_is_rejected() {
     let gone = HistoryBuilder::default().put(1, (1, 2), ("a", "1"), 2).read(2, (3, 4), 1, Vec::new()).end(1);
     assert_eq!(both_refuse(&gone), Violation::LostWrite { id: 1, revision: 2, final_revision: 1 });
 
-    // After a failover, the lost write's revision was reused for another write.
+    // Second case: after a failover, another write reuses the revision of the lost write.
     let b = kv("b", "1", (2, 2, 1));
     let builder = HistoryBuilder::default().put(1, (1, 2), ("a", "1"), 2).called(2, 3, put(("b", "1")));
     let replaced = builder.read(3, (5, 6), 2, vec![b.clone()]).changes(&[b]).end(2);
@@ -144,7 +144,7 @@ fn a_history_with_two_writes_at_one_revision_is_rejected() {
 
 #[test]
 fn a_history_with_a_dirty_read_is_rejected() {
-    // The read sees a value that never was in the history: its write was rolled back.
+    // The read returns a value from a write that was rolled back, so the value is not among the recorded changes.
     let builder = HistoryBuilder::default().called(1, 1, put(("a", "1"))).read(2, (2, 3), 2, vec![a1()]);
     let violation = strict::check(&builder.read(3, (4, 5), 1, Vec::new()).end(1)).unwrap_err();
     assert_eq!(violation, Violation::OutsideHistory { id: 2, revision: 2, first: 1, last: 1 });

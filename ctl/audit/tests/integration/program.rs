@@ -43,7 +43,7 @@ fn the_exit_code_reports_the_result_of_a_history_check() {
     assert_eq!(exit_code(&[]), Some(2));
 }
 
-/// The documented example passes. It fails once the first write has a higher fencing token than the second.
+/// The example history in the documentation passes. It must fail if its first write gets a higher fencing token than its second write.
 #[test]
 fn the_documented_history_passes_unless_a_token_is_stale() {
     let page = include_str!("../../../../docs/develop/checking-histories.md");

@@ -1,5 +1,5 @@
-//! Cross-checks the two checkers on random histories. Valid histories pass both. A corrupted history that passes the
-//! strict checker must also pass the search, and both must reject a large share of the corrupted ones.
+//! Cross-checks the strict checker and the exhaustive search on random histories. A valid history must pass both. A corrupted history
+//! that passes the strict checker must also pass the search. Both checkers must reject a large fraction of the corrupted histories.
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 use quorate_audit::history::{KeyCompare, Relation, Start, Target};
@@ -40,7 +40,7 @@ fn call(rng: &mut Rng, id: u64) -> Call {
     }
 }
 
-/// Generates a valid history. Calls take effect one at a time, each between its invocation and return. Some have no response.
+/// Generates a valid history. Calls take effect one at a time, each between its invocation and its return. Some calls have no response.
 fn right_history(seed: u64, len: u64) -> History {
     let mut rng = Rng(seed);
     let mut model = Model::new(&Start::default());
@@ -97,7 +97,7 @@ fn answer_mut(operation: &mut Operation) -> Option<&mut Answer> {
 fn damage(rng: &mut Rng, history: &mut History) -> bool {
     let (one, other) = (rng.index(history.operations.len()), rng.index(history.operations.len()));
     match rng.below(4) {
-        // Swap the times of two calls, which can make one stale.
+        // Swap the times of two calls, which can turn one of them into a stale read.
         0 => {
             let (a, b) = (history.operations[one].clone(), history.operations[other].clone());
             let (Some(a_end), Some(b_end)) = (a.returned(), b.returned()) else { return false };
@@ -109,7 +109,7 @@ fn damage(rng: &mut Rng, history: &mut History) -> bool {
             history.operations.sort_by_key(|o| o.invoked);
             one != other
         }
-        // A read or a write gets another revision.
+        // Change the revision in the response to a read or a write.
         1 => match answer_mut(&mut history.operations[one]) {
             Some(Answer::Put { revision } | Answer::Range { revision, .. }) => {
                 *revision += 1;

@@ -1,4 +1,4 @@
-//! Tests each watch guarantee with a history that violates it, and all of them with valid histories.
+//! Tests each watch guarantee with a history that violates it, and checks that valid histories pass.
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 use quorate_audit::history::{Batch, KeyChange, Kv, WatchLog};
@@ -19,7 +19,7 @@ fn deletion(revision: i64, key: &str) -> KeyChange {
     KeyChange { revision, key: key.into(), kv: None }
 }
 
-/// Revision 4 changes two keys; 6 deletes one.
+/// Returns the changes that all tests share. Revision 4 changes two keys, and revision 6 deletes a key.
 fn changes() -> Vec<KeyChange> {
     vec![change(2, "a"), change(3, "b"), change(4, "a"), change(4, "c"), change(5, "z"), deletion(6, "a")]
 }
@@ -32,7 +32,7 @@ fn progress(revision: i64) -> Batch {
     Batch { revision, events: Vec::new(), fragment: false }
 }
 
-/// A watch of `[a, d)`, which leaves out z.
+/// Builds a watch of the range `[a, d)`, which excludes the key `z`.
 fn watch(start_revision: i64, batches: Vec<Batch>) -> WatchLog {
     WatchLog { id: 1, key: "a".into(), range_end: "d".into(), start_revision, batches, ..WatchLog::default() }
 }

@@ -1,6 +1,7 @@
-//! The archiver's main loop: it continues the newest timeline in the repository, or begins a new one.
+//! The archiver's main loop. It continues the newest timeline (an uninterrupted series of base snapshots and log segments) in the
+//! repository, or begins a new timeline.
 //!
-//! It takes no lock. Objects are immutable and segments may overlap, so several archivers can run at once.
+//! The archiver takes no lock. Objects are immutable and segments may overlap, so several archivers can run at once.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -25,7 +26,8 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default of `--idle-every` is this multiple of `--max-lag`.
 const IDLE_LAG_MULTIPLE: u32 = 9;
-/// The upper limit for the default of `--idle-every`, so that an alert on the end of the restore window also works for idle clusters.
+/// The upper limit for the default of `--idle-every`. It keeps the end of the restore window recent on an idle cluster, so that an
+/// alert on the age of that end works there too.
 const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(90);
 
 #[derive(clap::Args, Clone, Copy, Debug)]
@@ -33,7 +35,7 @@ pub struct ArchiveOptions {
     /// Longest time that a write may stay unarchived. Segments are uploaded three times as often
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = period)]
     pub max_lag: Duration,
-    /// While nothing is written, advance the end of the window this often [default: 9 times --max-lag, at most 90s]
+    /// While the cluster is idle, advance the end of the restore window this often [default: 9 times --max-lag, at most 90s]
     #[arg(long, value_name = "DURATION", value_parser = quorate_duration::parse)]
     pub idle_every: Option<Duration>,
     /// Keep what is needed to restore to any point in this period
@@ -52,7 +54,8 @@ pub struct ArchiveOptions {
 
 impl ArchiveOptions {
     pub(super) fn idle_interval(&self) -> Duration {
-        // The interval must not exceed `base_every`, because a base becomes due only when the end of the window advances.
+        // The default interval must not exceed `base_every`, because a new base snapshot becomes due only when the end of the restore
+        // window advances.
         self.idle_every.unwrap_or((self.max_lag * IDLE_LAG_MULTIPLE).min(IDLE_INTERVAL_MAX).min(self.base_every))
     }
 }
@@ -73,7 +76,7 @@ pub struct Archiver {
     started: Instant,
 }
 
-/// A log position from which the cluster could not supply further entries, which ends the timeline.
+/// The log position at which a timeline ended because the cluster could not supply the entries that follow it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct TimelineEnd {
     history: HistoryId,
@@ -91,14 +94,14 @@ impl Archiver {
         self.state().status(self.started.elapsed(), self.options.max_lag)
     }
 
-    /// Returns the backups that the last scan found in the current backup history, or `None` before the first scan.
+    /// Returns the result of the last scan of the cluster's backups, or `None` before the first scan.
     pub fn backups(&self) -> Option<BackupScan> {
         let (started, scan) = self.state().backups.clone()?;
         Some(BackupScan { age_seconds: started.elapsed().as_secs_f64(), ..scan })
     }
 
-    /// Archives until `stop` completes, and retries every failure.
-    /// Returns whether all writes acknowledged before the stop are archived.
+    /// Archives the log until `stop` completes, and retries after every failure. Returns whether all writes acknowledged before the
+    /// stop are archived.
     pub async fn run(&self, stop: impl Future<Output = ()>) -> bool {
         let (mut stop, mut ended) = (std::pin::pin!(stop), None);
         loop {
@@ -158,7 +161,8 @@ impl Archiver {
         if let Some(warning) = unreadable.warning(history) {
             (self.log)(&warning);
         }
-        // After an encryption key rotation, request a new base, so that the latest state can be restored without the older key.
+        // After an encryption key rotation, request a new base snapshot, so that the latest state can be restored without the older
+        // key.
         let newest_base = listing.current_plan(timeline).map(|plan| folder.path(plan.base));
         let has_older_key = match newest_base {
             Some(path) => self.repository.has_older_key(&path).await,
@@ -193,8 +197,8 @@ impl Archiver {
 }
 
 impl ArchiveFolder {
-    /// Fails if a wrong key file or missing permissions are the likely reason why the archive cannot be continued.
-    /// `obstacle` is the error from reading the end of the archive.
+    /// Checks that a new restore window may begin. Fails if the existing archive probably cannot be continued only because of a wrong
+    /// key file or missing permissions. `obstacle` is the error from reading the end of the archive.
     async fn ensure_can_begin_window(
         &self,
         listing: &ArchiveListing,
@@ -210,7 +214,8 @@ impl ArchiveFolder {
         self.repository.check_key_of_newest_data(&inventory).await
     }
 
-    /// The end of the newest window. `None` if there is none, or if a gap follows it.
+    /// Returns the last object and log mark of the newest restore window. Returns `None` if there is no window, or if a gap follows the
+    /// window.
     async fn last_position(&self, listing: &ArchiveListing) -> Result<Option<(ArchiveName, LogMark)>> {
         let Some(plan) = listing.plans(RestoreTarget::Latest).ok().and_then(|mut plans| plans.next()) else {
             return Ok(None);

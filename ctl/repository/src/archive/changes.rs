@@ -21,7 +21,7 @@ use crate::store::{CONCURRENCY, Repository};
 const ARCHIVER_WAIT: Duration = Duration::from_secs(12);
 const ARCHIVER_POLL: Duration = Duration::from_millis(500);
 
-/// Whether the error concerns one object, so that other parts of the archive may still be readable.
+/// Whether the error affects only one object, in which case other parts of the archive may still be readable.
 fn is_local(error: &RepositoryError) -> bool {
     error.is_unreadable_object() || error.reason == LogGap
 }
@@ -45,7 +45,7 @@ impl Repository {
             return send(&pages, folder.describe(&listing, query.time_us).await?).await;
         }
         let Some(end) = listing.last_revision() else {
-            return warn(&pages, format!("the repository has no log archive of history {history}")).await;
+            return warn(&pages, format!("the repository has no log archive for backup history {history}")).await;
         };
         let (mut next, last) = (query.first_revision, query.last_revision.min(end));
         for start in listing.change_starts(next, last) {
@@ -86,7 +86,8 @@ impl ArchiveFolder {
         })
     }
 
-    /// Resolves a time to a revision from the marks of the surrounding segments, without a replay.
+    /// Finds the revision at a given time without replaying the log. It uses the log marks in the segments around that time, which
+    /// record revisions and their times.
     async fn revision_at(&self, listing: &ArchiveListing, time_us: u64) -> Result<Option<RevisionAtTime>> {
         let Some(plan) = listing.plans(RestoreTarget::Time(time_us)).ok().and_then(|mut plans| plans.next()) else {
             return Ok(None);
@@ -110,7 +111,8 @@ impl ArchiveFolder {
         Ok(resolved.map(|(revision, uncertainty_us)| RevisionAtTime { revision, uncertainty_us }))
     }
 
-    /// Replays from the nearest readable base at or before `start`, up to the first gap. Returns the first revision that was not sent.
+    /// Replays the log from the nearest readable base snapshot at or before `start` up to the first gap, and sends the changes. Returns
+    /// the first revision that was not sent.
     async fn send_changes(
         &self,
         listing: &ArchiveListing,
@@ -122,7 +124,7 @@ impl ArchiveFolder {
         for plan in listing.plans(RestoreTarget::Revision(start)).into_iter().flatten() {
             let replay = match self.load_for_changes(plan.base, query).await {
                 Err(error) if is_local(&error) => {
-                    warn(pages, format!("a base of the archive is unreadable: {error}")).await?;
+                    warn(pages, format!("a base snapshot in the archive is unreadable: {error}")).await?;
                     continue;
                 }
                 loaded => loaded?,
@@ -147,7 +149,7 @@ impl ArchiveFolder {
         crate::blocking(move || Ok(ChangeReplay::new(loader.finish(&manifest.mark)?, &manifest.mark, &query))).await
     }
 
-    /// Advances `next` past each page that it sends.
+    /// Replays one plan and sends its changes in pages. After each page, sets `next` to the first revision that has not been sent.
     async fn replay_changes(
         &self,
         mut replay: ChangeReplay,
@@ -159,7 +161,8 @@ impl ArchiveFolder {
             *next = page.last_revision + 1;
             send(pages, page).await?;
         }
-        // Each download is a separate task, so that its request does not time out while a page waits for its reader.
+        // Run each download in its own task, so that its request does not time out while this function waits for the receiver to accept
+        // a page.
         let download = |name| {
             let folder = self.clone();
             tokio::spawn(async move { folder.segment(name).await })

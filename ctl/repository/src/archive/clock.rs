@@ -1,6 +1,7 @@
 //! Protects the archive from a member whose clock is wrong.
 //!
-//! A single far-future timestamp would permanently extend the restore window to that time, and make retention delete its start.
+//! A single timestamp far in the future would permanently extend the restore window to that time. Retention would then treat the start
+//! of the window as expired and delete it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,7 +11,8 @@ use quorate_proto::quorate::v1::LogMark;
 use crate::error::FailureReason::InvalidConfiguration;
 use crate::error::Result;
 
-/// The tolerated clock skew. It is well above the time that a response can take.
+/// The maximum tolerated clock skew between a member and the archiver. It is much longer than a response can take, so a slow response
+/// is not mistaken for skew.
 const SKEW_MAX_US: u64 = 30_000_000;
 
 #[derive(Debug, Default)]

@@ -49,7 +49,7 @@ impl CutReader<'_> {
         Ok(CutReader { cluster, source, history })
     }
 
-    /// Extends `log` by everything acknowledged so far, and returns its last index.
+    /// Appends to `log` every entry that the cluster has acknowledged so far, and returns the last index.
     async fn catch_up(&self, log: &mut LogSegment) -> Result<u64> {
         let after = log.end();
         let receive =
@@ -67,7 +67,8 @@ impl CutReader<'_> {
     }
 }
 
-/// Writes one backup file for each cluster, with every write acknowledged before the call. It holds all states in memory.
+/// Writes one backup file for each cluster. The files contain every write acknowledged before the call. The states of all clusters are
+/// held in memory at once.
 pub async fn save_cut(clusters: &[CutCluster]) -> Result<Vec<Contents>> {
     let readers = try_join_all(clusters.iter().map(CutReader::open)).await?;
     check_distinct(&readers)?;

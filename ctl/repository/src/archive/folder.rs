@@ -1,4 +1,4 @@
-//! Typed access to the archived objects of one history.
+//! Typed access to the objects in the log archive of one backup history.
 
 use prost::Message;
 use quorate_archive::{ArchiveListing, ArchiveName, BaseManifest, LogSegment, decode_object, encode_object};
@@ -42,7 +42,7 @@ impl ArchiveFolder {
         self.repository.contains(&self.path(name)).await
     }
 
-    /// Returns the size of the stored object.
+    /// Uploads `message` under `name`, and returns the size of the stored object.
     pub async fn put(&self, name: ArchiveName, message: &impl Message) -> Result<u64> {
         let payload = encode_object(message);
         let size = payload.len() as u64 + overhead(self.repository.encrypts());

@@ -1,4 +1,5 @@
-//! Moves the log archive between a cluster and a repository. [`quorate_archive`] defines its format and decisions.
+//! Transfers the log archive between a cluster and a repository. The crate [`quorate_archive`] defines the archive format, and decides
+//! which objects to restore and which to delete.
 
 mod archiver;
 mod changes;

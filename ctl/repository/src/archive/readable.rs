@@ -1,7 +1,8 @@
-//! Finds the parts of an archive that are intact but cannot be read, because of a lost key, cold storage or a permission.
+//! Finds the parts of an archive that are intact but cannot be read, because an encryption key is lost, the objects are in cold
+//! storage, or access is denied.
 //!
-//! These conditions can be temporary, so they are never recorded in the repository. They usually affect all objects from one period, so
-//! reading a sample from each base is enough to find them.
+//! These conditions can be temporary, so they are never recorded in the repository. They usually affect all objects from one period of
+//! time, so it is enough to read a few objects for each base snapshot.
 
 use quorate_archive::{ArchiveListing, ArchiveName, ArchiveObjectKind, timestamp};
 
@@ -18,9 +19,10 @@ const OVERLAPPING_SEGMENTS_MAX: usize = 3;
 
 #[derive(Default, Debug)]
 pub(super) struct UnreadableRanges {
-    /// Failure records that exclude the unreadable objects from the restore windows.
+    /// The unreadable ranges, expressed as the names of failed-replay records. Adding these names to a listing excludes the ranges from
+    /// its restore windows.
     pub records: Vec<ArchiveName>,
-    /// Why the object of the last record is unreadable.
+    /// The read error for the last range in `records`.
     pub cause: Option<RepositoryError>,
 }
 
@@ -38,7 +40,8 @@ fn has_entries(name: &ArchiveName) -> bool {
 }
 
 impl ArchiveFolder {
-    /// Reads each base's manifest, one byte of its data, and the segment that follows it. It also reads the last segment.
+    /// Finds unreadable ranges by sampling. For each base snapshot, this reads the manifest, one byte of the data, and the segment that
+    /// follows the base. It also reads the last segment of the archive.
     pub async fn unreadable_ranges(&self, listing: &ArchiveListing) -> Result<UnreadableRanges> {
         let mut found = UnreadableRanges::default();
         let mut exclude = |record: ArchiveName, error: RepositoryError| {
@@ -79,7 +82,7 @@ impl ArchiveFolder {
         }
     }
 
-    /// Returns the reason why the objects are unreadable, but only if all of them are.
+    /// If all of the segments in `names` are unreadable, returns the reason. Returns `None` if any of them can be read.
     async fn obstacle_of_all(&self, names: &[ArchiveName]) -> Result<Option<RepositoryError>> {
         let mut obstacle = None;
         for name in names {
@@ -93,8 +96,8 @@ impl ArchiveFolder {
 }
 
 impl Repository {
-    /// Removes unreadable ranges from the reported windows of the history `only`, or of all histories. Returns a warning for each
-    /// history whose window became shorter.
+    /// Removes the unreadable ranges from the restore windows in `points`. If `only` is set, only that backup history is checked.
+    /// Returns a warning for each history whose window became shorter.
     pub async fn exclude_unreadable(&self, points: &mut RestorePoints, only: Option<HistoryId>) -> Result<Vec<String>> {
         let mut warnings = Vec::new();
         for (history, listing) in &mut points.listings {
@@ -108,8 +111,9 @@ impl Repository {
         Ok(warnings)
     }
 
-    /// Returns the 1-based positions in the key file of the older encryption keys that no backup or log archive needs. Call this after
-    /// [`Repository::exclude_unreadable`] has read all backup histories. The result is empty if the key of any object is unknown.
+    /// Returns the older encryption keys that no backup or log archive needs, as 1-based positions in the key file. Call this after
+    /// [`Repository::exclude_unreadable`] has read all backup histories. The result is empty if any read failed before it showed which
+    /// key the object needs.
     pub async fn unused_keys(&self, points: &RestorePoints) -> Vec<usize> {
         if self.keys().unused().is_empty() {
             return Vec::new();

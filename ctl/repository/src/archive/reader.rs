@@ -1,4 +1,4 @@
-//! Reads a base and the log that follows it while the archive grows, for a replica cluster.
+//! Reads a base snapshot and the log that follows it, to feed a replica cluster. The archive may grow while it is being read.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -14,11 +14,11 @@ use crate::error::Result;
 use crate::manifest::HistoryId;
 use crate::store::Repository;
 
-/// A running archiver writes more often than this, even if the cluster is idle. If no new object appears for this long, the reader
-/// lists all timelines.
+/// If no new object appears for this long, the reader lists all timelines. A running archiver writes more often than this, even if the
+/// cluster is idle.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
 
-/// A base whose parts have yet to be downloaded.
+/// A base snapshot whose parts have not been downloaded yet.
 #[derive(Debug)]
 pub struct ArchivedBase {
     pub history: HistoryId,
@@ -41,8 +41,8 @@ pub struct ArchiveReader {
 }
 
 impl Repository {
-    /// Returns the newest base that is no later than `time_us`, or else the oldest base of the newest window.
-    /// `history` defaults to the newest history in the repository.
+    /// Returns the newest base snapshot of the newest restore window that is no later than `time_us`. If there is none, returns the
+    /// oldest base of that window. `history` defaults to the newest backup history in the repository.
     pub async fn archived_base(&self, history: Option<HistoryId>, time_us: u64) -> Result<ArchivedBase> {
         let missing = || {
             InvalidConfiguration.error(
@@ -80,8 +80,9 @@ impl ArchiveReader {
         self.revision
     }
 
-    /// Returns a segment that continues the log after `index`, or an empty segment which shows that the log still ended at `index` at a
-    /// later time. Returns `None` if the archive has nothing new. Fails with `LogGap` if the archive continues only at a later index.
+    /// Returns a segment that continues the log after `index`. The segment can be empty, which shows that the log still ended at
+    /// `index` at a later time. Returns `None` if the archive has nothing new. Fails with `LogGap` if the archive continues only at a
+    /// later index.
     pub async fn segment_after(&mut self, index: u64) -> Result<Option<LogSegment>> {
         self.upcoming.drain(..self.upcoming.partition_point(|name| name.index < index));
         if self.upcoming.front().is_none_or(|name| !contains(name, index)) {
@@ -94,8 +95,8 @@ impl ArchiveReader {
                 self.last = Some((name, Instant::now()));
                 Ok(Some(segment))
             }
-            // This object may no longer exist, because the archiver deletes each empty segment that only records idle time when it
-            // writes the next segment.
+            // An empty segment may have been deleted since the listing. It only records idle time, and the archiver deletes it after
+            // writing the next segment.
             Err(error) if name.is_idle_stamp() && error.is_unreadable_object() => Ok(None),
             Err(error) => {
                 (self.upcoming, self.last) = (VecDeque::new(), None);
@@ -146,8 +147,8 @@ fn contains(name: &ArchiveName, index: u64) -> bool {
     first_index(name).is_some_and(|first| (first..=name.index).contains(&index))
 }
 
-/// Chooses the segments that follow `index` without a gap. Of the timelines that contain `index`, it takes the timeline that was written
-/// last, because an earlier timeline can hold entries that the cluster lost when its volumes were rolled back.
+/// Chooses the segments that follow `index` without a gap. If several timelines contain `index`, the timeline that was written last is
+/// used. An earlier timeline can hold entries that the cluster lost when its volumes were rolled back.
 fn continuation(names: &BTreeSet<ArchiveName>, index: u64, confirmed_us: u64) -> Result<VecDeque<ArchiveName>> {
     let timelines: BTreeSet<u64> =
         names.iter().filter(|name| contains(name, index)).map(|name| name.timeline).collect();
@@ -160,7 +161,8 @@ fn continuation(names: &BTreeSet<ArchiveName>, index: u64, confirmed_us: u64) ->
             chosen.push_back(*name);
         }
     }
-    // A later base is not evidence of a gap, because a base can be stored before the segment that precedes it.
+    // Only a later segment proves a gap. A later base snapshot does not, because a base can be stored before the segment that precedes
+    // it.
     match segments.max_by_key(|name| name.time_us) {
         Some(last) if chosen.is_empty() && first_index(last) > Some(index) => {
             Err(LogGap.error(format!("the archive does not have log entry {}", index + 1)))
@@ -195,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_idle_segment_is_read_once_and_a_base_ahead_of_the_segments_is_not_a_gap() {
+    fn an_idle_segment_is_read_once_and_a_base_snapshot_ahead_of_the_segments_is_not_a_gap() {
         let names = [segment(1, 0, 10, 1), segment(1, 10, 10, 5), base(1, 15, 6)];
         assert_eq!(ends(&names, 10, 1), Some(vec![10]));
         assert_eq!(ends(&names, 10, 5), Some(vec![]));

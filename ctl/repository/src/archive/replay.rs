@@ -16,8 +16,8 @@ use crate::error::Result;
 use crate::manifest::{BackupManifest, HistoryId};
 use crate::store::{CONCURRENCY, Repository};
 
-/// The default of `--registers-every`. Unchanged registers are not stored again, so even an old copy is normally out of date by at most
-/// this much.
+/// The default of `--registers-every`. The archiver checks the registers this often and stores a copy if they have changed. Even an old
+/// copy is therefore normally out of date by at most this much.
 const REGISTER_LAG_US: u64 = 60_000_000;
 
 #[derive(Debug)]
@@ -28,8 +28,8 @@ pub struct ReplayedBackup {
 }
 
 impl Repository {
-    /// Replays the archive to `target` and writes an ordinary backup file. It holds the whole state in memory.
-    /// The registers come from `last_backup` if it has a more recent copy of them.
+    /// Replays the archive to `target` and writes an ordinary backup file. The whole state is held in memory. The registers are taken
+    /// from `last_backup` if its values are more recent than the archived copy.
     pub async fn replay(
         &self,
         history: HistoryId,
@@ -44,7 +44,7 @@ impl Repository {
             let replay = match folder.load_base(plan.base, target).await {
                 Err(error) if error.is_unreadable_object() => {
                     reason.get_or_insert(error.reason);
-                    warnings.push(format!("a base of the archive is unusable: {error}"));
+                    warnings.push(format!("a base snapshot in the archive is unusable: {error}"));
                     continue;
                 }
                 loaded => loaded?,
@@ -69,7 +69,8 @@ impl Repository {
         Err(reason.unwrap_or(Corrupt).error(warnings.join("; ")))
     }
 
-    /// Replays the archive to its end. Damage is recorded, so that the archiver begins a new window.
+    /// Verifies the archive by replaying it to its end. If the archive is damaged, this stores a failure record in the repository,
+    /// which makes the archiver begin a new restore window.
     pub(crate) async fn check_replay(&self, history: HistoryId, path: &Path) -> Result<()> {
         let folder = ArchiveFolder { repository: self.clone(), history };
         let listing = folder.list().await?;
@@ -129,7 +130,8 @@ impl ArchiveFolder {
             async move { (name, task.await.unwrap_or_else(|error| Err(Failed.error(error.to_string())))) }
         };
         let mut segments = stream::iter(plan.segments).map(download).buffered(CONCURRENCY);
-        // An unreadable segment matters only if the target needs it and no other segment has its entries.
+        // Collect the unreadable segments instead of failing. Such a segment matters only if the target needs its entries and no other
+        // segment has them.
         let mut unreadable = Vec::new();
         while !replay.is_done()
             && let Some((name, segment)) = segments.next().await
@@ -156,8 +158,8 @@ impl ArchiveFolder {
         Ok(state)
     }
 
-    /// Returns the newest readable copy of the registers that was made at or before `time_us`. The oldest copy qualifies regardless of
-    /// its time, because members' clocks differ.
+    /// Returns the newest readable copy of the registers that was made at or before `time_us`. The oldest copy is accepted even if its
+    /// time is later, because the members' clocks can differ.
     async fn registers(
         &self,
         mut listing: ArchiveListing,

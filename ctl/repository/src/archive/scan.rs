@@ -1,7 +1,8 @@
 //! Finds damaged objects of the log archive from a listing.
 //!
-//! Object names reveal a missing segment or base, but not a missing part of a base or an object that was truncated or overwritten.
-//! Objects are immutable, so the scanner reads only objects whose size or modification time suggests a change.
+//! Object names reveal a missing segment or base snapshot. They do not reveal a missing part of a base, or an object that was truncated
+//! or overwritten. Objects are meant to be immutable, so the scanner reads only the objects whose size or modification time suggests a
+//! change.
 //!
 //! The listing is processed page by page and summarized, so the scanner's memory does not depend on the size of the archive.
 
@@ -21,32 +22,33 @@ use crate::manifest::HistoryId;
 use crate::restore_points::HistoryWindow;
 use crate::store::{Repository, StoredObject};
 
-/// The maximum number of objects that one scan reads when their size was not recorded earlier. The scanner picks the objects that were
-/// modified longest after their expected upload time. The limit matters in a copied repository, where every object was modified late.
+/// The maximum number of objects that one scan reads among those whose size was not recorded earlier. The scanner picks the objects
+/// whose modification time is furthest after their expected upload time. The limit matters in a copied repository, where every object
+/// has a late modification time.
 const UNKNOWN_OBJECTS_READ_MAX: usize = 16;
 
-/// The size and the modification time of objects, ordered by the time in their names.
+/// Maps each object to its size and modification time. The objects are ordered by the time in their names.
 type ListedObjects = BTreeMap<(u64, ArchiveName), (u64, Timestamp)>;
 
 #[derive(Debug, Default)]
 pub(super) struct LogScanner {
     /// The most recent objects of the previous listing.
     recent: ListedObjects,
-    /// Earlier scans have considered every object that was modified before this time.
+    /// A cutoff time. Earlier scans have already considered every object that was modified before it.
     checked_until: Option<Timestamp>,
     /// The number of parts of each base.
     parts: BTreeMap<ArchiveName, u64>,
     damaged: BTreeSet<ArchiveName>,
-    /// The failure records that are stored in the repository.
+    /// The records of damaged ranges that are already stored in the repository.
     recorded: BTreeSet<ArchiveName>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct LogScan {
-    /// A summarized listing. It has a failure record for each damaged base and segment, and omits damaged copies of the
-    /// registers.
+    /// A summarized listing of the log archive. Each damaged base snapshot or segment is marked by a failure record, and damaged copies
+    /// of the registers are omitted.
     pub listing: ArchiveListing,
-    /// The objects of the history that are not in the log archive.
+    /// The listed objects that belong to backups rather than to the log archive.
     pub backups: Vec<StoredObject>,
     /// The number of listed objects of the log archive.
     pub objects: usize,
@@ -88,16 +90,19 @@ impl LogScanner {
         self.recorded.append(&mut pass.recorded);
         let known_damage = self.damaged.len();
         self.find_damage(folder, &pass).await?;
-        // If this scan found new damage, keep the cutoff, so that the next scan reads more of the objects that were modified late.
+        // Advance `checked_until` only after a complete listing that found no new damage. After new damage, the next scan must read
+        // more of the objects that have a late modification time.
         if from.is_none() && self.damaged.len() == known_damage {
-            // An object can be modified after the listing has passed it, and modification times are rounded to seconds.
+            // Subtract a margin, because an object can be modified after the listing has passed it, and because modification times are
+            // rounded to seconds.
             let margin = started.elapsed() + std::time::Duration::from_secs(1);
             self.checked_until = pass.newest.and_then(|newest| newest.checked_sub(margin).ok());
         }
         self.recent = pass.recent;
         let (mut scan, failures) = (pass.scan, self.failures());
         if scan.objects > DETAILED_NAMES && !failures.is_subset(&known_failures) {
-            // The summary may have merged segments across a failure that was unknown during the first pass.
+            // List the archive again. The first pass did not know about the new damage, so its summary may have merged damaged segments
+            // with intact segments.
             scan = self.list(folder, from, uploads).await?.scan;
         }
         scan.listing.names.retain(|name| match name.kind {
@@ -109,7 +114,8 @@ impl LogScanner {
         Ok(scan)
     }
 
-    /// Stores the failure records that the last listing lacked, so that other commands and later archivers can read them.
+    /// Stores a failure record for each damaged object that has none yet, so that other commands and later archivers know about the
+    /// damage.
     pub async fn record_failures(&self, folder: &ArchiveFolder) -> Result<()> {
         for name in &self.damaged {
             if let Some(failure) = failure_of(*name).filter(|failure| !self.recorded.contains(failure)) {
@@ -161,7 +167,8 @@ impl LogScanner {
             ArchiveObjectKind::Base => drop(pass.bases.insert(name, modified)),
             ArchiveObjectKind::Part(_) => {
                 *pass.listed_parts.entry(name.owner()).or_default() += 1;
-                // The manifest of a base is written after its parts, and is listed before them.
+                // A part is expected to be no newer than the manifest of its base snapshot, which is written last. The manifest is
+                // listed before the parts, so its time is already known.
                 due = pass.bases.get(&name.owner()).copied();
             }
             ArchiveObjectKind::Failure { .. } => {
@@ -174,7 +181,8 @@ impl LogScanner {
             pass.still_damaged.extend((name == name.owner()).then_some(name));
             return;
         }
-        // Skip the objects that a restore never reads: idle-time segments, failure records and parts without a base.
+        // Skip the objects that a restore never reads: empty segments that only record idle time, failure records, and parts whose base
+        // snapshot has no manifest.
         let Some(due) = due.filter(|_| !name.is_idle_stamp()) else { return };
         match (self.recent.get(&(name.time_us, name)), uploaded_size) {
             (Some(seen), _) => pass.changed.extend((*seen != (size, modified)).then_some(name)),
@@ -220,7 +228,8 @@ impl LogScanner {
         if listed >= count {
             return Ok(true);
         }
-        // A listing is not atomic, so it can miss a part of a base that was uploaded while the listing was in progress.
+        // Check each part directly before reporting the base snapshot as damaged. A listing is not atomic, so it can miss a part that
+        // was uploaded while the listing was in progress.
         for number in 0..count {
             if !folder.contains(base.part(number)).await? {
                 return Ok(false);

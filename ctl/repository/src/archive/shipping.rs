@@ -1,8 +1,8 @@
 //! Reads the cluster's log and uploads it in segments. Reading and uploading run concurrently, so a stall in one does not delay the
 //! other.
 //!
-//! An idle cluster still logs the auditor's probe writes. They change no restorable data, so they do not count as lag, and
-//! they are uploaded only with the next write or after `--idle-every`.
+//! An idle cluster still logs the probe writes of its consistency auditor. These writes change no restorable data, so they do not count
+//! as lag. They are uploaded only with the next real write, or after `--idle-every`.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -37,7 +37,7 @@ pub(super) struct TimelineWriter<'a> {
     pub shipped: watch::Sender<ShippedLog>,
     /// The sizes of the objects that were stored since the last scan.
     pub uploads: Mutex<BTreeMap<ArchiveName, u64>>,
-    /// The log must be uploaded past this instant, even if it has no writes.
+    /// If set, an upload must cover the log past this instant, even if the log has no new writes.
     awaited: Mutex<Option<Instant>>,
     upload_now: Notify,
     buffer: Mutex<UnshippedLog>,
@@ -57,14 +57,14 @@ pub(super) struct ShippedLog {
 struct UnshippedLog {
     segment: LogSegment,
     bytes: usize,
-    /// The start of the last read that reached the end of the log.
+    /// The instant at which the most recent complete read began. A read is complete if it reached the end of the log.
     read_at: Option<Instant>,
     is_final: bool,
 }
 
 impl UnshippedLog {
-    /// Whether the upload buffer is full. A buffer without a log mark is never full, because entries after the last mark cannot be
-    /// uploaded yet. The size of the member's log bounds the size of those entries.
+    /// Whether the upload buffer is full. Only entries up to a log mark can be uploaded, so a buffer without a mark never counts as
+    /// full. Its size is then bounded by the size of the member's log.
     fn is_full(&self) -> bool {
         self.bytes >= BUFFER_BYTES && !self.segment.marks.is_empty()
     }
@@ -99,8 +99,8 @@ impl TimelineWriter<'_> {
         self.shipped.borrow().index
     }
 
-    /// Returns the instant of the first stop request. [`TimelineWriter::run`] returns once it has uploaded every write that was
-    /// acknowledged before that instant.
+    /// Requests a stop, and returns the instant of the first such request. [`TimelineWriter::run`] returns once it has uploaded every
+    /// write that was acknowledged before that instant.
     pub fn stop(&self) -> Instant {
         self.upload_now.notify_one();
         *self.stopped.get_or_init(Instant::now)
@@ -134,7 +134,7 @@ impl TimelineWriter<'_> {
                     (self.archiver.log)(&format!("the log cannot be continued: {error}"));
                     break;
                 }
-                // Changing to another member is not a failure of the archive.
+                // Do not report the first failure, because the next attempt can succeed on another member.
                 Err(_) if failures == 0 => failures = 1,
                 result => {
                     failures = self.archiver.report(ArchiverActivity::Reading, result).map_or(failures + 1, |()| 0);
@@ -205,7 +205,7 @@ impl TimelineWriter<'_> {
         }
     }
 
-    /// If the upload can wait, returns the instant up to which the cluster is known to have had no new writes.
+    /// Returns `None` if an upload is due. Otherwise returns the instant up to which the cluster is known to have had no new writes.
     fn idle_until(&self) -> Option<Instant> {
         let uploaded = self.shipped.borrow().read_at?;
         let is_due =

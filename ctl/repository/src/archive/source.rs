@@ -1,7 +1,7 @@
 //! The client of a cluster's `Archive` service.
 //!
-//! The client keeps a connection to every member. Each member that it contacts retains recent entries, so reading can continue
-//! immediately on another member if one fails.
+//! The client keeps a connection to every member. A member retains its recent log entries once this client has contacted it. If one
+//! member fails, reading can therefore continue immediately on another.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -118,7 +118,8 @@ impl ArchiveSource {
             match result {
                 Ok(answer @ (_, mark, is_leader)) => {
                     if is_leader || answers.is_empty() {
-                        // Measure the skew immediately, because the rest of the survey can take longer than the tolerated skew.
+                        // Measure the clock skew as soon as the response arrives, because waiting for the other members can take longer
+                        // than the tolerated skew.
                         self.clock.observe(mark.complete_us);
                     }
                     answers.push((answer, url));
@@ -178,7 +179,7 @@ impl ArchiveSource {
         self.client(&url).await
     }
 
-    /// Like [`ArchiveSource::read_entries`], but reports a diverged log as `LogGap`, because both end a timeline.
+    /// Like [`ArchiveSource::read_entries`], but reports `LogDiverged` as `LogGap`, because either error ends the timeline.
     pub(super) async fn read_log(
         &self,
         history: HistoryId,

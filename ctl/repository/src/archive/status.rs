@@ -30,12 +30,12 @@ pub(super) struct ArchiverState {
     pub history: Option<HistoryId>,
     /// The summarized listing of the last scan, and the objects that were stored since.
     pub listing: ArchiveListing,
-    /// Failure records for the objects that are unreadable but not damaged. Retention ignores these records.
+    /// The ranges that are unreadable but not damaged, expressed as the names of failed-replay records. Retention ignores these ranges.
     pub unreadable: Vec<ArchiveName>,
     /// Every write acknowledged before this instant can be restored.
     pub archived_at: Option<Instant>,
     pub waits_for_cluster: bool,
-    /// Whether the current timeline lacks a base, so that its segments cannot be restored yet.
+    /// Whether the current timeline has no base snapshot yet. Until it has one, its segments cannot be restored.
     pub needs_base: bool,
     /// Whether a new base is needed ahead of schedule, because the newest base is encrypted with an older key.
     pub wants_base: bool,
@@ -50,7 +50,7 @@ pub(super) struct ArchiverState {
 #[serde(rename_all = "camelCase")]
 pub struct BackupScan {
     pub history: HistoryId,
-    /// The time since the scan began. A backup that was stored later may be absent from it.
+    /// The time since the scan began. A backup that was stored after the scan began may be missing from `backups`.
     pub age_seconds: f64,
     /// The state of each backup, by name. `None` if the scan failed, in which case the states are unknown.
     pub backups: Option<BTreeMap<String, BackupState>>,
@@ -61,7 +61,7 @@ pub struct BackupScan {
 #[serde(rename_all = "camelCase")]
 pub struct ArchiverStatus {
     pub history: Option<HistoryId>,
-    /// The newest range without gaps.
+    /// The newest restore window, which is a range of restorable points without gaps.
     pub window: Option<HistoryWindow>,
     /// No unarchived write is older than this.
     pub lag_seconds: f64,

@@ -12,9 +12,11 @@ use crate::inventory::{Inventory, StoredBackup};
 use crate::manifest::{HistoryId, MANIFEST};
 use crate::store::{RefusedDeletions, Repository, StoredObject};
 
-/// The name of an empty marker object in a superseded history. Its modification time starts the retention period of that history.
+/// The name of the empty object that marks a backup history as replaced by a restore. The retention period of that history starts at
+/// the object's modification time.
 const SUPERSEDED: &str = "superseded";
-/// The incarnation of a restored history is the time of its restore, in microseconds since this Unix time, 2026-01-01.
+/// The epoch of incarnation numbers, 2026-01-01, in Unix microseconds. The incarnation of a restored backup history is the time of the
+/// restore, in microseconds since this epoch.
 const INCARNATION_EPOCH_US: u64 = 1_767_225_600_000_000;
 /// The last upload to a replaced backup history may occur up to this long after the restore that replaced it. The value allows for
 /// small clock errors.
@@ -29,9 +31,9 @@ struct HistoryTimes {
 }
 
 impl HistoryTimes {
-    /// Whether this history stopped changing before the history `later` began. Otherwise `later` may be a restored copy that runs
-    /// alongside the original. The object times of `later` alone do not show when it began, because retention removes its oldest
-    /// objects.
+    /// Whether this backup history stopped changing before the history `later` began. If it did not, `later` may be a restored copy
+    /// that runs alongside the original cluster. The restore time of `later` is checked in addition to its oldest object, because
+    /// retention removes old objects.
     fn ended_before(&self, later: HistoryId, later_times: &HistoryTimes) -> bool {
         let restored = timestamp(later.incarnation.saturating_add(INCARNATION_EPOCH_US + LAST_UPLOAD_GRACE_US));
         self.newest <= later_times.oldest.min(Some(restored))
@@ -52,7 +54,8 @@ fn supersedes(inventory: &Inventory, current: HistoryId, old: HistoryId) -> bool
         && (!had_cut || verified.iter().any(|manifest| !manifest.cut.is_empty()))
 }
 
-/// If `path` is a backup manifest or an archived base, returns the path prefix that all of its objects share.
+/// If `path` is the manifest of a backup or of an archived base snapshot, returns the path prefix that all objects of that backup or
+/// snapshot share.
 fn committed_prefix(path: &str) -> Option<&str> {
     let is_base = ArchiveName::parse(path).is_some_and(|name| name.kind == ArchiveObjectKind::Base);
     path.strip_suffix(if is_base { "base" } else { MANIFEST })
@@ -68,7 +71,8 @@ impl Repository {
         dry_run: bool,
         outcome: &mut PruneOutcome,
     ) -> Result<()> {
-        // Age is measured by both the local clock and the clock of the storage, in case either runs ahead.
+        // Use the earlier of the local time and the storage service's time, so that a clock that runs ahead cannot expire a history
+        // early.
         let now = inventory.modified.min(Timestamp::now());
         for old in self.histories().await?.into_iter().filter(|old| supersedes(inventory, current, *old)) {
             let times = self.history_times(old).await?;
@@ -134,7 +138,8 @@ impl Repository {
         Ok(times)
     }
 
-    /// Manifests and bases are deleted first, so that an interruption leaves nothing listed without its data.
+    /// Removes all objects of a backup history. The manifests of backups and base snapshots are deleted first, so that an interruption
+    /// leaves no manifest without its data.
     async fn remove_history(&self, history: HistoryId) -> Result<()> {
         let (folder, mut locked) = (history.to_string(), RefusedDeletions::default());
         self.delete_matching(&folder, None, |path| committed_prefix(path).is_some(), &mut locked).await?;

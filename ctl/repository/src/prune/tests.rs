@@ -40,8 +40,8 @@ fn file_of(bytes: u64) -> NamedTempFile {
     file
 }
 
-/// `health` is `v` for verified, `u` for unverified, `f` for failed, or `t` for verified and then truncated.
-/// Returns the folder.
+/// Uploads a backup and returns its folder. `health` is `v` for verified, `u` for unverified, `f` for failed, or `t` for verified and
+/// then truncated.
 pub(super) async fn store(repository: &Repository, manifest: BackupManifest, health: char) -> String {
     let stored = repository.upload(file_of(BACKUP_BYTES).path(), manifest, |_, _| {}).await.unwrap();
     let (folder, now) = (stored.manifest.data.folder, Timestamp::now());
@@ -61,7 +61,8 @@ pub(super) struct Rig {
 }
 
 impl Rig {
-    /// Each word in `own` and `partner` is a backup name followed by its health letter, as in `store`.
+    /// Creates the repositories of two clusters. Each word in `own` and `partner` is a backup name followed by its `health` letter, as
+    /// in `store`.
     pub(super) async fn new(own: &str, partner: &str) -> Rig {
         let bucket = Arc::new(FaultyBucket::default());
         let root = Repository::new(bucket.clone(), None, String::new(), Keyring::default(), Duration::from_secs(600));
@@ -81,7 +82,7 @@ impl Rig {
         self.own.prune(&self.own.inventory().await.unwrap(), HISTORY, KEEP_ONE, false).await
     }
 
-    /// The name of each upload that has data, whether or not it has a manifest.
+    /// Returns the concatenated names of all uploads that have data, whether or not they have a manifest.
     pub(super) async fn stored(&self) -> String {
         let objects = self.own.list("").await.unwrap();
         let parts = objects.iter().filter(|object| object.path.contains("/part-"));
@@ -102,7 +103,7 @@ async fn pruning_removes_what_a_dry_run_reports() {
         rig.own.delete(&format!("{folder}/{MANIFEST}")).await.unwrap();
     }
     let mut inventory = rig.own.inventory().await.unwrap();
-    // The upload of `z` is still running.
+    // Make the first two unfinished uploads appear abandoned. The third upload, `z`, counts as still running.
     inventory.unfinished[..2].iter_mut().for_each(|folder| folder.modified = Timestamp::UNIX_EPOCH);
     for (dry_run, stored) in [(true, "abcxyza"), (false, "cza")] {
         let outcome = rig.own.prune(&inventory, HISTORY, KEEP_ONE, dry_run).await;
@@ -226,7 +227,7 @@ async fn a_full_bucket_is_pruned_only_if_that_frees_enough_space_for_the_new_bac
 
 #[tokio::test]
 async fn an_upload_failure_other_than_full_storage_removes_no_backups() {
-    // A directory has a size and can be opened, but not read.
+    // Pass a directory as the backup file. It has a size and can be opened, but reading it fails.
     let (rig, dir) = (Rig::new("av bv cv", "").await, tempfile::tempdir().unwrap());
     assert!(rig.own.upload_or_prune(dir.path(), manifest('d'), KEEP_ONE, &mut Vec::new(), |_, _| {}).await.is_err());
     assert_eq!(rig.stored().await, "abc");

@@ -10,7 +10,7 @@ use crate::FailureReason::{AccessDenied, ColdStorage, WrongKey};
 use crate::envelope::Keyring;
 use crate::{BackupState, FailureReason, RestorePoint, RestoreSelector};
 
-/// The incarnation gives a restore time in the 23rd century, after every object that a test stores.
+/// A backup history whose incarnation encodes a restore time in the 23rd century, which is later than every object that a test stores.
 const SUCCESSOR: HistoryId = HistoryId { incarnation: 200 * 365 * 86_400_000_000, ..HISTORY };
 const COLD: &str = "status code: 403 Forbidden: <Code>InvalidObjectState</Code>";
 
@@ -26,7 +26,7 @@ async fn selected(repository: &Repository, name: Option<&str>) -> Result<String,
 
 /// Stores a verified backup that is newer than all objects in the bucket.
 async fn store_now(repository: &Repository, manifest: BackupManifest) {
-    // Modification times have a resolution of one millisecond.
+    // Sleep so that this backup gets a later modification time. Those times have a resolution of one millisecond.
     tokio::time::sleep(Duration::from_millis(2)).await;
     store(repository, BackupManifest { created_at: Timestamp::now(), ..manifest }, 'v').await;
 }
@@ -138,7 +138,8 @@ async fn retention_of_an_old_history_starts_when_pruning_first_finds_it_supersed
 
 #[tokio::test]
 async fn a_restored_copy_does_not_supersede_a_backup_history_that_is_still_being_written() {
-    // `OTHER_HISTORY` was restored long ago, so its only backup is later than the last backup of the original.
+    // The copy's only backup is `x`. The original writes `b` after it in the first case. In the second case `x` is the newest backup,
+    // but the incarnation of `OTHER_HISTORY` shows that the copy was restored long before the original's last backup.
     for (copy, names) in [(SUCCESSOR, "axb"), (OTHER_HISTORY, "abx")] {
         let rig = Rig::new("", "").await;
         for name in names.chars() {

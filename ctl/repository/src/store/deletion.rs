@@ -82,7 +82,7 @@ impl Repository {
         let (base, folder) = (root.join(&self.prefix), PathBuf::from(folder));
         self.on_disk(&base, move |base| {
             directory::remove_empty(&base.join(&folder));
-            // This ends at the first directory that is not empty.
+            // Remove the parent directories, and stop at the first directory that is not empty.
             let mut parents = folder.ancestors().skip(1).filter(|path| path.file_name().is_some());
             let _ = parents.try_for_each(|path| fs::remove_dir(base.join(path)));
             Ok(())

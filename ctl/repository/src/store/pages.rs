@@ -11,9 +11,10 @@ use super::{Repository, StoredObject};
 use crate::directory;
 use crate::error::Result;
 
-/// Object stores return this many names for one request.
+/// The number of names that an object store returns for one listing request.
 pub(crate) const LISTING_PAGE: usize = 1_000;
-/// Each page of a directory costs a pass over all its names, so these pages are larger.
+/// The page size for a repository in a directory. It is larger than for an object store, because each page requires a pass over all
+/// names.
 const DIRECTORY_PAGE: usize = 10_000;
 
 pub(crate) struct ObjectPages<'a> {

@@ -36,7 +36,8 @@ use review::{RestoreCase, RestoreReview};
 const PART_BYTES: usize = 256 << 10;
 const LEASES_PER_PART: usize = 10_000;
 const SETTINGS_PER_PART: usize = 32;
-/// Each uploaded part renews the upload's lease, so this only bounds how long an abandoned upload takes space.
+/// The TTL of the upload's lease. Each uploaded part renews the lease, so the TTL only limits how long an abandoned upload occupies
+/// space.
 const UPLOAD_TTL_SECONDS: i64 = 120;
 const REGISTERS_PER_RENEWAL: usize = 256;
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
@@ -84,7 +85,7 @@ pub struct RestoreOptions {
     /// is in use
     #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
     pub from_cluster: Option<u64>,
-    /// Add the backup's users and roles to a cluster that is in use, including those that were deleted since
+    /// When restoring into a cluster that is in use, add the backup's users and roles, including those deleted after the backup
     #[arg(long)]
     pub add_users: bool,
     /// Add the backup's settings to a cluster that is in use, unless the cluster has its own value
@@ -169,7 +170,7 @@ async fn grant_upload(channel: &Connection) -> Result<i64> {
     Ok(upload)
 }
 
-/// Returns the warning for a target that cannot restore the users of a backup.
+/// Returns the warning to show when the target cluster cannot restore the backup's users and roles.
 ///
 /// # Errors
 /// Fails if the backup has authentication enabled, because its keys would lose their protection.
@@ -208,7 +209,8 @@ struct Upload<'a> {
 }
 
 impl Upload<'_> {
-    /// Returns the new revision and the effects of the restore, or `None` if the cluster cannot install a backup.
+    /// Uploads and installs the backup. Returns the new revision and the effects of the restore, or `None` if the cluster does not
+    /// support installing a backup.
     async fn run(&self, living: &Living<'_>, sent: &mut impl FnMut(usize)) -> Result<Option<(i64, RestoreReview)>> {
         let Some(opened) = self.open().await? else { return Ok(None) };
         let is_older_target = opened.target.is_none();
@@ -225,7 +227,7 @@ impl Upload<'_> {
             review.warnings.extend(leave_users_behind(auth)?);
         }
         let (parts, compared) = self.stage_parts(living, &mut review, sent).await?;
-        // Clients may have written keys and granted leases during the upload.
+        // Read the target's state again, because clients may have written keys and granted leases during the upload.
         let target = self.open().await?.and_then(|opened| opened.target).unwrap_or(target);
         let (source, keys) = (living.source(), living.key_count() as u64);
         review.add_data(&target, keys, compared, extension.registers.len());
@@ -243,8 +245,8 @@ impl Upload<'_> {
         };
         let client = RestoreClient::new(self.channel.clone());
         if !extension.registers.is_empty() {
-            // Registers are not stored in the Raft log. They are written before the backup is installed, so that they exist by the time
-            // the keys appear.
+            // Registers are not stored in the Raft log, so they are restored separately. Check with a dry run that the backup can be
+            // installed, and then write the registers, so that they exist by the time the keys appear.
             with_retries(async || client.clone().install(InstallRequest { dry_run: true, ..request }).await).await?;
             self.restore_registers(&extension.registers, &target).await?;
         }
@@ -252,7 +254,7 @@ impl Upload<'_> {
         Ok(Some((installed.revision, review)))
     }
 
-    /// Stages the empty part 0, which also renews the upload. `None` if the cluster does not support uploads.
+    /// Uploads the empty part 0, which also renews the upload's lease. Returns `None` if the cluster does not support uploads.
     async fn open(&self) -> Result<Option<StageResponse>> {
         let request = StageRequest { upload: self.lease, ..StageRequest::default() };
         with_retries(async || match RestoreClient::new(self.channel.clone()).stage(request.clone()).await {
@@ -262,8 +264,8 @@ impl Upload<'_> {
         .await
     }
 
-    /// Uploads the parts and returns their number, including part 0. Also returns how the backup's keys differ from the cluster's keys,
-    /// if every member reported the differences.
+    /// Uploads the parts and returns how many there are, including part 0. Also returns how the backup's keys differ from the cluster's
+    /// keys, if every member reported the differences.
     async fn stage_parts(
         &self,
         living: &Living<'_>,

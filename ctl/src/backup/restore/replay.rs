@@ -29,10 +29,11 @@ const OPERATIONS_MAX: usize = 128;
 const BUMP_REVISION: u64 = 1_000_000_000;
 /// etcd's error for a lease that already exists, which means that an earlier attempt granted it.
 const LEASE_EXISTS: &str = "lease already exists";
-/// etcd's error for an expired lease. Restored leases are not renewed here, so short ones can expire during the restore.
+/// etcd's error for an expired lease. This command does not renew the leases that it restores, so a lease with a short TTL can expire
+/// during the restore.
 const LEASE_ENDED: &str = "requested lease not found";
 
-/// Returns the revision after the last write.
+/// Writes the backup's keys to the cluster with ordinary requests, and returns the revision after the last write.
 pub async fn replay(
     channel: &Connection,
     living: &Living<'_>,
@@ -96,7 +97,8 @@ async fn grant(channel: Connection, id: i64, ttl: i64) -> Result<()> {
     .with_context(|| format!("lease {id:x}"))
 }
 
-/// The key appears three times in a request: in the compare, the put, and the read of the failure branch.
+/// Estimates the bytes that one put adds to a request. The key is counted three times, because it appears in the compare, in the put,
+/// and in the read of the failure branch.
 fn size_of_put(put: &pb::PutRequest) -> usize {
     3 * put.key.len() + put.value.len()
 }
@@ -158,7 +160,7 @@ fn check_written(batch: &[pb::PutRequest], response: &pb::TxnResponse) -> Result
             others.extend((is_written != Some(true)).then_some((is_written.is_none(), &put.key)));
         }
     }
-    // Report a conflicting key in preference to a key that is missing only because the batch failed.
+    // Prefer to report a key that has a different value. A missing key may be missing only because the whole batch failed.
     let Some((_, key)) = others.iter().min() else { return Ok(()) };
     bail!(
         "{:?} or another key in its batch was written during the restore: stop all clients until the restore completes, or replace \

@@ -7,7 +7,7 @@ use quorate_client::{Error, Reason};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
-/// Concurrent requests: enough to keep the leader's disk busy.
+/// The number of concurrent requests. It is enough to keep the leader's disk busy.
 pub const CONCURRENT_REQUESTS: usize = 8;
 /// Total time for retries. A cluster that has no leader for longer requires manual intervention.
 const RETRY_FOR: Duration = Duration::from_secs(60);
@@ -31,7 +31,7 @@ pub async fn with_retries<T>(mut call: impl AsyncFnMut() -> Result<tonic::Respon
     }
 }
 
-/// Whether an error is transient. That includes a cluster that has not yet agreed on its version, and a learner.
+/// Whether an error is transient. Errors from a learner, and from a cluster that has not yet agreed on its version, count as transient.
 fn is_transient(refused: &Status) -> bool {
     let codes = [Code::Unavailable, Code::DeadlineExceeded, Code::Unknown, Code::Cancelled, Code::Aborted];
     codes.contains(&refused.code())

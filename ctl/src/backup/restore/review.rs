@@ -42,7 +42,8 @@ fn listing(label: &str, names: impl Iterator<Item = impl ToString>) -> Option<St
 
 impl RestoreCase<'_> {
     /// # Errors
-    /// Fails if the backup is from a cluster other than the target or the cluster that `--from-cluster` names.
+    /// Computes the effects of the restore. Fails if the backup is from a cluster that is neither the target nor the cluster that
+    /// `--from-cluster` names.
     pub fn review(&self) -> Result<RestoreReview> {
         let mut review = RestoreReview::default();
         self.review_origin(&mut review)?;
@@ -56,7 +57,7 @@ impl RestoreCase<'_> {
             && self.extension.origin.as_ref().is_some_and(|origin| origin.dataset_id == self.target.dataset_id)
     }
 
-    /// Whether the target was created to receive the backup. A cluster whose keys were all deleted is still in use.
+    /// Whether the target is a new, unused cluster. A cluster whose keys were all deleted does not count as new.
     fn is_target_new(&self) -> bool {
         let RestoreTarget { keys, revision, dataset_id, .. } = *self.target;
         keys == 0 && !self.has_same_dataset() && (revision == FIRST_REVISION || dataset_id == 0)
@@ -88,7 +89,8 @@ impl RestoreCase<'_> {
             return Ok(());
         }
         if self.is_own(origin) {
-            // The backup does not show whether it is from the target's predecessor or from an earlier copy of that predecessor.
+            // The target was restored from a predecessor cluster. The backup does not show whether it is from that predecessor or from
+            // an earlier copy of it, so warn the user.
             let relative = format!(
                 "the backup is of cluster {id:x}, which is a predecessor of the target or a copy of a predecessor"
             );
@@ -113,7 +115,7 @@ impl RestoreCase<'_> {
     fn review_users(&self, review: &mut RestoreReview) {
         let (auth, target) = (self.auth, self.target);
         review.takes_users = self.options.add_users || (!target.auth_in_use && target.keys == 0);
-        // Members list names in ascending order.
+        // Binary search works here, because members list users and roles in ascending order.
         let is_new_user = |name: &&Bytes| target.users.binary_search(name).is_err();
         let is_new_role = |name: &&Bytes| target.roles.binary_search(name).is_err();
         let text = |name: &Bytes| name.escape_ascii().to_string();
@@ -181,7 +183,7 @@ impl RestoreReview {
         self.changes.splice(..0, [line].into_iter().chain(registers));
     }
 
-    /// Adds the effects of the new incarnation on the target's clients, such as ended leases and watches.
+    /// Adds the effects of the restore on the target's clients, such as the leases and watches that end.
     pub fn add_endings(&mut self, target: &RestoreTarget) {
         if target.revision > FIRST_REVISION {
             self.changes.push(format!(

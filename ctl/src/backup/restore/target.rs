@@ -13,10 +13,12 @@ use tonic::Response;
 use super::count_keys;
 use super::retry::with_retries;
 
-/// The revision of an unwritten store, and the auth revision of a cluster that never had a user or a role.
+/// The revision of a store that has never been written to. It is also the auth revision of a cluster that has never had a user or a
+/// role.
 pub const FIRST_REVISION: i64 = 1;
 
-/// The result has no settings and no count of leased keys, because those members do not report them to clients.
+/// Describes a target whose members run release 0.3. The result has no settings and no count of leased keys, because such members do
+/// not report them to clients.
 pub async fn describe_older_target(channel: &Connection) -> Result<RestoreTarget> {
     let counted = count_keys(channel).await?;
     let header = counted.header.unwrap_or_default();

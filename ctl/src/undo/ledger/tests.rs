@@ -112,7 +112,7 @@ fn a_revision_range_can_be_undone_entirely_or_only_for_its_deletions() {
 }
 
 #[test]
-fn an_open_ended_undo_reverts_deletions_and_keeps_other_writes() {
+fn an_undo_without_an_end_revision_reverts_deletions_and_keeps_other_writes() {
     let script = "a=1 b=1 beat=1 c=1 released=1@7; beat=2; beat=1; b=2; job=2 new=2; -job; -released; -a -b -new; -c; c=2 later=2";
     assert_eq!(undone(script, &AFTER_FIRST_WRITE, false), "a=1 b=2 beat=1 c=2 later=2 new=2");
     assert_eq!(Store::of(script).ledger(&AFTER_FIRST_WRITE).newer_values, 2);
@@ -120,7 +120,7 @@ fn an_open_ended_undo_reverts_deletions_and_keeps_other_writes() {
 }
 
 #[test]
-fn an_open_ended_undo_reverts_the_first_write_if_it_changed_more_keys_than_were_deleted() {
+fn an_undo_without_an_end_revision_prefers_a_first_write_that_outnumbers_the_deleted_keys() {
     let script = "a=1 b=1 c=1 d=1; a=x b=x c=x wrong=x; b=2 new=2; -c; -d";
     assert_eq!(undone(script, &AFTER_FIRST_WRITE, false), "a=1 b=2 new=2");
     assert_eq!(undone(script, &AFTER_FIRST_WRITE, true), "a=1 b=1 c=1 d=1");
@@ -152,7 +152,7 @@ fn an_undo_never_writes_lock_keys_or_keys_attached_to_other_leases() {
 }
 
 #[test]
-fn conflicts_in_a_history_gap_are_detected_from_the_current_keys() {
+fn conflicts_are_detected_from_the_current_keys_if_the_change_history_has_a_gap() {
     let mut ledger = Store::of("a=1 b=1 c=1 d=1; -a -b c=x d=x").ledger(&revisions(3..=3));
     let now = Store::of("a=1 b=1 c=1 d=1; -a -b c=x d=x; b=2; -c; b=3");
     ledger.observe(&now.keys, 4);

@@ -1,4 +1,4 @@
-//! The archiver on an idle cluster, and with rotated and lost keys.
+//! Tests the archiver on an idle cluster, and with encryption keys that are rotated or lost.
 
 use std::fs;
 

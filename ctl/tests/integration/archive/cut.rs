@@ -31,7 +31,8 @@ fn balance(kv: &KeyValue) -> i64 {
     std::str::from_utf8(&kv.value).unwrap().parse().unwrap()
 }
 
-/// Money moves in one direction only, so that errors cannot cancel out.
+/// Moves one unit from an account in the first cluster to the same account in the second. Money moves in one direction only, so that
+/// errors cannot cancel out.
 async fn transfer(clients: &[Client; 2], account: usize) -> quorate_client::Result<()> {
     let mut transaction = Transaction::new();
     for (at, change) in [(0, -1), (1, 1)] {
@@ -116,7 +117,7 @@ async fn a_restored_multi_cluster_backup_is_transactionally_consistent() {
 }
 
 #[test]
-fn a_consistent_cut_stores_nothing_if_one_source_cluster_is_unusable() {
+fn a_multi_cluster_backup_stores_nothing_if_one_source_cluster_is_unusable() {
     let (current, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
     let held = Testbed::start(1, &["--max-cluster-version=0.1"]);
     assert_eq!(rig.run(&cut_of([&current, &current]))["reason"], "InvalidConfiguration");

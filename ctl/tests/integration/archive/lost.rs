@@ -15,7 +15,7 @@ const FREQUENT: &str = "--max-lag 1s --scan-every 1s --registers-every 1h";
 type Damage = fn(&Path);
 
 fn delete(path: &Path) {
-    // The archiver may have replaced an idle-time segment in the meantime.
+    // The file may already be gone, because the archiver replaces segments that only record idle time.
     assert!(fs::remove_file(path).is_ok() || !path.exists());
 }
 
@@ -50,7 +50,8 @@ async fn check_window_after(pattern: &str, damage: Damage, restarts: bool) {
         put(&client, key).await;
     }
     assert_eq!(archiver.catch_up()["gaps"], 0);
-    // The first segment that ends at a revision contains that revision's entry. Later segments only record idle time.
+    // If the pattern selects log segments, damage only the first match. That segment contains the revision's log entry, and later
+    // segments that end at the same revision only record idle time.
     let count = if pattern.contains("after") { 1 } else { usize::MAX };
     let apply = || rig.objects(pattern).iter().take(count).for_each(|path| damage(path));
     if restarts {

@@ -1,4 +1,4 @@
-//! `history` and `undo` for revisions that only the archive has.
+//! Tests `history` and `undo` on revisions that exist only in the log archive.
 
 use std::process::Command;
 
@@ -29,7 +29,7 @@ async fn contents(client: &Client) -> String {
 async fn compacted_deletions_can_be_found_and_undone_even_after_a_restore() {
     let (rig, mut cluster) = (ArchiveRig::new(), Testbed::start(1, &[]));
     let client = connect(&cluster).await;
-    // Revisions 2 and 3 precede the archive, so only its base has them.
+    // Revisions 2 and 3 are written before archiving starts, so they exist only in the archive's base snapshot.
     client
         .txn(Txn::new().put("a/1", "1").put("a/2", "2").put("a/3", "3").put("b/1", "1").put("c/1", "1"))
         .await

@@ -1,4 +1,4 @@
-//! Backups, cuts and the log archive in one repository.
+//! Tests a repository that holds ordinary backups, multi-cluster backups (cuts) and the log archive together.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use super::cut::cut_of;
 use super::{ArchiveRig, connect, put};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn partner_clusters_choose_the_same_cut_despite_interrupted_cuts_and_later_writes() {
+async fn all_clusters_select_the_same_complete_multi_cluster_backup_despite_interrupted_ones() {
     let (a, b, rig) = (Testbed::start(1, &[]), Testbed::start(1, &[]), ArchiveRig::new());
     let cut = |name: &str| rig.succeed(&format!("{} --no-verify --name {name}", cut_of([&a, &b])));
     let expect = |flags: &str, field: &str, value: &str| {
@@ -20,7 +20,7 @@ async fn partner_clusters_choose_the_same_cut_despite_interrupted_cuts_and_later
     let client = connect(&a).await;
     put(&client, "before").await;
 
-    // Deleting the second backup simulates a kill between the two uploads.
+    // Deleting cluster b's backup simulates a command that was killed between its two uploads.
     cut("first");
     rig.succeed("delete --prefix b --backup first");
     expect("--if-exists", "/reason", "BackupNotFound");
@@ -44,7 +44,7 @@ async fn partner_clusters_choose_the_same_cut_despite_interrupted_cuts_and_later
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_provides_newer_register_values_and_its_verification_checks_the_archive() {
+async fn restore_uses_newer_registers_from_a_backup_and_verification_checks_the_log_archive() {
     let (cluster, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
     let create = |flags: &str| rig.succeed(&format!("create --endpoints {} {flags}", cluster.endpoints().join(",")));
     let client = connect(&cluster).await;
@@ -63,7 +63,7 @@ async fn a_backup_provides_newer_register_values_and_its_verification_checks_the
     assert_eq!(rig.run("verify")["reason"], "Corrupt");
     let report = create("--name first --keep 1");
     assert!(report["window"].is_null() && report["warnings"][0].as_str().unwrap().contains("log archive"), "{report}");
-    // Retention has kept the backup that the command reported.
+    // `--keep 1` must not have removed the backup `first`, which the `create` command has just reported.
     rig.fetch("--backup first");
 }
 
@@ -103,7 +103,7 @@ async fn a_backup_taken_after_an_archive_gap_does_not_hide_later_writes() {
         assert!(report["keys"] == 2 && report["warnings"].to_string().contains("up to revision 4"), "{report}");
     };
     warns("--backup latest");
-    // Simulate an archiver that has not finished its first base.
+    // Simulate an archiver that has not finished uploading its first base snapshot.
     rig.objects(".base").iter().for_each(|base| fs::remove_file(base).unwrap());
     warns("");
 }

@@ -1,4 +1,4 @@
-//! Verification, selection and retention, in a directory where tests can change the objects.
+//! Tests backup verification, selection and retention. The repository is a local directory, so that tests can modify its objects.
 
 use std::fs::{self, File};
 use std::time::{Duration, SystemTime};
@@ -75,7 +75,8 @@ async fn verification_compares_the_backup_with_the_data_that_the_scratch_member_
     put(&cluster, "k", "new").await;
     shell.ok("create --no-verify");
 
-    // Run a copy of the program that finds this script instead of `quorate-node`.
+    // Runs the verification with `script` in place of `quorate-node`. The backup program is copied next to the script, so that it finds
+    // the script first.
     let verify_with = |script: &str| {
         fs::write(shell.path("script"), format!("#!/bin/sh\n{script}\n")).unwrap();
         let run = "install script quorate-node && cp \"$0\" . && ./quorate-backup verify --result-file result";
@@ -92,7 +93,7 @@ async fn verification_compares_the_backup_with_the_data_that_the_scratch_member_
 }
 
 #[tokio::test]
-async fn histories_in_one_repository_do_not_expire_each_others_backups() {
+async fn retention_of_one_backup_history_does_not_expire_the_backups_of_another() {
     let (original, unrelated) = (Testbed::start(1, &[]), Testbed::start(1, &[]));
     let shell = BackupShell::new().cluster(&original);
     shell.cluster(&unrelated).ok("create --name empty");

@@ -1,4 +1,4 @@
-//! The repository commands, with real members and a real S3 server.
+//! Tests the backup repository commands with real members and a real S3 server.
 
 #![cfg(test)]
 
@@ -29,7 +29,7 @@ struct BackupShell {
 }
 
 impl BackupShell {
-    /// Uses the directory `repository`.
+    /// Creates a shell whose backup repository is the subdirectory `repository`.
     fn new() -> BackupShell {
         let shell = BackupShell { dir: Arc::new(tempfile::tempdir().unwrap()), env: Vec::new() };
         ["repository", "scratch"].iter().for_each(|name| std::fs::create_dir(shell.path(name)).unwrap());
@@ -96,7 +96,7 @@ impl BackupShell {
         names
     }
 
-    /// The files below a directory whose path contains `part`.
+    /// Lists the files under `directory`, recursively, whose paths contain `part`.
     fn files(&self, directory: &str, part: &str) -> Vec<PathBuf> {
         let paths = std::fs::read_dir(self.path(directory)).unwrap().map(|entry| entry.unwrap().path());
         let files =

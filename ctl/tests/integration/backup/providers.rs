@@ -1,4 +1,4 @@
-//! The requests that each storage client sends, recorded by a server with fixed responses.
+//! Tests the requests that each object storage client sends. A mock server records the requests and returns fixed responses.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -16,7 +16,7 @@ fn serve(status: &'static str, body: &'static str) -> (String, Receiver<String>)
     serve_with(move |_| (status, body))
 }
 
-/// `respond` chooses the status and the body from the head of the request.
+/// Like `serve`, but `respond` chooses the status and the body from the request line and headers.
 fn serve_with(respond: impl Fn(&str) -> (&'static str, &'static str) + Send + 'static) -> (String, Receiver<String>) {
     let (listener, (sender, requests)) = (TcpListener::bind("127.0.0.1:0").unwrap(), channel());
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -45,7 +45,7 @@ fn a_web_page_is_not_mistaken_for_an_empty_bucket() {
     let upload = requests.try_iter().find(|request| request.starts_with("PUT /bucket/")).unwrap();
     assert!(["checksum", "chunked", "trailer", "if-none-match"].iter().all(|word| !upload.contains(word)), "{upload}");
 
-    // Amazon S3 responds in this way if the bucket has Object Lock.
+    // Reject uploads without a checksum, as Amazon S3 does for a bucket with Object Lock.
     let (url, requests) = serve_with(|head| {
         let is_refused = head.starts_with("PUT") && !head.contains("x-amz-checksum-sha256:");
         if is_refused { ("400 Bad Request", "<Code>InvalidRequest</Code>") } else { ("200 OK", "<Result/>") }
@@ -56,7 +56,7 @@ fn a_web_page_is_not_mistaken_for_an_empty_bucket() {
 }
 
 #[test]
-fn workload_identity_is_used_only_on_request() {
+fn workload_identity_is_used_only_if_its_flag_is_set() {
     let (storage, requests) = serve("403 Forbidden", "");
     let (agent, logins) = serve(
         "200 OK",

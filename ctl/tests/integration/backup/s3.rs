@@ -8,7 +8,7 @@ use quorate_testbed::{TempCa, Testbed};
 
 use super::{BackupShell, get, put};
 
-/// Writes enough for a backup of two parts, and returns the value of each key.
+/// Writes enough data for a backup of two parts. Every key gets the same value, which is returned.
 async fn fill(cluster: &Testbed) -> String {
     let value = "v".repeat(1 << 20);
     for key in 0..9 {

@@ -44,7 +44,7 @@ fn a_mistaken_write_is_found_previewed_and_undone() {
         ),
         ("quoratectl put a/1 later && quoratectl undo a/ --prefix --revision 3 --overwrite --yes", 0, "Wrote 2 keys"),
         ("quoratectl get a/ --prefix --print-value-only", 0, "later\n2\n3\n4\nnew\n"),
-        // Revisions 11 to 14. The lease is alive at the first undo, and has ended at the second.
+        // The following steps write revisions 11 to 14. The lease still exists during the first undo, and is revoked before the second.
         ("quoratectl lease grant 10m > id && quoratectl put l/a v --lease $(<id)", 0, "OK\n"),
         ("quoratectl put l/$(<id) '' --lease $(<id) && quoratectl del l/ --prefix", 0, "OK\n2\n"),
         ("quoratectl undo l/ --prefix --revision 13 --yes", 0, "belong to a lock or an election: 1 key"),
@@ -52,7 +52,7 @@ fn a_mistaken_write_is_found_previewed_and_undone() {
         ("quoratectl lease revoke $(<id) && quoratectl history l/a --limit 1", 0, "deleted (lease revoked)"),
         ("quoratectl undo l/a --revision 15 --yes", 0, "their lease has ended"),
         ("quoratectl undo l/a --revision 15 --yes --without-lease && quoratectl get l/a", 0, "atomic.\nl/a\nv"),
-        // Revision 17 is compacted after its changes were saved.
+        // Save the changes of revision 17 to a file, and then compact that revision.
         (
             "quoratectl del a/ --prefix && quoratectl undo a/ --prefix --revision 17 --dry-run --changes-file f",
             0,
@@ -114,7 +114,7 @@ async fn history_shows_users_and_both_history_and_undo_enforce_permissions() {
     auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
     let steps = [
         ("quoratectl --user root:p txn put a/1=v put b/1=secret", 0, "SUCCESS\n"),
-        // With a rollback policy, the entry that executes the write does not name its user.
+        // Under a rollback policy, the log entry that executes the write does not contain the user's name.
         ("quoratectl --user writer:p del a/ --prefix --ack ALL --on-timeout rollback", 0, "1\n"),
         (
             "quoratectl --user reader:p history a/ --prefix | awk '/^[0-9]/ {print $1, $3, $6}'",
@@ -134,7 +134,7 @@ async fn history_shows_users_and_both_history_and_undo_enforce_permissions() {
 async fn an_undo_that_is_killed_repeatedly_completes_and_keeps_later_writes() {
     let cluster = Testbed::start(1, &[]);
     let client = connect(&cluster).await;
-    // The deleted values exceed one page of the History service.
+    // The deleted values are too large to fit in one response page of the History service.
     let mut expected: BTreeMap<_, _> =
         (100..220).map(|number| (format!("a/{number}"), format!("{number:10000}"))).collect();
     client.txn(expected.iter().fold(Txn::new(), |txn, (key, value)| txn.put(key, value))).await.unwrap();

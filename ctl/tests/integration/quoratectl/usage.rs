@@ -66,7 +66,7 @@ async fn du_and_top_cover_all_members_obey_permissions_and_need_no_quorum() {
     client.put(b"a/\x1b[2J\n\xff", "v").await.unwrap();
     put_through_gateway(&cluster);
 
-    // A member counts a request after it has sent the response.
+    // Poll, because a member counts a request only after it has sent the response.
     wait_for("all requests in top", || {
         let top = json(&cluster, "top --window 5m");
         let watched_bytes = row(&top, "keys", "churn/")["bytes"].as_u64() >= Some(30_000);
@@ -98,7 +98,7 @@ async fn du_and_top_cover_all_members_obey_permissions_and_need_no_quorum() {
         ("quoratectl top", 1, "user name is empty"),
         ("quoratectl top --window 6m", 2, "from 1s to 5m"),
     ];
-    // With one endpoint, no step depends on how fast the other members respond.
+    // Use a single endpoint, so that no step depends on how fast the other members respond.
     for (script, status, output) in steps {
         let script = format!("export ETCDCTL_ENDPOINTS={}; {script}", cluster.members[0].client_url);
         check(&cluster, &[(&script, status, output)]);

@@ -100,7 +100,7 @@ impl Sites {
         self.send(target, vec![command], &Reaction::Ignore);
     }
 
-    /// Lets a cluster expire leases and record their remaining time, and sometimes renews a lease there.
+    /// Lets a cluster expire leases and record the remaining TTLs of its leases. Occasionally also renews a lease in that cluster.
     fn keep_leases(&mut self, site: usize) {
         let (now_us, id, renews) = (self.now_us(), self.rng.between(2, 9).cast_signed(), self.rng.chance(150));
         let Some(lessor) = self.clusters[site].lessor(now_us) else { return };
@@ -123,7 +123,7 @@ impl Sites {
         Ok(())
     }
 
-    /// Takes the next step of a switchover that involves this cluster, or of its cancellation.
+    /// Takes the next step of a switchover that involves this cluster, or the next step in cancelling that switchover.
     fn administer(&mut self, site: usize) -> Result<(), SimViolation> {
         let (other, nonce) = (self.any_site(), self.rng.next_u64());
         let (cluster_id, successor) = (self.clusters[site].id, self.clusters[other].site().replica_id);

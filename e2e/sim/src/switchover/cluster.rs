@@ -23,7 +23,7 @@ pub(super) struct SiteCluster {
     pub id: u64,
     pub machine: Machine,
     pub term: u64,
-    /// Every entry, by index. Followers can read only those after `truncated`.
+    /// Every log entry, keyed by index. Followers can read only the entries after the index `truncated`.
     pub log: BTreeMap<u64, LoggedEntry>,
     pub truncated: u64,
     checkpoint: Vec<Bytes>,
@@ -72,7 +72,7 @@ impl SiteCluster {
         self.checkpoint = self.machine.view().snapshot_chunks(b"").collect();
     }
 
-    /// Loses everything in memory, recovers from the checkpoint and the log, and elects a new leader.
+    /// Simulates a crash. The cluster loses its in-memory state, recovers from the checkpoint and the log, and elects a new leader.
     pub fn crash(&mut self) -> Result<(), SimViolation> {
         let restored = Machine::restore(self.checkpoint.clone());
         let mut machine = restored.map_err(|why| SimViolation(format!("I3 cannot load a checkpoint: {why}")))?.machine;

@@ -1,8 +1,8 @@
-//! Runs a client's call through a member. The call first passes the admission check. It is then executed either as a validated read or
-//! as a write that records its caller.
+//! Runs a client's call through a member. The call first passes the admission check, which authenticates the caller. A read is then
+//! executed and validated, and a write is proposed together with its caller's identity.
 //!
-//! This is the simulator's counterpart of `node/src/api`. Every decision is made by [`quorate_state::request`] and
-//! [`ReadLevel::start`]; this module only fetches the states that they ask for and executes their effects.
+//! This is the simulator's counterpart of `node/src/api`. [`quorate_state::request`] and [`ReadLevel::start`] make every decision. This
+//! module only fetches the state that they request and carries out their decisions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,7 +56,7 @@ enum CallStage {
         read: Box<ReadValidation>,
         poll_at: u64,
     },
-    /// Waits for a linearizable read, to confirm that a write must be denied.
+    /// The call waits for a linearizable read, which confirms that the write must be denied.
     Confirmation,
     Outcome(Command),
 }
@@ -207,7 +207,7 @@ impl Federation {
         if level.is_some() {
             self.clients.slowest_read_us = self.clients.slowest_read_us.max(self.now - call.began);
         }
-        // A read of the local state may still use a permission that was revoked.
+        // Do not check a permitted read that may be stale. A read of the local state may still use a permission that has been revoked.
         let may_be_stale = level.is_some_and(|level| !matches!(level, ReadLevel::Latest(_)));
         let Some(is_permitted) = is_permitted.filter(|is_permitted| !(*is_permitted && may_be_stale)) else { return };
         if is_permitted {
@@ -231,7 +231,7 @@ impl Federation {
         Ok(CallProgress::Waiting)
     }
 
-    /// Runs the admission check against the member's current state, which has the given freshness.
+    /// Runs the admission check against the member's current state. `freshness` states how up to date that state is known to be.
     fn admit(&mut self, number: u64, call: &mut ClientCall, freshness: Freshness) -> CallResult {
         let Some(state) = self.local_overview(call.process) else { return Ok(CallProgress::Ended) };
         let rule = if matches!(call.request, ClientRequest::RootOnly) { AccessRule::Root } else { AccessRule::User };

@@ -1,4 +1,4 @@
-//! Combines cross-cluster transactions at random with fencing tokens and with ordinary writes to the same keys.
+//! Randomly combines cross-cluster transactions with fencing tokens, and with ordinary writes to the same keys.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,8 @@ use crate::oracle::{SimViolation, hold};
 
 #[derive(Debug, Default)]
 pub(super) struct FencedTransfers {
-    /// The fencing tokens of the transfers that use one. A transfer's request hash is the 1-based index of its token in this list.
+    /// The fencing tokens of all fenced transfers. A fenced transfer stores the 1-based index of its token in this list as its request
+    /// hash.
     fences: Vec<Fence>,
     /// Transfers whose lock was lost before their votes were counted.
     lost_lock: BTreeSet<TransactionId>,
@@ -51,7 +52,7 @@ impl Federation {
         TransactionCommand::BeginFenced { begin, fence, incarnation: view.catalog().incarnation() }
     }
 
-    /// An ordinary `Txn` that moves money between two accounts of one cluster.
+    /// May return an ordinary `Txn` that moves money between two accounts of one cluster.
     pub(super) fn maybe_local_transfer(&mut self, view: &View) -> Option<Command> {
         if !self.rng.chance(300) {
             return None;
@@ -76,7 +77,8 @@ impl Federation {
                     continue;
                 }
                 let id = TransactionId { coordinator: history(at), number };
-                // If the transaction commits, it must be ordered before every call of the next lock holder.
+                // The transaction's client has lost the lock, so record the transaction as complete now. If it commits, it must be
+                // ordered before every call of the next lock holder.
                 self.history.complete(HistoryCall::Transaction(id));
                 if record.is_voting() && self.fenced.lost_lock.insert(id) {
                     self.count("transactions that lost their lock");

@@ -1,7 +1,8 @@
 //! Checks that transactions, ordinary writes and reads in all clusters are strictly serializable.
 //!
-//! The committed logs give the order of each key's versions. A read follows the version that it saw and precedes the next one,
-//! and a call follows every call that returned before it began. The history is strictly serializable if this graph has no cycle.
+//! The check builds a precedence graph of the calls. The committed logs give the order of each key's versions. A read follows the write
+//! whose version it saw, and precedes the next write of that key. Every call also follows all calls that returned before it began. The
+//! history is strictly serializable if the graph has no cycle.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,7 @@ pub(super) enum HistoryCall {
     Instant(u64),
 }
 
-/// The keys that a call read, and the log index at which it read them.
+/// The keys that a call read, and the log index of the state from which it read them.
 #[derive(Debug)]
 struct ObservedKeys {
     call: HistoryCall,
@@ -45,7 +46,7 @@ pub(super) struct FederationHistory {
     versions: BTreeMap<(usize, Bytes), Vec<(Index, HistoryCall)>>,
 }
 
-/// Applies a committed log to a new machine, and visits each command with its result.
+/// Applies a committed log to a new state machine, and calls `visit` with each command and its result.
 pub(super) fn replay(
     log: &[Entry],
     mut visit: impl FnMut(&Proposal, &Applied) -> Result<(), SimViolation>,
@@ -59,7 +60,8 @@ pub(super) fn replay(
     Ok(())
 }
 
-/// The keys that the compares and the chosen branch read. The simulated clients do not nest transactions.
+/// Returns the key ranges that a transaction reads in its compares and in the executed branch. Nested transactions are ignored, because
+/// the simulated clients do not use them.
 pub(super) fn ranges_read(txn: &Txn, succeeded: bool) -> Vec<KeyRange> {
     let branch = if succeeded { &txn.success } else { &txn.failure };
     let ranges = branch.iter().filter_map(|op| if let TxnOp::Range(range) = op { Some(&range.range) } else { None });
@@ -136,7 +138,8 @@ impl FederationHistory {
         Err(SimViolation(format!("I20 the history is not strictly serializable; these calls form a cycle: {cycle:?}")))
     }
 
-    /// Adds the real-time ordering edges. Routing them through a chain of timestamps keeps the number of edges linear.
+    /// Adds the edges that order calls in real time. The edges pass through a chain of timestamp nodes, which keeps their number linear
+    /// in the number of calls.
     fn add_real_time(&self, graph: &mut PrecedenceGraph) {
         let mut instants: Vec<u64> = self.returned.values().copied().collect();
         instants.sort_unstable();
@@ -166,7 +169,7 @@ impl PrecedenceGraph {
         }
     }
 
-    /// A depth-first search that consumes the edges.
+    /// Searches the graph depth-first for a cycle. Edges are removed as they are visited.
     fn find_cycle(mut self) -> Option<Vec<HistoryCall>> {
         let mut depths = BTreeMap::new();
         while let Some(root) = self.successors.keys().next().copied() {
@@ -192,8 +195,9 @@ impl PrecedenceGraph {
 mod tests {
     use super::*;
 
-    /// Checks a history with two writes. A transaction writes `a` at index 3. After that transaction is reported as committed, a put of
-    /// `c` begins and is applied at index 2. A client reads at `index`.
+    /// Builds and checks a history with two writes and one read. First, a transaction is reported as committed, although its write of
+    /// `a` is applied only at index 3. Then a put of `c` begins and is applied at index 2. A concurrent client reads all keys at
+    /// `index`.
     fn read_at(index: Index) -> Result<(), SimViolation> {
         let (transaction, put, read) =
             (HistoryCall::Transaction(TransactionId::default()), HistoryCall::Client(1), HistoryCall::Client(2));

@@ -23,7 +23,7 @@ impl<'a> Drill<'a> {
     async fn start(cluster: &'a Cluster, name: &'static str) -> Result<Drill<'a>> {
         let mut manifest = beside(name, 3, json!({}));
         manifest["spec"]["storage"]["onClusterDelete"] = json!("Retain");
-        // With the policy ALL, every volume holds every acknowledged write.
+        // With `synchronous: ALL`, every volume holds every acknowledged write.
         manifest["spec"]["replication"] = json!({"synchronous": "ALL"});
         cluster.apply(&manifest).await?;
         up(cluster, name).await?;
@@ -106,7 +106,7 @@ impl<'a> Drill<'a> {
         Ok(format!("serving after {serving} s, Ready after {} s", since.elapsed().as_secs()))
     }
 
-    /// Checks that every acknowledged write exists with its revision.
+    /// Stops the writer, checks that every acknowledged write exists at its original revision, and deletes the cluster.
     async fn finish(&self, remark: String) -> Result<String> {
         let writes = self.cluster.stop_writer(&self.writer).await?.check()?;
         self.clean_up().await?;
@@ -155,8 +155,8 @@ pub async fn quorum_lost(cluster: &Cluster, name: &'static str, megabytes: u32) 
     drill.finish(remark).await
 }
 
-/// The operator is killed in every phase of a recovery. Afterward, a member of the old cluster returns, and the stored cluster identity
-/// is removed.
+/// Kills the operator in every phase of a recovery. Then removes the cluster's identity annotation and recreates the StatefulSets of
+/// the old members. The operator must remove the old members and keep the new ones.
 pub async fn operator_killed(cluster: &Cluster) -> Result<String> {
     let drill = Drill::start(cluster, "interrupted").await?;
     let old_members = drill.objects("statefulsets").await?;
@@ -179,7 +179,7 @@ pub async fn operator_killed(cluster: &Cluster) -> Result<String> {
     let members = drill.uids("statefulsets,pods").await?;
     cluster.mine(&["annotate", "consistentcluster", drill.name, "quorate.dev/identity-"]).await?;
     restore_objects(cluster, &old_members).await?;
-    poll::until("all members except the new members to be removed", LIMIT, POLL, async || {
+    poll::until("the old members to be removed and the new members to remain", LIMIT, POLL, async || {
         ensure!(drill.uids("statefulsets,pods").await? == members, "the members differ");
         Ok(())
     })
@@ -235,7 +235,7 @@ async fn restore_objects(cluster: &Cluster, saved: &[Value]) -> Result<()> {
     cluster.kubectl(&["-n", &cluster.args.namespace, "create", "-f", "-"], Some(&list)).await.map(drop)
 }
 
-/// Every object of the cluster is deleted and created again with a new UID. The claims bind to the retained PersistentVolumes.
+/// Deletes every object of the cluster and creates it again with a new UID. The new PVCs bind to the retained PersistentVolumes.
 pub async fn namespace_restored(cluster: &Cluster) -> Result<String> {
     let drill = Drill::start(cluster, "restored").await?;
     let kinds = "pvc,secrets,services,networkpolicies,pdb,statefulsets";

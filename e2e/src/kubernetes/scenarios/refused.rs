@@ -14,8 +14,8 @@ use crate::poll;
 /// How long to wait when checking that the operator takes no action.
 const QUIET_PERIOD: Duration = Duration::from_secs(12);
 
-/// A mistyped priority class causes no downtime: the only member keeps running, the status shows the API server's error, and reverting the
-/// edit clears it.
+/// A mistyped priority class must cause no downtime. The only member keeps running, and the status shows the API server's error until
+/// the edit is reverted.
 pub async fn template(cluster: &Cluster) -> Result<String> {
     let name = "typo";
     cluster.apply(&beside(name, 1, json!({"size": "64Mi"}))).await?;
@@ -40,7 +40,8 @@ pub async fn template(cluster: &Cluster) -> Result<String> {
     Ok(reported.split(", ").find(|c| c.contains("hihg")).unwrap_or_default().to_owned())
 }
 
-/// A quota prevents a deleted pod from being recreated. The status gives the reason, and the pod returns once the quota is lifted.
+/// A ResourceQuota prevents a deleted pod from being recreated. The status must give the reason, and the pod must be recreated once the
+/// quota is lifted.
 pub async fn pod(cluster: &Cluster) -> Result<String> {
     let quota = "quorate-e2e-no-pods";
     let victim = text(&follower(cluster).await?, "/metadata/name");
@@ -94,8 +95,8 @@ pub async fn service(cluster: &Cluster) -> Result<String> {
     Ok(format!("{count} Services allowed"))
 }
 
-/// All PVCs are deleted while in use, as a pruning tool would do. The members are replaced one at a time, and count toward the disruption
-/// budget while they serve.
+/// Deletes all PVCs while they are in use, as a pruning tool would. The members must be replaced one at a time. Each member must count
+/// toward the PodDisruptionBudget for as long as it serves.
 pub async fn all_claims(cluster: &Cluster) -> Result<String> {
     let uids = async || -> Result<Vec<String>> {
         Ok(claims(cluster, NAME).await?.iter().map(|claim| text(claim, "/metadata/uid")).collect())

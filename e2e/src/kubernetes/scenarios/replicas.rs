@@ -1,4 +1,4 @@
-//! Replica clusters: switchover between two sites, and failover.
+//! Scenarios for switchover and failover between a primary cluster and its replica cluster.
 
 use anyhow::{Result, ensure};
 use serde_json::{Map, Value, json};
@@ -10,11 +10,11 @@ use crate::switchover_load::PREFIX;
 
 const STORE: &str = "store";
 const LOAD: &str = "switchover-load";
-/// Name of the Secret that holds a copy of the other site's credentials, for the follower.
+/// Name of the Secret from which the replica cluster reads a copy of the other cluster's credentials.
 const OTHER_SITE: &str = "other-site";
 const SWITCHOVERS: usize = 10;
 
-/// Creates a separate namespace for a site.
+/// Creates a separate namespace for a site, which holds a primary or a replica cluster.
 async fn site(suite: &Cluster, name: &str) -> Result<Cluster> {
     let mut site = Cluster { args: suite.args.clone(), api: suite.api.clone() };
     site.args.namespace = format!("{}-{name}", suite.args.namespace);
@@ -33,7 +33,7 @@ async fn finish(sites: &[Cluster], outcome: Result<String>) -> Result<String> {
     outcome.and_then(|remark| deleted.map(|_| remark))
 }
 
-/// Waits for a status of the current spec that satisfies `wanted`.
+/// Waits until the status reflects the current generation of the spec and satisfies `wanted`.
 async fn await_status(site: &Cluster, name: &str, what: &str, wanted: impl Fn(&Value) -> bool) -> Result<Value> {
     poll::until(&format!("{name} in {} {what}", site.args.namespace), LIMIT, POLL, async || {
         let mut found = object(site, name).await?;
@@ -74,7 +74,7 @@ fn replica_spec(role: &str, other: &Cluster) -> Value {
     json!({"role": role, "source": {"quorate": {"endpoints": endpoints, "tlsSecretRef": {"name": OTHER_SITE}}}})
 }
 
-/// Sets up two sites as the manual describes, and starts the load in the first.
+/// Sets up a primary cluster and its replica as the manual describes, and starts the client workload at the first site.
 async fn start_sites(sites: &[Cluster; 2]) -> Result<()> {
     let mut manifest = beside(STORE, 3, json!({"size": "256Mi"}));
     manifest["spec"]["authentication"] = json!({"enabled": true});

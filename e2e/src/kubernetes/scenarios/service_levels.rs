@@ -1,5 +1,5 @@
-//! Quantitative targets: rolling restarts without client errors, and fast replacement of a large member. The load comes from etcd's
-//! benchmark tool, so it exercises the failover behavior of etcd's client library.
+//! Checks two service levels: rolling restarts cause no client errors, and a large member is replaced quickly. The load comes from
+//! etcd's benchmark tool, so it exercises the failover behavior of etcd's client library.
 
 use std::time::{Duration, Instant};
 
@@ -103,7 +103,7 @@ pub async fn large_volume_lost(cluster: &Cluster) -> Result<String> {
     let name = "large";
     cluster.apply(&open(name, 3, json!({"size": "8Gi"}))).await?;
     up(cluster, name).await?;
-    // Write about 10,000 values of 100 kB, in parts that each finish within the timeout.
+    // Write about 10,000 values of 100 kB. Split them into batches, so that each run of the benchmark tool finishes within the timeout.
     const PARTS: u64 = 4;
     for part in 0..PARTS {
         let seed = format!("--key-size={}", 16 + part);

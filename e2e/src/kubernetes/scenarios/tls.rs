@@ -1,4 +1,4 @@
-//! Certificates on Kubernetes: issuance, external issuers, expiry, CA rotation, and secrecy of private keys.
+//! Tests certificates on Kubernetes: issuance, external issuers, expiry, CA rotation, and the secrecy of private keys.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -14,8 +14,8 @@ use crate::poll;
 
 /// The kubelet takes up to 90 seconds to update a mounted Secret, and a CA rotation needs three updates.
 const EXCHANGE_LIMIT: Duration = Duration::from_secs(600);
-/// The certificate lifetime. Each step of a CA rotation lasts a tenth of it, and a step must be longer than the kubelet's delay in
-/// updating Secrets.
+/// The certificate lifetime. Each phase of a CA rotation lasts a tenth of this lifetime, and must be longer than the kubelet's delay in
+/// updating mounted Secrets.
 const LIFETIME_SECONDS: u32 = 1_000;
 
 /// How long to wait when checking that the operator takes no action.
@@ -110,7 +110,8 @@ pub async fn older(cluster: &Cluster) -> Result<String> {
     let mut wanted = beside(name, 1, json!({"size": "64Mi"}));
     wanted["spec"]["tls"] = tls_spec("Disabled")["tls"].clone();
     wanted["spec"]["network"] = json!({"policy": "Disabled"});
-    // Explicitly set the values that only the current defaults would supply.
+    // Set these values explicitly. Only the current defaults supply them, so removing the defaults annotation would otherwise change
+    // them.
     wanted["spec"]["resources"] = json!({"requests": {"cpu": "10m", "memory": "64Mi"}});
     wanted["spec"]["options"] = json!({"autoCompactionRetention": "1h"});
     cluster.apply(&wanted).await?;
@@ -206,7 +207,7 @@ pub async fn rotation(cluster: &Cluster) -> Result<String> {
     Ok(format!("{writes}, 0 connections refused, rotated in {took} s"))
 }
 
-/// Certificates expire regardless of the cluster's state, so they are renewed while it is paused or its spec is invalid.
+/// Certificates must be renewed even while the cluster is paused or its spec is invalid, because they expire in any state.
 pub async fn renewed_while_held(cluster: &Cluster) -> Result<String> {
     const SECONDS: u64 = 150;
     let (name, operator) = ("held", cluster.args.operator_namespace.clone());
@@ -293,7 +294,8 @@ fn by_cert_manager(name: &str, replicas: u64) -> Value {
     wanted
 }
 
-/// Without cert-manager's CRD, the condition names the remedy. With it, the members use the issued certificates.
+/// If cert-manager's CRD is missing, the `TLSReady` condition must advise installing cert-manager. Once the CRD exists, the members
+/// must use the issued certificates.
 pub async fn cert_manager(cluster: &Cluster) -> Result<String> {
     let name = "certified";
     cluster.apply(&by_cert_manager(name, 1)).await?;
@@ -310,7 +312,8 @@ pub async fn cert_manager(cluster: &Cluster) -> Result<String> {
     Ok(format!("{reported}; {left} Certificates remain for the garbage collector"))
 }
 
-/// A member with expired certificates is reported while the others serve, and recovers automatically with new ones.
+/// The status must report a member whose certificates have expired, while the other members keep serving. The member must recover
+/// automatically once it has new certificates.
 pub async fn expired(cluster: &Cluster) -> Result<String> {
     let (name, writer) = ("lapsed", "writer-lapsed");
     cluster.kubectl(&["apply", "-f", "-"], Some(&issuer::DEFINITION.to_string())).await?;
@@ -344,7 +347,7 @@ pub async fn expired(cluster: &Cluster) -> Result<String> {
     for certificate in own().await? {
         fill(cluster, &ca, &certificate, Lifetime::Long).await?;
     }
-    poll::until("the member to be back", LIMIT, POLL, async || {
+    poll::until("the member to be ready again", LIMIT, POLL, async || {
         let status = object(cluster, name).await?["status"].clone();
         let well = condition(&status, "TLSReady") == "True" && condition(&status, "Ready") == "True";
         ensure!(well && status["readyReplicas"] == 3, "{}", conditions(&status));
@@ -358,7 +361,7 @@ pub async fn expired(cluster: &Cluster) -> Result<String> {
     Ok(format!("{victim} recovered {back} s after it got new certificates; {reported}"))
 }
 
-/// A marker line that may appear only in a key file.
+/// A marker line for detecting leaked private keys. It must appear nowhere except in a key file.
 const CANARY: &str = "Q0FOQVJZLW5vYm9keS1tYXktcmVhZC10aGlzLWxpbmUtYW55d2hlcmU=";
 
 /// Returns the lines of all private keys in these Secrets, except lines so short that they could match other text by accident.

@@ -1,4 +1,4 @@
-//! ConsistentUsers and `spec.authentication`.
+//! Scenarios that test ConsistentUser resources and `spec.authentication`.
 
 pub mod accounting;
 
@@ -88,7 +88,7 @@ impl UserFixture<'_> {
         self.cluster.client_pod(user, &command, Some(&format!("{user}-credentials"))).await
     }
 
-    /// Waits for a report of the application that satisfies `wanted`.
+    /// Waits until the last line of the application's log, a JSON report, satisfies `wanted`.
     async fn report(&self, pod: &str, wanted: impl Fn(&Value) -> bool) -> Result<Value> {
         poll::until(&format!("the application {pod}"), LIMIT, POLL, async || {
             let report = self.cluster.api.get(&self.path("pods", &format!("{pod}/log?tailLines=1"))).await?;
@@ -177,7 +177,8 @@ impl UserFixture<'_> {
             .to_string()
     }
 
-    /// Deletes the cluster first: users must be deletable without it.
+    /// Deletes the pods, the cluster and the users. The cluster is deleted before the users, to check that users can be deleted without
+    /// their cluster.
     async fn remove(&self, pods: &[&str]) -> Result<()> {
         for pod in pods {
             self.cluster.mine(&["delete", "pod", pod, "--now", "--wait=false"]).await?;
@@ -187,7 +188,8 @@ impl UserFixture<'_> {
     }
 }
 
-/// Authentication is enabled on a cluster in use; credentials are rotated and revoked; an older backup is restored; a quota is set.
+/// Enables authentication on a cluster that is in use. Then rotates and revokes credentials, restores an older backup, and sets a
+/// quota.
 pub async fn lifecycle(cluster: &Cluster) -> Result<String> {
     let fixture = UserFixture { cluster, name: "guarded" };
     let example = std::fs::read_to_string(cluster.args.manifest.with_file_name("users.yaml"))?;

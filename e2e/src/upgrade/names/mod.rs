@@ -1,4 +1,5 @@
-//! The public names of a release, one per line. Every later build must still have all of them.
+//! Records and checks the list of a release's public names, such as flags, metrics and API fields. Every later build must still have
+//! all of these names.
 
 mod clients;
 mod proto;
@@ -17,7 +18,7 @@ type PublicNames = BTreeSet<String>;
 
 #[derive(Args, Debug)]
 pub struct PublicNamesArgs {
-    /// A recorded list; repeat the flag to check several
+    /// A file with the recorded public names of a release; repeat the flag to check several files
     #[arg(long, required = true)]
     list: Vec<PathBuf>,
     /// Source tree of the programs
@@ -29,7 +30,7 @@ pub struct PublicNamesArgs {
     /// Empty directory for data and logs
     #[arg(long)]
     work: PathBuf,
-    /// Write the list instead of checking it; the programs are those of this release
+    /// Write the list instead of checking it; RELEASE is the release that the programs belong to
     #[arg(long, value_name = "RELEASE")]
     record: Option<EarlierRelease>,
 }

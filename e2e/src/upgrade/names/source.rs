@@ -52,7 +52,7 @@ pub fn names(root: &Path) -> Result<PublicNames> {
     Ok(names)
 }
 
-/// Every string in the member's API code that could be a route, under each known prefix.
+/// Returns possible HTTP routes. Each path-like string literal in the member's API code is combined with each known route prefix.
 pub fn route_candidates(root: &Path) -> Result<PublicNames> {
     let prefixes = ["/", "/v3/", "/v3beta/", "/v3alpha/", "/livez/", "/readyz/"];
     let paths = literals(&root.join("node/src/api"))?.into_iter().filter(|text| is_name(text, "/-_"));

@@ -51,7 +51,7 @@ pub(super) fn remove_chains(dirs: &[PathBuf]) {
         super::remove(dir);
     }
     for file in files {
-        // Closing the file frees the rest.
+        // Closing the file frees whatever space `shrink` has not freed.
         if let Err(error) = shrink(&file) {
             tracing::debug!("cannot free an old checkpoint gradually: {error}");
         }

@@ -1,4 +1,4 @@
-//! Reads checkpoint chains, either chunk by chunk or in parallel into a state machine.
+//! Reads checkpoint chains. A chain can be read chunk by chunk, or decoded in parallel to build a state machine.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,7 +15,7 @@ use quorate_state::{Machine, RestoreError, RestoredMachine, Restorer, RunEnd, Vi
 use super::{Chain, RunFile, RunKind, decode_meta, parse_name};
 use crate::versions::why_undecodable;
 
-/// Maximum number of decoder threads. Memory bandwidth limits the benefit of more.
+/// Maximum number of decoder threads. More threads give little benefit, because memory bandwidth becomes the limit.
 const DECODERS_MAX: usize = 8;
 /// The number of chunks that are read ahead of the decoders, which amounts to a few megabytes.
 const READ_AHEAD: usize = 16;
@@ -32,7 +32,8 @@ impl RunReader {
         #[cfg(test)]
         super::testing::read_point(path).with_context(|| format!("cannot read {}", path.display()))?;
         let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
-        // The shared lock delays the gradual removal of the file. Without the lock, a removal may make this read fail.
+        // Take a shared lock, which makes the gradual removal of this file wait for the reader. If the lock cannot be taken, a
+        // concurrent removal may make the read fail.
         let _ = file.try_lock_shared();
         Ok(RunReader { file, place: RunPosition::default() })
     }
@@ -132,7 +133,8 @@ pub(super) struct Claimed {
 }
 
 impl Claimed {
-    /// Returns `None` if the directory has no full run, since incremental runs are useless without it.
+    /// Lists the run files in `dir`. Returns `None` if there is no full run file, because incremental run files cannot be loaded
+    /// without it.
     pub(super) fn list(dir: &Path) -> io::Result<Option<Claimed>> {
         let (mut whole, mut runs) = (None, Vec::new());
         for entry in std::fs::read_dir(dir)? {
@@ -150,7 +152,7 @@ impl Claimed {
         Ok(Some(Claimed { dir: dir.to_owned(), runs }))
     }
 
-    /// The index at which the chain ends.
+    /// The log index at which the checkpoint chain ends.
     pub(super) fn end(&self) -> Option<u64> {
         self.runs.last().map(|(end, _)| end.index)
     }
@@ -166,7 +168,8 @@ impl Claimed {
         Ok((Chain::new(self.dir.clone(), meta, runs, restored.machine.size_bytes()), restored.machine))
     }
 
-    /// Returns the first unreadable run and its error. If every run is readable on its own, attributes `error` to the last run.
+    /// Returns the position of the first unreadable run file and its error. If every file is readable on its own, returns the position
+    /// of the last file together with `error`.
     fn find_bad(&self, error: anyhow::Error) -> (usize, anyhow::Error) {
         let bad = self.runs.iter().enumerate().find_map(|(at, run)| Some((at, check(run).err()?)));
         bad.unwrap_or((self.runs.len() - 1, error))
@@ -182,7 +185,8 @@ pub struct Unreadable {
     pub may_pass: bool,
 }
 
-/// Whether a chunk with a valid checksum holds a record that this build cannot decode. That is not corruption.
+/// Whether the error is caused by a record that this build cannot decode, in a chunk with a valid checksum. Such an error is not
+/// corruption.
 pub fn is_undecodable(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| matches!(cause.downcast_ref(), Some(RestoreError::Record(_))))
 }
@@ -193,7 +197,7 @@ fn is_of_disk(error: &anyhow::Error) -> bool {
     causes.any(|cause| cause.kind() != ErrorKind::UnexpectedEof)
 }
 
-/// Verifies every chunk of a run.
+/// Verifies every chunk of a run file.
 fn check((end, path): &Named) -> Result<()> {
     let mut reader = RunReader::open(path)?;
     while let Some(chunk) = reader.next_chunk()? {
@@ -229,7 +233,7 @@ pub(super) struct Newest {
     pub unreadable: Vec<Unreadable>,
 }
 
-/// Loads the newest readable state from these chains and reports the unreadable runs. Changes nothing on disk.
+/// Loads the newest readable state from these checkpoint chains, and reports the unreadable run files. Changes nothing on disk.
 pub(super) fn newest(mut chains: Vec<Claimed>, mut retries: ReadRetries) -> Result<Newest> {
     let mut unreadable = Vec::new();
     loop {
@@ -256,7 +260,7 @@ pub(super) fn newest(mut chains: Vec<Claimed>, mut retries: ReadRetries) -> Resu
             continue;
         }
         tracing::error!("{} cannot be read and was left unchanged: {error:#}", path.display());
-        // Drop the unreadable run and all later runs, which depend on it.
+        // Exclude the unreadable run file from the chain. Also exclude all later run files, because they depend on it.
         chain.runs.truncate(at);
         unreadable.push(Unreadable { path, error, may_pass });
     }
@@ -266,7 +270,8 @@ pub(super) fn newest(mut chains: Vec<Claimed>, mut retries: ReadRetries) -> Resu
 #[derive(Clone, Copy)]
 pub(super) struct ResidentState<'a> {
     pub view: &'a View,
-    /// Receives the size of the resident state, and returns whether memory is running out because of that state.
+    /// A callback that is given the size of the member's current state, and returns whether memory is running out because of that
+    /// state.
     pub is_memory_short: &'a (dyn Fn(u64) -> bool + Sync),
 }
 
@@ -285,7 +290,8 @@ pub(super) fn exactly(dir: &Path, runs: &[RunFile], resident: Option<ResidentSta
 
 type Named = (RunEnd, PathBuf);
 
-/// One thread reads chunks, several decode them, and the calling thread builds the machine.
+/// Loads a checkpoint chain in parallel. One thread reads chunks, several threads decode them, and the calling thread builds the state
+/// machine.
 fn load(
     whole: &Named,
     changes: &[Named],
@@ -310,17 +316,17 @@ fn load(
         let (restored, mut runs) = match (restored, runs) {
             (Ok(restored), Ok(runs)) => (restored, runs),
             (Err(error), Ok(_)) | (Ok(_), Err(error)) => return Err(error),
-            // Prefer the I/O error, since it caused the truncated input.
+            // Report the reader's I/O error. The restore failed only because that error truncated its input.
             (Err(_), Err(error)) if is_of_disk(&error) => return Err(error),
             (Err(refused), Err(error)) => return Err(refused.context(error)),
         };
-        // Move the full run, which was read last, to the front.
+        // The full run file was read last. Move it to the front of the list.
         runs.rotate_right(1);
         Ok((restored, runs))
     })
 }
 
-/// A chunk with its sequence number across all runs.
+/// A chunk with its sequence number, counted across all run files.
 type Numbered<T> = (u64, T);
 
 fn read(whole: &Named, changes: &[Named], chunks: &SyncSender<Numbered<Vec<u8>>>) -> Result<Vec<RunFile>> {

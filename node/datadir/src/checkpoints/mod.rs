@@ -1,10 +1,10 @@
 //! On-disk checkpoints of the state machine. They also serve as the snapshots sent to other members.
 //!
-//! A directory `<index>` holds one chain: a full run, `<index>-<checksum>.whole`, and the incremental runs that follow it,
-//! `<index>-<checksum>.changes` (see [`quorate_state::snapshot`]). A checkpoint normally adds an incremental run. If the
-//! chain has too many runs or too much obsolete data, it starts a new chain. Runs and directories get their final names
-//! only when they are durable, through one rename and a directory flush. `incoming` holds a partially received chain from another
-//! member.
+//! A checkpoint is stored as a chain of run files in a directory named `<index>`. The chain begins with one full run file,
+//! `<index>-<checksum>.whole`, which holds the whole state. Incremental run files, `<index>-<checksum>.changes`, hold the later changes
+//! (see [`quorate_state::snapshot`]). A new checkpoint normally adds one incremental run file. If the chain has too many files or too
+//! much obsolete data, the checkpoint starts a new chain instead. Files and directories get their final names only when they are
+//! durable, through one rename and a directory flush. The directory `incoming` holds a partially received chain from another member.
 //!
 //! The checkpoint thread writes from an immutable view of the state, so it does not block reads or the application of log entries.
 
@@ -41,12 +41,12 @@ use load::{Claimed, Newest, ReadRetries};
 pub use load::{NoMemoryToLoad, RunReader, Unreadable, is_undecodable};
 pub use pace::CheckpointPace;
 
-/// Maximum number of runs in a chain. Each is a file that is opened at startup and when a snapshot is sent.
+/// Maximum number of run files in a checkpoint chain. Each file is opened at startup and whenever a snapshot is sent.
 pub const RUNS_MAX: usize = 64;
 /// A checkpoint chain may always hold this much obsolete data, however small the state is.
 const OBSOLETE_BYTES_MIN: u64 = 64 << 20;
-/// Above `OBSOLETE_BYTES_MIN`, obsolete data may total a quarter of the state's size. Startup then reads at most 25% more data, and
-/// write amplification is about five.
+/// Limits the obsolete data in a checkpoint chain to a quarter of the state's size, or to `OBSOLETE_BYTES_MIN` if that is larger. At a
+/// quarter, startup reads at most 25% more data, and write amplification is about five.
 const STATE_PER_OBSOLETE: u64 = 4;
 const INCOMING: &str = "incoming";
 /// Extension of files and directories that are incomplete or being removed.
@@ -59,7 +59,8 @@ const TIME_ALLOWED: ReadRetries = ReadRetries { tries: 5, pause: Duration::from_
 pub struct Checkpoint {
     pub meta: SnapshotMeta,
     pub view: View,
-    /// Index of the previous checkpoint or snapshot. `None` if a restore has replaced the keys since then.
+    /// The log index of the previous checkpoint or snapshot, to which `changes` are relative. `None` if a restore has replaced the keys
+    /// since that checkpoint.
     pub since: Option<Index>,
     /// All changes after `since`.
     pub changes: Vec<KeyValue>,
@@ -106,7 +107,7 @@ fn name_of(kind: RunKind, end: RunEnd) -> String {
     format!("{:020}-{:08x}.{kind}", end.index, end.crc)
 }
 
-/// Parses a run's kind and end from its file name.
+/// Parses the name of a run file. Returns the file's kind (full or incremental), and its final log index and checksum.
 fn parse_name(path: &Path) -> Option<(RunKind, RunEnd)> {
     let kind = match path.extension()?.to_str()? {
         "whole" => RunKind::Whole,
@@ -117,7 +118,8 @@ fn parse_name(path: &Path) -> Option<(RunKind, RunEnd)> {
     Some((kind, RunEnd { index: index.parse().ok()?, crc: u32::from_str_radix(crc, 16).ok()? }))
 }
 
-/// The log index of the newest checkpoint in `root` according to its file names, whether or not it is readable. 0 if there is none.
+/// Returns the log index of the newest checkpoint in `root`, or 0 if there is no checkpoint. The index is taken from the file names, so
+/// the checkpoint need not be readable.
 pub(crate) fn newest_named_index(root: &Path) -> std::io::Result<u64> {
     let mut newest = 0;
     for dir in dirs(root, is_chain)? {
@@ -126,14 +128,14 @@ pub(crate) fn newest_named_index(root: &Path) -> std::io::Result<u64> {
     Ok(newest)
 }
 
-/// A checkpoint on disk: a full run and its incremental runs.
+/// A checkpoint on disk: one full run file, followed by any incremental run files.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Chain {
     pub dir: PathBuf,
     pub meta: SnapshotMeta,
     /// The run files of the checkpoint, with the full run first.
     pub runs: Vec<RunFile>,
-    /// An estimate of the data in all runs, including obsolete versions. It is comparable with the size of the state.
+    /// The estimated size of the data in all run files, including obsolete key versions. It can be compared with the size of the state.
     stored_bytes: u64,
 }
 
@@ -148,8 +150,8 @@ impl Chain {
         self.runs.last().expect("a chain has a full run").end
     }
 
-    /// Whether an incremental run of size `bytes` may be added to the chain. `state_bytes` is the size of the state after those
-    /// changes.
+    /// Whether an incremental run file of size `bytes` may be added to the chain. `state_bytes` is the size of the state after the
+    /// changes in that file.
     fn has_capacity(&self, bytes: u64, state_bytes: u64) -> bool {
         let obsolete_bytes = (self.stored_bytes + bytes).saturating_sub(state_bytes);
         self.runs.len() < RUNS_MAX && obsolete_bytes <= OBSOLETE_BYTES_MIN.max(state_bytes / STATE_PER_OBSOLETE)
@@ -162,12 +164,13 @@ pub struct Snapshots {
     root: PathBuf,
     chunk_bytes: usize,
     current: Mutex<Option<Chain>>,
-    /// A run or directory that was unreadable at startup is still on disk.
+    /// Whether a run file or directory that was unreadable at startup is still on disk.
     has_unreadable: AtomicBool,
     /// Held while the current chain is extended or replaced.
     swap: Mutex<()>,
     incoming: Mutex<incoming::Slot>,
-    /// Number of chunks received since startup. It shows progress during a long transfer, when no entries arrive.
+    /// Number of snapshot chunks received since startup. This counter shows progress during a long snapshot transfer, when no log
+    /// entries arrive.
     taken: AtomicU64,
     /// The member's current state. A received snapshot shares the memory of unchanged key versions with this state.
     live: OnceLock<StateReader>,
@@ -221,8 +224,8 @@ impl Snapshots {
         self.live.get_or_init(|| live);
     }
 
-    /// Removes unfinished files and older chains. Call it once the member has decided to use the loaded state. Unreadable data is
-    /// kept until a newer state is durable.
+    /// Removes unfinished files and older checkpoint chains. Call this once the member has decided to use the loaded state. If any
+    /// checkpoint data was unreadable, the other chains are kept until a newer state is durable.
     pub fn tidy(&self) {
         let mut unfinished = dirs(&self.root, is_unfinished).unwrap_or_default();
         if let Some(chain) = self.newest() {
@@ -288,7 +291,7 @@ impl Snapshots {
         let bytes: u64 =
             checkpoint.changes.iter().map(|change| (change.key().len() + change.value().len()) as u64).sum();
         let bytes = bytes + checkpoint.changes.len() as u64 * VERSION_OVERHEAD_BYTES;
-        // If a run was unreadable, start a new chain, which replaces all others.
+        // If a run file was unreadable at startup, start a new checkpoint chain, which replaces all other chains.
         let may_extend = !self.has_unreadable.load(Ordering::Relaxed);
         let is_fit = |chain: &Chain| {
             may_extend
@@ -300,7 +303,8 @@ impl Snapshots {
             Some(chain) => self.extend(&chain, checkpoint, bytes),
             None => self.begin(checkpoint),
         };
-        // A newer snapshot may have removed the target directory.
+        // Ignore a write error if a newer snapshot was installed meanwhile, because that installation may have removed the target
+        // directory.
         if is_late() && written.is_err() { Ok(false) } else { written }
     }
 
@@ -352,8 +356,8 @@ impl Snapshots {
                 return Ok(false);
             }
             let dir = self.chain_dir(meta.index);
-            // If a chain directory already exists at this index, it was unreadable at startup; otherwise it would be the current chain.
-            // Removing it is safe because the log still has its entries.
+            // A chain directory can already exist at this index only if it was unreadable at startup, since it would otherwise be the
+            // current chain. Removing that directory is safe, because the log still has the entries that it covered.
             remove_dir(&dir)?;
             crash_point()?;
             durable_file::rename_durably(from, &dir)

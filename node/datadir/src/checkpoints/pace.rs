@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-/// With 1 MiB chunks, a fully throttled checkpoint writes at most 20 MiB per second.
+/// The pause after each chunk of a throttled checkpoint. With 1 MiB chunks, a fully throttled checkpoint writes at most 20 MiB per
+/// second.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Bytes written between flushes while no client waits for the disk.
 const FLUSH_BYTES: usize = 8 << 20;
@@ -34,7 +35,8 @@ impl CheckpointPace {
         self.0.pause.swap(false, Ordering::Relaxed).then_some(PAUSE)
     }
 
-    /// Asks for small flushes. The checkpoint returns to large flushes soon after the requests stop.
+    /// Requests that the checkpoint be flushed in small batches, so that it delays log flushes less. The checkpoint returns to large
+    /// batches soon after these requests stop.
     pub fn share_disk(&self) {
         self.0.shared_chunks.store(SHARED_CHUNKS, Ordering::Relaxed);
     }

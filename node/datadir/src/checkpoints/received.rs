@@ -1,8 +1,9 @@
 //! Installs, at startup, a received snapshot that the previous process did not finish loading.
 //!
-//! A snapshot may not fit in memory together with the state that it replaces. The process then exits or is killed, and would fail in
-//! the same way after every restart if it loaded its old state first. A snapshot holds only committed entries, so it can be installed
-//! without the Raft core. Startup reconciles the log with it, as after a crash that follows any other installation.
+//! A received snapshot may not fit in memory together with the state that it replaces. The process then exits or is killed. If it
+//! loaded its old state first after the restart, it would fail in the same way every time, so it installs the snapshot first. This
+//! needs no approval from the Raft core, because a snapshot holds only committed entries. Startup then reconciles the log with the
+//! snapshot, as it does after a crash that follows a normal snapshot installation.
 
 use std::path::Path;
 
@@ -41,8 +42,8 @@ fn load_received(root: &Path) -> Result<Option<(Chain, Machine)>> {
     if !dir.join(LOADING).exists() {
         return Ok(None);
     }
-    // Remove the marker first, so that loading is attempted only once. Otherwise a snapshot that does not fit in memory even alone
-    // would make every start fail.
+    // Remove the marker file first, so that loading is attempted only once. Otherwise, a snapshot that is too large for memory even
+    // without the old state would make every start fail.
     std::fs::remove_file(dir.join(LOADING))?;
     sync_dir(&dir)?;
     let newest = newest_named_index(root)?;

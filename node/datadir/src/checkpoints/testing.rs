@@ -34,7 +34,7 @@ pub(crate) fn crash_point() -> Result<()> {
     Ok(())
 }
 
-/// Injected read errors by file: the remaining count and the errno.
+/// Maps each file path to its injected read errors: the number of reads that must still fail, and the errno.
 static FAILING: Mutex<BTreeMap<PathBuf, (u32, i32)>> = Mutex::new(BTreeMap::new());
 
 /// Makes the next `times` reads of this file fail with the errno `error`.
@@ -131,7 +131,7 @@ pub(crate) fn open(dir: &Path) -> Opened {
     Snapshots::open_with(dir.join("snap"), CHUNK_BYTES, retries).expect("opens")
 }
 
-/// A member whose chain has one full and two incremental runs, each with `keys` keys.
+/// Creates a member whose checkpoint chain has one full run file and two incremental run files, each with `keys` keys.
 pub(crate) fn small_member(keys: usize) -> Member {
     let mut member = Member::new();
     for round in 0..if keys == 0 { 0 } else { 3 } {

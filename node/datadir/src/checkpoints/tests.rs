@@ -76,7 +76,7 @@ fn a_checkpoint_chain_at_its_length_limit_is_replaced_by_a_new_chain() {
 }
 
 #[test]
-fn changes_relative_to_a_different_checkpoint_are_not_appended() {
+fn a_checkpoint_starts_a_new_chain_if_its_changes_are_not_relative_to_the_current_chain() {
     let mut member = small_member(3);
     let meta = SnapshotMeta { index: member.machine.applied_index() + 1, ..member.meta() };
     member.put("k", "v");
@@ -91,7 +91,7 @@ fn changes_relative_to_a_different_checkpoint_are_not_appended() {
     assert_eq!(run_kinds(&member), [RunKind::Whole]);
 }
 
-/// A fault injected into one run.
+/// A fault that is injected into one run file.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum InjectedFault {
     Rot,
@@ -281,7 +281,7 @@ fn a_different_incoming_snapshot_reuses_only_the_run_files_that_both_snapshots_s
     chunks[..chunks.len() - 1].iter().for_each(|chunk| incoming.push(chunk).expect("right"));
     drop(incoming);
 
-    // The new snapshot only adds an incremental run, so all received chunks are reused.
+    // The new snapshot only adds an incremental run file, so all received chunks are reused.
     from.put("k", "v");
     assert!(from.checkpoint().expect("writes"));
     let longer = from.snapshots.newest().expect("a checkpoint");
@@ -289,7 +289,7 @@ fn a_different_incoming_snapshot_reuses_only_the_run_files_that_both_snapshots_s
     assert_eq!(incoming.have(), chunks.len() as u64 - 1);
     drop(incoming);
 
-    // This snapshot has a different full run, so nothing is reused.
+    // This snapshot has a different full run file, so no received chunk is reused.
     let other = small_member(13);
     let chain = other.snapshots.newest().expect("a checkpoint");
     let incoming = IncomingSnapshot::begin(&to.snapshots, chain.meta.clone(), chain.runs.clone()).expect("begins");
@@ -342,7 +342,7 @@ fn a_snapshot_with_an_invalid_list_of_run_files_is_rejected() {
     assert!(refused(&SnapshotMeta { index: meta.index + 1, ..meta.clone() }, &runs));
     let many = vec![runs[0].clone(); RUNS_MAX + 1];
     assert!(refused(&meta, &many));
-    // A well-formed run list that does not match the chunks.
+    // Announce a list of run files that is well-formed but does not match the chunks.
     let mut lying = runs.clone();
     lying[0].chunks += 1;
     let mut incoming = IncomingSnapshot::begin(&to.snapshots, meta, lying).expect("the run list is well-formed");
@@ -414,7 +414,7 @@ fn a_crash_while_writing_leaves_the_old_or_the_new_checkpoint() {
     }
 }
 
-/// Rewrites the first chunk of a run with another format version and a valid checksum.
+/// Rewrites the first chunk of a run file with another format version and a valid checksum.
 fn as_of_other_format(run: &mut [u8]) {
     let head = quorate_state::snapshot::CHUNK_HEADER_BYTES;
     let body = u32::from_le_bytes(run[10..14].try_into().expect("four bytes"));
@@ -449,7 +449,7 @@ fn an_unsupported_format_version_is_distinguished_from_corruption() {
 }
 
 #[test]
-fn a_checkpoint_chain_is_rewritten_when_its_data_becomes_obsolete_but_not_when_it_grows() {
+fn a_checkpoint_chain_is_rewritten_for_obsolete_data_but_not_for_growth_of_the_state() {
     const GIB: u64 = 1 << 30;
     let chain = Chain { stored_bytes: 8 * GIB, ..small_member(1).snapshots.newest().expect("a checkpoint") };
     assert!(chain.has_capacity(4 * GIB, 12 * GIB), "all changes are new keys");

@@ -46,7 +46,8 @@ impl TermIndex {
         }
     }
 
-    /// Whether the log contains the snapshot mark's (index, term), in which case the entries after the mark are kept.
+    /// Whether the log contains an entry with the snapshot's index and term. If it does, installing the snapshot keeps the later
+    /// entries.
     pub(super) fn holds(&self, mark: &SnapshotMeta) -> bool {
         self.term_at(mark.index) == Some(mark.term)
     }
@@ -61,7 +62,8 @@ impl TermIndex {
         self.runs.drain(..behind);
     }
 
-    /// Applies one record, or describes why it is invalid. Returns false if the record is a snapshot mark that discards all entries.
+    /// Applies one record, or returns a description of why the record is invalid. Returns `Ok(false)` if the record is a snapshot mark
+    /// (a record of a snapshot's position) that discards all entries.
     pub(super) fn apply(&mut self, record: &Record) -> Result<bool, String> {
         match record {
             Record::HardState(_) => {}
@@ -122,7 +124,7 @@ impl Segments {
     pub(super) fn active(&self) -> u64 {
         self.items.back().map_or(0, |item| item.0)
     }
-    /// Removes and returns the finished segments that have no entry after the snapshot mark.
+    /// Stops tracking the finished segments that have no entry after the snapshot index `mark`, and returns their IDs.
     pub(super) fn drop_behind(&mut self, mark: Index) -> Vec<u64> {
         let mut dropped = Vec::new();
         while self.items.len() > 1 && self.items[0].1 <= mark {

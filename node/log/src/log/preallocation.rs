@@ -1,5 +1,5 @@
-//! Background work that is done in small steps between appends. It preallocates the next segment (the spare) and the reserve file, and
-//! removes obsolete segments.
+//! Background work that is done in small steps between appends. This work preallocates the next segment (the spare segment) and the
+//! reserve file, which is used only when the volume is full. It also removes obsolete segments.
 
 use std::io;
 
@@ -36,8 +36,9 @@ pub struct VolumeSpace {
 }
 
 impl<D: Disk> Log<D> {
-    /// Does one small unit of background work: removes an obsolete segment, or zero-fills part of the reserve file or, after that, of
-    /// the next segment. Returns whether more work remains. The log thread calls this when it has nothing to append.
+    /// Does one small unit of background work, and returns whether more work remains. A unit either removes an obsolete segment or
+    /// zero-fills part of a preallocated file. The reserve file is filled before the next segment. The log thread calls this when it
+    /// has nothing to append.
     pub fn do_background_work(&mut self) -> Result<bool, LogError> {
         self.do_some_background_work(IDLE_CHUNK_BYTES)
     }
@@ -69,8 +70,8 @@ impl<D: Disk> Log<D> {
         result
     }
 
-    /// Turns the preallocated spare segment into the reserve file by renaming it. Its zeros are already durable, so a reserve file that
-    /// exists when the log is opened is always complete.
+    /// Turns the preallocated spare segment into the reserve file by renaming it. The file's zeros are durable before the rename, so
+    /// any reserve file that is found when the log is opened is complete.
     fn set_aside(&mut self) -> Result<bool, LogError> {
         let Some(spare) = self.spare.take() else { return Ok(true) };
         if let Err(error) = self.disk.rename(SPARE_NAME, RESERVE_NAME) {
@@ -131,8 +132,9 @@ impl<D: Disk> Log<D> {
         Ok(true)
     }
 
-    /// Handles a failed operation on the spare segment. The spare holds no data, so on resource exhaustion it is removed and the log
-    /// continues; rotation reports a full disk if it needs the space. Any other error is a disk failure.
+    /// Handles a failed operation on the preallocated spare segment. If the cause is resource exhaustion, the spare is removed and the
+    /// log continues, because the spare holds no data. A later segment rotation reports the full disk if it needs the space. Any other
+    /// error is a disk failure.
     fn abandon_spare(&mut self, file: FileId, operation: &'static str, error: io::Error) -> Result<bool, LogError> {
         if !is_shortage(&error) {
             return Err(failed(operation, SPARE_NAME)(error));
@@ -156,8 +158,8 @@ impl<D: Disk> Log<D> {
         Ok(false)
     }
 
-    /// Measures the available space. Space is low once the volume cannot hold the reserve file and one more segment. That much is
-    /// needed for votes, truncations, snapshot marks and entries from the leader.
+    /// Measures the available space. Space counts as low once the volume cannot hold the reserve file plus one more segment. The log
+    /// needs that much space to keep storing votes, truncations, snapshot positions and entries from the leader.
     pub fn space(&mut self) -> Result<VolumeSpace, LogError> {
         let free_bytes = self.disk.free_bytes().map_err(failed("measuring the free space", "."))?;
         let spare_bytes = self.spare.as_ref().map_or(0, |spare| spare.filled_bytes);

@@ -18,7 +18,7 @@ pub(super) struct DamagedBatch {
     entries: Vec<Option<Entry>>,
     /// The summary of the batch's entries from its own header, if that header is intact.
     summary: Option<BatchEntries>,
-    /// Whether a torn write cannot explain the damage, because a block is unreadable or there is data after the end of the batch.
+    /// True if the damage is more than a torn write could cause: a block is unreadable, or there is data after the end of the batch.
     pub(super) exceeds_one_write: bool,
 }
 
@@ -43,10 +43,12 @@ impl DamagedBatch {
         DamagedBatch { entries, summary: header.map(|header| header.held), exceeds_one_write }
     }
 
-    /// Adds the readable entries to `runs`. `summary` is the description of this batch in the next batch's header.
+    /// Adds the batch's readable entries to `runs`, which collects sequences of consecutive entries. `summary` is the description of
+    /// this batch in the next batch's header.
     pub(super) fn replay(self, summary: Option<BatchEntries>, runs: &mut Runs) {
         let Some(summary) = self.summary.or(summary) else {
-            // Without a summary, nothing confirms that an entry after the damage belongs to this batch.
+            // Stop at the first damaged entry. Without a summary of the batch, there is no proof that a later entry belongs to this
+            // batch.
             for entry in self.entries {
                 let Some(entry) = entry else { return runs.interrupt(None) };
                 runs.append_after_damage(entry);

@@ -1,8 +1,8 @@
-//! Reads as much as possible of a log that may be damaged, for recovery from a cluster's last disk.
+//! Reads as much as possible of a log that may be damaged. This is used to recover a cluster from its last surviving disk.
 //!
-//! Unlike recovery at startup, salvage needs only the entries after a checkpoint; it needs neither votes nor earlier entries. After
-//! damage, it therefore continues at the next valid batch header. Stored values cannot be mistaken for headers, because header
-//! checksums are salted. Salvage changes nothing on disk, and its result must not be used for voting.
+//! Unlike recovery at startup, salvage needs only the entries after a checkpoint. It needs neither votes nor earlier entries. When it
+//! finds damage, it can therefore continue at the next valid batch header. Values that clients stored cannot be mistaken for headers,
+//! because header checksums are salted. Salvage changes nothing on disk, and a member must not use the result to vote.
 
 mod damaged_batch;
 mod runs;
@@ -27,8 +27,8 @@ const UNREADABLE_BYTE: u8 = 0xd7;
 #[derive(Debug)]
 pub struct SalvagedLog {
     pub owner: DirectoryOwner,
-    /// The entries that follow the checkpoint without a gap. `snapshot` has the checkpoint's position, and the configuration of
-    /// the newest readable snapshot mark.
+    /// The entries that follow the checkpoint without a gap. The field `snapshot` holds the checkpoint's log position, together with
+    /// the Raft configuration from the newest readable snapshot mark record.
     pub log: Recovered,
     /// Every place where durable data is unreadable, whether or not it causes a loss.
     pub damage: Vec<LogDamage>,
@@ -49,8 +49,8 @@ pub struct LogLoss {
     pub last_index: Option<Index>,
     /// The lost entries that are intact, but cannot be applied because an earlier entry is missing.
     pub readable: Vec<Entry>,
-    /// Whether only the last batch is affected and there is no evidence that it was ever durable. A power loss during a write could
-    /// have caused such damage.
+    /// True if the damage could be a torn write caused by a power loss. That requires that only the last batch is affected, and that
+    /// nothing shows that the batch was ever durable.
     pub may_be_torn_write: bool,
 }
 
@@ -175,20 +175,22 @@ impl Scan {
         Ok(())
     }
 
-    /// Accounts for pending damage and missing batches before batch `seq`. `header` is that batch's header, or `None` at the start of a
-    /// segment.
+    /// Processes any invalid bytes and missing batches that precede batch `seq`. `header` is the header of batch `seq`, or `None` at
+    /// the start of a segment.
     fn reach(&mut self, seq: u64, header: Option<&BatchHeader>, place: LogDamage) {
         let mut expected = *self.last_seq.get_or_insert(seq - 1) + 1;
         if let Some((damage, batch)) = self.pending.take() {
             self.damage.push(damage);
-            // If no batch is missing, the invalid bytes are in unused space.
+            // If batches are missing, the invalid bytes are the first of them. Otherwise the bytes lie in unused space and hold no
+            // entries.
             if seq > expected {
                 let summary = header.filter(|_| seq == expected + 1).map(|header| header.held_before);
                 batch.replay(summary, &mut self.runs);
                 (expected, self.chain) = (expected + 1, None);
             }
         } else if seq != expected && header.is_some() {
-            // A gap between segments is not evidence of damage: a deleted segment can reappear after a power loss.
+            // Report missing batches as damage only within a segment. A gap between segments is not evidence of damage, because a
+            // deleted segment can reappear after a power loss.
             self.damage.push(place);
         }
         let is_chained = header.zip(self.chain).is_none_or(|(header, chain)| header.chain == chain);

@@ -1,8 +1,8 @@
 //! Collects the entries of a damaged log in runs. A run is a sequence of entries that are known to have been consecutive in the log.
 //!
-//! Damage that may hide an entry starts a new run, because the entries before and after the damage may belong to different leaders'
-//! logs. The last run is the end of the log as it was before the damage. No entry is lost if that run starts at or before the
-//! checkpoint.
+//! A new run starts wherever damage may hide an entry, because the entries before and after the damage may belong to different leaders'
+//! logs. The last run always holds the end of the original, undamaged log. If that run starts at or before the checkpoint, no entry is
+//! lost.
 
 use quorate_raft::types::{Entry, Index, LogPosition, Payload, SnapshotMeta};
 
@@ -35,8 +35,8 @@ impl Runs {
         }
     }
 
-    /// Replays a record of an intact batch. Entries before a snapshot mark are kept, because the only readable checkpoint may be older
-    /// than the mark.
+    /// Replays a record of an intact batch. Entries that a snapshot mark record covers are still kept, because the only readable
+    /// checkpoint may be older than that snapshot.
     pub(super) fn replay(&mut self, record: StoredRecord) {
         match record {
             StoredRecord::HardState(_) => {}
@@ -107,7 +107,8 @@ impl Runs {
         self.last_index().is_some_and(|last| last <= covered.max(joined))
     }
 
-    /// Returns the checkpoint's position with the snapshot mark's configuration, the entries that follow the checkpoint, and any loss.
+    /// Returns three values: a snapshot description, the entries that follow the checkpoint, and any loss. The snapshot description has
+    /// the checkpoint's log position and the Raft configuration from the last snapshot mark record.
     pub(super) fn finish(mut self) -> (SnapshotMeta, Vec<Entry>, Option<LogLoss>) {
         let LogPosition { index: covered, term } = self.checkpoint;
         let (is_complete, last_index) = (self.is_complete(), self.last_index());
@@ -115,7 +116,8 @@ impl Runs {
         runs.push(std::mem::take(&mut self.current));
         let joining = runs.iter().rposition(|run| term_at(run, covered + 1).is_some());
         let mut entries = joining.map(|position| runs.remove(position)).unwrap_or_default();
-        // A snapshot from the leader supersedes a log that has another term at the snapshot's index.
+        // Discard the entries if the log's term at the checkpoint's index differs from the checkpoint's term. The checkpoint is then a
+        // snapshot from the leader, which supersedes this log.
         if term_at(&entries, covered).is_some_and(|logged| logged != term) && !self.resumes_after_damage {
             entries.clear();
         }

@@ -33,8 +33,8 @@ fn a_crash_at_any_operation_of_a_full_disk_loses_nothing_that_was_acknowledged()
     }
 }
 
-/// Crashes at every disk operation in turn. The disk is full during the batches in `full`. It reports the lack of space on write or, if
-/// `is_late` is set, on flush.
+/// Runs the test workload repeatedly, and crashes at a different disk operation each time. The disk is full while the batches in `full`
+/// are written. It reports the lack of space on write or, if `is_late` is set, on flush.
 fn crash_everywhere(full: Range<usize>, is_late: bool) {
     let restarts = [4, 9, 15];
     let recorded = FaultyDisk::new(0);
@@ -137,7 +137,7 @@ fn a_last_batch_recorded_as_durable_is_never_truncated() {
 }
 
 #[test]
-fn bit_flips_in_segments_are_detected_or_harmless() {
+fn a_bit_flip_in_a_segment_is_reported_as_corruption_unless_it_changes_no_data() {
     let disk = FaultyDisk::new(8);
     run_script(&disk, &[]).expect("runs");
     let names = [1u64, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12].map(|id| format!("wal-{id:016x}.seg"));
@@ -162,7 +162,7 @@ fn bit_flips_in_segments_are_detected_or_harmless() {
 }
 
 #[test]
-fn misdirected_and_zeroed_sectors_are_detected_or_harmless() {
+fn a_misdirected_or_zeroed_sector_is_reported_as_corruption_unless_it_changes_no_data() {
     let disk = FaultyDisk::new(8);
     run_script(&disk, &[]).expect("runs");
     let truth = models().last().expect("not empty").clone();
@@ -229,7 +229,8 @@ fn a_vote_is_durable_in_the_log_and_the_meta_file_before_it_is_acknowledged() {
         let (_, found) = Log::open(copy, options(2), Some(&ID)).expect("the log has it");
         assert_eq!(found.hard, vote);
     }
-    // Corrupt the vote in the log. The meta slot shows that the vote was durable, so it must not be lost silently.
+    // Corrupt the vote record in the log. The meta file shows that the vote was durable, so opening the log must either recover the
+    // vote or fail.
     let copy = disk.fork(9);
     copy.overwrite(name, *offset_bytes as usize, &[0; BLOCK_BYTES]);
     match Log::open(copy, options(2), Some(&ID)) {
@@ -280,7 +281,7 @@ fn each_record_type_has_exactly_its_documented_effect() {
         let disk = FaultyDisk::new(1);
         let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
         let mut model = Model::new();
-        // The vote is in the first segment, so it survives only if new segments repeat it.
+        // The vote is written in the first segment, so it survives only if each new segment repeats it.
         let history = std::iter::once(hard(7, 2)).chain(history);
         for (seq, record) in history.enumerate() {
             model.take(&record);
@@ -307,7 +308,7 @@ fn a_segment_is_kept_while_it_has_an_entry_after_the_snapshot_mark() {
             last += 1;
             log.append(&[(WriteSeq(last), Record::Append(vec![entry(1, last, 3000)]))]).expect("appends");
         }
-        // The last entry is already in the second segment.
+        // The last append created the second segment, so the first segment ends one entry earlier.
         let first_segment_ends = last - 1;
         let marked = first_segment_ends - above;
         log.append(&[(WriteSeq(last + 1), Record::SnapshotMark(mark(marked, 1)))]).expect("marks");
@@ -332,7 +333,7 @@ fn a_discarded_torn_tail_never_reappears() {
             offset + keep_blocks * BLOCK_BYTES + 600,
             &vec![0x55; len - keep_blocks * BLOCK_BYTES - 600],
         );
-        // An oversized batch forces a rotation, which leaves the torn region at the end of a finished segment.
+        // An oversized batch forces a switch to a new segment, which leaves the torn region at the end of a finished segment.
         let copy = disk.fork(9);
         let (mut log, _) = Log::open(copy.clone(), options(2), Some(&ID)).expect("torn");
         log.append(&[(WriteSeq(1), Record::Append(vec![entry(2, 2, 60_000)]))]).expect("appends");

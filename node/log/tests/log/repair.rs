@@ -41,7 +41,8 @@ fn open_or_repair(disk: &FaultyDisk, hints: &[SnapshotMeta], peer: &Peer) -> Res
     }
 }
 
-/// Returns every entry that the script appends, including those truncated later, so an index can have several entries.
+/// Returns every entry in the batches from `script`. This includes entries that are later truncated, so one index can have several
+/// entries.
 fn peer_of_script() -> Peer {
     let mut peer = Peer::new();
     for batch in crate::script() {
@@ -114,7 +115,7 @@ struct Tally {
 }
 
 impl Tally {
-    /// Asserts that a damaged copy is restored exactly or rejected with a reason.
+    /// Asserts that opening a damaged copy of the log either yields exactly the original contents or fails with a reason.
     fn judge(&mut self, original: &FaultyDisk, damaged: &FaultyDisk, model: &Model, peer: &Peer, what: &str) {
         match open_or_repair(damaged, &[mark(0, 0)], peer) {
             Ok((found, rewritten)) => {
@@ -128,7 +129,8 @@ impl Tally {
                     let (mut was, is) =
                         (original.medium(&name).expect("is there"), damaged.medium(&name).expect("is there"));
                     if was[..BLOCK_BYTES] != is[..BLOCK_BYTES] {
-                        // Repair replaces a lost segment salt with an equivalent salt that yields the same checksums.
+                        // Exclude the salt and the header CRC from the comparison. Repair replaces a lost segment salt with a different
+                        // salt that yields the same batch checksums.
                         was[40..48].copy_from_slice(&is[40..48]);
                         was[BLOCK_BYTES - 4..BLOCK_BYTES].copy_from_slice(&is[BLOCK_BYTES - 4..BLOCK_BYTES]);
                     }
@@ -160,20 +162,20 @@ fn difference(found: &Model, wanted: &Model) -> String {
     )
 }
 
-/// Whether `at` is in the padding between a body and the next block.
+/// Whether offset `at` is in the padding between the end of a batch body and the next block.
 fn is_padding(was: &[u8], at: usize) -> bool {
     let end = (at + 1).next_multiple_of(BLOCK_BYTES).min(was.len());
     was[at..end].iter().all(|byte| *byte == 0)
 }
 
-/// The sampling factor by which the slowest tests reduce the number of positions that they corrupt. If the environment variable
-/// `ALL_FAULTS` is set, they test every position.
+/// Returns N, where the slowest tests corrupt only every Nth position. If the environment variable `ALL_FAULTS` is set, they corrupt
+/// every position.
 fn thinning() -> usize {
     if std::env::var_os("ALL_FAULTS").is_some() { 1 } else { 5 }
 }
 
 #[test]
-fn every_flipped_byte_is_harmless_repaired_exactly_or_refused() {
+fn a_log_with_any_flipped_byte_either_opens_with_its_original_contents_or_fails_to_open() {
     let (disk, model, peer) = long_log();
     let mut tally = Tally::default();
     let mut rng = SplitMix::new(7);
@@ -198,7 +200,7 @@ fn every_flipped_byte_is_harmless_repaired_exactly_or_refused() {
 }
 
 #[test]
-fn lost_sectors_and_blocks_are_repaired_exactly_or_refused() {
+fn a_log_with_lost_sectors_or_blocks_is_either_repaired_exactly_or_fails_to_open() {
     let (disk, model, peer) = long_log();
     let mut tally = Tally::default();
     for name in segments_of(&disk) {
@@ -217,7 +219,7 @@ fn lost_sectors_and_blocks_are_repaired_exactly_or_refused() {
 }
 
 #[test]
-fn random_damage_in_several_places_is_repaired_exactly_or_refused() {
+fn a_log_with_random_damage_in_several_places_is_either_repaired_exactly_or_fails_to_open() {
     let (disk, model, peer) = long_log();
     let (mut tally, mut rng) = (Tally::default(), SplitMix::new(11));
     let names = names_of(&disk);
@@ -341,7 +343,8 @@ fn a_log_with_snapshot_marks_is_repaired() {
     assert!(tally.repaired > tally.refused, "{tally:?}");
 }
 
-/// Builds a log whose first segments are mostly covered by the snapshot mark, with votes before and after the mark.
+/// Builds a log in which a snapshot covers most of the first segments. The log has votes both before and after the snapshot mark
+/// record.
 fn compacted_log() -> (FaultyDisk, Model) {
     let disk = FaultyDisk::new(3);
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
@@ -367,7 +370,7 @@ fn compacted_log() -> (FaultyDisk, Model) {
 }
 
 #[test]
-fn damage_below_the_snapshot_mark_is_repaired_without_peers() {
+fn damage_to_entries_that_a_snapshot_covers_is_repaired_without_peers() {
     let (disk, model) = compacted_log();
     assert!(segments_of(&disk).len() > 1);
     let (mut renewed, mut refused) = (0, 0);

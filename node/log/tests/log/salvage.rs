@@ -1,4 +1,4 @@
-//! Salvage of a damaged log returns every entry after the checkpoint, or reports exactly which are lost.
+//! Tests that salvaging a damaged log either returns every entry after the checkpoint or reports exactly which entries are lost.
 
 use quorate_log::format::{BLOCK_BYTES, HEADER_BYTES};
 use quorate_log::{Disk, FaultyDisk, Log, SalvagedLog, salvage_log};
@@ -95,7 +95,7 @@ fn a_damaged_entry_is_lost_only_if_it_follows_the_checkpoint() {
 }
 
 #[test]
-fn a_damaged_last_batch_may_be_a_torn_write_until_it_is_recorded_as_durable() {
+fn damage_to_the_last_batch_may_count_as_a_torn_write_only_until_the_batch_is_marked_durable() {
     for is_sealed in [false, true] {
         let (disk, mut log) = write([vec![append(1, 1..=3)], vec![append(1, 4..=5)]]);
         if is_sealed {
@@ -108,7 +108,7 @@ fn a_damaged_last_batch_may_be_a_torn_write_until_it_is_recorded_as_durable() {
 }
 
 #[test]
-fn damage_to_the_last_two_batches_is_not_a_torn_write() {
+fn damage_to_both_of_the_last_two_batches_is_not_classified_as_a_torn_write() {
     let (disk, _log) = write([vec![append(1, 1..=3)], vec![append(1, 4..=5)]]);
     disk.rot(FIRST_SEGMENT, 2 * BLOCK_BYTES + HEADER_BYTES + 1, 1);
     disk.rot(FIRST_SEGMENT, 3 * BLOCK_BYTES, 1);
@@ -133,14 +133,14 @@ fn entries_after_a_snapshot_survive_damage_to_the_snapshot_mark() {
 }
 
 #[test]
-fn entries_before_the_snapshot_mark_compensate_for_an_unreadable_checkpoint() {
+fn salvage_from_an_older_checkpoint_recovers_entries_that_a_newer_snapshot_covered() {
     let (disk, _log) = write([vec![append(1, 1..=5)], vec![Record::SnapshotMark(mark(4, 1))]]);
     let found = salvage(&disk, 2, 1);
     assert_eq!((indexes(&found.log.entries), found.loss), (vec![3, 4, 5], None));
 }
 
 #[test]
-fn a_missing_last_segment_is_a_loss_of_unknown_size() {
+fn salvage_reports_a_missing_last_segment_as_a_loss_of_unknown_size() {
     let (disk, mut log) = write((2..=6).map(|index| vec![Record::Append(vec![entry(1, index - 1, 30_000)])]));
     log.seal_tail().expect("the disk works");
     let last = names_of(&disk).into_iter().rfind(|name| name.ends_with(".seg")).expect("there are segments");

@@ -1,4 +1,4 @@
-//! On a full volume, the log reports low space early and still stores votes, truncations and snapshot marks.
+//! Tests that the log reports low space early, and that on a full volume it still stores votes, truncations and snapshot positions.
 
 use quorate_log::faulty::{Op, Survival};
 use quorate_log::{ErrorVerdict, FaultyDisk, Log, LogError};
@@ -37,7 +37,7 @@ fn a_full_volume_stores_votes_truncations_and_snapshot_marks_in_the_reserve() {
     append(&mut log, hard(2, 3)).expect("stores the vote");
     append(&mut log, Record::TruncateTo(9)).expect("stores the truncation");
     append(&mut log, Record::SnapshotMark(mark(9, 1))).expect("stores the mark");
-    // The snapshot mark allows the first segment to be removed, which frees space for a new reserve.
+    // Once a snapshot covers the first segment, that segment can be removed. This frees space for a new reserve file.
     for _ in 0..10 {
         log.do_background_work().expect("tends");
     }
@@ -187,7 +187,7 @@ fn a_full_copy_on_write_volume_stores_votes_and_loses_nothing() {
         assert_eq!(error.verdict(), ErrorVerdict::Retry, "{error}");
     }
     disk.set_capacity(None);
-    // Append a shorter batch than the rejected one, then enough batches to finish the segment.
+    // Append a batch that is shorter than the rejected batch. Then append enough batches to finish the segment.
     let mut last = 2;
     append(&mut log, 3, Record::Append(vec![entry(2, last, 10)])).expect("space is available again");
     while log.segment_count() < 3 {

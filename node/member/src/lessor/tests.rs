@@ -34,7 +34,7 @@ fn ends(lessor: &mut Lessor, view: &Overview, from: u64, upto: u64) -> Vec<(u64,
 }
 
 #[test]
-fn lease_expiries_are_ordered_rate_limited_and_proposed_again() {
+fn lease_expiries_are_issued_oldest_first_in_limited_batches_and_repeated_if_not_applied() {
     let (view, mut lessor) = (machine(&[3, 1, 1, 1]).overview(), Lessor::default());
     assert_eq!(ends(&mut lessor, &view, 0, 40), [(10, 2), (10, 3), (15, 4), (30, 1)]);
     // The expiries were never applied, so they are issued again.
@@ -99,7 +99,7 @@ fn expiries_ms(term_ms: u64, machine: &mut Machine, renewed: Option<(i64, u64)>,
 }
 
 #[test]
-fn abandoned_leases_expire_and_renewed_ones_survive_however_often_leaders_change() {
+fn abandoned_leases_expire_and_renewed_leases_survive_however_often_the_leader_changes() {
     for term_ms in [50, 300, 900, 3_000, 7_000] {
         for ttl in [1_i64, 4, 12, 60] {
             let ttl_ms = ttl.unsigned_abs() * 1_000;
@@ -168,7 +168,7 @@ fn timely_lease_renewals_write_no_log_entries() {
             assert!((1..=100).all(|id| lessor.renew(id).expect("the lease exists").command.is_none()));
         }
     }
-    // All clients stop at once, and one entry records the remaining time of every lease.
+    // All clients stop renewing at once. A single log entry must then record the remaining time of every lease.
     assert!((100..106).all(|half| lessor.advance_clock(at(5 * half), 1, &view)));
     let Some(Command::LeaseRemainders(noted)) = lessor.note() else { panic!("they are abandoned") };
     assert_eq!((noted.remainders.len(), LeaseRemainder::to_micros(noted.remainders[0].seconds)), (100, 3 * SECOND_US));
@@ -177,7 +177,7 @@ fn timely_lease_renewals_write_no_log_entries() {
 
 // Randomized tests of lease expiry.
 
-/// A bug that the random schedules must detect.
+/// A deliberately injected bug, which the randomized test must detect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Bug {
     None,
@@ -195,7 +195,7 @@ enum Bug {
     LateNote,
 }
 
-/// A keep-alive request that the leader has not processed yet, although it has already confirmed its leadership for the request.
+/// A keep-alive request for which the leader has already confirmed its leadership, but which it has not processed yet.
 #[derive(Clone)]
 struct KeepAlive {
     id: i64,
@@ -205,7 +205,7 @@ struct KeepAlive {
     overview: Overview,
 }
 
-/// Three members and one log. Time is in tenths of a second, and each member's clock has its own offset.
+/// A simulated cluster of three members that share one log. Time is in tenths of a second, and each member's clock has its own offset.
 struct World {
     random: u64,
     bug: Bug,
@@ -217,7 +217,8 @@ struct World {
     clocks: [u64; 3],
     expiries: Vec<Command>,
     renewals: Vec<KeepAlive>,
-    /// In-flight commands that log remaining times, each with the renewal that waits for it, if any.
+    /// The commands in flight that log or clear remaining lease times. Each is paired with the keep-alive request that waits for it, if
+    /// any.
     notes: Vec<(LeaseRemainders, Option<KeepAlive>)>,
     /// The time until which each client can rely on its lease.
     promised: BTreeMap<i64, u64>,
@@ -326,7 +327,7 @@ impl World {
         }
     }
 
-    /// Applies an expiry, possibly under a later leader.
+    /// Applies a lease expiry command. The leader may have changed since the command was issued.
     fn carry_out(&mut self, expiry: Command) -> Result<(), String> {
         let Command::LeaseExpire { id, mut granted_at, mut term } = expiry else { panic!("{expiry:?}") };
         if self.bug == Bug::TermIgnored {
@@ -383,7 +384,7 @@ impl World {
 
     fn run(mut self) -> Result<usize, String> {
         (0..2_000).try_for_each(|_| self.step(false))?;
-        // Without renewals, every lease expires, even though some expiries are lost.
+        // Once renewals stop, every lease must expire, even though some expiry commands are lost.
         (0..1_000).try_for_each(|_| self.step(true))?;
         assert!(self.machine.overview().leases().is_empty(), "{:?}", self.machine.overview().leases());
         Ok(self.ended)

@@ -68,7 +68,7 @@ fn a_long_replica_outage_is_measured_with_bounded_memory() {
     let mut lags = ReplicaLags::default();
     let hour_ms: u64 = 3_600_000;
     for ms in (0..=hour_ms).step_by(20) {
-        // One entry every 20 ms. One replica is down from the start, and the other lags by half an hour.
+        // Append one entry every 20 ms. One replica is down from the start, and the other replica lags by half an hour.
         let last = 10 + ms / 20;
         let late = last.saturating_sub(hour_ms / 2 / 20).max(9);
         lags.examine(at(ms), (1, last), &peers(&[(2, 9), (3, late)]));
@@ -77,7 +77,7 @@ fn a_long_replica_outage_is_measured_with_bounded_memory() {
     assert_eq!(lag(&lags, 2), Some((hour_ms, [1, 1])));
     let (late_ms, _) = lag(&lags, 3).expect("a replica");
     assert!(late_ms.abs_diff(hour_ms / 2) <= hour_ms / 40, "{late_ms}");
-    // A new lag is measured precisely, however long the other replica has been down.
+    // A short, recent lag of one replica must be measured precisely, however long the other replica has been down.
     let last = 11 + hour_ms / 20;
     for ms in [20, 200, 6_000] {
         lags.examine(at(hour_ms + ms), (1, last + ms), &peers(&[(2, 9), (3, last)]));

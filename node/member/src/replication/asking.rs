@@ -11,8 +11,8 @@ use super::{ReplicationDemand, ReplicationReport};
 use crate::io::{CallError, MemberEffect, PeerMessage};
 use crate::member::Member;
 
-/// The leader responds when a request's timeout expires, so the requesting member waits at least this much longer than the timeout. The
-/// extra time covers a distant follower's round trip.
+/// The minimum extra time for which a member waits for the leader's response after a request has timed out. The leader responds only
+/// when the timeout expires, so this time must cover the round trip of a distant follower.
 const ANSWER_GRACE_US: u64 = 1_000_000;
 
 /// The event that a client of this member waits for after its write was proposed.
@@ -38,7 +38,7 @@ struct ReplicaQuestion {
 pub(crate) struct ReplicaQuestions {
     questions: BTreeMap<Token, ReplicaQuestion>,
     due: BTreeSet<(Time, Token)>,
-    /// The waiting requests' tokens, keyed by the token of the command that logs the pending write.
+    /// Maps the token of each command that logs a pending write to the token of the request that waits for the decision on that write.
     kept: BTreeMap<Token, Token>,
 }
 
@@ -72,8 +72,8 @@ impl ReplicaQuestions {
         Some(question)
     }
 
-    /// Removes the request that waits for a pending write. Called when the command that logs the write has failed, so the write will
-    /// never be decided.
+    /// Removes the request that waits for the decision on a pending write. This is called when the command that logs the write has
+    /// failed, because the write will then never be executed or discarded.
     pub(crate) fn remove_kept(&mut self, kept: Token) {
         self.kept.get(&kept).copied().into_iter().for_each(|token| drop(self.take(token)));
     }
@@ -185,8 +185,9 @@ impl Member {
         }
     }
 
-    /// Called after a snapshot is installed. If a logged write is no longer pending, an entry covered by the snapshot executed or
-    /// discarded it, so its outcome is unknown.
+    /// Fails the requests whose pending write was decided within a snapshot that has just been installed. If a logged write is no
+    /// longer pending, an entry that the snapshot covers has executed or discarded it. This member never saw that entry, so the outcome
+    /// is unknown.
     pub(crate) fn close_decisions(&mut self, out: &mut Vec<MemberEffect>) {
         if self.asking.is_empty() {
             return;

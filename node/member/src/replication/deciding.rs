@@ -1,7 +1,8 @@
 //! The leader's decisions on pending writes, which are executed only after enough members have stored them.
 //!
-//! The leader decides every pending write, whichever member proposed it. The decision is a log entry, and the proposer learns the
-//! outcome by applying it. Nothing is reported before that entry is committed, because the next leader could decide differently.
+//! The leader decides whether to execute or discard each pending write, whichever member proposed it. The decision is a log entry, and
+//! the proposing member learns the outcome by applying that entry. No outcome is reported before the entry is committed, because the
+//! next leader could decide differently.
 
 use std::sync::Arc;
 
@@ -40,8 +41,8 @@ impl Member {
         self.decide(now, dropped, out);
     }
 
-    /// Returns the replication requirement of a pending write. Returns `None` if the write predates a restore, or if a later release
-    /// wrote the requirement.
+    /// Returns the replication requirement of a pending write. Returns `None` if the write predates a restore, or if the requirement
+    /// was written by a later release and cannot be decoded.
     fn demand_of(&self, pending: &PendingWrite) -> Option<Arc<ReplicationDemand>> {
         let is_ours = pending.incarnation == self.settings.incarnation;
         ReplicationDemand::decode(&mut pending.demand.clone()).filter(|_| is_ours).map(Arc::new)

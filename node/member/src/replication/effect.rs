@@ -1,4 +1,4 @@
-//! Summarizes the effect of an executed request, for errors that must report it without the response.
+//! Summarizes what an executed request changed. Errors use this summary to report the effect when they cannot include the response.
 
 use quorate_state::{Command, Range, Response, Txn, TxnOp};
 
@@ -8,12 +8,13 @@ pub struct WriteEffect {
     pub revision: i64,
     /// For a `Txn`, whether its comparisons succeeded.
     pub succeeded: Option<bool>,
-    /// Whether a put or delete was executed. `None` if that depends on comparisons whose result was not stored.
+    /// Whether a put or delete was executed. `None` if the answer depends on `Txn` comparisons whose result was not stored.
     pub has_written: Option<bool>,
 }
 
 impl WriteEffect {
-    /// `response` is the result of `command`, or the stored result of an earlier attempt.
+    /// Derives the effect of `command` from `response`. `response` is either the result of this attempt or the stored result of an
+    /// earlier attempt.
     pub fn of(command: &Command, response: &Response) -> WriteEffect {
         match (txn_of(command), response) {
             (Some(txn), &Response::NotKept { revision, succeeded }) => {
@@ -29,7 +30,8 @@ impl WriteEffect {
         WriteEffect { revision: response.revision(), succeeded, has_written: Some(contains_write(response)) }
     }
 
-    /// If the executed branch has only range reads, returns a read-only `Txn` that repeats them at the original revision.
+    /// Returns a read-only `Txn` that repeats the reads of the executed branch at their original revision. Returns `None` unless that
+    /// branch is known and contains only range reads.
     pub fn repeatable_reads(self, command: &Command) -> Option<Txn> {
         let pinned = |op: &TxnOp| match op {
             TxnOp::Range(range) if range.revision > 0 => Some(op.clone()),

@@ -41,27 +41,27 @@ impl FailureDomains {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ReplicaState {
     pub has_it: bool,
-    /// Whether the voter is available. See [`is_there`].
+    /// Whether the voter is available, as defined by [`is_there`].
     pub is_there: bool,
     /// Time from the leader's append until the voter had the write, if still known.
     pub after_us: Option<u64>,
 }
 
-/// Whether a replica is available: it responds, is not receiving a snapshot and has not lost log entries. `is_early` means that the
-/// leader was just elected, so every replica is assumed to respond.
+/// Whether a replica is available. An available replica responds to the leader, is not receiving a snapshot, and has not lost log
+/// entries. `is_early` is true just after the leader was elected, when every replica is assumed to respond.
 pub fn is_there(peer: &PeerStatus, is_early: bool) -> bool {
     (peer.is_active || is_early) && !peer.is_snapshotting && !peer.is_reverted
 }
 
-/// A replica that the policy requires: one voter, or all voters of one failure domain.
+/// One replica in the sense of the policy. It is either a single voter or the group of all voters in one failure domain.
 struct AskedReplica {
     name: String,
     state: ReplicaState,
 }
 
 impl ReplicationPolicy {
-    /// Evaluates the policy for one write. With `may_degrade`, unavailable replicas are not required, but the commit still needs
-    /// a majority.
+    /// Evaluates the policy for one write. If `may_degrade` is set, the policy does not wait for unavailable replicas. The write still
+    /// needs a majority to commit.
     pub fn judge(
         &self,
         config: &Membership,
@@ -79,7 +79,8 @@ impl ReplicationPolicy {
         let count = voters.voters.len();
         let (needed, mut asked) = match self {
             ReplicationPolicy::Majority => (majority(count), voters.each()),
-            // A joining member may know no voters yet. An empty set must not satisfy the policy.
+            // Require at least one replica. A joining member may not know any voters yet, and an empty voter set must not satisfy the
+            // policy.
             ReplicationPolicy::All => (count.max(1), voters.each()),
             ReplicationPolicy::First(choice) => (choice.count, first(choice, voters.domains(choice))),
             ReplicationPolicy::Any(choice) => (choice.count, voters.domains(choice)),
@@ -104,8 +105,8 @@ impl ReplicationPolicy {
     }
 }
 
-/// Selects the required number of replicas, taking the available ones in list order. If too few are available, unavailable replicas
-/// make up the difference.
+/// Selects the replicas for a `FIRST n` policy: the first n available replicas, in list order. If fewer than n are available,
+/// unavailable replicas make up the difference.
 fn first(choice: &DomainChoice, replicas: Vec<AskedReplica>) -> Vec<AskedReplica> {
     let (there, away): (Vec<_>, Vec<_>) =
         replicas.into_iter().partition(|replica| replica.state.has_it || replica.state.is_there);
@@ -135,7 +136,8 @@ impl Voters<'_> {
         domains.iter().map(|one| AskedReplica { name: name(one), state: (self.state_of)(one.0) }).collect()
     }
 
-    /// One replica per listed domain, in list order. A domain has the write if any of its voters has it.
+    /// Returns one replica for each failure domain in the policy's list, in list order. A domain has the write if any of its voters has
+    /// the write.
     fn domains(&self, choice: &DomainChoice) -> Vec<AskedReplica> {
         let mut states = BTreeMap::<String, ReplicaState>::new();
         for id in self.voters {

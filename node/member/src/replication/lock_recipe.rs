@@ -1,7 +1,8 @@
 //! Recognizes the writes of etcd's client-side lock and election recipes.
 //!
-//! Locks and elections need only a majority under every synchronous policy, so that they still fail over when a replica is
-//! down. `etcdctl lock` and the Go client implement them with KV calls on keys named `<prefix>/<lease ID in hex>`.
+//! Writes for locks and elections wait only for a majority, whatever the synchronous replication policy is. Locks and elections can
+//! therefore still fail over when a replica is down. `etcdctl lock` and the Go client implement these recipes with KV calls on keys
+//! named `<prefix>/<lease ID in hex>`.
 
 use quorate_state::{Command, CompareResult, CompareTarget, DeleteRange, Leases, Txn, TxnOp};
 

@@ -1,8 +1,8 @@
 //! Decides which response the client of a write receives.
 //!
-//! The caller proposes the write and passes the result to [`after_apply`]. A write that may be rolled back is proposed as a pending
-//! write. If [`after_apply`] returns [`WriteProgress::AwaitReplicas`], the caller requests a replication report from the leader and
-//! passes it to [`ExecutedWrite::after_replicas`].
+//! The caller proposes the write and passes the result to [`after_apply`]. If the write may be rolled back, it is proposed as a pending
+//! write, which a later log entry executes or discards. If [`after_apply`] returns [`WriteProgress::AwaitReplicas`], the caller
+//! requests a replication report from the leader and passes the report to [`ExecutedWrite::after_replicas`].
 
 use quorate_state::{Command, Response, StateError};
 
@@ -13,7 +13,7 @@ use super::{ReplicationDemand, ReplicationReport, WriteEffect};
 pub enum WriteOutcome {
     /// The client gets the response. `report` is present if the write had a replication policy.
     Done { response: Response, report: Option<ReplicationReport> },
-    /// An earlier attempt was executed, and its response was too large to store.
+    /// An earlier attempt of this request was executed. Its response cannot be returned, because it was too large to store.
     ResponseLost { effect: WriteEffect, report: Option<ReplicationReport> },
     /// The write is committed, but there is no confirmation that its replication policy is met. `report` is absent if no leader
     /// answered in time.
@@ -38,8 +38,9 @@ pub struct ExecutedWrite {
     effect: WriteEffect,
 }
 
-/// Determines how a write proceeds after it is applied. `applied` is the result of the entry that contains `command` or, for a pending
-/// write, of the entry that executed or discarded the write. `demand` is `None` if the write waits only for its commit.
+/// Determines how a write proceeds after it is applied. For an ordinary write, `applied` is the result of applying the log entry that
+/// contains `command`. A pending write is logged first, and a later entry executes or discards it. For such a write, `applied` is the
+/// result of that later entry. `demand` is `None` if the write waits only for its commit.
 pub fn after_apply(
     command: &Command,
     demand: Option<&ReplicationDemand>,
@@ -58,7 +59,9 @@ pub fn after_apply(
     };
     match (demand, decision) {
         (None, _) => WriteProgress::Finished(write.done(None)),
-        // If the policy is not met, this attempt was discarded and the response belongs to an earlier attempt.
+        // The decision on a pending write includes a replication report. That report is final unless the policy is met and replicas
+        // must also apply the write. If the policy is not met, this attempt was discarded, and the response comes from an earlier
+        // attempt.
         (Some(demand), Some(report)) if !report.is_met() || !demand.needs_applied => {
             WriteProgress::Finished(write.after_replicas(Some(report)))
         }
@@ -71,8 +74,8 @@ impl ExecutedWrite {
     pub fn after_replicas(self, report: Option<ReplicationReport>) -> WriteOutcome {
         match report {
             Some(report) if report.is_met() => self.done(Some(report)),
-            // Return success, because the request wrote nothing and a replication error would imply that it did. The report still shows
-            // which replicas may lack the data that was read.
+            // Return success although the policy is not met. The request wrote nothing, and a replication error would imply that it
+            // wrote something. The report still shows which replicas may lack the data that was read.
             report if self.effect.has_written == Some(false) => self.done(report.map(ReplicationReport::skip_missing)),
             report => WriteOutcome::NotReplicated { effect: self.effect, report },
         }

@@ -8,7 +8,7 @@
 //! ANY 2 (zone-a, "zone b", *)    any two of this list
 //! ```
 //!
-//! Names are failure domains. `*` stands for every domain that the list does not name.
+//! Each name in a policy's list is a failure domain. `*` stands for every domain that the list does not name.
 
 use std::fmt;
 
@@ -26,15 +26,15 @@ pub enum ReplicationPolicy {
     #[default]
     Majority,
     All,
-    /// The first N available domains of the list.
+    /// The first N available failure domains in the list.
     First(DomainChoice),
-    /// Any N domains of the list.
+    /// Any N failure domains in the list.
     Any(DomainChoice),
 }
 
 impl ReplicationPolicy {
-    /// Whether this policy requires at least the replicas that `other` requires. The comparison uses only the two policies and ignores
-    /// the cluster's membership.
+    /// Whether this policy is at least as strict as `other`. The comparison uses only the two policies and ignores the cluster's
+    /// membership.
     pub fn is_at_least(&self, other: &ReplicationPolicy) -> bool {
         use ReplicationPolicy::{All, Any, First, Majority};
         match (self, other) {
@@ -106,8 +106,8 @@ impl std::str::FromStr for ReplicationPolicy {
             "ALL" => ReplicationPolicy::All,
             "FIRST" => ReplicationPolicy::First(text.choice(&word)?),
             "ANY" => ReplicationPolicy::Any(text.choice(&word)?),
-            // PostgreSQL also accepts a list without a keyword. That is rejected here, because a misspelled keyword would be parsed as
-            // a domain without members.
+            // PostgreSQL also accepts a list of names without a keyword. This parser rejects that form, because a misspelled keyword
+            // would otherwise be parsed as the name of a failure domain that has no members.
             _ => return Err(text.refused("begin with MAJORITY, ALL, FIRST or ANY; a list is written FIRST 1 (a, b)")),
         };
         match text.next()? {

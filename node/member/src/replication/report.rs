@@ -12,14 +12,14 @@ const NAME_BYTES_MAX: usize = 1_024;
 /// The leader's report of which replicas have a write, compared with those that the policy requires.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ReplicationReport {
-    /// How many replicas the policy waited for, and how many of them have the write.
+    /// `needed` is the number of replicas that the policy waited for. `held` is the number of those replicas that have the write.
     pub needed: usize,
     pub held: usize,
-    /// The policy's replicas that have the write, each with the time from the leader's append to its acknowledgement in microseconds,
-    /// if known.
+    /// The replicas that count toward the policy and have the write. Each is listed with its latency in microseconds, if known,
+    /// measured from the leader's append to the replica's acknowledgement.
     pub acked: Vec<(String, Option<u64>)>,
     pub missing: Vec<String>,
-    /// The replicas that were skipped, which means that the policy was degraded.
+    /// The replicas that the write did not wait for. If this list is not empty, the policy was degraded.
     pub left_out: Vec<String>,
 }
 

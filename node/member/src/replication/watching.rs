@@ -1,7 +1,7 @@
 //! On the leader, tracks the requests that wait for an entry to be replicated, and each member's progress.
 //!
-//! A waiting member repeats its request, and the leader drops requests that are not repeated. Members and clients that have
-//! disconnected therefore leave no state behind, and a lost message only delays the response.
+//! A waiting member repeats its request periodically, and the leader drops any request that is not repeated. Members and clients that
+//! have disconnected therefore leave no state behind on the leader, and a lost message only delays the response.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -76,8 +76,8 @@ impl IndexTimeline {
 #[derive(Debug, Default)]
 pub(crate) struct Watching {
     awaited: BTreeMap<Awaiter, Awaited>,
-    /// The waiting requests, grouped by replication requirement and ordered by index. If a request is not satisfied, neither are the
-    /// later requests in its group.
+    /// The waiting requests, grouped by replication requirement and ordered by log index within each group. A request can be satisfied
+    /// only if all earlier requests in its group are satisfied.
     by_demand: BTreeMap<Arc<ReplicationDemand>, BTreeSet<(Index, Awaiter)>>,
     due: BTreeSet<(Time, Awaiter)>,
     /// Whether anything changed since the requests were last evaluated.
@@ -85,7 +85,7 @@ pub(crate) struct Watching {
     /// When this member became the leader.
     began: Time,
     appended: IndexTimeline,
-    /// Each member's durable index over time. The field `applied` records each member's reported applied index in the same way.
+    /// `held` records each member's durable index over time. `applied` records each member's reported applied index over time.
     held: BTreeMap<MemberId, IndexTimeline>,
     applied: BTreeMap<MemberId, IndexTimeline>,
     /// The index up to which followers were last asked to report their applied index, and the time of that request.
@@ -124,7 +124,8 @@ impl Watching {
         self.applied.entry(id).or_default().note(now, applied);
     }
 
-    /// Discards a member's applied index, because the member may restart from an earlier state and serves no reads in the meantime.
+    /// Discards the applied index that a member reported, after the connection to that member is lost. The member may restart from an
+    /// earlier state, and it serves no reads in the meantime.
     pub(crate) fn forget_applied(&mut self, id: MemberId) {
         self.applied.remove(&id);
     }
@@ -200,8 +201,8 @@ impl Member {
         self.ask_what_is_applied(now, out);
     }
 
-    /// Returns the finished requests with their reports. `None` marks a request that was not repeated and is dropped without a
-    /// response.
+    /// Returns the finished requests, each with its replication report. The report is `None` if the requesting member stopped repeating
+    /// the request, which is then dropped without a response.
     fn answers(&self, now: Time) -> BTreeMap<Awaiter, Option<ReplicationReport>> {
         let sight = self.sight(now);
         let mut answers = BTreeMap::new();

@@ -21,7 +21,7 @@ fn ask(bench: &mut Bench, index: Index, demand: ReplicationDemand, within_us: u6
     bench.step(MemberInput::AwaitReplicas { token: QUESTION, index, demand: Arc::new(demand), within_us })
 }
 
-/// Returns the text of the replication report among the effects. The effects contain at most one report.
+/// Returns the text of the replication report in `output`, if there is one. `output` contains at most one report.
 fn report_text(output: &StepOutput) -> Option<String> {
     let [(QUESTION, report)] = &output.replicated[..] else { return None };
     Some(report.as_ref().map_or("unknown".to_owned(), ReplicationReport::to_string))
@@ -57,7 +57,7 @@ fn a_leader_sends_a_replication_report_when_the_policy_is_met_or_the_wait_times_
     ask(&mut bench, index, demand("ALL"), 2 * SECOND_US);
     let mut output = StepOutput::default();
     for _ in 0..30 {
-        // The leader steps down unless a follower responds.
+        // Keep answering heartbeats while time passes, because the leader steps down if no follower responds.
         output.add(bench.pass(100_000));
         output.add(bench.answer_heartbeat(OTHER, term, index));
     }
@@ -137,7 +137,7 @@ fn a_replication_request_is_resent_to_a_new_leader() {
 }
 
 #[test]
-fn remote_apply_polls_a_replica_until_it_has_applied() {
+fn a_leader_polls_a_replica_until_it_has_applied_a_write_that_requires_remote_apply() {
     let (mut bench, _, index) = written();
     let serving = ReplicationDemand { needs_applied: true, ..demand("ANY 2 (1, 3)") };
     let output = ask(&mut bench, index, serving, SECOND_US);
@@ -175,8 +175,8 @@ fn a_leader_sends_replication_reports_only_for_committed_entries() {
 const KEPT: Token = Token(10);
 const DECIDED: Token = Token(11);
 
-/// Returns a command that logs a pending put of the key `pending` for a client of this member. The put is executed when `policy` is
-/// met.
+/// Returns a command that logs a pending write for a client of this member. The write is a put of the key `pending`, and is executed
+/// once `policy` is met.
 fn keep(policy: &str, incarnation: u64) -> Command {
     let mut wanted = BytesMut::new();
     demand(policy).encode(&mut wanted);

@@ -1,4 +1,4 @@
-//! Request handling of one member, with the test acting as its two peers.
+//! Tests how one member handles requests. The test acts as the member's two peers.
 
 use crate::bench::{Bench, LEADER, OTHER, OWN, forwards, put};
 use quorate_member::{
@@ -134,7 +134,7 @@ fn a_read_waits_for_the_index_in_its_session_token() -> Result<(), String> {
 }
 
 #[test]
-fn permanent_refusals_fail_and_others_are_retried_with_backoff() {
+fn a_forwarded_write_is_retried_with_backoff_only_if_the_receiver_is_not_the_leader() {
     let mut bench = Bench::new(MemberSettings::default());
     bench.follow(LEADER, 1);
     let mut refuse = |number: u64, refusal| {
@@ -226,7 +226,7 @@ fn tokens_and_fences_are_invalid_after_a_restore() {
 }
 
 #[test]
-fn a_stopping_leader_transfers_leadership_before_it_drains() {
+fn a_stopping_leader_transfers_leadership_before_it_disconnects_its_clients() {
     let mut bench = Bench::new(MemberSettings::default());
     let term = bench.lead();
     bench.write(FIRST, "key", 1);

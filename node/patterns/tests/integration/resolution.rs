@@ -1,4 +1,4 @@
-//! Tests which manual decisions by an administrator a transaction coordinator accepts.
+//! Tests which manual decisions a transaction coordinator accepts from an administrator.
 
 use quorate_patterns::TransactionState::{Aborting, Committing, PreCommitting, Preparing};
 use quorate_patterns::resolution::{CoordinatorCase, ResolutionRequest, ShareStatus, TransactionEvidence};
@@ -26,8 +26,9 @@ fn evidence(cluster: u64, word: &str) -> Option<TransactionEvidence> {
     })
 }
 
-/// Resolves a transaction and returns the result as text. `participants` has one word per participant, and `!` marks a participant that
-/// the request lists in `gone`. With three participants, the transaction uses three-phase commit.
+/// Resolves a transaction and returns the result as text. `participants` has one word per participant, which describes that
+/// participant's state. A trailing `!` means that the request lists the participant in `gone`. With three participants, the transaction
+/// uses three-phase commit.
 fn resolve(incarnation: u64, state: TransactionState, participants: &str, commits: Option<bool>) -> String {
     let words: Vec<(u64, &str)> = (1..).zip(participants.split(' ')).collect();
     let enlisted =

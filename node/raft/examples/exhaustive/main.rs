@@ -46,7 +46,8 @@ struct Work {
     is_broken: bool,
 }
 
-/// Searches scopes until all are done. Each search reserves an equal share of the remaining state budget and returns the unused part.
+/// Searches scopes until all are done. Each search reserves an equal part of the remaining state budget, and gives back what it has not
+/// used.
 fn run(scopes: &[Scope], args: &Args, began: Instant, work: &Mutex<Work>) {
     let lock = || work.lock().expect("no search thread panicked");
     loop {

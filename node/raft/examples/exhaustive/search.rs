@@ -2,11 +2,13 @@
 //! core without a clock. Any member can campaign at any moment, and voters ignore recent contact with a leader, so every order of
 //! timeouts is covered.
 //!
-//! The search is breadth-first. Members, messages and histories are interned, so a state of the whole group (a *world*) is a few
-//! numbers, and the effect of an input on a member is computed only once. Visited worlds are stored as 64-bit fingerprints.
+//! The search is breadth-first. Member states, messages and the record of past leaders and commits are interned. A state of the whole
+//! group (a *world*) is therefore only a few numbers, and the effect of an input on a member is computed only once. Visited worlds are
+//! stored as 64-bit fingerprints.
 //!
-//! Messages are delivered in any order, and each is delivered once, twice or never. When more messages are in flight than the bound
-//! allows, every choice of messages to drop is searched, so dropping a message earlier would reach no additional state.
+//! Messages are delivered in any order, and each is delivered once, twice or never. Messages are dropped when more are in flight than
+//! the bound allows, and the search then tries every choice of messages to drop. Dropping a message earlier would reach no additional
+//! state.
 //!
 //! Source of the invariants: Ongaro, thesis figure 3.2.
 
@@ -185,7 +187,7 @@ struct Flight {
     msg: Msg,
 }
 
-/// The global history of the Raft group, with which every later event must be consistent.
+/// The leaders and committed entries of the Raft group so far. Every later event must be consistent with them.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 struct Truth {
     leaders: BTreeMap<Term, MemberId>,
@@ -197,7 +199,7 @@ struct Truth {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct World {
     members: [u32; MEMBERS_MAX],
-    /// Sorted, so that the order of messages in flight does not distinguish states.
+    /// The messages in flight. They are sorted, so that states that differ only in message order are equal.
     net: [u32; NET_MAX],
     truth: u32,
     crashes: u8,
@@ -256,7 +258,7 @@ enum Observation {
     Commits { was_leader: bool, entries: Vec<Entry> },
 }
 
-/// Interns values by a 128-bit hash. A collision would hide a state.
+/// Interns values by a 128-bit hash. After a hash collision, the search would miss a state.
 struct Store<T> {
     numbers: HashMap<(u64, u64), u32>,
     values: Vec<T>,
@@ -357,7 +359,7 @@ struct Successor {
     world: World,
 }
 
-/// Caches the ID of each value under each permutation of the members.
+/// For each interned value and each permutation of the member IDs, caches the ID of the permuted value.
 struct Renamed {
     orders: usize,
     numbers: Vec<u32>,
@@ -491,8 +493,8 @@ impl<'a> Search<'a> {
 
     // Generation of successor states.
 
-    /// Returns the enabled actions. Each comes with the member that performs it, and with the group state after any delivered message
-    /// is removed from the network.
+    /// Returns the enabled actions. Each is returned with the member that performs it and with a copy of the group state. If the action
+    /// delivers a message, the copy no longer has that message in flight.
     fn acts(&self, world: &World) -> Vec<(usize, Act, World)> {
         let mut acts = Vec::new();
         for (at, number) in world.members.iter().enumerate().filter(|(_, number)| **number != NONE) {
@@ -573,8 +575,8 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// Whether a message can be treated as lost. That is the case if it has no effect now, and its term is below the term on its
-    /// receiver's disk.
+    /// Whether a message can be treated as lost. That is the case if delivering it now would have no effect, and its term is below the
+    /// term on the receiver's disk.
     fn is_dead(&mut self, world: &World, flight: u32) -> Result<bool, String> {
         let Flight { to, msg, .. } = self.flights.get(flight);
         let (to, term) = (*to, msg.term());
@@ -590,8 +592,8 @@ impl<'a> Search<'a> {
 
     // Symmetry reduction, which merges states that differ only in member IDs.
 
-    /// Returns the smallest of the group states that result from permuting member IDs, and the number of the permutation that produces
-    /// it.
+    /// Applies each permutation of the member IDs to the group state. Returns the smallest result, and the number of the permutation
+    /// that produces it.
     fn canonical(&mut self, world: &World) -> (u8, World) {
         let mut least = (0, *world);
         for order in 1..self.orders.len() {
@@ -725,7 +727,8 @@ impl<'a> Search<'a> {
         Ok(self.truths.number(truth))
     }
 
-    /// A committed entry must be on the disks of a majority, of both halves if the configuration is joint.
+    /// Checks that a committed entry is on the disks of a majority. A joint configuration needs a majority of both the old and the new
+    /// voters.
     fn check_quorum(&self, world: &World, leader: &Node, entry: &Entry) -> Result<(), String> {
         let config = leader.status().newest_config.config;
         let members: Vec<&Member> =
@@ -876,8 +879,8 @@ fn check_leader(truth: &mut Truth, node: &Node) -> Result<(), String> {
     if first != node.id() {
         return Err(format!("election safety: two leaders in term {}", node.term()));
     }
-    // A leader of an older term can be elected after a later term has committed entries. It need not have those entries, because it
-    // cannot commit anything.
+    // A candidate can win the election of an older term after a later term has committed entries. Such a leader need not have those
+    // entries, because it cannot commit anything.
     for (_, entry) in truth.committed.iter().filter(|(term, _)| *term < node.term()) {
         if node.entry_at(entry.index) != Some(entry) {
             return Err(format!("leader completeness: a leader lacks committed entry {}", entry.index));
@@ -909,7 +912,8 @@ fn check_commit(truth: &mut Truth, node: &Node, was_leader: bool, entries: &[Ent
 
 type Made = (Member, Vec<Flight>, Vec<Observation>);
 
-/// Runs an action on a member. Committed entries are applied immediately, so the search does not vary when they are applied.
+/// Runs an action on a member. Committed entries are applied immediately, so the search does not explore delays between commit and
+/// apply.
 fn make(scope: &Scope, mut member: Member, act: Act, message: Option<Flight>) -> Made {
     let (mut sends, mut observations) = (Vec::new(), Vec::new());
     let now = Time(0);

@@ -3,9 +3,10 @@
 //! Membership changes run one at a time, and can be conditional on the committed configuration (compare-and-set). [`crate::membership`]
 //! computes the new configuration.
 //!
-//! A configuration takes effect when it is appended, so the cluster would lose its quorum if the new voters could not commit it. Before
-//! it changes the voters, the leader therefore appends a no-op, the *barrier*, and waits until a majority of the new voters has made it
-//! durable. Heartbeats would not suffice, because a member with a hung disk or a blocked replication connection still answers them.
+//! A configuration takes effect when it is appended, so the cluster would lose its quorum if the new voters could not commit it. The
+//! leader therefore tests the new voters first. It appends a no-op entry, the *barrier*, and waits until a majority of the new voters
+//! has made that entry durable. Heartbeats would not suffice, because a member with a hung disk or a blocked replication connection
+//! still answers them.
 //!
 //! Source: Ongaro, thesis chapter 4. The rule that a leader first commits an entry of its own term is from the raft-dev list,
 //! 2015 ("bug in single-server membership changes").
@@ -25,7 +26,8 @@ use super::{Node, Role};
 pub(super) struct ProposedChange {
     token: Token,
     next: Membership,
-    /// The learner that becomes a voter. It must acknowledge the barrier entry even if a majority is reached without it.
+    /// The learner that becomes a voter. This learner must acknowledge the barrier entry, even if the other voters already form a
+    /// majority.
     promoted: Option<MemberId>,
     barrier: Index,
     deadline: Time,
@@ -49,8 +51,8 @@ impl Node {
             Err(refusal) => return out.push(Effect::Resolve { token, outcome: RequestOutcome::Refused(refusal) }),
         };
         if !next.voters.contains(&self.settings.id) && self.config().is_voter(self.settings.id) {
-            // A leader that is leaving the voters transfers leadership first, which avoids waiting for an election
-            // timeout.
+            // If the change removes or demotes the leader, the leader transfers leadership first. The cluster then need not wait for an
+            // election timeout.
             if let Some(to) = self.best_transferee(|id| next.voters.contains(&id)) {
                 self.start_transfer(None, to, out);
                 let outcome = RequestOutcome::Refused(Refusal::Transferring { to });
@@ -70,7 +72,7 @@ impl Node {
     }
 
     /// Appends the proposed membership change once a quorum of the new configuration, including any promoted learner, has acknowledged
-    /// its barrier entry. Refuses the change if that can no longer happen in time.
+    /// the barrier entry. Refuses the change if those acknowledgements can no longer arrive in time.
     pub(super) fn advance_change(&mut self, out: &mut Vec<Effect>) {
         let Role::Leader(leader) = &self.role else { return };
         let Some(verdict) = leader.proposed_change.as_ref().and_then(|change| self.check_barrier(leader, change))
@@ -170,8 +172,8 @@ impl Node {
         self.replicate_all(out);
     }
 
-    /// Moves from a committed joint configuration to the final configuration once the leader is ready, even if the joint configuration
-    /// is from an earlier term.
+    /// Appends the final configuration once a joint configuration is committed and this leader has applied the no-op entry of its term.
+    /// The joint configuration may be from an earlier term.
     pub(super) fn maybe_leave_joint(&mut self, out: &mut Vec<Effect>) {
         let newest = self.history.newest();
         let is_due = newest.config.is_joint() && newest.at.index <= self.commit;
@@ -222,8 +224,8 @@ impl Node {
         }
     }
 
-    /// Steps down after this leader's own removal. It first announces the commit index and asks a voter to start an
-    /// election.
+    /// Steps down after this leader's own removal. Before it steps down, the leader announces the commit index and asks a voter to
+    /// start an election.
     fn leave_removed(&mut self, out: &mut Vec<Effect>) {
         self.send_commit_to_all(out);
         if let Some(to) = self.best_transferee(|_| true) {
@@ -242,19 +244,21 @@ impl Node {
         }
     }
 
-    /// Truncates a configuration that this member appended as the leader and could not commit before it lost its quorum. A voter may
-    /// have failed just after it acknowledged the barrier entry, and the previous configuration may still have a quorum.
+    /// Truncates a configuration that this member appended as the leader but could not commit before it lost its quorum. This can
+    /// happen if a voter fails just after acknowledging the barrier entry. The previous configuration may still have a quorum, so
+    /// restoring it can let the cluster elect a leader.
     ///
-    /// The truncation is safe because the entries are from this member's own term, it did not commit them, and it has not acknowledged
-    /// them to a later leader. To the other members it is the same as a crash before the entries reached this disk.
+    /// The truncation is safe because the entries are from this member's own term, and this member has neither committed them nor
+    /// acknowledged them to a later leader. The other members cannot distinguish the truncation from a crash before the entries reached
+    /// this member's disk.
     pub(super) fn withdraw_uncommitted_config(&mut self, out: &mut Vec<Effect>) {
         if self.can_withdraw_config() {
             self.truncate_to(self.history.newest().at.index - 1, out);
         }
     }
 
-    /// Whether this leader should step down so that it can withdraw its uncommitted membership change. Check-quorum does not detect a
-    /// voter that answers heartbeats but has stopped writing entries.
+    /// Whether this leader should step down so that it can truncate a membership change that has not committed by its deadline.
+    /// Check-quorum is not enough for this, because it does not detect a voter that answers heartbeats but has stopped writing entries.
     pub(super) fn is_change_stuck(&self, leader: &Leader) -> bool {
         leader.change.as_ref().is_some_and(|change| self.now >= change.deadline) && self.can_withdraw_config()
     }
@@ -264,8 +268,8 @@ impl Node {
         if at.index <= self.commit || at.term != self.hard.term {
             return false;
         }
-        // In these cases every quorum of `next` is also a quorum of `previous`, so reverting to `previous` cannot make an election
-        // harder.
+        // If `is_stricter` is true, every quorum of `next` is also a quorum of `previous`. Reverting to `previous` then cannot make an
+        // election harder to win.
         let previous = &self.history.at(at.index - 1).config;
         let is_stricter = next.is_joint() || (!previous.is_joint() && previous.voters.len() % 2 == 1);
         is_stricter && !has_same_voters(previous, next)

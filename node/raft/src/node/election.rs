@@ -1,8 +1,8 @@
 //! Pre-votes and elections.
 //!
-//! A voter refuses to vote while it is in contact with a leader, and for a short time after the voter starts, because a read lease may
-//! rely on that refusal. Otherwise its decision depends on the candidate's log and never on its own view of the configuration, which
-//! may be stale.
+//! A voter refuses to vote while it is in contact with a leader, and for a short time after the voter starts. A read lease may rely on
+//! that refusal. At other times the vote depends on the candidate's log. It never depends on the voter's own configuration, which may
+//! be stale.
 //!
 //! Source: Ongaro, thesis §4.2.3 (disruptive servers) and §9.6 (pre-vote).
 
@@ -18,18 +18,19 @@ use super::{Node, Role};
 impl Node {
     pub(super) fn schedule_election(&mut self) {
         let (min, max) = self.settings.election_us;
-        // The period after a restart in which this member refuses votes also prevents it from voting for itself.
+        // A member refuses votes for some time after a restart. That includes its own vote, so the election must not start before this
+        // period ends.
         let from = self.now.max(Time(self.refuse_until.0.saturating_sub(min)));
         self.election_due = from.after(self.rng.between(min, max));
     }
 
-    /// Whether this member may start an election. A voter of the active configuration may. So may a voter that an uncommitted
-    /// configuration removes, because it may be the only member with that entry (thesis §4.2.2). The previous configuration is always
-    /// committed, even if this member has restarted and does not know that, because a leader appends a configuration only after the
-    /// previous configuration has committed.
+    /// Whether this member may start an election. A voter of the active configuration may start one. So may a voter that an uncommitted
+    /// configuration removes, because that voter may be the only member with the configuration entry (thesis §4.2.2). Only the newest
+    /// configuration can be uncommitted, because a leader appends a configuration only after the previous one has committed. This holds
+    /// even if this member has restarted and no longer knows the commit index.
     ///
-    /// No member campaigns while its term or vote is not durable. Its requests would wait for that write anyway, and a
-    /// hung disk must not start a new term at every election timeout.
+    /// A member campaigns only while its term and vote are durable. Its vote requests would have to wait for that write anyway, and a
+    /// member with a hung disk must not start a new term at every election timeout.
     pub fn may_campaign(&self) -> bool {
         let newest_at = self.history.newest().at.index;
         let before = (newest_at > self.commit).then(|| self.history.at(newest_at - 1));
@@ -44,7 +45,7 @@ impl Node {
     }
 
     /// Restarts the election timer when the term and vote become durable. The messages that waited for that write are sent only now, so
-    /// they get a full election timeout.
+    /// their recipients need a full election timeout from now to respond.
     pub(super) fn restart_election_timer(&mut self) {
         let is_candidate = matches!(self.role, Role::Candidate { .. });
         if !self.is_leader() && (is_candidate || self.now >= self.election_due) {
@@ -57,8 +58,9 @@ impl Node {
         self.schedule_election();
         self.leader = None;
         let votes = BTreeMap::from([(self.settings.id, true)]);
-        // Keep the votes of the current term, because votes that are delayed by a slow disk or link can still win this term's election.
-        // If they were discarded, new terms would keep starting for as long as a vote takes longer than the election timeout.
+        // Keep the votes received in the current term, because this member can still win the term once the votes that a slow disk or
+        // link has delayed arrive. If the votes were discarded, no election could succeed while a vote takes longer than the election
+        // timeout.
         let term_votes = self.term_votes().map(std::mem::take);
         self.role = Role::PreCandidate { votes, term_votes };
         out.push(Effect::Event(RaftEvent::BecamePreCandidate { term: self.hard.term }));
@@ -79,8 +81,8 @@ impl Node {
         let seq = self.persist_hard(out);
         out.push(Effect::Event(RaftEvent::BecameCandidate { term: self.hard.term }));
         let msg = Msg::Vote { term: self.hard.term, last: self.log.last(), forced: is_forced };
-        // Vote requests are sent only after the candidate's own vote is durable. Otherwise a crash could make it forget this term and
-        // win the term twice.
+        // Vote requests are sent only after the candidate's own vote is durable. Otherwise the candidate could forget this term in a
+        // crash, and then win the same term a second time.
         self.ask_voters(&msg, Some(seq), out);
     }
 
@@ -98,8 +100,8 @@ impl Node {
         // Refuse the pre-vote while this voter's term is not durable, because it could not send a real vote either.
         let is_able = !self.refuses_votes() && self.is_term_safe();
         let is_granted = term > self.hard.term && self.is_up_to_date(last) && is_able;
-        // Two pre-candidates that grant each other's requests would both campaign and split the vote. The one with the older log
-        // yields, or the one with the lower ID if the logs end at the same position.
+        // Two pre-candidates that grant each other's requests would both campaign and split the vote. The pre-candidate with the older
+        // log therefore becomes a follower. If both logs end at the same position, the pre-candidate with the lower ID does.
         let is_outranked = (last, from) > (self.log.last(), self.settings.id);
         if is_granted && is_outranked && matches!(self.role, Role::PreCandidate { .. }) {
             self.role = Role::Follower;
@@ -155,7 +157,8 @@ impl Node {
         hears_leader || is_fresh
     }
 
-    /// If a committed configuration has removed the sender of a request, notifies the sender and returns true.
+    /// Checks whether a committed configuration has removed the sender of a request. If so, notifies the sender of its removal and
+    /// returns true.
     pub(super) fn reject_removed_sender(&self, from: MemberId, msg: &Msg, out: &mut Vec<Effect>) -> bool {
         let asks = matches!(msg, Msg::PreVote { .. } | Msg::Vote { .. } | Msg::ReadIndex { .. });
         let committed = self.committed_config();
@@ -171,7 +174,7 @@ impl Node {
 
     pub(super) fn on_pre_vote_reply(&mut self, from: MemberId, term: Term, granted: bool, out: &mut Vec<Effect>) {
         if !granted && term > self.hard.term {
-            // A pre-candidate must adopt the current term, or it would keep requesting votes for an old term.
+            // The response has a higher term. The pre-candidate must adopt it, or it would keep requesting votes for an old term.
             return self.enter_term(term, None, out);
         }
         let is_mine = if granted { term == self.hard.term + 1 } else { true };
@@ -185,8 +188,8 @@ impl Node {
 
     fn count_pre_votes(&mut self, out: &mut Vec<Effect>) {
         let Role::PreCandidate { votes, .. } = &self.role else { return };
-        // This member may have granted a vote in the meantime that is not durable yet. In that case it tries again at the next election
-        // timeout.
+        // During the pre-vote, this member may have granted a vote that is not durable yet. In that case it does not campaign now, and
+        // tries again at the next election timeout.
         if tally(self.config(), votes) == Tally::Won && self.is_term_safe() {
             self.campaign(false, out);
         }
@@ -213,7 +216,7 @@ impl Node {
         }
     }
 
-    /// The candidate's own vote counts only once it is durable.
+    /// Counts the candidate's vote for itself once that vote is durable.
     pub(super) fn count_own_vote(&mut self, out: &mut Vec<Effect>) {
         let is_written = self.durable.is_hard_state_written();
         if let Role::Candidate { votes } = &mut self.role
@@ -251,7 +254,7 @@ impl Node {
         }
     }
 
-    /// The leader is transferring leadership to this member, which campaigns without a pre-vote.
+    /// Handles the leader's request to take over leadership. This member campaigns without a pre-vote.
     pub(super) fn on_timeout_now(&mut self, from: MemberId, term: Term, out: &mut Vec<Effect>) {
         let is_from_leader = term == self.hard.term && self.leader == Some(from);
         if is_from_leader && matches!(self.role, Role::Follower) && self.may_campaign() {

@@ -74,8 +74,8 @@ impl Node {
         self.send(to, Msg::AppendReject { term: self.hard.term, prev_index, hint }, out);
     }
 
-    /// Drops the already committed entries from an append and returns its new `prev`. Those entries match every later leader's log, and
-    /// may already be compacted here.
+    /// Drops the already committed entries from an append, and returns the position that precedes the remaining entries. Committed
+    /// entries match every later leader's log, and this member may already have compacted them.
     fn skip_committed(&self, prev: LogPosition, entries: &mut Vec<Entry>) -> LogPosition {
         if prev.index >= self.commit {
             return prev;
@@ -88,8 +88,8 @@ impl Node {
         self.log.position_at(self.commit).expect("the commit index is not below the compaction point")
     }
 
-    /// Truncates conflicting entries and appends new entries. Returns how many entries were dropped because too much data is waiting
-    /// for the disk. The leader treats them as lost and resends them after a heartbeat.
+    /// Truncates conflicting entries and appends new entries. New entries are dropped if too much data is already waiting for the disk,
+    /// and the function returns how many were dropped. The leader treats them as lost and resends them after a heartbeat.
     fn merge(&mut self, mut entries: Vec<Entry>, out: &mut Vec<Effect>) -> u64 {
         let held = entries.iter().take_while(|entry| self.log.holds(entry.position())).count();
         entries.drain(..held);
@@ -202,8 +202,8 @@ impl Node {
         self.send(to, Msg::SnapshotReply { term: self.hard.term, index }, out);
     }
 
-    /// The snapshot is durable, so the old log can be dropped. After a crash before the snapshot mark is written, recovery derives the
-    /// mark from the checkpoint.
+    /// Drops the old log once the snapshot is durable, and writes a `SnapshotMark` record to the log. If the member crashes before that
+    /// record is written, recovery derives the record from the checkpoint.
     pub(super) fn on_installed(&mut self, index: Index, out: &mut Vec<Effect>) {
         let Some(meta) = self.installing.take_if(|meta| meta.index == index) else { return };
         self.log = Log::behind(meta.position());

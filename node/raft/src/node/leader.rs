@@ -46,7 +46,7 @@ pub(super) struct Leader {
     pub(super) reads_waiting: Vec<ReadOrigin>,
     pub(super) rounds_with_reads: VecDeque<ReadRound>,
     pub(super) transfer: Option<LeadershipTransfer>,
-    /// Whether a leadership transfer was started in this term, successfully or not.
+    /// Whether a leadership transfer was started in this term, regardless of whether it succeeded.
     pub(super) has_transferred: bool,
     pub(super) proposed_change: Option<ProposedChange>,
     pub(super) change: Option<PendingChange>,
@@ -122,7 +122,7 @@ impl Node {
         self.sealed.retain(|id, _| newest.contains(*id));
     }
 
-    /// Steps down and resolves all waiting requests. The next leader may still commit the entries that were appended.
+    /// Steps down and resolves all waiting requests. The next leader may still commit the entries that this leader has appended.
     pub(super) fn step_down(&mut self, why: StepDown, out: &mut Vec<Effect>) {
         let Role::Leader(mut leader) = std::mem::replace(&mut self.role, Role::Follower) else { return };
         self.leader = None;
@@ -187,8 +187,8 @@ impl Node {
             (self.unapplied_bytes, self.settings.unapplied_bytes_max),
         ];
         for (used, limit_bytes) in budgets {
-            // If nothing counts against the limit yet, accept the command whatever its size, so that a large command is not rejected
-            // forever.
+            // If nothing counts against the limit yet, accept the command whatever its size. Otherwise a command that is larger than
+            // the limit could never be accepted.
             if used > 0 && used + bytes > limit_bytes {
                 return Err(Refusal::Overloaded { uncommitted_bytes: used, limit_bytes });
             }
@@ -249,7 +249,7 @@ impl Node {
         }
     }
 
-    /// Resolves committed proposals, which then no longer count against the limit on uncommitted bytes.
+    /// Reports committed proposals to their callers. These proposals then no longer count against the limit on uncommitted bytes.
     pub(super) fn resolve_committed(&mut self, bytes: usize, out: &mut Vec<Effect>) {
         let (commit, log) = (self.commit, &self.log);
         let Role::Leader(leader) = &mut self.role else { return };
@@ -260,7 +260,7 @@ impl Node {
         }
     }
 
-    /// The leader is ready once the first entry of its term is committed and applied.
+    /// Marks the leader as ready once the first entry of its term is committed and applied.
     pub(super) fn maybe_ready(&mut self, out: &mut Vec<Effect>) {
         let (applied, term) = (self.applied, self.hard.term);
         let since_last_leader_contact_us = self.now.since(self.last_contact);
@@ -297,7 +297,7 @@ impl Node {
         }
     }
 
-    /// The latest time by which a majority had responded.
+    /// Returns the latest time since which a majority of the voters has responded to this leader.
     fn quorum_heard(&self, leader: &Leader) -> Time {
         reached(self.config(), |id| {
             if id == self.settings.id {
@@ -330,7 +330,7 @@ impl Node {
         self.confirm_alone(out);
     }
 
-    /// A leader that is the only voter confirms reads without waiting for responses.
+    /// Confirms the waiting reads immediately if this leader is the only voter.
     fn confirm_alone(&mut self, out: &mut Vec<Effect>) {
         if self.config().voters.iter().eq([&self.settings.id]) && !self.config().is_joint() {
             self.confirm_reads(out);
@@ -372,15 +372,15 @@ impl Node {
     pub(super) fn replicate(&mut self, to: MemberId, out: &mut Vec<Effect>) {
         let (term, commit, window) = (self.hard.term, self.commit, self.settings.inflight_bytes_max);
         let (now, et_us) = (self.now, self.settings.et_us());
-        // A learner receives only committed entries. Otherwise it could have the newest log and block an election: it never campaigns
-        // itself, and it would refuse its vote to a candidate whose configuration counts it as a voter.
+        // A learner receives only committed entries. Otherwise it could have the newest log and block an election. It would never
+        // campaign itself, and it would refuse to vote for a candidate in whose configuration it is already a voter.
         let limit = if self.config().is_voter(to) { self.log.last_index() } else { commit };
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&to).filter(|peer| peer.reverted.is_none()) else { return };
         while peer.is_ready(window) {
             let Some(prev) = self.log.position_at(peer.next - 1) else {
-                // The peer needs compacted entries. A snapshot would be wasted on an unresponsive peer. If the next
-                // snapshot is not due yet, a later heartbeat response triggers it.
+                // The peer needs compacted entries, so send it a snapshot, but only if it is responsive. If the next snapshot is not
+                // due yet, a later heartbeat response triggers it.
                 if now >= peer.snapshot_due && peer.is_active(now, et_us) {
                     peer.snapshot(self.log.base_index());
                     out.push(Effect::SendSnapshot { to, term });
@@ -473,8 +473,8 @@ impl Node {
         self.now.after(QUIET_HEARTBEATS * self.settings.heartbeat_us)
     }
 
-    /// Sends an empty append that follows everything sent so far. The peer either acknowledges it or reports where its
-    /// log ends.
+    /// Sends an empty append to detect lost messages. The append follows the last entry that was sent, so the peer either acknowledges
+    /// all entries or reports where its log ends.
     fn send_loss_check(&mut self, to: MemberId, out: &mut Vec<Effect>) {
         let (term, commit) = (self.hard.term, self.commit);
         let Role::Leader(leader) = &mut self.role else { return };
@@ -484,7 +484,7 @@ impl Node {
                 let msg = Msg::Append { term, prev, entries: Vec::new(), commit };
                 out.push(Effect::Send { to, msg, after: None });
             }
-            // That log position has been compacted in the meantime, so `replicate` will send a snapshot.
+            // The last entry that was sent has since been compacted, so `replicate` will send a snapshot.
             None => peer.probe(peer.next),
         }
     }
@@ -536,8 +536,8 @@ impl Node {
         self.confirm_reads(out);
     }
 
-    /// Notifies a member that it has lost acknowledged entries and must not vote. The message can be lost, so it is resent after every
-    /// heartbeat response.
+    /// Notifies a member that it has lost acknowledged entries and must not vote. The notification can be lost, so it is resent after
+    /// every heartbeat response.
     fn notify_reverted(&self, to: MemberId, held: Index, out: &mut Vec<Effect>) {
         self.send(to, Msg::YourLogReverted { term: self.hard.term, held }, out);
     }
@@ -573,8 +573,8 @@ impl Node {
         self.replicate(to, out);
     }
 
-    /// Handles a peer's report that it installed a snapshot or did not need it. The peer's log reaches `index`, but may not be durable
-    /// that far.
+    /// Handles a peer's report that it installed a snapshot or did not need it. The peer's log reaches `index`, but the entries up to
+    /// `index` may not all be durable yet.
     pub(super) fn on_snapshot_reply(&mut self, from: MemberId, term: Term, index: Index, out: &mut Vec<Effect>) {
         if !self.accepts_response(from, term, out) || index > self.log.last_index() {
             return;

@@ -60,7 +60,8 @@ pub struct Node {
     applied: Index,
     /// The index of the newest durable checkpoint.
     persisted: Index,
-    /// Whether the last log compaction stopped at [`Settings::cut_bytes_max`]. If so, it continues after the next write.
+    /// Whether the last log compaction stopped because it reached [`Settings::cut_bytes_max`]. If so, the compaction continues after
+    /// the next write.
     is_cut_unfinished: bool,
     unapplied_bytes: usize,
     role: Role,
@@ -73,7 +74,8 @@ pub struct Node {
     /// Votes are refused until this time after a restart, because the time of the last leader contact is not persisted.
     refuse_until: Time,
     election_due: Time,
-    /// The highest index up to which an append or snapshot of this term has shown that the log matches the leader's.
+    /// The highest index up to which this log is known to match the leader's log, based on the appends and snapshots of the current
+    /// term.
     matched_in_term: Index,
     /// The snapshot that is being installed.
     installing: Option<SnapshotMeta>,
@@ -120,7 +122,8 @@ pub struct PeerStatus {
     /// Whether the peer has responded within the election timeout.
     pub is_active: bool,
     pub is_snapshotting: bool,
-    /// The peer has lost acknowledged entries. It counts toward no quorum and has to be replaced under a new ID.
+    /// Whether the peer has lost acknowledged entries. Such a peer counts toward no quorum, and has to be replaced by a member with a
+    /// new ID.
     pub is_reverted: bool,
     /// The size of the entries that the peer lacks, estimated from the average entry size.
     pub behind_bytes: u64,
@@ -165,8 +168,8 @@ pub struct Status {
 }
 
 impl Node {
-    /// Starts from the recovered log. If the loaded checkpoint is beyond the snapshot mark, the first input must be
-    /// `Input::Persisted` with its position.
+    /// Creates a member from its recovered log. If the loaded checkpoint is newer than the log's last `SnapshotMark` record, the first
+    /// input must be `Input::Persisted` with the checkpoint's position.
     ///
     /// # Panics
     /// Panics if `settings` fails [`Settings::validate`], or the recovered entries are not contiguous.
@@ -176,8 +179,8 @@ impl Node {
         }
         let Recovered { mut hard, snapshot, entries, incarnation } = disk;
         if snapshot.term > hard.term {
-            // The member crashed after installing a snapshot and before writing the snapshot's term to its log, so it sent no vote in
-            // that term.
+            // The member crashed after installing a snapshot but before writing the snapshot's term to its log. It therefore cannot
+            // have sent a vote in that term.
             hard = HardState { term: snapshot.term, vote: None };
         }
         let mut log = Log::behind(snapshot.position());
@@ -381,7 +384,8 @@ impl Node {
         self.maybe_ready(out);
     }
 
-    /// A checkpoint contains only committed entries, so at startup this also advances the commit index.
+    /// Handles a new durable checkpoint. A checkpoint contains only committed entries, so at startup this also advances the commit
+    /// index.
     fn on_persisted(&mut self, meta: &SnapshotMeta, out: &mut Vec<Effect>) {
         if self.installing.as_ref().is_some_and(|installing| installing.index <= meta.index) {
             // This `Persisted` input arrived before the `Installed` input for the same snapshot. Ignore it, because `Installed` has the
@@ -403,8 +407,8 @@ impl Node {
         self.maybe_cut(out);
     }
 
-    /// The only member of a committed configuration campaigns immediately, because there is no leader that it could
-    /// disturb.
+    /// Starts an election immediately if this member is the only member of a committed configuration, because there is no leader that
+    /// it could disturb.
     fn campaign_now_if_alone(&mut self) {
         let newest = self.history.newest();
         let is_alone = newest.at.index <= self.commit && newest.config.members.keys().eq([&self.settings.id]);
@@ -413,7 +417,7 @@ impl Node {
         }
     }
 
-    /// Compacts the entries that the checkpoint covers, except for the most recent ones, which are kept for slow followers.
+    /// Compacts the entries that the checkpoint covers, but keeps the most recent of them for slow followers.
     fn maybe_cut(&mut self, out: &mut Vec<Effect>) {
         let (mut upto, last) = (self.log.base_index(), self.log.last_index());
         let mut bytes = self.log.bytes();
@@ -564,7 +568,7 @@ impl Node {
         self.commit
     }
 
-    /// The local log is durable up to this index. A checkpoint must not go beyond it.
+    /// The index up to which the local log is durable. A checkpoint must not include later entries.
     pub fn durable_index(&self) -> Index {
         self.durable.index()
     }

@@ -1,5 +1,5 @@
-//! Support for exhaustive search only: removes time and randomness from a member's state, and triggers its decisions
-//! without their deadlines.
+//! Helpers that only the exhaustive search uses. They remove time and randomness from a member's state, and trigger elections,
+//! heartbeats and membership changes without waiting for a timer.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,8 @@ impl Node {
         self.heartbeat_round(out);
     }
 
-    /// Appends a configuration as if its barrier entry had been acknowledged and all time-dependent checks had passed.
+    /// Appends a configuration without the usual preconditions. The member acts as if the new voters had acknowledged the preceding
+    /// no-op entry (the barrier) and all time-dependent checks had passed.
     pub fn append_change(&mut self, config: Membership, out: &mut Vec<Effect>) {
         self.append_config(config, out);
     }
@@ -48,7 +49,7 @@ impl Node {
         self.applied
     }
 
-    /// Whether this member is a ready leader with no change in flight.
+    /// Whether this member is a leader that has applied the no-op entry of its term and has no membership change in progress.
     pub fn may_change(&self) -> bool {
         let newest = self.history.newest();
         matches!(&self.role, Role::Leader(leader) if leader.is_ready)
@@ -83,7 +84,7 @@ impl super::leader::Leader {
 /// Symmetry reduction: the behavior of a group does not depend on its member IDs.
 impl Node {
     /// Returns a copy with every member ID mapped by `name`. IDs in reads, leadership transfers and snapshots are not mapped, because
-    /// the search does not reach those states.
+    /// the search never performs those operations.
     pub fn renamed(&self, name: &dyn Fn(MemberId) -> MemberId) -> Node {
         let mut node = self.clone();
         let config = |config: &Membership| Membership {

@@ -1,11 +1,12 @@
 //! Detects a member whose log has lost acknowledged entries, for example because it runs on an older copy of its disk.
 //!
-//! A member's *sealed index* is the highest index that is both committed and known to be durable on that member. Committed
-//! entries are never truncated, so a log that ends below its sealed index has lost data. Such a member must not vote, because
-//! it could help to elect a leader that lacks a committed entry.
+//! A member's *sealed index* is the highest index that is both committed and known to be durable on that member. Committed entries are
+//! never truncated, so a member whose log ends below its sealed index has lost data. Such a member must not vote, because it could help
+//! to elect a leader that lacks a committed entry.
 //!
-//! The leader tracks sealed indexes, and the core's caller sends them to the other members, so that they remain known after the leader
-//! fails. They are checked in every heartbeat response, and by both candidates and voters in an election. They are kept only in memory.
+//! The leader tracks the sealed indexes. The core's caller sends them to the other members, so that they remain known after the leader
+//! fails. The leader checks each heartbeat response against them, and candidates and voters check them in an election. Sealed indexes
+//! are kept only in memory.
 
 use crate::io::{Effect, RaftEvent, StepDown};
 use crate::types::{Index, MemberId, WriteSeq};
@@ -36,7 +37,8 @@ impl Node {
         self.sealed.get(&id).copied().unwrap_or(0)
     }
 
-    /// Raises a peer's sealed index after an acknowledgement. Uncommitted entries are left out, because they may be truncated.
+    /// Raises a peer's sealed index (the highest committed index that it has stored) after an acknowledgement. Uncommitted entries do
+    /// not count, because they may still be truncated.
     pub(super) fn seal(&mut self, id: MemberId) {
         let Some(matched) = self.peer_mut(id).map(|peer| peer.matched) else { return };
         self.on_sealed_indexes(&[(id, matched.min(self.commit))]);
@@ -51,7 +53,8 @@ impl Node {
         }
     }
 
-    /// Rejects a vote request if the candidate's log ends below its sealed index. Returns whether the request was rejected.
+    /// Rejects a vote request if the candidate has lost committed entries, which is the case if its log ends below its sealed index.
+    /// Returns whether the request was rejected.
     pub(super) fn reject_reverted_candidate(&self, from: MemberId, msg: &Msg, out: &mut Vec<Effect>) -> bool {
         let (Msg::PreVote { last, .. } | Msg::Vote { last, .. }) = msg else { return false };
         let is_reverted = last.index < self.sealed_index(from);
@@ -61,8 +64,8 @@ impl Node {
         is_reverted
     }
 
-    /// Halts this member if its log ends below `held`. The member checks this itself, because the sender may have acted on a delayed
-    /// message.
+    /// Halts this member if its log ends below `held`, an index that it has acknowledged. The member checks its log itself, because the
+    /// sender's report may be based on a delayed message.
     pub(super) fn on_log_reverted(&mut self, held: Index, out: &mut Vec<Effect>) {
         let last_index = self.log.last_index();
         if last_index < held {

@@ -51,15 +51,16 @@ impl Node {
         if is_able { Ok(()) } else { Err(Refusal::BadTransferee { to }) }
     }
 
-    /// Whether a peer is fit to become the leader. A voter whose round trip exceeds the check-quorum timeout would depose this leader
-    /// and then fail to lead.
+    /// Whether a peer is a suitable target for a leadership transfer. A voter whose round-trip time exceeds the check-quorum timeout is
+    /// not suitable, because it would depose this leader and then fail to keep the leadership.
     fn could_lead(&self, id: MemberId, peer: &Progress) -> bool {
         self.config().is_voter(id)
             && peer.is_active(self.now, self.settings.et_us())
             && peer.round_trip_us() <= self.settings.quorum_us()
     }
 
-    /// The best target for a leadership transfer, even if it must catch up first. `None` unless this member is the leader.
+    /// The best target for a leadership transfer, even if that member must catch up first. Returns `None` on a member that is not the
+    /// leader.
     pub fn successor(&self) -> Option<MemberId> {
         self.best_peer(|id, _| self.config().voters.contains(&id))
     }
@@ -70,8 +71,8 @@ impl Node {
         let transfer =
             LeadershipTransfer { to, token, deadline, is_timeout_now_sent: false, held: Vec::new(), held_bytes: 0 };
         leader.transfer = Some(transfer);
-        // `TimeoutNow` can arrive late, and voters then grant votes despite the leader's lease. Lease reads are therefore disabled for
-        // the rest of the term.
+        // Disable lease reads for the rest of the term. `TimeoutNow` can arrive at any later time, and voters grant votes in the
+        // resulting election even during the leader's lease.
         leader.has_transferred = true;
         out.push(Effect::Event(RaftEvent::TransferStarted { to }));
         self.maybe_send_timeout_now(to, out);
@@ -111,7 +112,7 @@ impl Node {
         }
     }
 
-    /// A leader with a stalled disk transfers leadership, or steps down if there is no target.
+    /// Transfers leadership because this leader's disk is stalled, or steps down if there is no transfer target.
     pub(super) fn leave_stalled(&mut self, out: &mut Vec<Effect>) {
         let Role::Leader(leader) = &self.role else { return };
         if leader.transfer.is_some() {
@@ -128,8 +129,8 @@ impl Node {
         self.best_peer(|id, peer| is_allowed(id) && peer.matched >= self.commit)
     }
 
-    /// Selects the best transfer target. It prefers peers that can finish an election within the election timeout, and then the peer
-    /// with the longest log.
+    /// Selects the best transfer target. Peers that can finish an election within the election timeout are preferred. Among equally
+    /// preferred peers, the peer with the longest log is selected.
     fn best_peer(&self, is_allowed: impl Fn(MemberId, &Progress) -> bool) -> Option<MemberId> {
         let Role::Leader(leader) = &self.role else { return None };
         let able = leader.peers.iter().filter(|(id, peer)| self.could_lead(**id, peer) && is_allowed(**id, peer));

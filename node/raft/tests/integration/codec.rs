@@ -1,4 +1,4 @@
-//! Every value survives a round trip, and no input makes a decoder panic or accept a non-canonical encoding.
+//! Checks that every value survives encoding and decoding, and that no input makes a decoder panic or accept a non-canonical encoding.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,11 +18,11 @@ fn info() -> impl Strategy<Value = MemberInfo> {
     })
 }
 
-/// Each generated ID gets a role: voter, outgoing voter, both, learner or removed.
 fn at(term: u64, index: u64) -> LogPosition {
     LogPosition { term, index }
 }
 
+/// Each generated ID gets a role: voter, outgoing voter, both, learner or removed.
 fn config() -> impl Strategy<Value = Membership> {
     prop::collection::btree_map(2_u64..60, (0_u8..5, info()), 0..8).prop_map(|roles| {
         if roles.is_empty() {
@@ -200,13 +200,14 @@ fn configurations_that_break_an_invariant_are_refused() {
     }
 }
 
-/// The format allows future kinds of members. This release must not mistake them for the only kind that it knows.
+/// The format allows future releases to add kinds of members. This release must not decode such a member as an ordinary voter or
+/// learner.
 #[test]
 fn an_unknown_member_kind_is_rejected_with_a_specific_error() {
     let members = BTreeMap::from([(MemberId(5), MemberInfo::default())]);
     let config = Membership { voters: BTreeSet::from([MemberId(5)]), members, ..Membership::default() };
     let mut bytes = bytes_of(|buf| wire::encode_config(&config, buf)).to_vec();
-    // The kind follows three empty sets, a set with one ID, the member count and the member's ID.
+    // Compute the offset of the member kind. It follows three empty sets, a set with one ID, the member count and the member's ID.
     let at = 4 * 4 + 8 + 4 + 8;
     assert_eq!(bytes[at], 0);
     bytes[at] = 1;

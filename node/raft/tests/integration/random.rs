@@ -1,4 +1,5 @@
-//! Checks safety and liveness under random schedules. `RAFT_SEED=n` replays one, and `RAFT_SEEDS=n` runs that many.
+//! Checks safety and liveness under random schedules. `RAFT_SEED=n` replays the schedule with seed n, and `RAFT_SEEDS=n` runs n
+//! schedules.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Acknowledged state survives a power loss at any point, and a replica that lost state refuses to serve.
+//! Checks that acknowledged state survives a power loss at any point, and that a replica that has lost state refuses to serve.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -96,7 +96,7 @@ fn acknowledged_writes_survive_a_power_loss_at_any_point() {
 }
 
 #[test]
-fn a_missing_foreign_or_damaged_register_file_is_rejected() {
+fn a_register_file_is_rejected_if_it_is_missing_or_damaged_or_belongs_to_another_member() {
     let disk = FaultyDisk::new(1);
     assert!(matches!(open(&disk, false), Err(RegisterError::Missing)));
     let mut durable_replica = open(&disk, true).expect("a new file is created");

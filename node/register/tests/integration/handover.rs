@@ -1,4 +1,4 @@
-//! Tests the quorum that a register handover needs after members were lost.
+//! Tests how many members must reply when the registers are copied to new members after some members were lost.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,7 +11,8 @@ fn members(ids: &[u64]) -> BTreeSet<MemberId> {
     ids.iter().copied().map(MemberId).collect()
 }
 
-/// A write that three of five members acknowledged may be on only one of the three survivors.
+/// A write that three of five members acknowledged may remain on only one of the three survivors, so the registers must be read from
+/// all three.
 #[test]
 fn all_survivors_must_answer_when_two_of_five_are_lost() {
     let epoch = Epoch { number: 1, old: members(&[1, 2, 3, 4, 5]), new: members(&[1, 2, 3]), ..Epoch::default() };

@@ -21,7 +21,8 @@ type AuthReply<T> = Result<Response<T>, Status>;
 
 impl Api {
     fn admit_auth<T: Message>(&self, request: Request<T>) -> Result<T, Status> {
-        // The operator enables authentication before it activates a new cluster.
+        // Skip the admission check for the system caller, because the operator enables authentication before it activates a new
+        // cluster.
         if *self.caller() != Caller::System {
             self.admit(request.metadata(), ForLearner::Refused)?;
         }

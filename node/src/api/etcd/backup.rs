@@ -21,15 +21,15 @@ use crate::api::{Api, ForLearner};
 use crate::config::consistency;
 use crate::replica::handle::Handle;
 
-/// The size of each streamed piece, as in etcd.
+/// The size of each chunk in which a backup is streamed, as in etcd.
 const PIECE_BYTES: usize = 32 << 10;
-/// Number of pieces buffered for the client.
+/// The number of backup chunks that are buffered for the client.
 const PIECES_AHEAD: usize = 16;
-/// The initial time allowance for a client that reads a backup. After it, the client must read `PACE_BYTES` per second, because a
-/// backup pins its state in memory.
+/// The initial time allowance for a client that reads a backup. Beyond this allowance, the client must read at least `PACE_BYTES` per
+/// second, because the state that is being backed up stays in memory until the backup ends.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 const PACE_BYTES: u64 = 256 << 10;
-/// While clients are writing, a backup sends one burst of this size per interval, which is at most 64 MiB/s.
+/// While clients are writing, a backup sends at most this many bytes per `BURST_INTERVAL`, which limits it to 64 MiB/s.
 const BURST_BYTES: usize = 64 << 10;
 const BURST_INTERVAL: Duration = Duration::from_millis(1);
 const BUSY_AFTER_WRITE: Duration = Duration::from_millis(100);
@@ -39,8 +39,9 @@ const HASH_SPEEDUP: usize = 8;
 pub type Pieces = ReceiverStream<Result<SnapshotResponse, Status>>;
 
 impl Api {
-    /// Streams a backup that includes every write acknowledged before the call. Without a quorum, it falls back to this member's
-    /// log unless `quorate-consistency` forbids that. The fallback is the default because etcd clients cannot send the header.
+    /// Streams a backup that includes every write acknowledged before the call. Without a quorum, the backup is taken from this
+    /// member's log instead, unless the `quorate-consistency` header forbids that. This fallback is the default, because etcd clients
+    /// cannot send the header.
     pub(crate) async fn backup(&self, metadata: &MetadataMap) -> Result<Response<Pieces>, Status> {
         self.admit(metadata, ForLearner::Allowed)?;
         self.seen_by(metadata)?;
@@ -72,7 +73,7 @@ impl Api {
             let hash = wants_hash.then(|| KeyHash::of(&view, |bytes| pacer.advance(bytes / HASH_SPEEDUP)));
             let extension = BackupExtension::new(&view, cluster_id, registers.unwrap_or_default(), warnings);
             let backup = Backup::of(&view, extension.taken_at(time_us));
-            // Drop the view early: while it exists, writes must copy the parts of the index that they change.
+            // Drop the view of the store early. While the view exists, writes must copy the parts of the index that they change.
             drop(view);
             if ready.send(hash).is_ok() {
                 runtime.block_on(send(&backup, &sender, pacer));
@@ -87,7 +88,7 @@ impl Api {
         Ok(response)
     }
 
-    /// A view that a quorum has confirmed, or `None` if there is no quorum and the request permits that.
+    /// Returns a linearizable view of the store. Returns `None` if there is no quorum and the request permits a backup without one.
     async fn confirmed_view(&self, metadata: &MetadataMap) -> Result<Option<Arc<View>>, Status> {
         let has_leader = || self.handle().status().raft.leader.is_some();
         let level = headers::text(metadata, CONSISTENCY)?.map(consistency::parse);
@@ -100,7 +101,8 @@ impl Api {
         if !is_confirmed {
             return Ok(None);
         }
-        // The first backup assigns the cluster's dataset ID, which retention uses to recognize the cluster's backup files.
+        // The first backup assigns the cluster's dataset ID. The backup retention policy uses this ID to recognize the cluster's backup
+        // files.
         let overview = self.handle().overview();
         if overview.catalog().dataset_id().is_none()
             && overview.require(Feature::Restore).is_ok()
@@ -112,8 +114,8 @@ impl Api {
         Ok(Some(self.handle().view()))
     }
 
-    /// Recovers the state from this member's log. The applied state alone is not enough: after a restart without a quorum it is only
-    /// the last checkpoint.
+    /// Recovers the state from this member's log. The applied state could lack committed writes, because after a restart without a
+    /// quorum it contains only the last checkpoint.
     async fn salvage(&self) -> Result<Salvaged, Status> {
         let (data_dir, applied) = (self.options().data_dir.clone(), self.handle().view());
         blocking(move || survivor::salvage_running(&data_dir, &applied)).await?.map_err(|why| {
@@ -126,7 +128,8 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     tokio::task::spawn_blocking(work).await.map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Runs `work` at low priority on a dedicated thread. A pooled thread could not raise its priority again afterwards.
+/// Runs `work` at low priority on a dedicated thread. A pooled thread is not used, because it could not raise its priority again
+/// afterwards.
 pub(crate) fn spawn_background(work: impl FnOnce() + Send + 'static) -> Result<(), Status> {
     let spawned = std::thread::Builder::new().name("backup".to_owned()).spawn(|| {
         quorate_process::lower_thread_priority();
@@ -151,8 +154,8 @@ async fn send(backup: &Backup, sender: &mpsc::Sender<Result<SnapshotResponse, St
     }
 }
 
-/// Limits the rate of a backup while clients are writing. A low thread priority is not enough, because the threads that serve clients
-/// also send the backup.
+/// Limits the rate of a backup while clients are writing. A low priority for the backup thread is not enough, because the backup is
+/// sent by the same threads that serve clients.
 pub(crate) struct BackupPacer {
     handle: Handle,
     burst_bytes: usize,

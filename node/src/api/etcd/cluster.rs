@@ -14,18 +14,18 @@ use crate::api::{Api, ForLearner};
 use crate::features::registers::change_members;
 use crate::replica::handle::CallError;
 
-/// A learner is promoted when it is at most this many entries behind.
+/// A learner can be promoted only if it is at most this many entries behind.
 const PROMOTE_LAG_MAX: u64 = 1_000;
 /// Retry interval for membership changes that are temporarily rejected.
 const AGAIN_EVERY: Duration = Duration::from_millis(50);
-/// Interval at which a member that was added as a voter requests its promotion until it has caught up.
+/// A member that was added as a voter starts as a learner. It requests its promotion at this interval until it has caught up.
 const VOTE_ASKED_EVERY: Duration = Duration::from_millis(200);
 
 /// The mask for the random half of a member ID.
 const DRAWN: u64 = !0 << 32;
 
-/// Returns an ID for a learner that is to be promoted automatically. The lower half of the ID is a hash of the upper half, so every
-/// member, including the new member, can recognize such an ID.
+/// Returns an ID for a learner that is to be promoted automatically. The lower half of the ID is a hash of the upper half. Every
+/// member, including the new member, can therefore determine from the ID alone that the learner is to be promoted.
 fn voting_id(drawn: u64) -> u64 {
     let drawn = drawn & DRAWN;
     drawn | (crate::hash(&[&drawn.to_string(), "votes"]) >> 32)
@@ -65,8 +65,8 @@ impl Api {
         members(&self.config())
     }
 
-    /// Applies a membership change. A temporary rejection guarantees that nothing changed, so it is retried until the request
-    /// timeout.
+    /// Applies a membership change, and retries it after a temporary rejection until the request timeout. Retrying is safe, because a
+    /// rejected change has no effect.
     async fn change(&self, change: Change) -> Result<(), Status> {
         let began = Instant::now();
         let due = began + self.handle().request_timeout();
@@ -107,7 +107,7 @@ impl Api {
     }
 }
 
-/// Lists the members. A joint configuration includes both the old and the new members.
+/// Lists the members. During a joint configuration, the list includes both the old and the new members.
 pub(crate) fn members(config: &Membership) -> Vec<pb::Member> {
     let member = |(id, info): (&MemberId, &MemberInfo)| pb::Member {
         id: id.0,
@@ -119,7 +119,7 @@ pub(crate) fn members(config: &Membership) -> Vec<pb::Member> {
     config.members.iter().map(member).collect()
 }
 
-/// Accepts what etcd accepts: a supported scheme, a host and a port, without a path.
+/// Whether `url` is a member URL that etcd would accept. It must have a supported scheme, a host and a port, and no path.
 fn is_member_url(url: &str) -> bool {
     let Some((scheme, rest)) = url.split_once("://") else { return false };
     let Some((host, port)) = rest.rsplit_once(':') else { return false };
@@ -212,7 +212,8 @@ impl Cluster for Api {
 }
 
 impl Api {
-    /// Includes a random number, so that IDs are never reused regardless of the clock.
+    /// Generates the ID of a new member. The ID is a hash that includes a random number instead of the time, so a wrong clock cannot
+    /// cause an ID to be reused.
     fn new_member_id(&self, peer_urls: &[String]) -> Result<u64, Status> {
         let chance = crate::random().map_err(|error| Status::internal(format!("etcdserver: {error}")))?;
         let (cluster, chance) = (self.handle().identity().cluster_id.to_string(), chance.to_string());

@@ -30,7 +30,8 @@ impl Api {
         self.view_at(ReadLevel::LINEARIZABLE, ReadQuery::Range(&candidates), metadata).await
     }
 
-    /// Waits for a leader key whose create and mod revisions differ from `last_sent`, the pair that was last sent.
+    /// Waits until the election's leader key differs from the key that was last sent to the client. `last_sent` holds the create and
+    /// mod revisions of that key.
     async fn next_leader(
         &self,
         name: &[u8],
@@ -46,7 +47,7 @@ impl Api {
                 return Ok((self.leader_response(view.revision(), leader), last_sent));
             }
             let range = leader.map_or_else(|| lock_queue::line_of(name), |leader| KeyRange::one(leader.copy_key()));
-            // The wait can take days, so it must not keep the view alive.
+            // Keep only the revision and release the view, because the wait can take days.
             let revision = view.revision();
             drop(view);
             self.await_event(revision, &[range], Filters::default()).await?;
@@ -89,7 +90,8 @@ impl Election for Api {
 
     type ObserveStream = Leaders;
 
-    /// Streams the current leader and each later leader or proclamation. A slow client skips to the newest.
+    /// Streams the current leader and each later leader or proclamation. A slow client skips intermediate changes and receives the
+    /// latest state.
     async fn observe(&self, request: Request<pb::LeaderRequest>) -> Result<Response<Leaders>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let (api, name) = (self.clone(), request.into_inner().name);

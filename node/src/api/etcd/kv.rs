@@ -23,14 +23,14 @@ use crate::api::response::wire::LazyMessage;
 use crate::api::{Api, ForLearner};
 use crate::replica::handle::CallError;
 
-/// The polling interval of a physical compaction.
+/// How often a compaction request with `physical` set checks whether the compacted revisions have been freed.
 const FORGOTTEN_POLL: Duration = Duration::from_millis(5);
 /// The number of keys in the first chunk of a streamed range.
 const FIRST_CHUNK_KEYS: usize = 10;
-/// If a result has more versions than this, its size is computed on a scan thread.
+/// If a result has more key versions than this, its size is computed on a thread for long scans instead of a service thread.
 const BRIEF_VERSIONS_MAX: usize = 1_024;
 
-/// The placeholder for a [`StreamedResponse`].
+/// An empty stream that only satisfies the handler's signature. The real body is a [`StreamedResponse`].
 type Chunks = futures::stream::Empty<Result<RangeStreamResponse, Status>>;
 
 /// The highest applied index seen, and when it was first seen.
@@ -53,8 +53,8 @@ impl Api {
         if request.encoded_len() > self.options().max_request_bytes { Err(status::too_large()) } else { Ok(()) }
     }
 
-    /// Waits until this member has freed the compacted revisions. A large compaction can take a long time, so the wait times out only
-    /// if no entry is applied. Every applied entry advances the compaction.
+    /// Waits until this member has freed the compacted revisions. A large compaction can take a long time, so the timeout restarts
+    /// whenever an entry is applied. Every applied entry advances the compaction.
     async fn await_forgotten(&self) -> Result<(), Status> {
         let mut progress = ApplyProgress { index: 0, since: Instant::now() };
         loop {
@@ -184,11 +184,12 @@ impl Kv for Api {
         let (metadata, _, request) = request.into_parts();
         let (txn, is_serializable) = convert::txn(request)?;
         let guard = self.guard(&metadata)?;
-        // A fence or similar guard is checked when an entry is applied, so a guarded read must go through the log too.
+        // A fence or request ID in the headers is checked only when an entry is applied. A read-only transaction that has one must
+        // therefore go through the log too.
         if txn.is_read_only() && guard.is_none() {
             replication::check_reads_only(&metadata)?;
             txn.validate(self.options().limits).map_err(status::of_state)?;
-            // Only a range can request a serializable read.
+            // Only a range operation can request a serializable read, so a transaction without operations is not serializable.
             let has_ranges = !txn.success.is_empty() || !txn.failure.is_empty();
             let view = self.view_for_query(&metadata, is_serializable && has_ranges, ReadQuery::Txn(&txn)).await?;
             let reading = self.scan(scans::is_brief(&view, &txn), move |api| {
@@ -206,7 +207,8 @@ impl Kv for Api {
         self.respond_to_write(written, responder).await
     }
 
-    /// Compacted revisions become unreadable at once on every member. `physical` also waits until this member has freed them.
+    /// Compacted revisions become unreadable at once on every member. If `physical` is set, the call also waits until this member has
+    /// freed them.
     async fn compact(&self, request: Request<CompactionRequest>) -> Result<Response<CompactionResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         self.seen_by(request.metadata())?;
@@ -232,8 +234,8 @@ fn stream_messages(header: ResponseHeader, result: RangeResult, bytes_max: usize
     parts.into_iter().enumerate().map(message).collect()
 }
 
-/// Splits a result into parts that double in length. A part exceeds `bytes_max` only if it has a single key. Only the last part has
-/// `more` and `count`.
+/// Splits a range result into parts. Each part may hold twice as many keys as the previous part. A part exceeds `bytes_max` only if it
+/// has a single key. Only the last part has `more` and `count`.
 fn split(result: RangeResult, bytes_max: usize) -> Vec<RangeResult> {
     let RangeResult { revision, kvs, more, count } = result;
     let (mut rest, mut keys_max, mut parts) = (kvs.into_iter(), FIRST_CHUNK_KEYS, Vec::new());

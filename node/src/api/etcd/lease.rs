@@ -17,7 +17,8 @@ use crate::api::{Api, ForLearner};
 use crate::features::leases::LeaseQuestion;
 use crate::system::memory::budget::BudgetKind;
 
-/// The number of keep-alives of one stream that are processed concurrently, and so share a leadership confirmation.
+/// The number of keep-alives of one stream that are processed concurrently. Concurrent keep-alives share one confirmation of the
+/// leadership.
 const KEPT_ALIVE_AT_ONCE: usize = 512;
 /// The memory of one keep-alive while it waits for the leader.
 const KEEP_ALIVE_BYTES: usize = 2 << 10;
@@ -36,8 +37,8 @@ pub(crate) struct Granted {
 }
 
 impl Api {
-    /// Grants a lease. If `id` is 0, this member chooses the ID. A TTL that is shorter than the duration of an election is increased,
-    /// because otherwise every leader change would expire the lease.
+    /// Grants a lease. If `id` is 0, this member chooses the ID. A TTL that is shorter than an election is increased to the minimum
+    /// TTL, because otherwise the lease would expire at every leader change.
     pub(crate) async fn grant(&self, id: i64, ttl: i64) -> Result<Granted, Status> {
         self.await_leases().await?;
         let ttl = ttl.max(shortest_ttl(self.options().election_timeout));
@@ -52,7 +53,7 @@ impl Api {
         }
     }
 
-    /// A new cluster needs up to a second to agree on a version that supports leases.
+    /// Waits until the cluster version supports leases. A new cluster needs up to a second to agree on such a version.
     async fn await_leases(&self) -> Result<(), Status> {
         let agreed = async {
             while self.handle().overview().require(Feature::Leases).is_err() {
@@ -66,7 +67,7 @@ impl Api {
 
     async fn keep_alive(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
         self.authorize(&*self.recent_overview().await, |rights| rights.lease(KeyAccess::Write, id)).await?;
-        // The revision is read first, so that the lease is known to exist at that revision.
+        // Read the revision before renewing the lease, so that a renewed lease is known to exist at the revision in the header.
         let header = Some(self.header(self.handle().overview().revision()));
         let renewed = self.leases().ask(LeaseQuestion::KeepAlive(id)).await.map_err(status::of_call)?;
         Ok(pb::LeaseKeepAliveResponse { header, id, ttl: renewed.map_or(0, |time| time.remaining) })

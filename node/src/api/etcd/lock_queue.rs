@@ -1,8 +1,8 @@
 //! The wait queue behind locks and elections.
 //!
-//! Each contender creates a key `name/LEASE` that is attached to its lease. The key with the lowest create revision holds the
-//! lock. etcd's client libraries use the same keys, so client-side and server-side contenders can share a queue.
-//! Keys of shared locks and semaphores have a suffix that admits further holders; see [`HolderLimit`].
+//! Each contender creates a key `name/LEASE` that is attached to its lease. The key with the lowest create revision holds the lock.
+//! etcd's client libraries use the same keys, so their contenders can share a queue with the contenders that use this service. The keys
+//! of shared locks and semaphores have a suffix that allows more than one holder; see [`HolderLimit`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,11 +25,11 @@ use crate::features::watch::{Filters, Hub, Sink, WatcherKey};
 use crate::replica::handle::CallError;
 use crate::system::tasks;
 
-/// TTL in seconds of the lease granted to a contender that supplies none, as in etcd.
+/// The TTL in seconds of the lease that is granted to a contender without a lease of its own, as in etcd.
 const TTL_WITHOUT_LEASE: i64 = 60;
 /// Retry interval for removing a key from the queue while there is no leader.
 const LEAVE_PAUSE: Duration = Duration::from_secs(1);
-/// A waiter that is blocked by more keys than this watches the whole queue instead of each key, which limits the number of watchers.
+/// A waiter that is blocked by more keys than this watches the whole queue instead of each key. This limits the number of watchers.
 const WATCHED_KEYS_MAX: usize = 8;
 /// How often a waiter checks that its user still exists and may use the lock.
 const RIGHTS_POLL: Duration = Duration::from_secs(2);
@@ -46,7 +46,7 @@ pub(crate) struct Contender {
 }
 
 impl Contender {
-    /// The fence for this contender's writes once it holds the lock.
+    /// Returns the fence with which this contender makes its writes conditional on still holding the lock.
     pub(crate) fn fence(&self) -> Fence {
         Fence { lock_key: self.key.clone(), token: self.revision }
     }
@@ -84,7 +84,7 @@ pub(crate) fn deletion(key: &Bytes, revision: i64) -> Command {
 fn blockers(view: &View, name: &[u8], limit: HolderLimit, revision: i64) -> Result<Vec<KeyValue>, Status> {
     let older = Range {
         range: line_of(name),
-        // An exclusive contender waits only for its immediate predecessor, regardless of the other keys.
+        // Read only one key for an exclusive contender, because it waits only for its immediate predecessor in the queue.
         limit: i64::from(limit == HolderLimit::EXCLUSIVE),
         sort_target: SortTarget::CreateRevision,
         sort_order: SortOrder::Descend,
@@ -106,28 +106,28 @@ fn busy_in(view: &View, name: &[u8]) -> Result<Status, Status> {
     Ok(busy(&first_in_line(view, name)?.map(|oldest| oldest.copy_key()).unwrap_or_default()))
 }
 
-/// One call's claim on a queue key. If the call is cancelled before it acquires the lock, dropping this deletes the key so that
-/// it does not block later waiters.
+/// One call's ownership of a key in a lock queue. If the call is cancelled before it acquires the lock, dropping this value deletes the
+/// key, so that the key does not block later waiters.
 ///
-/// Two calls with the same lease share a key, for example when a client retries on another member. The key belongs to the call
-/// that wrote it last, and the lock is never granted on a key that another call could still delete.
+/// Two calls with the same lease share a key, for example when a client retries on another member. The call that wrote the key last
+/// owns it. The lock is granted only if no other call can still delete the key.
 #[derive(Debug)]
 struct Place {
     api: Api,
     contender: Contender,
-    /// The revision at which this call wrote the key. `None` if the key already existed, in which case the client that owns its lease
-    /// may already hold the lock.
+    /// The revision at which this call wrote the key. `None` if the key already existed. In that case this call must not delete the
+    /// key, because the client that owns the key's lease may already hold the lock.
     written: Option<i64>,
 }
 
 impl Place {
-    /// Returns the command that deletes the queue key unless another call has written it since, and the API through which to propose
-    /// the command.
+    /// Returns the command that deletes the queue key, and the API through which to propose the command. The command has no effect if
+    /// another call has written the key after this call did.
     fn departure(&self) -> Option<(Api, Command)> {
         let compares = vec![is_changed_last_at(&self.contender.key, self.written?)];
         let delete = DeleteRange { range: KeyRange::one(self.contender.key.clone()), prev_kv: false };
         let txn = Txn { compares, success: vec![TxnOp::DeleteRange(delete)], failure: Vec::new() };
-        // The key must be deleted even if the caller has lost the permission to delete it.
+        // Act as the system caller, because the key must be deleted even if the client has lost the permission to delete it.
         Some((self.api.acting_as(Caller::System), txn.into()))
     }
 
@@ -145,8 +145,8 @@ impl Drop for Place {
     fn drop(&mut self) {
         let Some((api, deletion)) = self.departure() else { return };
         tasks::spawn(async move {
-            // Stop retrying if the cluster has been demoted. The new primary cluster now owns the key, and removes it when its lease
-            // expires or the client repeats the call.
+            // Stop retrying if the cluster has been demoted. The new primary cluster now owns the key, and removes it when the key's
+            // lease expires or the client repeats the call.
             let may_retry =
                 || !api.handle().shared.is_ending() && api.handle().overview().catalog().site().is_primary();
             while api.propose(&deletion).await.is_err() && may_retry() {
@@ -175,7 +175,7 @@ impl Api {
         }
         let lease = if lease == 0 { self.grant(0, TTL_WITHOUT_LEASE).await?.id } else { lease };
         loop {
-            // Use a separate task, so that the write completes and is undone even if this call is cancelled.
+            // Write the key in a separate task. If this call is cancelled, the task still completes the write and then deletes the key.
             let (api, owned_name, value) = (self.clone(), name.to_vec(), value.clone());
             let entering = tasks::spawn(async move { api.enter(&owned_name, lease, limit, value).await });
             let mut place = entering.await.map_err(|_| status::of_call(CallError::Stopped))??;
@@ -186,7 +186,8 @@ impl Api {
         }
     }
 
-    /// Fails unless all members support shared locks. Older members would reject the fence of every holder except the oldest.
+    /// Fails unless all members support shared locks. Older members would treat only the oldest key as a holder, and would reject the
+    /// fenced writes of all other holders.
     async fn require_shared_locks(&self) -> Result<(), Status> {
         if self.handle().overview().require(Feature::SharedLocks).is_ok() {
             return Ok(());
@@ -197,8 +198,8 @@ impl Api {
         })
     }
 
-    /// Fails a non-waiting call on a busy lock without writing its key, because that key could make a free lock look busy to other
-    /// clients.
+    /// Fails a call that does not wait if the lock is busy. The check runs before the call writes its queue key, because that key could
+    /// make a free lock appear busy to other clients.
     async fn refuse_if_busy(&self, name: &[u8], lease: i64, limit: HolderLimit) -> Result<(), Status> {
         let view = self.primary_view().await?;
         self.authorize(&view, |rights| rights.range(KeyAccess::ReadWrite, &line_of(name))).await?;
@@ -250,8 +251,8 @@ impl Api {
         self.put_if(compares, put).await
     }
 
-    /// Proposes a change to a lock queue key. Such a change needs only a majority. However, the client can name any key, so an enforced
-    /// replication policy still applies to keys that are not queue keys.
+    /// Proposes a change to a key in a lock queue. Such a change waits only for a majority, regardless of the replication policy.
+    /// However, the client can name any key, so an enforced replication policy still applies if the key is not a queue key.
     pub(crate) async fn change_contender(&self, key: &[u8], command: Command) -> Result<Response, Status> {
         let is_enforced = synchronous::is_enforced(self.current_overview().await?.catalog());
         if is_enforced {
@@ -272,8 +273,8 @@ impl Api {
         }
     }
 
-    /// Waits until the contender holds the lock, and returns the revision at which it was found to hold it. Returns `None` if the call
-    /// that created the key has deleted it while the lease is still alive. The caller must then rejoin the queue.
+    /// Waits until the contender holds the lock, and returns the revision at which that was observed. Returns `None` if the call that
+    /// created the contender's key has deleted the key while the lease is still alive. The caller must then rejoin the queue.
     async fn wait_in_line(
         &self,
         name: &[u8],
@@ -307,10 +308,11 @@ impl Api {
                 }
             }
             if let (None, [before]) = (place.written, &blockers[..]) {
-                // The key does not hold the lock yet, so this call may take it over. That is safe only while the blocking key exists,
-                // because afterwards another call may have been granted the lock. As in `await_turn`, a separate task owns the queue
-                // entry, so the key is removed even if the call is cancelled. The blocking keys of a semaphore may not fit in one Txn,
-                // so a semaphore's key is taken over only once it holds a permit.
+                // Another call wrote this key, and the key does not hold the lock yet, so this call may take ownership of it. That is
+                // safe only while the blocking key exists, because afterwards the other call may have been granted the lock. As in
+                // `await_turn`, a separate task performs the write, so the key is removed even if this call is cancelled. A key that is
+                // blocked by several keys of a semaphore is taken over only once it holds a permit, because the compares for those keys
+                // may not fit in one Txn.
                 let (api, contender, before) = (self.clone(), contender.clone(), before.clone());
                 let taking = tasks::spawn(async move {
                     let written = api.take_over(&own, Some(&before)).await;
@@ -354,8 +356,9 @@ impl Api {
         }
     }
 
-    /// Waits until a watched key may have been deleted after `revision`, or the caller may have lost its access to the queue. Without
-    /// the second condition, the waiters of a deleted user would keep their memory and their keys for as long as the lock is held.
+    /// Waits until a watched key may have been deleted after `revision`, or the caller may have lost its access to the queue. The
+    /// second condition ends the waits of a deleted user, which would otherwise keep their memory and their queue keys for as long as
+    /// the lock is held.
     async fn await_deletion(&self, revision: i64, watched: &[KeyRange], line: &KeyRange) -> Result<(), Status> {
         let has_access = || {
             let overview = self.handle().overview();
@@ -388,14 +391,15 @@ impl Api {
         }
         tokio::select! {
             () = sink.pushed() => Ok(()),
-            // After a demotion, return so that the caller reads again. That read is then refused.
+            // If the cluster is demoted, return so that the caller reads the queue again. That read then fails, because the cluster is
+            // no longer the primary.
             () = self.hub().demoted() => Ok(()),
             () = self.handle().shared.left() => Err(status::of_call(CallError::Stopped)),
         }
     }
 }
 
-/// Cancels its watchers when dropped.
+/// A temporary watch on queue keys. Its watchers are cancelled when it is dropped.
 struct OpenWatch<'a> {
     hub: &'a Hub,
     watched: Vec<(WatcherKey, &'a KeyRange)>,

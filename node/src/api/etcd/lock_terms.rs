@@ -9,10 +9,10 @@ use tonic::metadata::MetadataMap;
 use crate::api::request::details::{self, ErrorDetails};
 use crate::api::request::headers::{self, BLOCKING_KEY, LOCK_LIMIT, LOCK_WAIT};
 
-/// gRPC libraries reject a whole response if its trailers exceed a few kilobytes.
+/// The maximum length of the blocking key that an error reports in its trailers. gRPC libraries reject a whole response if its trailers
+/// exceed a few kilobytes.
 const BLOCKING_KEY_BYTES_MAX: usize = 4 << 10;
-/// The maximum length of a key in the error message. The message is also sent as a trailer, so it shows only the beginning of a long
-/// key.
+/// The maximum length of a key in the error message. A longer key is truncated, because the message is also sent as a trailer.
 const SHOWN_KEY_BYTES_MAX: usize = 256;
 
 /// How a contender wants to hold a lock, and how long it will wait.
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn the_client_can_decode_any_key_that_is_reported_as_blocking_a_lock() {
+    fn clients_can_decode_the_blocking_key_of_a_lock_error_whatever_bytes_it_contains() {
         let key = b"a b/%41\xff\n/1f";
         let error = Error::from(busy(key));
         assert_eq!((error.reason(), error.outcome()), (Reason::LockBusy, Outcome::NotApplied));

@@ -61,7 +61,7 @@ impl Maintenance for Api {
         Ok(Response::new(pb::StatusResponse {
             header: Some(self.header(overview.revision())),
             version: ETCD_VERSION.to_owned(),
-            // The store has no free pages to reclaim, so both sizes are equal.
+            // The store has no free pages to reclaim, so `db_size` equals `db_size_in_use`.
             db_size: size,
             db_size_in_use: size,
             leader: status.raft.leader.map_or(0, |leader| leader.0),
@@ -99,7 +99,8 @@ impl Maintenance for Api {
         self.admit(request.metadata(), ForLearner::Allowed)?;
         let view = self.handle().view();
         let revision = request.get_ref().revision;
-        // Below cluster version 0.3, report 0 for an empty store, because older members do and all members must report the same hash.
+        // Below cluster version 0.3, report the hash of an empty store as 0. Older members report 0, and all members must report the
+        // same hash.
         let empty_hash = if view.cluster_version() >= ClusterVersion::new(0, 3) { EMPTY_STORE_HASH } else { 0 };
         // Hashing scans every version, so keep it off the request threads.
         let hashing = tokio::task::spawn_blocking(move || (view.hash_kv(revision), view.revision()));

@@ -1,7 +1,7 @@
 //! `etcdserverpb.Watch`: one stream with many watchers.
 //!
-//! The connection polls the stream, and responses are built only when they can be sent. A client that stops reading uses no memory
-//! beyond its event queue.
+//! The connection polls the stream, and responses are built only when they can be sent. If a client stops reading, only its event queue
+//! uses memory.
 
 mod batching;
 mod permissions;
@@ -41,14 +41,14 @@ use permissions::WatchPermissions;
 
 /// The watch ID of responses that belong to no watcher.
 const NO_WATCH_ID: i64 = -1;
-/// The maximum number of events that are read from history at a time, or joined into one response.
+/// The maximum number of events that are read from history at a time, or combined into one response.
 const EVENTS_AT_ONCE: usize = 1_000;
 /// No more events are added to a response after it reaches this size. A revision is split only if the client allows fragments.
 const RESPONSE_BYTES: usize = 1 << 20;
 
 /// The maximum total size of the values that are read from history at a time. They stay in memory until the client reads them.
 const HISTORY_BYTES: usize = 4 << 20;
-/// The memory of one watcher in its stream and in the hub, without its keys.
+/// The memory that one watcher uses in its stream and in the event dispatcher (the hub), excluding the keys of its range.
 const WATCHER_BYTES: usize = 896;
 /// Responses of these sizes are compressed if the client asks for it.
 const COMPRESSED_BYTES: Range<usize> = 256..64 << 10;
@@ -58,7 +58,7 @@ const TIME_SLICE: Duration = Duration::from_micros(500);
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 
-/// The placeholder for a [`StreamedResponse`].
+/// An empty stream that only satisfies the handler's signature. The real body is a [`StreamedResponse`].
 type Responses = futures::stream::Empty<Result<pb::WatchResponse, Status>>;
 
 #[tonic::async_trait]
@@ -85,8 +85,8 @@ impl pb::watch_server::Watch for Api {
 }
 
 impl Api {
-    /// Fails if new writes no longer reach this cluster, so that a client that requires a leader gets an error instead of a silent
-    /// stream.
+    /// Fails if new writes no longer reach this cluster. A client that requires a leader then gets an error instead of a stream that
+    /// never delivers events.
     fn check_updates_arrive(&self) -> Result<(), Status> {
         self.handle().overview().catalog().site().require_updates(unix_us()).map_err(status::of_role)
     }
@@ -142,14 +142,14 @@ struct Session {
     encoding: Option<MessageEncoding>,
     /// The watchers that are catching up from history, each with the next revision to read.
     behind: VecDeque<(WatcherKey, i64)>,
-    /// An item that was taken from the queue but could not be joined to the previous response.
+    /// An item that was taken from the event queue but could not be added to the previous response. It is handled next.
     held: Option<QueuedItem>,
-    /// The store revision at the time of an unanswered progress request.
+    /// Set while a progress request is unanswered. The value is the store revision at which the request arrived.
     progress_wanted: Option<i64>,
     moves: watch::Receiver<i64>,
     ticks: Interval,
-    /// Whether a progress response for the whole stream is queued. New requests wait until it is sent, because its revision would be
-    /// wrong for a new watcher.
+    /// Whether a progress response for the whole stream is queued. New requests wait until that response is sent, because its revision
+    /// would be wrong for a newly created watcher.
     is_progress_queued: bool,
     permissions: WatchPermissions,
 }
@@ -244,7 +244,7 @@ impl Session {
     fn fill_outbox(&mut self, deadline: Instant) -> Result<bool, Status> {
         let mut may_have_requests = true;
         while !self.outbox.is_full() && self.permissions.unconfirmed.is_none() {
-            // Requests go first, so that a cancellation does not wait behind a backlog of events.
+            // Handle requests before events, so that a cancellation does not wait behind a backlog of events.
             if may_have_requests && self.has_requests && !self.is_progress_queued {
                 match self.requests.message().now_or_never() {
                     Some(request) => self.take(request?),
@@ -324,7 +324,8 @@ impl Session {
             Ok(slot) => slot,
             Err(refused) => {
                 self.api.record_watcher(&range, Err(&refused));
-                // An error status would end the stream and its other watchers, so the code goes into the cancel reason, in etcd's format.
+                // Report the error code in the cancel reason, in etcd's format. Returning an error status would end the stream and its
+                // other watchers.
                 return self.refuse(&format!("rpc error: code = ResourceExhausted desc = {}", refused.message()));
             }
         };
@@ -386,7 +387,8 @@ impl Session {
             self.notified_watchers -= usize::from(watcher.last_response.is_some());
             self.watcher_memory.release(watcher_bytes(&watcher.range));
         }
-        // Remove stale entries in bulk. They are harmless, and removing them individually would make mass cancellation quadratic.
+        // Remove cancelled watchers from `behind` in bulk. Their entries are harmless, and removing each entry on its own would make
+        // cancelling many watchers take quadratic time.
         if self.behind.len() > 2 * self.watchers.len() {
             self.behind.retain(|(behind, _)| self.watchers.contains_key(behind));
         }
@@ -415,7 +417,7 @@ impl Session {
         for (key, watcher) in &mut self.watchers {
             if watcher.last_response.is_some_and(|last_response| last_response.elapsed() >= every) {
                 let one = std::iter::once(*key);
-                // A watcher that is behind gets no notification.
+                // A watcher that is still catching up from history gets no progress notification.
                 self.api.hub().progress(one, Some(*key), &self.sink, 0);
                 watcher.last_response = Some(Instant::now());
             }
@@ -488,7 +490,8 @@ impl Session {
             *last_response = Instant::now();
         }
         let (id, fragment, prev_kv) = (watcher.id, watcher.fragment, watcher.prev_kv);
-        // Holding a view makes writes more expensive. Recent events already carry their previous values, so they need no view.
+        // Obtain a view only if an event lacks its previous value, because holding a view makes writes more expensive. Recent events
+        // already carry their previous values.
         let has_previous = |event: &Event| event.replaced.is_some() || event.is_create();
         let view = (prev_kv && !events.iter().all(has_previous)).then(|| self.api.handle().view());
         let bytes_max = if fragment { self.api.options().max_request_bytes } else { usize::MAX };

@@ -36,7 +36,8 @@ fn token(headers: &HeaderMap) -> Option<&[u8]> {
     }
 }
 
-/// The participant name of the cluster that sent a request.
+/// Returns the name under which the cluster that sent a request is configured as a transaction participant, if the sender is such a
+/// cluster.
 pub(crate) fn calling_cluster(overview: &Overview, headers: &HeaderMap, extensions: &Extensions) -> Option<String> {
     if let Some(CallRights::Participant(name)) = extensions.get() {
         return name.upgrade().map(|name| name.to_string());
@@ -96,7 +97,7 @@ impl Api {
         }
     }
 
-    /// Attaches the audit record of an admitted call, and stores the caller in the record.
+    /// Attaches the audit record of an admitted call to this `Api`, and stores the caller in the record.
     pub(super) fn with_record_of(self, rule: AccessRule, request: &Parts) -> Api {
         let api = self.recording(request.extensions.get::<ClientContext>().and_then(|client| client.record.clone()));
         api.note(|record| {

@@ -1,9 +1,9 @@
 //! Accepts HTTP/2 requests with an invalid `:authority` header.
 //!
 //! Version 3.5.0 of etcd's Go client, which many programs still use, sends `#initially=[http://…]` as the authority. etcd ignores the
-//! header, but `h2` rejects the request before a handler sees it. Quorate does not use the header, so an invalid value is replaced with
-//! filler of the same length, which keeps the HPACK tables of both sides in sync. If a connection's first request is valid, later
-//! requests are not inspected.
+//! header, but `h2` rejects the request before a handler sees it. Quorate does not use the header either, so this module replaces an
+//! invalid value with filler. The filler has the same length, which keeps the HPACK tables of both sides in sync. If a connection's
+//! first request is valid, later requests are not inspected.
 
 use std::io;
 use std::ops::Range;
@@ -27,7 +27,7 @@ use crate::tls::Served;
 /// The HTTP/2 connection preface.
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER_BYTES: usize = 9;
-/// The largest frame that a client may send: the protocol default, which the server does not raise.
+/// The largest frame that a client may send. This is the HTTP/2 default, and the server does not advertise a larger limit.
 const FRAME_BYTES_MAX: usize = 16 << 10;
 const HEADERS: u8 = 1;
 const PADDED: u8 = 0x8;

@@ -28,16 +28,17 @@ use crate::auth::rules::{AccessRule, rule_of};
 use crate::system::memory::budget::{BudgetKind, ClientAccount};
 use crate::tls::{CallRights, ConnectionOrigin};
 
-/// Unary methods that can wait indefinitely. They count as streams.
+/// Unary methods that can wait indefinitely. The memory budgets treat them as streams.
 const WAITING: [&str; 2] = ["Lock", "Campaign"];
 /// Read-only unary methods whose responses are encoded by tonic and can be large.
 const READING: [&str; 9] =
     ["LeaseLeases", "LeaseTimeToLive", "Leader", "Get", "List", "Read", "Sizes", "Top", "Holders"];
-/// Methods that hold a view of the whole store and a thread. Each call takes a fixed share of the response budget.
+/// Methods that occupy a thread and hold a view of the whole store. Each call is charged a fixed fraction of the member's memory.
 const WHOLE_STORE: [&str; 3] = ["Snapshot", "Hash", "HashKV"];
 const WHOLE_STORE_MEMORY_PART: usize = 64;
 
-/// The request extension that describes the client. The connection creates it, and the layers above complete it.
+/// The request extension that describes the client. It is created for the connection, and the later middleware layers fill in the
+/// remaining fields.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientContext {
     pub rights: CallRights,
@@ -55,7 +56,7 @@ impl ClientContext {
     }
 }
 
-/// Copies the connection's access rights into the request, where the `gate` layer reads them.
+/// Copies the connection's access rights into the request, where the first middleware layer (`gate`) reads them.
 pub(crate) fn expose_rights(mut request: Request<Body>) -> Request<Body> {
     if let Some(rights) = request.extensions().get::<ClientContext>().map(|client| client.rights.clone()) {
         request.extensions_mut().insert(rights);
@@ -113,7 +114,7 @@ static METHODS: LazyLock<HashMap<String, MethodBudget>> = LazyLock::new(|| {
 
 #[derive(Clone)]
 pub(crate) struct Budgeted<S> {
-    /// Builds the service for the caller of one RPC. Generated services are always ready.
+    /// Builds the service for the caller of one RPC. The service needs no readiness check, because generated services are always ready.
     pub service: Arc<dyn Fn(Api) -> S + Send + Sync>,
     pub api: Api,
     /// The largest request message, after decompression.
@@ -145,7 +146,7 @@ where
             Some(self.api.admit_caller_now(method.rule, &parts)?.with_record_of(method.rule, &parts))
         });
         let (Some(method), Some(client)) = (method, parts.extensions.get_mut::<ClientContext>()) else {
-            // The `gate` layer adds the name of the unknown method to the error.
+            // The message is left empty, because the `gate` middleware adds the name of the unknown method to the error.
             return refuse(Status::unimplemented(""));
         };
         if let Some(account) = admitted.as_ref().and_then(|api| api.user_account(&client.account)) {

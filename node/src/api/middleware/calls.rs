@@ -48,7 +48,7 @@ pub(crate) fn code_name(code: Code) -> &'static str {
     CODES[code as usize]
 }
 
-/// Upper bounds in milliseconds. They match the buckets that common gRPC dashboards expect.
+/// Upper bounds of the latency histogram's buckets, in milliseconds. They match the buckets that common gRPC dashboards expect.
 const BUCKETS_MS: [u64; 11] = [5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000];
 
 #[derive(Debug)]
@@ -71,7 +71,8 @@ pub(crate) struct CallCounts {
 }
 
 impl Default for CallCounts {
-    /// Only the methods of the client port are counted, because labels taken from requests would have unbounded cardinality.
+    /// Creates counters for a fixed set of methods, those of the client port. Labels that were taken from requests would have unbounded
+    /// cardinality.
     fn default() -> CallCounts {
         let is_counted = |name: &str| name != admin_server::SERVICE_NAME && !name.starts_with("grpc.reflection.");
         let mut methods = BTreeMap::new();
@@ -119,7 +120,7 @@ impl CallCounts {
         let handled = page.counters("grpc_server_handled_total", "RPCs completed, by status code.");
         for method in self.methods.values() {
             for (code, ended) in CODES.into_iter().zip(&method.ended) {
-                // OK is always exported, so that an error ratio has a denominator.
+                // The counter for OK is exported even while it is zero, so that an error ratio has a denominator.
                 if code == CODES[0] || of(ended) > 0 {
                     handled.add(&[&[("grpc_code", code)], &method.labels()[..]].concat(), of(ended));
                 }
@@ -211,7 +212,7 @@ impl ObservedCall {
     }
 }
 
-/// A response body that records its size, and the call's status when its trailers are sent.
+/// A response body that records its own size. It also records the call's status when the trailers are sent.
 pub(crate) struct CountedAnswer {
     pub body: Body,
     pub call: ObservedCall,

@@ -1,7 +1,7 @@
 //! The first layer of every service. It admits only well-formed gRPC calls, and counts and records them.
 //!
-//! If a proxy forwards a gRPC call as HTTP/1.1, it cannot return the status trailers. The client would then see a successful call as
-//! failed, and retry it. Such a call is therefore refused before it has any effect.
+//! A gRPC call that a proxy forwards as HTTP/1.1 is refused before it has any effect. Such a proxy cannot return the status trailers,
+//! so the client would see a successful call as failed and retry it.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -34,8 +34,8 @@ use crate::api::response::wire::PREFIX_BYTES;
 use crate::replica::handle::Shared;
 use crate::tls::CallRights;
 
-/// Services whose responses carry a session token. Locks are included, because a new holder must see the last holder's
-/// writes.
+/// Services whose responses carry a session token. The lock services are included, because a new lock holder must see the previous
+/// holder's writes.
 const SEEN: [&str; 5] =
     ["/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/v3lockpb.Lock/", "/v3electionpb.Election/", headers::EXECUTE];
 /// The size limit of a request to the admin service, equal to the limit of its decoder.
@@ -87,7 +87,8 @@ fn judge<B>(request: &Request<B>) -> GateVerdict {
 #[derive(Clone)]
 pub(crate) struct Gated {
     pub routes: Routes,
-    /// The KV service of `routes`, if it is known. Calling it directly saves the router's allocations on the most frequent calls.
+    /// The KV service of `routes`, if it is known. KV calls are the most frequent, so they go directly to this service and avoid the
+    /// router's allocations.
     pub kv: Option<Budgeted<KvServer<Api>>>,
     pub calls: Arc<CallCounts>,
     pub shared: Arc<Shared>,
@@ -97,7 +98,7 @@ pub(crate) struct Gated {
 }
 
 impl Gated {
-    /// Opens the audit record of a call to `method`, and makes it available to the layers above.
+    /// Opens the audit record of a call to `method`, and makes the record available to the later middleware layers.
     fn open_record(&self, method: Option<&'static RecordedMethod>, request: &mut Request<Body>) -> Option<RecordGuard> {
         let (method, extensions) = (method?, request.extensions_mut());
         let protocol = extensions.get::<PlainHttp>().map_or("grpc", |plain| plain.protocol);
@@ -121,8 +122,8 @@ impl Gated {
     }
 }
 
-/// Adds an admin request to its audit record. For other services the memory budget layer does this, but the admin service bypasses that
-/// layer.
+/// Adds an admin request to its audit record. The memory budget layer does this for the other services, but the admin service bypasses
+/// that layer.
 fn with_recorded_admin_request(request: Request<Body>, record: &RecordGuard) -> Request<Body> {
     let open = record.open.clone();
     {
@@ -144,15 +145,15 @@ fn with_recorded_admin_request(request: Request<Body>, record: &RecordGuard) -> 
     })
 }
 
-/// Returns a session token that covers any response sent now. This is guaranteed because each state is published before any response is
-/// built from it.
+/// Returns a session token for the latest state of this member. The token covers any response that is sent now, because each state is
+/// published before a response is built from it.
 fn session_token(shared: &Shared, sent: Option<SessionToken>) -> Option<HeaderValue> {
     let overview = shared.state.overview();
     let (incarnation, index) = (shared.incarnation_of(&overview), overview.applied_index());
     let token = SessionToken { cluster_id: shared.identity.cluster_id, incarnation, index };
     let token = sent.map_or(token, |sent| token.at_least(sent));
     let mut value = HeaderValue::from_maybe_shared(Bytes::from(token.to_string())).ok()?;
-    // Tokens rarely repeat, so they should not evict useful entries from the HPACK table.
+    // Marking the value as sensitive keeps it out of the HPACK table. Tokens rarely repeat, so they would only evict useful entries.
     value.set_sensitive(true);
     Some(value)
 }
@@ -206,8 +207,8 @@ impl Service<Request<Body>> for Gated {
 
 impl Gated {
     fn serve_call(&mut self, mut request: Request<Body>) -> ResponseFuture {
-        // As in etcd, a response is compressed only if the request is compressed. The accepted encodings are not a useful signal,
-        // because most libraries advertise every encoding that they support.
+        // As in etcd, a response is compressed only if the request is compressed. `grpc-accept-encoding` does not show that the client
+        // wants compression, because most libraries advertise every encoding that they support.
         if !request.headers().contains_key(ENCODING) {
             request.headers_mut().remove(ENCODINGS_TAKEN);
         }

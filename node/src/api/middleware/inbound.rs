@@ -22,7 +22,7 @@ pub(super) struct MessageReader {
     pub unread: Bytes,
     pub call: Arc<CallMemory>,
     pub encoding: Option<MessageEncoding>,
-    /// The request type, if [`schema::can_expand`] holds for it.
+    /// The request's message type, if such a message can be much larger once it is decoded. See [`schema::can_expand`].
     pub expanding: Option<&'static MessageDescriptor>,
     pub bytes_max: usize,
     pub limits: RequestLimits,

@@ -1,7 +1,7 @@
 //! Ends calls early on a member that has lost its leader, so that their clients move to another member.
 //!
-//! This applies to calls that require a leader, and to writes with a request ID, which are safe to send again. Any other
-//! call waits for the request timeout, because its client may prefer a late result to an unknown outcome.
+//! A call is ended early if it requires a leader, or if it is a write with a request ID, which is safe to send again. Any other call
+//! waits for the request timeout, because its client may prefer a late result to an unknown outcome.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -28,8 +28,8 @@ const READS: [&str; 6] = [
 ];
 /// Calls that wait in a lock or election queue, and that leave the queue when they are cancelled.
 const QUEUED: [&str; 2] = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"];
-/// Streams that can be idle indefinitely. A key watch is not listed: it handles leader loss itself, because a single watch message can
-/// span several frames.
+/// Streams that can be idle indefinitely. etcd's `Watch` is not listed, because a watch message can span several frames and must not be
+/// interrupted. That stream handles the loss of the leader itself.
 const IDLE_STREAMS: [&str; 4] = [
     "/etcdserverpb.Lease/LeaseKeepAlive",
     "/v3electionpb.Election/Observe",
@@ -42,8 +42,8 @@ fn short_grace(election_timeout: Duration) -> Duration {
     (election_timeout * 3 / 4).max(Duration::from_millis(400))
 }
 
-/// How long streams and other calls wait for a new leader. Ending them is costly for clients, so this period is longer than several
-/// failed elections.
+/// How long streams and other calls that are costly to repeat wait for a new leader. This period is longer than several failed
+/// elections.
 pub(crate) fn long_grace(election_timeout: Duration) -> Duration {
     (election_timeout * 3).max(Duration::from_secs(1))
 }
@@ -57,7 +57,7 @@ pub(super) struct LeaderLoss {
 }
 
 impl LeaderLoss {
-    /// Returns `None` if the call should keep waiting while there is no leader.
+    /// Returns how the call is ended if the leader is lost, or `None` if the call keeps waiting for a leader.
     pub(super) fn of(path: &str, metadata: &HeaderMap, election_timeout: Duration) -> Option<LeaderLoss> {
         let has_request_id = metadata.contains_key(headers::REQUEST_ID);
         if !has_request_id && metadata.get("hasleader").is_none_or(|value| value != "true") {
@@ -72,7 +72,7 @@ impl LeaderLoss {
         })
     }
 
-    /// Runs the call, or cancels it when the grace period ends.
+    /// Runs the call, and cancels it if the member has no leader for the whole grace period.
     pub(super) async fn guard(
         self,
         shared: &Arc<Shared>,
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leader_loss_ends_only_calls_with_hasleader_or_a_request_id_and_reports_their_outcome() {
+    fn leader_loss_ends_a_call_early_only_if_it_requires_a_leader_or_has_a_request_id() {
         let (put, range, lock) = ("/etcdserverpb.KV/Put", READS[0], QUEUED[0]);
         for (path, header, value, expected) in [
             (put, "user-agent", "true", None),

@@ -16,7 +16,7 @@ use crate::api::response::ResponseChunks;
 use crate::api::response::chunked::CHUNK_BYTES;
 use crate::system::memory::budget::{BudgetExhausted, BudgetKind, ClientAccount, Reservation};
 
-/// Codec buffers, task and HTTP/2 state of one call.
+/// The memory for the codec buffers, the task and the HTTP/2 state of one call.
 const CALL_BYTES: usize = 24 << 10;
 const SMALL_MESSAGE_BYTES: usize = 4 << 10;
 /// Memory for one header in addition to its text.
@@ -28,7 +28,7 @@ const ALWAYS_SENT_BYTES: usize = 48 << 10;
 
 impl From<BudgetExhausted> for Status {
     fn from(exhausted: BudgetExhausted) -> Status {
-        // The outcome is unknown, because the budget can also run out while the response to an executed write is converted.
+        // Report the outcome as unknown. The budget can also run out after a write was executed, while its response is being converted.
         Status::resource_exhausted(exhausted.to_string()).outcome_unknown("OVERLOADED")
     }
 }
@@ -40,7 +40,8 @@ pub(super) enum OverBudget {
     Send,
     /// Refuse the call, which is safe because it changes nothing.
     Refuse,
-    /// Report the call as executed. It may have changed the store, so the error must not be mistaken for a refusal.
+    /// Fail the call with an error that says that it was executed. The call may have changed the store, so the client must not mistake
+    /// the error for a refusal.
     ReportExecuted,
 }
 
@@ -69,7 +70,8 @@ impl CallMemory {
     }
 
     /// Charges the call for a request message. Buffers keep their capacity, so a call is charged for its largest message. Small
-    /// messages are covered by the base charge, so that an open stream can still cancel watches while the budget is exhausted.
+    /// messages need no extra memory, because the fixed charge for each call covers them. An open stream can therefore still cancel
+    /// watches while the budget is exhausted.
     pub(super) fn hold_request(&self, bytes: usize) -> Result<(), Status> {
         if bytes > SMALL_MESSAGE_BYTES {
             self.request.grow_to(self.base_bytes + bytes)?;
@@ -77,14 +79,14 @@ impl CallMemory {
         Ok(())
     }
 
-    /// Charges `data` and keeps the call's reservation until the returned bytes are dropped.
+    /// Charges `data` to the call. The call's memory stays reserved until the returned bytes are dropped.
     pub(super) fn charge(self: &Arc<Self>, data: Bytes) -> Bytes {
         self.unsent.force(data.len());
         Bytes::from_owner(UnsentData { data, call: self.clone() })
     }
 
-    /// Charges every frame of `body`. While the budget is exhausted, a call has one frame in flight at a time: a client that
-    /// reads makes progress, and a client that does not read holds no more memory.
+    /// Charges every frame of `body` to the call. While the budget is exhausted, a call has only one frame in flight at a time. A
+    /// client that keeps reading therefore still makes progress, and a client that stops reading uses no additional memory.
     pub(super) fn meter(self: Arc<Self>, body: Body, policy: OverBudget) -> Body {
         let frames = futures::stream::unfold((self, body, 0), move |(call, mut body, mut unyielded)| async move {
             if unyielded >= YIELD_BYTES {

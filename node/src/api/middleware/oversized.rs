@@ -1,7 +1,7 @@
 //! Refuses an oversized request before it is decoded.
 //!
-//! An operation can take two bytes on the wire and a hundred times as much memory once it is decoded. The handlers apply the same limits,
-//! with the same errors, but only to the decoded request.
+//! An operation can take two bytes on the wire and a hundred times as much memory once it is decoded. The handlers enforce the same
+//! limits with the same errors, but they can do so only after the request has been decoded.
 
 use quorate_state::StateError;
 use quorate_state::transaction::PARTICIPANTS_MAX;
@@ -25,14 +25,15 @@ impl RequestLimits {
         RequestLimits { bytes_max: options.max_request_bytes, ops_max: options.limits.txn_ops_max }
     }
 
-    /// `decoded_bytes` is from [`super::schema::decoded_bytes`], which also limits the nesting depth.
+    /// Checks an encoded request against the limits. `decoded_bytes` must come from [`super::schema::decoded_bytes`], because that
+    /// function also checks the nesting depth.
     pub(super) fn check(self, kind: &str, message: &[u8], decoded_bytes: usize) -> Result<(), Status> {
         match kind {
             _ if decoded_bytes < CHECKED_FROM_BYTES => Ok(()),
             "TxnRequest" | "ExecuteRequest" if message.len() > self.bytes_max => Err(status::too_large()),
             "TxnRequest" => check_operations(message, 1, self.ops_max).map_err(status::of_state),
             "ExecuteRequest" => self.check_shares(message).map_err(status::of_state),
-            // These requests list a few URLs or names.
+            // A valid request of these types lists only a few URLs or names, so it is never this large.
             "MemberAddRequest" | "MemberUpdateRequest" | "ResolveRequest" => Err(status::too_large()),
             _ => Ok(()),
         }
@@ -40,8 +41,8 @@ impl RequestLimits {
 
     fn check_shares(self, execute: &[u8]) -> Result<(), StateError> {
         let shares = || byte_fields(execute).filter(|(number, _)| *number == 2);
-        // A `Share` holds one participant's operations. Shares without a participant name are merged, so a valid request can have one
-        // share for each compare or operation.
+        // A `Share` holds one participant's operations. A valid request can have more shares than participants, because the shares
+        // without a participant name are merged. It can have up to one share for each compare or operation.
         if shares().count() > self.ops_max.saturating_mul(2).saturating_add(PARTICIPANTS_MAX) {
             return Err(StateError::TooManyOps);
         }

@@ -7,9 +7,9 @@ use prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
 use tonic::Status;
 use tonic_reflection::pb::{v1, v1alpha};
 
-/// The recursion limit of the decoder. Each transaction level takes two message levels.
+/// The recursion limit of the protobuf decoder. Each nested transaction adds two levels of messages.
 const DEPTH_MAX: usize = 100;
-/// Memory for one nested message or list element, which can be as short as two bytes on the wire.
+/// The memory for one decoded nested message or list element. Its encoding can be as short as two bytes.
 const ELEMENT_BYTES: usize = 320;
 /// Memory for one byte of a packed list of numbers.
 const PACKED_BYTES: usize = 16;

@@ -26,8 +26,8 @@ use crate::system::memory::budget::{BudgetKind, ClientAccount};
 use crate::system::tasks;
 use crate::tls::{AcceptedConnections, SILENCE_MAX};
 
-/// The limit on concurrent streams per connection. It is far above what clients normally open. Without a limit, memory would stay
-/// allocated after a burst.
+/// The limit on concurrent streams per connection. It is far above the number of streams that clients normally open. Without a limit,
+/// the memory for a burst of streams would stay allocated afterwards.
 const STREAMS_PER_CONNECTION_MAX: u32 = 100_000;
 /// The maximum size of all metadata of one request. Tokens and proxy headers can exceed the usual 16 KiB.
 const METADATA_BYTES_MAX: u32 = 1 << 20;
@@ -35,12 +35,13 @@ const METADATA_BYTES_MAX: u32 = 1 << 20;
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The limit on calls that a client has cancelled before the member accepted them. With the default of 20, a one-second stall of the
-/// member would close a busy connection, with all its watches and lease keep-alives.
+/// The maximum number of calls per connection that the client has cancelled before the member accepted them. The connection is closed
+/// above this limit. With the default of 20, a one-second stall of the member would close a busy connection, with all its watches and
+/// lease keep-alives.
 const PENDING_RESETS_MAX: usize = 4_096;
 
-/// The listener's shutdown waits until every clone of this value is dropped. Each HTTP/1 request carries a clone, so that an upgraded
-/// connection can keep it.
+/// The listener's shutdown waits until every clone of this value is dropped. Each HTTP/1 request carries a clone, so that the shutdown
+/// also waits for connections that were upgraded to WebSocket.
 #[derive(Clone, Debug)]
 pub(super) struct ShutdownGuard(watch::Receiver<()>);
 
@@ -78,7 +79,8 @@ async fn serve_connection(stream: Tolerant, routes: Gated, guard: ShutdownGuard)
         Box::pin(respond(routes.clone(), expose_rights(request.map(Body::new))).instrument(span))
     });
     let mut builder = Builder::new(TokioExecutor::new());
-    // This timeout also closes idle connections. The default of 30 s would race with clients that poll at that interval.
+    // The header read timeout also closes idle connections. With the default of 30 s, a connection could be closed just as a client
+    // that polls every 30 s sends its request.
     builder.http1().timer(TokioTimer::new()).header_read_timeout(SILENCE_MAX);
     builder
         .http2()
@@ -104,7 +106,7 @@ async fn serve_connection(stream: Tolerant, routes: Gated, guard: ShutdownGuard)
     }
 }
 
-/// Applies the `grpc-timeout` header to the time until the response begins.
+/// Handles a request. The `grpc-timeout` header limits only the time until the response begins.
 async fn respond(routes: Gated, request: Request<Body>) -> Result<Response<Body>, Infallible> {
     let timeout =
         request.headers().get(headers::GRPC_TIMEOUT).and_then(|value| headers::grpc_timeout(value.to_str().ok()?));

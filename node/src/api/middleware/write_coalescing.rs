@@ -1,8 +1,8 @@
 //! Coalesces responses that become ready at about the same time into one write to the connection.
 //!
-//! A commit completes many requests at once, and each response wakes the connection's writer task. The writer task would run before the
-//! remaining responses are ready, so each response would cost a system call and a packet on both server and client. Before a small
-//! write, the writer therefore yields once, so that the other ready tasks can add their responses.
+//! A commit completes many requests at once, and each response wakes the connection's writer task. If that task wrote each response
+//! immediately, every response would cost a system call and a packet on both server and client. The writer task therefore yields once
+//! before a small write, so that the other ready tasks can add their responses.
 
 use std::io;
 use std::pin::Pin;
@@ -11,18 +11,19 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Before flushing fewer bytes than this, the writer yields. Larger responses are exempt, because `h2` writes them frame by frame and
-/// would yield for each frame.
+/// The writer task yields once before it flushes fewer bytes than this. It does not yield for larger writes, because `h2` writes a
+/// large response frame by frame, which would cause one yield per frame.
 const LITTLE: usize = 1 << 10;
 /// At this size and above, copying data into the buffer costs more than a separate write.
 const LARGE: usize = 4 << 10;
 
-/// A connection that buffers small writes. It does not advertise vectored writes, so that `h2` joins small frames itself.
+/// A connection that buffers small writes. It reports that it does not support vectored writes, so that `h2` combines small frames
+/// itself.
 #[derive(Debug)]
 pub(crate) struct Gathered<S> {
     stream: S,
     held: BytesMut,
-    /// Whether the task has already yielded for the buffered bytes.
+    /// Whether the task has already yielded once since the current bytes were buffered.
     has_waited: bool,
 }
 
@@ -75,7 +76,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gathered<S> {
         let this = self.get_mut();
         let is_little = (1..LITTLE).contains(&this.held.len());
         if is_little && !std::mem::replace(&mut this.has_waited, true) {
-            // A task that wakes itself is rescheduled at the back of the run queue.
+            // Yield to the other tasks. A task that wakes itself is rescheduled at the back of the run queue.
             context.waker().wake_by_ref();
             return Poll::Pending;
         }

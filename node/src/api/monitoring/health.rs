@@ -1,4 +1,4 @@
-//! Liveness and readiness, decided here and reported over gRPC and HTTP.
+//! Determines the member's liveness and readiness, which are reported over gRPC and HTTP.
 //!
 //! Liveness never depends on other members: restarting a member because others are down would only make the outage worse.
 
@@ -19,10 +19,12 @@ use crate::api::{Api, is_learner};
 use crate::replica::handle::NodeStatus;
 use crate::system::clock;
 
-/// The driver publishes its status many times a second. If it publishes nothing for this long, it is considered hung.
+/// The Raft event loop (the driver) publishes its status many times a second. If it publishes nothing for this long, it is considered
+/// hung.
 const DRIVER_SILENT_MAX_US: u64 = 10_000_000;
 const PROBE_EVERY_NOT_READY: Duration = Duration::from_millis(100);
-/// The member is not ready if its probe read takes longer than this, because clients would wait just as long.
+/// The member is not ready if the linearizable read of its readiness probe takes longer than this, because clients would wait just as
+/// long.
 const PROBE_LIMIT: Duration = Duration::from_secs(1);
 
 /// The result of the last readiness probe: `None` if the member is ready, otherwise the reason.
@@ -60,7 +62,8 @@ pub(crate) fn why_not_live(status: &NodeStatus, now_us: u64) -> Option<String> {
         .then(|| format!("the driver has not reported its status for {} ms", silent_us / 1_000))
 }
 
-/// The readiness checks that depend only on this member's own status, each with its name and the reason if it fails.
+/// Returns the readiness checks that depend only on this member's own status. Each item has the name of a check and, if the check
+/// fails, the reason.
 pub(crate) fn voter_checks(status: &NodeStatus) -> [(&'static str, Option<&'static str>); 3] {
     [
         ("activated", (!status.is_activated).then_some("waits for the operator to activate it")),
@@ -122,7 +125,8 @@ impl Health for Api {
         if !request.get_ref().service.is_empty() {
             let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
             let once = futures::stream::once(std::future::ready(Ok(unknown)));
-            // The health protocol requires the stream to stay open, because the service may be registered later.
+            // For an unknown service, the gRPC health protocol requires the stream to stay open, because the service may be registered
+            // later.
             return Ok(Response::new(Box::pin(futures::StreamExt::chain(once, futures::stream::pending()))));
         }
         let mut changes = self.readiness().reason.subscribe();

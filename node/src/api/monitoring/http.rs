@@ -22,7 +22,8 @@ use crate::system::clock;
 /// Query parameters. A name may be repeated.
 type Parameters = Query<Vec<(String, String)>>;
 
-/// HAProxy checks with OPTIONS by default, and marks a member that rejects it as down. etcd accepts OPTIONS on every path.
+/// The HTTP methods that the health endpoints accept. HAProxy uses OPTIONS by default, and marks a member as down if it rejects that
+/// method. etcd accepts OPTIONS on every path.
 const PROBED_BY: MethodFilter = MethodFilter::GET.or(MethodFilter::OPTIONS);
 
 pub(crate) fn router(api: Api) -> Router {
@@ -79,7 +80,7 @@ pub(super) fn add_health_metrics(page: &mut Page, api: &Api) {
     }
 }
 
-/// Handles unknown paths. They must fail: otherwise a probe with a mistyped path would always report a healthy member.
+/// Returns an error for an unknown path. Otherwise a probe with a mistyped path would always report a healthy member.
 pub(crate) async fn unknown_path(uri: Uri, headers: HeaderMap) -> Response {
     if gate::is_grpc(&headers) {
         return tonic::Status::unimplemented("").into_http();
@@ -121,12 +122,12 @@ fn driver(api: &Api) -> Option<String> {
     health::why_not_live(&api.handle().status(), clock::now().0)
 }
 
-/// The liveness checks never contact other members. `serializable_read` is etcd's name for the equivalent check.
+/// Returns the liveness checks, which never contact other members. `serializable_read` is etcd's name for the equivalent check.
 fn livez_checks(api: &Api) -> Vec<Check> {
     vec![("driver", driver(api)), ("serializable_read", driver(api))]
 }
 
-/// The readiness checks use the result of the last background probe, so a request causes no cluster traffic.
+/// Returns the readiness checks. They use the result of the last background probe, so a request causes no cluster traffic.
 fn readyz_checks(api: &Api) -> Vec<Check> {
     let status = api.handle().status();
     let reason = api.readiness().reason().map(|reason| reason.to_string());
@@ -150,8 +151,8 @@ async fn one_of_readyz(State(api): State<Api>, Path(name): Path<String>, paramet
     one_of(&api, "readyz", &name, all_readyz_checks(&api), &parameters)
 }
 
-/// Adds `data_corruption`, which can be requested by name. It is not part of `/readyz`, because damage that peers can repair should not
-/// make a member unready.
+/// Returns the readiness checks and the `data_corruption` check. The latter runs only if it is requested by name. It is not part of
+/// `/readyz`, because damage that peers can repair should not make a member unready.
 fn all_readyz_checks(api: &Api) -> Vec<Check> {
     let damaged = api.handle().disk().rot_open();
     let reason = (damaged > 0).then(|| format!("{damaged} files of the log are damaged and not repaired yet"));
@@ -170,7 +171,8 @@ fn one_of(api: &Api, what: &'static str, name: &str, mut checks: Vec<Check>, par
     answer(api, what, parameters, &checks)
 }
 
-/// etcd's `/health`: requires no active alarm and, unless `serializable=true`, a successful linearizable read.
+/// Serves etcd's `/health` endpoint. The member is healthy if no alarm is active and a linearizable read succeeds. With
+/// `serializable=true`, that read is not required.
 async fn health(State(api): State<Api>, parameters: Parameters) -> Response {
     let reason = if api.is_corrupt() && !has(&parameters, "exclude", "CORRUPT") {
         Some("ALARM CORRUPT".to_owned())

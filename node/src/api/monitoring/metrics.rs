@@ -186,8 +186,8 @@ pub(crate) fn text(api: &Api) -> String {
     let sizes = &status.batch_sizes;
     let family = page.histograms("quorate_batch_size", "Writes that this member, as the leader, proposed together.", 0);
     family.add_buckets(&[], BATCH_SIZE_BUCKETS.into_iter().zip(sizes.buckets), sizes.sum, sizes.count);
-    // The last name is etcd's metric for its separate backend flush. Quorate has only the log flush, and reports it under that name
-    // too.
+    // The last name in this list is etcd's metric for the flush of its backend. Quorate flushes only the log, and reports that flush
+    // under this name too.
     for name in [
         "quorate_log_flush_seconds",
         "etcd_disk_wal_fsync_duration_seconds",
@@ -247,7 +247,7 @@ pub(crate) fn text(api: &Api) -> String {
     page.encode()
 }
 
-/// Election counters, and each replica's lag as seen by the leader.
+/// Adds the election counters, and each follower's lag as seen by the leader.
 fn replicas(page: &mut Page, status: &NodeStatus, now_us: u64) {
     let (monitored, peers) = (&status.monitored, &status.raft.progress);
     page.counter(
@@ -269,7 +269,7 @@ fn replicas(page: &mut Page, status: &NodeStatus, now_us: u64) {
     let family =
         page.gauges("quorate_replica_heartbeat_age_seconds", "Time since a replica last answered this leader.");
     for peer in peers {
-        // If the replica has never responded, measure from this leader's election.
+        // If the replica has never responded, measure the age from the time at which this leader was elected.
         let heard_us = peer.last_ack.map_or(status.led_since_us, |at| at.0);
         family.add(&[("member", &name(peer.id))], seconds(now_us.saturating_sub(heard_us)));
     }
@@ -286,7 +286,8 @@ fn replicas(page: &mut Page, status: &NodeStatus, now_us: u64) {
     }
 }
 
-/// The committed membership. The web console reads it here, because metrics need neither a login nor a quorum.
+/// Adds the committed membership. The web console reads the membership from the metrics, because they need neither a login nor a
+/// quorum.
 fn membership(page: &mut Page, status: &NodeStatus, catalog: &Catalog) {
     let config = &status.raft.committed_config.config;
     let family = page.gauges("quorate_member_info", "1 for each member of the cluster, as this member knows it.");
@@ -449,7 +450,7 @@ fn registers(page: &mut Page, registers: &Registers) {
     }
 }
 
-/// Process metrics, as far as the kernel provides them.
+/// Adds the process metrics that the kernel provides.
 fn process(page: &mut Page) {
     page.counter(
         &["quorate_log_lines_dropped_total", "quorate_stderr_lines_lost_total"],
@@ -484,11 +485,12 @@ fn process(page: &mut Page) {
     page.counter(&["process_cpu_seconds_total"], "User and system CPU time.", used);
 }
 
-/// The process start time in Unix microseconds. The kernel reports it in hundredths of a second since boot on every architecture.
+/// The process start time in Unix microseconds. On every architecture, the kernel reports the start time in hundredths of a second
+/// since boot.
 fn started_us() -> Option<u64> {
     let process = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The start time is field 22. The command name may contain spaces, so count from field 3, which follows its closing
-    // parenthesis.
+    // The start time is field 22. The command name in field 2 may contain spaces, so count from field 3, which follows the name's
+    // closing parenthesis.
     let started: u64 = process.rsplit_once(") ")?.1.split(' ').nth(22 - 3)?.parse().ok()?;
     let machine = std::fs::read_to_string("/proc/stat").ok()?;
     let booted: u64 = machine.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;
@@ -500,7 +502,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replica_labels_are_unique() {
+    fn replica_names_in_metric_labels_are_unique() {
         let names = ["a", "default", "default", "", "b\"\\\n"];
         let member = |name: &&str| MemberInfo { name: (*name).to_owned(), ..MemberInfo::default() };
         let members = (10..).map(MemberId).zip(names.iter().map(member)).collect();

@@ -31,7 +31,8 @@ pub(crate) struct PageFamily {
 }
 
 impl Page {
-    /// A gauge without labels. Further names are aliases: etcd's name, or the name in earlier releases.
+    /// Adds a gauge without labels under each of `names`. The names after the first are aliases, such as etcd's name or the name in
+    /// earlier releases.
     pub(crate) fn gauge(&mut self, names: &[&str], help: &str, value: impl SampleValue) {
         names.iter().for_each(|name| self.gauges(name, help).add(&[], value));
     }
@@ -49,8 +50,8 @@ impl Page {
         self.family(name, help, MetricType::COUNTER, 0)
     }
 
-    /// Adds a histogram family. `bound_decimals` sets the number of decimal places in `le` labels, because Prometheus 2 treats `0.5`
-    /// and `0.500` as different series.
+    /// Adds a histogram family. `bound_decimals` sets the number of decimal places in `le` labels. The format matters because
+    /// Prometheus 2 treats `0.5` and `0.500` as different series.
     pub(crate) fn histograms(&mut self, name: &str, help: &str, bound_decimals: usize) -> &mut PageFamily {
         self.family(name, help, MetricType::HISTOGRAM, bound_decimals)
     }
@@ -103,7 +104,7 @@ impl PageFamily {
         });
         let mut histogram = Histogram::default();
         histogram.set_bucket(buckets.collect());
-        // The buckets may have advanced since the count was read.
+        // The buckets may include samples that were recorded after `count` was read, so report the larger total.
         histogram.set_sample_count(count.max(total));
         histogram.set_sample_sum(sum.to_f64());
         let mut metric = Metric::default();
@@ -125,8 +126,8 @@ impl PageFamily {
     fn encode(self) -> String {
         let PageFamily { family, bound_decimals } = self;
         let Some(first) = family.get_metric().first() else {
-            // The encoder rejects a metric family without series, so write its header directly. Every metric name must be listed from
-            // the first scrape on.
+            // Every metric name must be listed from the first scrape on. The encoder rejects a metric family without series, so write
+            // the header of such a family directly.
             let (name, kind) = (family.name(), format!("{:?}", family.get_field_type()).to_lowercase());
             return format!("# HELP {name} {}\n# TYPE {name} {kind}\n", family.help());
         };

@@ -1,6 +1,6 @@
-//! The audit log and the slow-request log: which requests they record, and in which queue each record waits.
+//! Decides which requests the audit log and the slow-request log record, and in which queue each log record waits.
 //!
-//! These logs are unrelated to the auditor, which compares the data of members.
+//! These logs are unrelated to the consistency auditor, which compares the data of members.
 
 mod line;
 mod parameters;
@@ -44,7 +44,7 @@ const QUEUES: [(&str, usize); 6] = [
 ];
 const LOGIN_RESULTS: [&str; 3] = ["success", "failure", "error"];
 
-/// Archivers and followers call this administrative method many times a second.
+/// An administrative method that log archivers and the followers that feed replica clusters call many times a second.
 const POLLED_METHOD: &str = "quorate.v1.Archive/ReadLog";
 const POLL_RECORDED_EVERY: Duration = Duration::from_secs(60);
 
@@ -73,12 +73,12 @@ impl RecordedPolls {
 struct RequestLogPolicy {
     level: AuditLogLevel,
     prefixes: Vec<String>,
-    /// Zero turns the slow-request log off.
+    /// Requests that take at least this long are recorded in the slow-request log. Zero turns that log off.
     slow_after: Duration,
 }
 
 fn is_denied(record: &RequestRecord) -> bool {
-    // etcd reports missing credentials and wrong passwords with the code `InvalidArgument`.
+    // Also check the reason, because missing credentials and wrong passwords have the code `InvalidArgument`, as in etcd.
     matches!(record.code, Code::PermissionDenied | Code::Unauthenticated) || record.has_reason("UNAUTHENTICATED")
 }
 
@@ -98,9 +98,11 @@ impl RequestLogPolicy {
         let level = match record.class() {
             RequestClass::Admin if record.code == Code::Ok || record.is_privileged => return Some(RecordQueue::Admin),
             RequestClass::Login if record.code == Code::Ok => return Some(RecordQueue::Login),
-            // Any client can make such a call fail, so its record goes to the denial queue, where it cannot displace other records.
+            // Any client can cause a failed login or a failed administrative call. Their records therefore go to the queue for denials,
+            // where they cannot displace the records of successful calls.
             RequestClass::Admin | RequestClass::Login => return Some(RecordQueue::Denial),
-            // The admin port needs no login, so its writes are administrative actions.
+            // Writes through the admin port are recorded at every audit level. That port needs no login, so its writes count as
+            // administrative actions.
             RequestClass::Write if record.is_admin_port => return Some(RecordQueue::Data),
             RequestClass::Write => AuditLogLevel::Writes,
             RequestClass::Read | RequestClass::Status => AuditLogLevel::All,
@@ -160,7 +162,7 @@ impl RequestLogs {
         }))
     }
 
-    /// Logs a request if the flags ask for it. Never waits for an output.
+    /// Records a request in the logs that the flags select for it. Never blocks on a log output.
     pub(crate) fn write(&self, record: &RequestRecord) {
         if record.method.class == RequestClass::Login {
             let result = if record.code == Code::Ok { 0 } else { 2 - usize::from(is_denied(record)) };

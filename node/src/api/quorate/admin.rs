@@ -109,13 +109,13 @@ fn last_restore(overview: &Overview) -> Option<pb::LastRestore> {
     })
 }
 
-/// Derives the member ID from the idempotency key, so that a retry finds the member that it already added.
+/// Derives the member ID from the idempotency key, so that a retry finds the member that the first attempt added.
 fn learner_id(cluster_id: u64, idempotency_key: &str) -> MemberId {
     MemberId(crate::hash(&[&format!("{cluster_id:x}"), "learner", idempotency_key]))
 }
 
 impl Api {
-    /// Returns this member's status, or a "not leader" error.
+    /// Returns this member's status if it is the leader, and otherwise a "not leader" error.
     fn leading(&self) -> Result<std::sync::Arc<NodeStatus>, Status> {
         let status = self.handle().status();
         if status.raft.role == RoleName::Leader { Ok(status) } else { Err(status::not_leader()) }
@@ -238,7 +238,7 @@ impl Admin for Api {
         let id = learner_id(self.handle().identity().cluster_id, &request.idempotency_key);
         let committed = &status.raft.committed_config;
         if committed.config.contains(id) {
-            // This is a retry of a request that succeeded.
+            // The learner already exists, so this is a retry of a request that succeeded.
             return Ok(Response::new(pb::ChangeResponse { member_id: id.0, config_at: Some(to_wire(committed.at)) }));
         }
         if committed.config.removed.contains(&id) {
@@ -316,8 +316,8 @@ impl Admin for Api {
             let set = overview.catalog().settings(REGISTER_QUORUM).map(|(name, _)| name);
             crate::config::settings::check_quorum_count(set, &settings).map_err(Status::invalid_argument)?;
         }
-        // These settings require all members to be upgraded. An older member would show a participant secret in its status, and would
-        // not enforce the restriction on replication policy overrides.
+        // These settings are accepted only once all members are upgraded. An older member would reveal a participant's secret in its
+        // status, and would let requests weaken the replication policy although the setting forbids that.
         let is_new = |name: &str| name.starts_with(PARTICIPANT_SECRET) || name == OVERRIDES;
         if let Some((name, _)) = settings.iter().find(|(name, value)| is_new(name) && !value.is_empty()) {
             let feature = Feature::Authentication;
@@ -330,7 +330,8 @@ impl Admin for Api {
         }
         let overview = self.current_overview().await?;
         overview.require(Feature::Settings).map_err(status::of_state)?;
-        // Setting or clearing a participant replaces the address that a restore left unconfirmed.
+        // A restore marks the addresses of transaction participants as unconfirmed. Setting or clearing a participant removes its
+        // unconfirmed address.
         let participants = settings.keys().filter_map(|name| name.strip_prefix(PARTICIPANT));
         let unconfirmed = participants.map(|participant| format!("{UNCONFIRMED_PARTICIPANT}{participant}"));
         let replaced = unconfirmed.filter(|name| overview.catalog().setting(name).is_some());

@@ -20,8 +20,8 @@ use crate::tls::{self, Listener, ListenerGroup, Mode};
 /// Maximum connections per address: enough for the operator and a few administrators.
 const CONNECTIONS_MAX: usize = 32;
 
-/// Serves the admin sockets from the first startup fault until this value is dropped. The sockets then stay open for the regular admin
-/// service.
+/// Serves the admin sockets from the first startup fault until this value is dropped. Dropping it leaves the sockets open, so that the
+/// regular admin service can take them over.
 #[derive(Debug)]
 pub(crate) struct FaultAdmin {
     /// Dropping these senders stops the servers.
@@ -53,7 +53,8 @@ async fn answer(
     (group, mode): (Arc<ListenerGroup>, Mode),
     mut ended: oneshot::Receiver<()>,
 ) {
-    // Accept connections only after a fault, so that during a normal start they wait for the regular admin service.
+    // Accept connections only after a fault. During a normal start, incoming connections wait until the regular admin service accepts
+    // them.
     tokio::select! {
         fault_text = fault.fault_text.wait_for(|fault_text| !fault_text.is_empty()) => if fault_text.is_err() { return },
         _ = &mut ended => return,

@@ -1,4 +1,4 @@
-//! `quorate.v1.History`: past changes of keys, with the times and users that this member remembers.
+//! `quorate.v1.History`: lists past changes of keys. It includes the time and the user of each change if this member still has them.
 
 use bytes::Bytes;
 use quorate_proto::mvccpb::{self, event::EventType};
@@ -15,7 +15,7 @@ use crate::api::response::kv::KvResponder;
 
 /// A page ends after the event that brings it to this size.
 const PAGE_BYTES: usize = 1 << 20;
-/// An upper bound on the encoding of an event without its keys and values.
+/// An upper bound on the encoded size of an event, excluding its keys and values.
 const EVENT_OVERHEAD_BYTES: usize = 96;
 
 #[tonic::async_trait]
@@ -23,7 +23,7 @@ impl History for Api {
     async fn changes(&self, request: Request<ChangesRequest>) -> Result<Response<ChangesResponse>, Status> {
         let responder = KvResponder::new(request.extensions())?;
         let (metadata, _, request) = request.into_parts();
-        // Like any read of a past revision, this read does not wait for prepared transactions.
+        // This read does not wait for prepared cross-cluster transactions, because it reads only past revisions.
         let keys = KeyRange::new(request.key.clone(), request.range_end.clone());
         let range = Range { range: keys, revision: 1, ..Range::default() };
         let view = self.view_for_query(&metadata, false, ReadQuery::Range(&range)).await?;
@@ -48,7 +48,7 @@ impl Api {
         let (source, cluster_id) = (view.image_source(), self.handle().identity().cluster_id);
         page.history = Some(LogHistory { cluster_id, incarnation: source.incarnation, dataset_id: source.dataset_id });
         (page.revision, page.compact_revision) = (view.revision(), view.compact_revision());
-        // The apply thread needs the journal too, so each lookup holds the lock only briefly.
+        // Each lookup locks the journal of change times and authors only briefly, because the apply thread needs that lock too.
         let journal = &self.handle().shared.journal;
         page.timed_revision = journal.lock().timeline.first_known_revision().unwrap_or(view.revision() + 1);
         let at_time = if time_us > 0 { journal.lock().timeline.revision_at(time_us) } else { None };
@@ -76,7 +76,7 @@ fn locked_keys(view: &View, keys: &KeyRange) -> Vec<Bytes> {
     page.map(Bytes::copy_from_slice).collect()
 }
 
-/// Returns the events of one page. They begin after the compaction revision, because the values that were overwritten at that revision
+/// Returns one page of events. The compaction revision itself is excluded, because the values that were overwritten at that revision
 /// are no longer stored.
 fn page_of(view: &View, keys: &KeyRange, request: &ChangesRequest) -> Result<ChangesResponse, Status> {
     let start = request.start_revision.max(view.compact_revision() + 1);
@@ -112,7 +112,7 @@ fn wire_event(view: &View, event: &Event, with_values: bool) -> mvccpb::Event {
     let mut kv = convert::kv(&event.kv);
     let mut previous = None;
     if with_values {
-        // `View::prev_kv` omits the previous version of a key that one transaction deleted and created again.
+        // Read the previous version directly. `View::prev_kv` omits it if one transaction deleted the key and created it again.
         previous = view.get_at(&kv.key, kv.mod_revision - 1).ok().flatten();
     } else {
         kv.value = Bytes::new();

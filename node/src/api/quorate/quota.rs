@@ -60,7 +60,8 @@ fn warnings(state: &Overview, quota: &Quota) -> Vec<String> {
 }
 
 impl Api {
-    /// The operator manages users and their quotas through the admin port, also before it has activated a new cluster.
+    /// Admits a quota call. The system caller is admitted even before a new cluster is activated, because the operator manages users
+    /// and their quotas through the admin port before the activation.
     fn admit_quota_call(&self, metadata: &MetadataMap) -> Result<(), Status> {
         if *self.caller() == Caller::System { Ok(()) } else { self.admit(metadata, ForLearner::Refused) }
     }
@@ -87,7 +88,7 @@ impl Api {
             || quota.users.is_empty() && quota.prefixes.iter().all(may_read)
     }
 
-    /// Returns the usage of every resource that the quota applies to, except for registers.
+    /// Returns the usage of every resource that the quota limits, except for the size of the registers.
     pub(crate) fn quota_usage(&self, view: &View, quota: &Quota) -> Vec<(Resource, u64)> {
         let subjects = |resource: Resource| if resource.is_size() { &quota.prefixes } else { &quota.users };
         let used = |resource| view.quota_usage(quota, resource).or_else(|| self.tenants().usage(quota, resource));

@@ -65,7 +65,8 @@ impl Api {
         }
     }
 
-    /// Registers work without a leader, so the check cannot wait for a linearizable read.
+    /// Checks the caller's access to a register. The check does not require a linearizable read, because registers must work without a
+    /// leader.
     async fn authorize_register(&self, access: KeyAccess, key: &[u8]) -> Result<(), Status> {
         self.authorize(&*self.recent_overview().await, |rights| rights.key(access, key)).await
     }
@@ -89,8 +90,8 @@ impl Api {
         Ok(pb::WriteRegisterResponse { tag: tag(written), held_by: ids(held_by), epoch })
     }
 
-    /// Runs a register call. The call first waits for one of its user's concurrency permits, so that one user never holds all of the
-    /// member's permits.
+    /// Runs a register call. The call first waits for one of its user's concurrency permits. Each user has fewer permits than the
+    /// member has in total, so one user cannot block the calls of all others.
     pub(crate) async fn call_register(&self, task: Task) -> Result<(Done, u64), Status> {
         let account = self.tenants().account(&self.handle().overview(), self.caller());
         let _permit = match &account {
@@ -106,8 +107,8 @@ impl Api {
             return Err(fenced());
         }
         match self.registers().call(task).await.map_err(|error| of_error(&error))? {
-            // The outcome is unknown, because the value is stored in this cluster and becomes visible if the cluster becomes the
-            // primary again.
+            // The write ended in a closed epoch, so its outcome is unknown. The value is stored in this cluster, and becomes visible if
+            // the cluster becomes the primary again.
             (Done::Written { .. }, epoch) if epoch.is_closed => Err(fenced().outcome_unknown("REPLICA")),
             (_, epoch) if epoch.is_closed => Err(fenced()),
             (done, epoch) => Ok((done, epoch.number)),

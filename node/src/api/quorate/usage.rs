@@ -20,9 +20,10 @@ use crate::features::load::{TopQuery, WINDOW_SECONDS_MAX};
 const NAME_BYTES_MAX: usize = 1_024;
 const SEPARATOR_BYTES_MAX: usize = 16;
 
-/// Limits size reports to one thread. The scan threads are not used, because they are all busy on an overloaded member.
+/// Limits the computation of size reports to one thread. The threads for long scans are not used, because they are all busy when a
+/// member is overloaded.
 static REPORTING: Semaphore = Semaphore::const_new(1);
-/// Allows one call at a time from callers other than root, so that they cannot queue ahead of an administrator.
+/// Allows only one call at a time from callers other than root, so that they cannot build up a queue that delays an administrator.
 static RESTRICTED_CALLS: Semaphore = Semaphore::const_new(1);
 
 #[tonic::async_trait]

@@ -1,7 +1,7 @@
 //! Structured error details: the trailers `quorate-reason` and `quorate-outcome`.
 //!
-//! These trailers are used instead of `google.rpc.Status` details, because grpc-go includes such details when it compares errors.
-//! etcd's client would stop recognizing errors such as "rpc not supported for learner", and would not fail over.
+//! These trailers are used instead of `google.rpc.Status` details, because grpc-go includes such details when it compares errors. With
+//! such details, etcd's client would stop recognizing errors such as "rpc not supported for learner", and would not fail over.
 
 use quorate_member::replication::WriteEffect;
 use quorate_raft::io::Refusal;
@@ -18,11 +18,12 @@ const REVISION: &str = "quorate-revision";
 const SUCCEEDED: &str = "quorate-succeeded";
 pub(crate) const TRANSACTION: &str = "quorate-transaction";
 
-/// Adds a reason from `docs/reference/errors.md`, and the outcome of this attempt.
+/// Adds two details to an error: a reason from `docs/reference/errors.md`, and whether this attempt of the request took effect.
 pub(crate) trait ErrorDetails: Sized {
     fn with_details(self, reason: &'static str, outcome: &'static str) -> Status;
 
-    /// Marks the request as not applied. That must be certain, because clients may then send it again without a request ID.
+    /// Marks the request as not applied. Use this only if the request certainly had no effect, because clients may then send it again
+    /// without a request ID.
     fn not_applied(self, reason: &'static str) -> Status {
         self.with_details(reason, "NOT_APPLIED")
     }
@@ -35,7 +36,7 @@ pub(crate) trait ErrorDetails: Sized {
         self.with_details(reason, "UNKNOWN")
     }
 
-    /// Marks the request as executed. The outcome is `APPLIED` only if the request is known to have written.
+    /// Marks the request as executed. The outcome is `APPLIED` only if the request is known to have written data.
     fn executed(self, reason: &'static str, effect: WriteEffect) -> Status {
         let mut status = match effect.has_written {
             Some(true) => self.applied(reason),
@@ -58,7 +59,7 @@ impl ErrorDetails for Status {
     }
 }
 
-/// Marks a request as not applied, with the reason that its code implies.
+/// Marks a request as not applied, and derives the reason from its gRPC status code.
 pub(crate) fn rejected(status: Status) -> Status {
     let reason = match status.code() {
         Code::Unavailable => "UNAVAILABLE",
@@ -92,7 +93,7 @@ pub(super) fn of_state(error: StateError, mut status: Status) -> Status {
         StateError::NotAllMembersCan => "UNSUPPORTED",
         StateError::LockLost | StateError::LockNotHeld => "LOCK_LOST",
         StateError::SessionNotFound | StateError::RequestForgotten | StateError::ClientIdForgotten => "SESSION_EXPIRED",
-        // etcd reports these with the code `InvalidArgument`.
+        // These errors need an explicit reason, because their code is `InvalidArgument`, as in etcd.
         StateError::Auth(AuthError::UserEmpty | AuthError::LoginFailed) => "UNAUTHENTICATED",
         _ => return rejected(status),
     };
@@ -106,14 +107,14 @@ fn of_quota(QuotaRefusal { quota, resource, limit, .. }: QuotaRefusal, mut statu
         headers::set_text(status.metadata_mut(), "quorate-limit", limit.to_string());
     }
     status.not_applied(match resource {
-        // When they receive this reason, the client libraries of every release retry the write without a request ID, so deletes still
-        // succeed.
+        // This reason makes the client libraries of every release retry the write without a request ID. The retry needs no new session,
+        // so deletes still succeed.
         Resource::Leases | Resource::Sessions => "TOO_MANY_SESSIONS",
-        // A user's entries in these tables are freed automatically, so exceeding the per-user share is reported with the same temporary
-        // reason as a full table.
+        // Pending writes and transactions end automatically. A user that exceeds its per-user limit on them therefore gets the same
+        // temporary reason as when the cluster-wide limit is reached.
         Resource::PendingWrites | Resource::Transactions if quota.is_none() => "OVERLOADED",
-        // A user whose share of the store is full cannot grant leases either. This reason also makes the client libraries retry without
-        // a request ID.
+        // A user that has used up its per-user part of the store cannot grant leases either. Like `TOO_MANY_SESSIONS`, this reason
+        // makes the client libraries retry without a request ID.
         Resource::Bytes if quota.is_none() => "NO_SPACE",
         _ if resource.is_rate() => "RATE_LIMITED",
         _ => "QUOTA_EXCEEDED",
@@ -122,7 +123,8 @@ fn of_quota(QuotaRefusal { quota, resource, limit, .. }: QuotaRefusal, mut statu
 
 pub(super) fn of_call(error: &CallError, status: Status) -> Status {
     let reason = match error {
-        // `Stopped` is also returned if the driver ends without answering a write that it has proposed.
+        // The outcome of `Stopped` is unknown too, because that error is also returned if the Raft event loop ends after it has
+        // proposed the write.
         CallError::Unknown | CallError::Timeout | CallError::Stopped => return status.outcome_unknown("UNAVAILABLE"),
         CallError::NoLeader => "NO_LEADER",
         CallError::NotPrimary(_) => "REPLICA",
@@ -157,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_classify_errors_the_same_with_and_without_details() {
+    fn error_details_do_not_change_how_clients_classify_an_error() {
         let put = WriteEffect { revision: 7, succeeded: None, has_written: Some(true) };
         for (status, reason, outcome) in [
             (status::of_call(CallError::NoLeader), Reason::NoLeader, Outcome::NotApplied),

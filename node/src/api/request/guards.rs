@@ -1,4 +1,5 @@
-//! Parses the fence and the request ID of a write. The state machine checks both; see `quorate_state::guard`.
+//! Parses two headers of a write: the fence, which names a lock that must be held, and the request ID. The state machine checks both;
+//! see `quorate_state::guard`.
 
 use quorate_member::{fence_text, parse_fence, parse_request_id};
 use quorate_state::{Command, Feature, Fence, Guard, Overview};
@@ -9,15 +10,15 @@ use crate::api::Api;
 use crate::api::request::headers::{self, FENCE, REQUEST_ID};
 use crate::api::request::status;
 
-/// The maximum size of a fence in a response. gRPC libraries reject a whole response if its headers exceed a few kilobytes. If the lock
-/// name is longer, the client must build the fence itself.
+/// The maximum size of the fence header in the response that grants a lock. gRPC libraries reject a whole response if its headers
+/// exceed a few kilobytes. If a long lock name makes the fence exceed this size, the client must build the fence itself.
 const FENCE_BYTES_MAX: usize = 4 << 10;
 
 impl Api {
-    /// The conditions that the headers put on a write.
+    /// Returns the conditions that the fence and request ID headers put on a write, if there are any.
     pub(crate) fn guard(&self, metadata: &MetadataMap) -> Result<Option<Guard>, Status> {
-        // The session token is only validated. A write always sees everything that the token covers, provided that the token is valid
-        // for this cluster and its current incarnation.
+        // Validate the session token, but do not wait for the state that it names. A write always sees that state, provided that the
+        // token is valid for this cluster and its current incarnation.
         self.seen_by(metadata)?;
         let own = self.handle().incarnation();
         let fence = headers::text(metadata, FENCE)?.map(|text| parse_fence(text, own)).transpose();
@@ -29,7 +30,7 @@ impl Api {
         Ok(Some(guard).filter(|guard| *guard != Guard::default()))
     }
 
-    /// Wraps the write in its guard, if it has one.
+    /// Wraps the write in a command that checks its fence and request ID, if it has either.
     pub(crate) fn guarded(overview: &Overview, write: Command, guard: Option<Guard>) -> Result<Command, Status> {
         let Some(guard) = guard else { return Ok(write) };
         if overview.require(Feature::GuardedWrites).is_err() {
@@ -39,7 +40,8 @@ impl Api {
         Ok(Command::Guarded { guard, write: Box::new(write) })
     }
 
-    /// Adds the fence to the response that grants a lock.
+    /// Adds the fence header to the response that grants a lock. The client sends the fence with its writes, so that they succeed only
+    /// while it holds the lock.
     pub(crate) fn with_fence<T>(&self, answer: T, fence: &Fence) -> Response<T> {
         let mut response = Response::new(answer);
         let text = fence_text(fence, self.handle().incarnation());

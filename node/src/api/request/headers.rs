@@ -13,35 +13,37 @@ pub(crate) const PREFIX: &str = "quorate-";
 
 /// The consistency level of a read.
 pub(crate) const CONSISTENCY: &str = "quorate-consistency";
-/// The session token. Every response about keys, leases, locks and elections has one, and a call that sends it back sees at least
-/// the same state.
+/// The session token. Every response about keys, leases, locks and elections includes a token. A call that sends the token back sees a
+/// state that is at least as new as that response.
 pub(crate) const SESSION: &str = "quorate-session";
-/// The lock that must be held for a write. The response that grants a lock contains the value.
+/// Names the lock that must be held for a write to succeed. The client takes the header's value from the response that grants the lock.
 pub(crate) const FENCE: &str = "quorate-fence";
 /// Makes a write execute at most once.
 pub(crate) const REQUEST_ID: &str = "quorate-request-id";
 
-/// The headers that make a lock shared or a semaphore, and that limit the wait for a lock.
+/// `LOCK_LIMIT` makes a lock shared or a semaphore. `LOCK_WAIT` limits how long a call waits for the lock.
 pub(crate) const LOCK_LIMIT: &str = "quorate-lock-limit";
 pub(crate) const LOCK_WAIT: &str = "quorate-lock-wait";
-/// In the error for a busy lock: the oldest key of the lock's queue.
+/// Sent with the error for a busy lock. The value is the oldest key of the lock's queue.
 pub(crate) const BLOCKING_KEY: &str = "quorate-blocking-key";
 
-/// The replication policy of a write, its timeout, and the action at the timeout.
+/// These three headers set the replication policy of a write, how long the write waits for that policy, and what happens when that time
+/// expires.
 pub(crate) const ACK: &str = "quorate-ack";
 pub(crate) const ACK_TIMEOUT: &str = "quorate-ack-timeout";
 pub(crate) const ON_TIMEOUT: &str = "quorate-on-timeout";
 
-/// The replicas that acknowledged a write, with the time since the leader's append, and the replicas that were skipped.
+/// `ACKED` lists the replicas that acknowledged a write, each with the time between the leader's append and its acknowledgement.
+/// `DEGRADED` lists the replicas that the write did not wait for.
 pub(crate) const ACKED: &str = "quorate-acked";
 pub(crate) const DEGRADED: &str = "quorate-degraded";
 
-/// On a watch stream, the ID of the cluster in which the data originated, if that is not this cluster. Unlike the other response
-/// headers, it is sent before the first message.
+/// Sent on a watch stream if the data originated in another cluster. The value is the ID of that cluster. Unlike the other response
+/// headers, this header is sent before the first message.
 pub(crate) const ORIGIN: &str = "quorate-origin";
 
-/// Lets `Execute` return a commit that a participant has not applied yet. The name lacks the `quorate-` prefix so that older members,
-/// which always behave this way, ignore it.
+/// Lets `Execute` return a commit that a participant has not applied yet. Older members always behave this way. The name lacks the
+/// `quorate-` prefix so that they ignore the header instead of rejecting it.
 pub(crate) const ALLOW_COMMITTING: &str = "allow-committing";
 
 pub(crate) const GRPC_TIMEOUT: &str = "grpc-timeout";
@@ -57,7 +59,7 @@ const LOCK: &str = "/v3lockpb.Lock/Lock";
 const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";
 const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 
-/// The calls that honor each header. The handler checks whether the header suits the request.
+/// The calls that honor each header. The handler of a call then checks whether the header is valid for the specific request.
 const HONOURED_BY: &[(&str, &[&str])] = &[
     (CONSISTENCY, &[RANGE, RANGE_STREAM, TXN, SNAPSHOT]),
     (SESSION, &[RANGE, RANGE_STREAM, PUT, DELETE_RANGE, TXN, COMPACT, EXECUTE]),
@@ -81,7 +83,7 @@ pub(crate) fn refusal(path: &str, headers: &HeaderMap) -> Option<Status> {
     })
 }
 
-/// The text of a header. [`refusal`] has checked that it is not repeated.
+/// Returns the text of a header. [`refusal`] has already checked that the header occurs at most once.
 pub(crate) fn text<'a>(metadata: &'a MetadataMap, name: &str) -> Result<Option<&'a str>, Status> {
     let text = metadata.get(name).map(|value| value.to_str()).transpose();
     text.map_err(|_| Status::invalid_argument(format!("{name}: use printable ASCII characters")))

@@ -22,8 +22,8 @@ impl Api {
         self.overview_after(self.handle().current_overview()).await
     }
 
-    /// Whether this member's users and roles may be outdated. That is the case if it restarted from a checkpoint that predates a
-    /// restore or a change to users or roles, and has not caught up yet.
+    /// Whether this member's users and roles may be outdated. That is the case after a restart, until the member has applied the last
+    /// restore or change to users or roles that its log contains.
     pub(crate) fn has_outdated_users(&self) -> bool {
         self.handle().shared.current_at_us.load(Ordering::Acquire) == 0
             && self.handle().overview().applied_index() < self.options().authenticator.last_logged_change()
@@ -46,7 +46,8 @@ impl Api {
         self.handle().overview()
     }
 
-    /// Checks the caller's rights in `view`. A denial is confirmed on the latest state, because `view` may lack a recent grant.
+    /// Checks the caller's rights in `view`. If they are denied, the check is repeated on the latest state, because `view` may lack a
+    /// recent grant.
     pub(crate) async fn authorize<S>(
         &self,
         view: &View<S>,
@@ -63,8 +64,8 @@ impl Api {
         self.authorize(&*self.latest_overview().await?, |rights| rights.root()).await
     }
 
-    /// Returns the command wrapped with its caller, or `None` if it needs no caller. Commands that would be denied are kept out of the
-    /// log.
+    /// Returns the command wrapped with the caller's identity, or `None` if the command can be proposed as it is. Fails if the command
+    /// would be denied, so that it never reaches the log.
     pub(crate) async fn with_caller(&self, command: &Command) -> Result<Option<Command>, Status> {
         let (mut state, mut is_latest) = (self.handle().overview(), false);
         loop {
@@ -77,7 +78,8 @@ impl Api {
         }
     }
 
-    /// See [`access::lacked_caller`].
+    /// Whether a command was rejected only because this member proposed it before learning that authentication is enabled. See
+    /// [`access::lacked_caller`].
     pub(crate) fn lacked_caller(&self, proposed: &Command, applied: &Applied) -> bool {
         applied.outcome.is_err()
             && access::lacked_caller(proposed, &applied.outcome, self.caller(), &self.handle().overview())

@@ -1,5 +1,5 @@
-//! Applies quotas and per-user shares to a caller's requests. `quorate_state::request::quota` makes the decisions; this module reads
-//! the state and delays requests.
+//! Applies quotas and per-user limits on shared resources to a caller's requests. `quorate_state::request::quota` decides whether a
+//! request is within the limits. This module reads the state for that decision and delays requests.
 
 mod registers;
 
@@ -22,14 +22,15 @@ use crate::system::memory::budget::ClientAccount;
 fn refusal_pause(resource: Resource) -> Duration {
     match resource {
         _ if resource.is_rate() => Duration::from_micros(QUEUE_US),
-        // Keep this pause short: after this refusal the client libraries retry without a request ID, so it delays a write that then
-        // succeeds.
+        // Keep this pause short. After this refusal, the client libraries retry without a request ID and the write succeeds, so the
+        // pause only delays a valid write.
         Resource::Leases | Resource::Sessions => Duration::from_millis(20),
         _ => Duration::from_millis(100),
     }
 }
 
-/// Returns the quota refusal in the outcome of a write, or in the outcome of the pending write that the entry decided.
+/// Returns the quota refusal in the outcome of a log entry, if there is one. If the entry executes a write that was waiting for its
+/// replicas, the outcome of that write is examined.
 fn refusal_in(outcome: &Result<Response, StateError>) -> Option<QuotaRefusal> {
     match outcome {
         Err(StateError::Quota(refusal)) => Some(*refusal),
@@ -39,8 +40,8 @@ fn refusal_in(outcome: &Result<Response, StateError>) -> Option<QuotaRefusal> {
 }
 
 impl Api {
-    /// Returns the connection's memory account, extended so that it also charges the calling user. Returns `None` if the caller is
-    /// exempt from per-user shares.
+    /// Returns a memory account that charges both the connection and the calling user. Returns `None` if the caller is exempt from
+    /// per-user limits.
     pub(crate) fn user_account(&self, connection: &ClientAccount) -> Option<Arc<ClientAccount>> {
         if matches!(self.caller(), Caller::Anonymous | Caller::System) {
             return None;
@@ -49,18 +50,19 @@ impl Api {
         Some(connection.for_user(account.memory))
     }
 
-    /// Counts one watcher or lock waiter of the caller until the result is dropped.
+    /// Counts one watcher or lock waiter against the caller's limits until the returned value is dropped.
     pub(crate) fn take_slot(&self, resource: Resource) -> Result<TenantSlot, QuotaRefusal> {
         self.tenants().take_slot(&self.handle().overview(), self.caller(), resource)
     }
 
-    /// Delays or refuses a command according to the quotas, before it is proposed. The command must already be authorized and carry its
-    /// caller, so that a caller cannot use up the quota of keys that it may not write.
+    /// Delays or refuses a command according to the quotas, before it is proposed. The command must already be authorized and include
+    /// the caller's identity. Otherwise a caller could use up the quota of keys that it may not write.
     pub(crate) async fn admit_quotas(&self, command: &Command, is_pending: bool) -> Result<(), Status> {
         let assessed = {
             let state = self.handle().overview();
             let has_limits = !state.catalog().quotas().is_empty() || state.catalog().auth().is_enabled();
-            // Skip the limits on a replica cluster. Its error redirects the client to the primary, and a quota error must not hide it.
+            // Skip the limits on a replica cluster. The replica refuses the write with an error that redirects the client to the
+            // primary, and a quota error must not replace that error.
             if !has_limits || !state.catalog().site().is_primary() {
                 return Ok(());
             }
@@ -82,8 +84,8 @@ impl Api {
         }
     }
 
-    /// Waits for the pause that applies to a refusal, and then returns the refusal's error. The refusal must already be counted in the
-    /// metrics.
+    /// Waits for the delay that applies to a quota refusal, and then returns the refusal's error. The caller must already have counted
+    /// the refusal in the metrics.
     pub(crate) async fn refuse_slowly(&self, refusal: QuotaRefusal) -> Status {
         self.throttle(refusal_pause(refusal.resource)).await;
         status::of_state(StateError::Quota(refusal))
@@ -115,7 +117,7 @@ impl Api {
         let mut verdict = self.check_sizes(self.handle().view(), &check, command).await?;
         if let Some(refusal) = verdict.refusal {
             self.throttle(refusal_pause(refusal.resource)).await;
-            // The caller may have just freed space, or had its limit raised, through another member.
+            // Check again on the latest state. The caller may have just freed space, or had its limit raised, through another member.
             let latest = self.handle().linearizable_view().await;
             let latest = latest.map_err(|error| super::details::rejected(status::of_call(error)))?;
             verdict = self.check_sizes(latest, &check, command).await?;

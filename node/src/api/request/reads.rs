@@ -1,4 +1,5 @@
-//! Obtains the view for a read. [`quorate_member::ReadLevel`] and [`quorate_state::request::validation`] make the decisions.
+//! Obtains the view of the store from which a read is served. [`quorate_member::ReadLevel`] and [`quorate_state::request::validation`]
+//! decide which views are acceptable.
 
 use std::sync::Arc;
 
@@ -25,7 +26,8 @@ impl Api {
         self.view_for_query(metadata, is_serializable, ReadQuery::Backup).await
     }
 
-    /// A view at the level that the headers, the `serializable` flag and the cluster's settings select.
+    /// Returns a view at the read's consistency level. The headers, the `serializable` flag and the cluster's settings determine that
+    /// level.
     pub(crate) async fn view_for_query(
         &self,
         metadata: &MetadataMap,
@@ -45,20 +47,21 @@ impl Api {
         });
         self.admit(metadata, if wish.allows_learner(level) { ForLearner::Allowed } else { ForLearner::Refused })?;
         let view = self.view_at(level, query, metadata).await?;
-        // A restore may have been applied during the wait.
+        // Validate the session token again, because a restore may have been applied during the wait.
         self.seen_by(metadata)?;
         Ok(view)
     }
 
-    /// Returns a view that meets `level` and that the caller may read. Only the deadline in `metadata` is used.
+    /// Returns a view that meets the consistency level `level` and that the caller may read. `metadata` is used only for its deadline.
     pub(crate) async fn view_at(
         &self,
         mut level: ReadLevel,
         query: ReadQuery<'_>,
         metadata: &MetadataMap,
     ) -> Result<Arc<View>, Status> {
-        // A backup may be taken from any cluster that has data, including a replica. For other reads, check the cluster's role against
-        // the consistency level that the client requested, even if the level was raised internally to confirm a permission denial.
+        // Choose the consistency level against which the cluster's role is checked. A backup may be taken from any cluster that has
+        // data, including a replica. Other reads use the level that the client requested, even if `level` is raised below to confirm a
+        // permission denial.
         let asked = if matches!(query, ReadQuery::Backup) { ReadLevel::From { from: 0 } } else { level };
         loop {
             let view = self.handle().view_at(level).await.map_err(status::of_call)?;
@@ -87,7 +90,7 @@ impl Api {
         metadata: &MetadataMap,
     ) -> Result<Arc<View>, Status> {
         let limit = self.handle().request_timeout();
-        // Give up before the client's deadline, so that the error can name the blocking transaction.
+        // Stop waiting before the client's deadline, so that the client receives an error that names the blocking transaction.
         let deadline = headers::text(metadata, headers::GRPC_TIMEOUT)?.and_then(headers::grpc_timeout);
         let limit = deadline.map_or(limit, |deadline| limit.min(deadline * 9 / 10));
         self.transactions().validate_read(&mut validation, query, self.caller(), limit).await.map_err(status::of_state)
@@ -99,7 +102,8 @@ impl Api {
         level_of(metadata).map(drop)
     }
 
-    /// Returns the state that the client's session token stands for, if the request has a token.
+    /// Returns the state that the client has already seen according to its session token, or `None` if the request has no token. Fails
+    /// if the token is invalid.
     pub(crate) fn seen_by(&self, metadata: &MetadataMap) -> Result<Option<SeenState>, Status> {
         let Some(text) = headers::text(metadata, SESSION)? else { return Ok(None) };
         let (own, overview) = (self.handle().identity().cluster_id, self.handle().overview());

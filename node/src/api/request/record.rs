@@ -1,7 +1,8 @@
 //! The record of one request, which feeds the audit log, the slow-request log and load accounting.
 //!
-//! The `gate` layer opens a record for each call, and the other layers and the handler add to it. The record ends with the response or
-//! with the cancellation of the call. It keeps the encoded request, whose keys are extracted only when a consumer needs them.
+//! The first middleware layer (`gate`) opens a record for each call, and the other layers and the handler add to it. The record is
+//! completed when the response ends or the call is cancelled. The record keeps the encoded request, and the keys are extracted from it
+//! only when they are needed.
 
 mod keys;
 mod methods;
@@ -24,7 +25,7 @@ use crate::tls::ConnectionOrigin;
 pub(crate) use keys::{KeyLayout, KeyUse};
 pub(crate) use methods::{RecordedMethod, RequestClass};
 
-/// Does not implement `Debug`, because the message can contain values and passwords.
+/// What is known about one request. This type does not implement `Debug`, because the request message can contain values and passwords.
 #[derive(Clone)]
 pub(crate) struct RequestRecord {
     pub method: &'static RecordedMethod,
@@ -32,23 +33,23 @@ pub(crate) struct RequestRecord {
     /// `grpc`, `json` or `websocket`.
     pub protocol: &'static str,
     pub is_admin_port: bool,
-    /// Empty if the caller has no valid credentials.
+    /// The name of the calling user. Empty if the caller has no valid credentials.
     pub user: Bytes,
-    /// The participant name of the cluster that made the call.
+    /// If another cluster made the call, the name under which that cluster is configured as a transaction participant.
     pub cluster: Option<String>,
     /// Whether the caller has passed a check for the root role.
     pub is_privileged: bool,
     /// The encoded request. It is empty if the call was refused before the request was read.
     pub message: Bytes,
-    /// Set when a stream or a watcher has started and the record describes only that start.
+    /// Whether this record describes only the start of a stream or a watcher, and not its completion.
     pub is_start: bool,
     pub code: Code,
     /// The trailers `quorate-reason` and `quorate-outcome`.
     pub reason: Option<HeaderValue>,
     pub outcome: Option<HeaderValue>,
-    /// 0 if the revision is unknown.
+    /// The revision of the request's result, or 0 if it is unknown.
     pub revision: i64,
-    /// Whether the compares of a `Txn` held, or a cross-cluster transaction committed.
+    /// For a `Txn`, whether its compares succeeded. For a cross-cluster transaction, whether it committed.
     pub succeeded: Option<bool>,
     pub duration: Duration,
     /// The part of `duration` that the request waited for a rate limit.
@@ -60,7 +61,7 @@ pub(crate) struct RequestRecord {
     /// The number of keys that were scanned, if the handler knows it.
     pub keys_visited: u64,
     has_message: bool,
-    /// The requests and bytes that load accounting has not received yet.
+    /// The numbers of requests and bytes that have not been reported to load accounting yet.
     unaccounted: (u64, u64),
 }
 
@@ -92,7 +93,8 @@ impl RequestRecord {
         }
     }
 
-    /// The class of the method, except that a `Txn` without writes is a read and listing the alarms is a status request.
+    /// Returns the class of this request, which is usually the class of its method. A `Txn` without writes is classified as a read, and
+    /// listing the alarms is classified as a status request.
     pub(crate) fn class(&self) -> RequestClass {
         match self.method.class {
             RequestClass::Write if self.method.keys == KeyLayout::Txn => {
@@ -115,14 +117,14 @@ impl RequestRecord {
         }
     }
 
-    /// Whether `used` is a write that may have been executed, which excludes writes in the branch that a `Txn` is known to have
+    /// Whether `used` is a write that may have been executed. Returns false for a write in a branch that the `Txn` is known to have
     /// skipped.
     pub(crate) fn may_write(&self, used: &KeyUse<'_>) -> bool {
         let skipped = self.succeeded.map(|succeeded| if succeeded { "failure" } else { "success" });
         used.action.writes() && Some(used.branch) != skipped
     }
 
-    /// The first key that the request writes, or else the first key that it names.
+    /// Returns the first key that the request writes. If it writes no key, returns the first key that it names.
     pub(crate) fn main_key(&self) -> Option<KeyUse<'_>> {
         let mut main: Option<KeyUse<'_>> = None;
         self.visit_keys(&mut |used| {
@@ -150,13 +152,13 @@ impl RequestRecord {
         self.unaccounted.1 += bytes as u64;
     }
 
-    /// Notes one message of the request. `message` must have passed the check of its nesting depth.
+    /// Records one message of the request. The caller must already have checked the nesting depth of `message`.
     pub(crate) fn add_request(&mut self, message: Bytes) {
         self.request_bytes += message.len() as u64;
         self.unaccounted.1 += message.len() as u64;
         match &self.method.input {
             None => self.unaccounted.0 += 1,
-            // The decoder uses only the first message of a unary call, which can be empty.
+            // Keep only the first message of a unary call, even if it is empty, because the decoder uses only that message.
             Some(_) if self.has_message => {}
             // Copy the message, because a slice would keep the connection's buffer alive for the whole call.
             Some(_) if self.method.is_open_ended => self.message = Bytes::copy_from_slice(&message),
@@ -177,15 +179,15 @@ impl RequestRecord {
 
     /// Builds a load sample for this request's caller, with all counts at zero.
     fn sample<'a>(&'a self, key: &'a [u8], range_end: &'a [u8]) -> LoadSample<'a> {
-        // The name in an administrator's certificate may also be the name of a user. That user must not see the administrator's load as
-        // their own.
+        // Do not attribute an administrator's load to a user name. The name in the administrator's certificate may also be the name of
+        // a user, who would then see that load as their own.
         let is_administrator = self.is_admin_port && self.origin.certificate.as_ref() == Some(&self.user);
         let user = if is_administrator { &[] } else { &self.user[..] };
         LoadSample { user, address: self.origin.address.ip(), key, range_end, ..LoadSample::default() }
     }
 }
 
-/// The consumers of records.
+/// The consumers of request records: the request logs and load accounting.
 #[derive(Debug)]
 pub(crate) struct Recorder {
     pub logs: RequestLogs,
@@ -233,7 +235,8 @@ pub(crate) struct RecordGuard {
 }
 
 impl RecordGuard {
-    /// Notes that the response has begun. An administrative stream, such as a backup, is logged now, because it may never end.
+    /// Records that the response has begun. An administrative stream, such as a backup, is logged at this point, because it may never
+    /// end.
     pub(crate) fn begin_response(&self) {
         let mut record = self.open.lock();
         if record.method.is_stream && record.method.class == RequestClass::Admin {
@@ -287,7 +290,7 @@ impl Api {
         self
     }
 
-    /// Adds to the record of the current call, if there is one.
+    /// Applies `change` to the request record of the current call, if there is one.
     pub(crate) fn note(&self, change: impl FnOnce(&mut RequestRecord)) {
         if let Some(open) = &self.2 {
             change(&mut open.lock());
@@ -307,7 +310,7 @@ impl Api {
         open.recorder.logs.write(&record);
     }
 
-    /// Accounts for the events that are sent to one watcher of the current stream.
+    /// Reports the events that are sent to one watcher of the current stream to load accounting.
     pub(crate) fn record_events(&self, range: &KeyRange, events: usize, bytes: usize) {
         let Some(open) = self.2.as_ref().filter(|open| open.recorder.load.is_enabled()) else { return };
         let (bytes, keys_visited) = (bytes as u64, events as u64);

@@ -1,4 +1,5 @@
-//! Runs a client's write under its replication policy. `quorate_member::replication` decides the outcome.
+//! Runs a client's write and waits for the replicas that its replication policy requires. `quorate_member::replication` decides the
+//! outcome.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +29,7 @@ pub(crate) struct Written {
 }
 
 impl Written {
-    /// Builds the response, with the write's replicas in the trailers.
+    /// Builds the response. Its trailers list the replicas that acknowledged the write.
     pub(crate) fn respond<T>(self, message: T) -> Response<T> {
         let mut response = Response::new(message);
         if let Some(report) = self.report {
@@ -105,7 +106,8 @@ impl Api {
     /// Commits a write and waits for the replicas that its headers or the settings require.
     pub(crate) async fn write(&self, command: Command, guard: Option<Guard>, own: OwnTerms) -> Result<Written, Status> {
         let (command, terms) = {
-            // Release the view before the write waits, because the last holder of a view has to free its memory.
+            // This block releases `overview` before the write waits. Otherwise this call could become the last holder of that state and
+            // would have to free its memory.
             let overview = self.current_overview().await?;
             let has_headers = own.policy.is_some() || own.timeout.is_some() || own.on_timeout.is_some();
             let terms = Api::write_terms(&overview, own)?;
@@ -130,7 +132,8 @@ impl Api {
 
     async fn write_on(&self, command: &Command, terms: Option<WriteTerms>) -> Result<WriteOutcome, Status> {
         let applied = match &terms {
-            // The settings may combine Rollback with MAJORITY, which every commit meets.
+            // The settings may combine `Rollback` with the MAJORITY policy. Every commit meets that policy, so such a write never needs
+            // a rollback and is proposed normally.
             Some(terms @ WriteTerms { on_timeout: UnmetPolicy::Rollback, demand, .. })
                 if demand.policy != ReplicationPolicy::Majority =>
             {
@@ -147,10 +150,12 @@ impl Api {
         })
     }
 
-    /// Proposes a pending write and returns the entry that executes or drops it.
+    /// Proposes a write that is executed only if enough replicas store it in time. Returns the result of the later log entry that
+    /// executes or discards the write.
     async fn write_or_roll_back(&self, command: &Command, terms: &WriteTerms) -> Result<Applied, Status> {
         command.validate(self.options().limits).map_err(status::of_state)?;
-        // Replicas can apply the write only after the commit decision, so waiting for them to apply it happens later.
+        // At this stage, wait only until the replicas have stored the write. They can apply it only after the decision to execute it,
+        // so the wait for that happens later.
         let demand = ReplicationDemand { needs_applied: false, ..terms.demand.clone() };
         loop {
             let write = self.with_caller(command).await?.unwrap_or_else(|| command.clone());
@@ -164,8 +169,8 @@ impl Api {
         }
     }
 
-    /// Returns a hint that lists the missing failure domains in which there is no member, because their names may be misspelled.
-    /// Returns an empty string if there are none.
+    /// Returns a hint that lists the failure domains that the replication policy requires but that contain no member, because their
+    /// names may be misspelled. Returns an empty string if there are no such domains.
     fn hint_at_names(&self, report: &ReplicationReport) -> String {
         let (status, overview) = (self.handle().status(), self.handle().overview());
         let config = &status.raft.committed_config.config;
@@ -190,13 +195,15 @@ impl Api {
             return None;
         }
         let (config, demand) = (&raft.committed_config.config, synchronous::demand(overview.catalog()));
-        // A new leader may not have received a response from every member yet.
+        // Measure how long this member has been the leader, because a new leader may not have received a response from every member
+        // yet.
         let led_us = clock::now().0.saturating_sub(status.led_since_us);
         let is_early = u128::from(led_us) < self.options().election_timeout.as_micros();
         let allowed_us = synchronous::set_timeout(overview.catalog()).as_micros();
         let state_of = |id: MemberId| {
             let is_there = id == raft.id || raft.progress.iter().any(|peer| peer.id == id && is_there(peer, is_early));
-            // A member that responds but has a stalled disk also makes writes time out.
+            // Also treat a member as unavailable if it lags by more than the replication timeout. A member with a stalled disk still
+            // responds, but makes writes time out.
             let is_late = |lag: &ReplicaLag| u128::from(lag.behind_us) > allowed_us;
             let has_it = is_there && !status.monitored.replicas.get(&id).is_some_and(is_late);
             ReplicaState { has_it, is_there, after_us: None }
@@ -234,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn header_errors_name_the_header_the_value_and_the_problem() {
+    fn replication_header_errors_name_the_header_and_describe_the_invalid_value() {
         assert_eq!(own_terms(&with(&[])).expect("no headers are valid"), OwnTerms::default());
         let terms = own_terms(&with(&[(ACK, "any 1 (a)"), (ACK_TIMEOUT, "300ms"), (ON_TIMEOUT, "rollback")]));
         assert!(terms.expect("all headers are valid").policy.is_some());

@@ -1,7 +1,7 @@
 //! Maps errors to the codes and messages that etcd's clients recognize.
 //!
-//! Go clients match on the message and other clients on the code, so both are part of the interface. Quorate has its own messages only
-//! for errors that etcd lacks.
+//! Go clients match on the message and other clients match on the code, so both are part of the interface. Quorate uses its own
+//! messages only for errors that do not exist in etcd.
 
 use quorate_member::replication::WriteEffect;
 use quorate_member::{CarriedError, ReplicationReport};
@@ -136,7 +136,7 @@ pub(crate) fn not_all_members_can(what: &str, feature: Feature, agreed: ClusterV
     .not_applied("UNSUPPORTED")
 }
 
-/// The lease of a lock waiter or election candidate ended while it waited.
+/// The error for a lock waiter or election candidate whose lease ended while it waited.
 pub(crate) fn session_expired() -> Status {
     Status::unknown("mutex: session is expired").not_applied("LEASE_NOT_FOUND")
 }
@@ -153,7 +153,7 @@ pub(crate) fn unimplemented(what: &str) -> Status {
     Status::unimplemented(format!("etcdserver: {what} is not implemented by this server"))
 }
 
-/// An earlier attempt of the request was executed, and its response is not available.
+/// The error for a retried request whose earlier attempt was executed, but whose response is no longer available.
 pub(crate) fn done_before(effect: WriteEffect) -> Status {
     let result = match (effect.succeeded, effect.has_written) {
         (Some(true), Some(false)) => "its compares held (succeeded=true), and it wrote nothing",
@@ -170,7 +170,7 @@ pub(crate) fn done_before(effect: WriteEffect) -> Status {
     .executed("RESPONSE_LOST", effect)
 }
 
-/// A session token, fence or request ID in a header is unusable.
+/// The error for an unusable session token, fence or request ID in a header.
 pub(crate) fn of_carried(header: &str, error: &CarriedError) -> Status {
     let (code, reason) = match error {
         CarriedError::NoSessionToken(_) | CarriedError::NoFence(_) | CarriedError::NoRequestId(_) => {
@@ -186,8 +186,8 @@ pub(crate) fn of_carried(header: &str, error: &CarriedError) -> Status {
 
 /// The error for a write that is committed but has not reached all replicas that its policy requires.
 ///
-/// The code is `Unknown` because this is neither success nor failure. Some clients, including etcd's for Go, treat `Unavailable` and
-/// `DeadlineExceeded` as a lost connection and would repeat the write until their deadline.
+/// The code is `Unknown` because the result is neither a success nor a failure. `Unavailable` and `DeadlineExceeded` are avoided,
+/// because some clients, including etcd's Go client, treat them as a lost connection and would repeat the write until their deadline.
 pub(crate) fn not_replicated(effect: WriteEffect, report: &ReplicationReport, hint: &str) -> Status {
     let message = format!("replication: {report}; the write is committed{}{hint}", branch_note(effect));
     with_acked(Status::unknown(message), report).executed("NOT_REPLICATED", effect)
@@ -201,12 +201,13 @@ pub(crate) fn replication_unknown(effect: WriteEffect) -> Status {
     .executed("NOT_REPLICATED", effect)
 }
 
-/// Says which branch of a `Txn` ran, for clients that show only the error message.
+/// Returns a note on which branch of a `Txn` ran, for clients that show only the error message.
 pub(crate) fn branch_note(effect: WriteEffect) -> &'static str {
     if effect.succeeded == Some(false) { " (the compares failed, so only the failure branch ran)" } else { "" }
 }
 
-/// The code is `Aborted` because the write was certainly not executed, and a later attempt may succeed.
+/// The error for a write that was rolled back because it did not meet its replication policy. The code is `Aborted`, because the write
+/// was certainly not executed and a later attempt may succeed.
 pub(crate) fn rolled_back(report: &ReplicationReport, hint: &str) -> Status {
     with_acked(Status::aborted(format!("replication: {report}; the write was rolled back{hint}")), report)
         .not_applied("ROLLED_BACK")

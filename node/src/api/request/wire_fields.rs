@@ -11,7 +11,7 @@ pub(crate) enum WireValue<'a> {
 /// The number and value of each field, up to the first malformed field.
 pub(crate) fn fields(mut message: &[u8]) -> impl Iterator<Item = (u32, WireValue<'_>)> {
     std::iter::from_fn(move || {
-        // Check for the end of the input first, because the decoder would allocate an error there.
+        // Check for the end of the input first, because `decode_key` would allocate an error value at the end of the input.
         message.first()?;
         let (number, wire_type) = decode_key(&mut message).ok()?;
         let start = message;
@@ -23,7 +23,7 @@ pub(crate) fn fields(mut message: &[u8]) -> impl Iterator<Item = (u32, WireValue
                 decode_varint(&mut encoded).ok()?;
                 WireValue::Bytes(encoded)
             }
-            // A group is never a known field, so its value does not matter.
+            // A protobuf group is decoded as a meaningless number. That is harmless, because no known field is a group.
             WireType::SixtyFourBit | WireType::ThirtyTwoBit | WireType::StartGroup | WireType::EndGroup => {
                 WireValue::Number(encoded.iter().take(8).rev().fold(0, |number, byte| (number << 8) | u64::from(*byte)))
             }
@@ -40,7 +40,8 @@ pub(crate) fn byte_fields(message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> 
     })
 }
 
-/// The content of a field, which is empty if the field is absent. As in the decoder, the last occurrence counts.
+/// Returns the content of a field, which is empty if the field is absent. If the field occurs more than once, the last occurrence is
+/// used, as in the protobuf decoder.
 pub(crate) fn bytes_of(message: &[u8], wanted: u32) -> &[u8] {
     byte_fields(message).filter(|(number, _)| *number == wanted).last().map_or(&[], |(_, bytes)| bytes)
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 /// A chunk ends once it reaches this size, which is just below one HTTP/2 frame.
 pub(crate) const CHUNK_BYTES: usize = 15 << 10;
-/// Longer values are written in slices. A multiple of three, so that Base64 slices need no padding.
+/// Values longer than this are written in slices of this size. The size is a multiple of three, so that Base64 slices need no padding.
 const SLICE_BYTES: usize = 3 << 10;
 
 /// Writes the next few bytes. Returns false when nothing is left.
@@ -15,7 +15,7 @@ type DeferredWriter = Box<dyn FnMut(&mut ChunkedBody) -> bool + Send>;
 #[derive(Default)]
 pub(crate) struct ChunkedBody {
     head: Vec<u8>,
-    /// Each deferred part, and the bytes that follow it.
+    /// The parts that are produced lazily, each with the bytes that follow it.
     rest: VecDeque<(DeferredWriter, Vec<u8>)>,
 }
 
@@ -25,12 +25,12 @@ impl ChunkedBody {
         self.rest.back_mut().map_or(&mut self.head, |(_, after)| after)
     }
 
-    /// Whether the body should be read before more is written.
+    /// Whether the writer should stop adding to the body until the reader has consumed the current contents.
     pub(crate) fn is_full(&self) -> bool {
         self.head.len() >= CHUNK_BYTES || !self.rest.is_empty()
     }
 
-    /// Writes each item when the reader reaches it.
+    /// Appends `items` lazily. Each item is written only when the reader reaches it.
     pub(crate) fn defer<T>(
         &mut self,
         mut items: impl Iterator<Item = T> + Send + 'static,
@@ -40,8 +40,8 @@ impl ChunkedBody {
         self.rest.push_back((Box::new(writer), Vec::new()));
     }
 
-    /// Writes `bytes` through `encode`. Short values are written immediately. Long values are written when the reader reaches them, in
-    /// which case `share` is called to obtain the same bytes as an owned buffer.
+    /// Writes `bytes` through `encode`. Short values are written immediately. A long value is written only when the reader reaches it,
+    /// so `share` is called to obtain the same bytes as an owned buffer.
     pub(crate) fn write_shared(&mut self, bytes: &[u8], share: &dyn Fn() -> Bytes, encode: fn(&mut Vec<u8>, &[u8])) {
         if bytes.len() <= SLICE_BYTES {
             return encode(self.tail(), bytes);

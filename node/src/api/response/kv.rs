@@ -21,11 +21,13 @@ use crate::system::memory::budget::{BudgetKind, Reservation};
 
 /// Results up to this size are encoded by tonic, and are covered by the fixed memory charge for a call.
 const SMALL_BYTES: usize = 16 << 10;
-/// An upper bound on the encoding of one version without its key and value, and of one operation without its versions.
+/// An upper bound on the encoding overhead of one key version, excluding its key and value. The same bound applies to one operation,
+/// excluding its key versions.
 const FRAMING_BYTES: usize = 64;
 /// Larger responses are sent uncompressed, because compression needs the whole message in memory.
 const COMPRESSED_BYTES_MAX: usize = 4 << 20;
-/// A result is dropped if the client reads nothing for this long, because it keeps its values in memory even after they are compacted.
+/// A result is dropped if the client reads nothing for this long. An unread result keeps its values in memory, even after they are
+/// compacted.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The response message of a unary KV method.
@@ -86,11 +88,12 @@ fn fit(bytes_left: usize, result: &StoreResult) -> Option<usize> {
     }
 }
 
-/// Holds the memory reservation of one result from before it is computed until it is sent.
+/// Holds the memory reservation for one result. The reservation starts before the result is computed and ends when the result has been
+/// sent.
 pub(crate) struct KvResponder {
     client: ClientContext,
     memory: Reservation,
-    /// The effect of the write, which is reported in the error if its response cannot be sent.
+    /// The effect of the write. It is reported in the error if the write's response cannot be sent.
     effect: Option<WriteEffect>,
 }
 
@@ -157,7 +160,7 @@ impl KvResponder {
             if let StoreResult::Txn(txn) = &result {
                 record.succeeded = Some(txn.succeeded);
             }
-            // A large JSON response bypasses the layer that counts bytes.
+            // Count the bytes of a large JSON response here, because it bypasses the middleware that normally counts them.
             if !is_small && self.client.wants_json {
                 record.add_response_bytes(usize::MAX - fit(usize::MAX, &result).unwrap_or(usize::MAX));
             }
@@ -192,7 +195,8 @@ struct UnreadBody {
     _memory: Reservation,
 }
 
-/// A stalled response is not polled, so a separate task releases its memory after the timeout.
+/// Fails the response if the client stops reading it. A stalled response is not polled, so a separate task releases its memory after
+/// the timeout.
 fn until_stalled(
     body: ChunkedBody,
     memory: Reservation,

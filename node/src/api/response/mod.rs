@@ -21,7 +21,7 @@ pub(crate) type ResponseChunks = BoxStream<'static, Result<Vec<u8>, Status>>;
 pub(crate) struct StreamedResponse(Arc<Mutex<Option<ResponseChunks>>>);
 
 impl StreamedResponse {
-    /// `placeholder` satisfies the handler's signature and is never sent.
+    /// Builds a response whose body is `chunks`. `placeholder` only satisfies the handler's signature and is never sent.
     pub(crate) fn replacing<T>(placeholder: T, chunks: ResponseChunks) -> Response<T> {
         let mut response = Response::new(placeholder);
         response.extensions_mut().insert(StreamedResponse(Arc::new(Mutex::new(Some(chunks)))));

@@ -58,7 +58,7 @@ impl LazyMessage {
         message
     }
 
-    /// A watch response. [`Event::replaced`] is sent as `prev_kv`.
+    /// Builds a watch response that contains `events`. [`Event::replaced`] is sent as `prev_kv`.
     pub(crate) fn of_events(response: &pb::WatchResponse, events: Vec<Event>) -> LazyMessage {
         let mut message = LazyMessage::default();
         message.add_fields(response);
@@ -81,7 +81,7 @@ impl LazyMessage {
         LazyMessage { length: field_bytes(self.length), body }
     }
 
-    /// Appends the message with its gRPC prefix. Compression encodes it immediately.
+    /// Appends the message with its gRPC prefix. A message that must be compressed is encoded immediately instead of lazily.
     pub(crate) fn write(self, out: &mut ChunkedBody, encoding: Option<MessageEncoding>) {
         if let Some(encoding) = encoding {
             let compressed = Bytes::from(encoding.compress(self.body));
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn chunked_results_equal_the_generated_encodings() {
+    fn results_encoded_in_chunks_match_the_generated_protobuf_encoder() {
         let kind = TYPES.get_message_by_name("etcdserverpb.TxnResponse").unwrap();
         let header = pb::ResponseHeader { cluster_id: u64::MAX, member_id: 2, revision: 3, raft_term: 4 };
         for seed in 0..60 {
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn chunked_events_equal_the_generated_encoding() {
+    fn watch_events_encoded_in_chunks_match_the_generated_protobuf_encoder() {
         let rng = &mut fastrand::Rng::with_seed(1);
         for _ in 0..60 {
             let head = pb::WatchResponse { watch_id: number(rng), fragment: rng.bool(), ..Default::default() };

@@ -5,7 +5,7 @@
 pub(super) enum FlagSupport {
     /// Supported. The text describes any difference from etcd.
     Same(&'static str),
-    /// Accepted and logged once, because ignoring it is harmless. The text gives the reason.
+    /// The flag is accepted but ignored, because ignoring it is harmless. This is logged once, and the text gives the reason.
     NoEffect(&'static str),
     /// Rejected, because ignoring it would break the user's expectations. The text gives the remedy.
     Refused(&'static str),
@@ -16,7 +16,7 @@ pub(super) struct Flag {
     pub name: &'static str,
     /// Whether the flag is Boolean: given without a value, or with `=true` or `=false`.
     pub is_switch: bool,
-    /// Values, separated by `|`, that match Quorate's behavior and are accepted silently.
+    /// The values of the flag that match Quorate's behavior, separated by `|`. These values are accepted without a warning.
     usual: &'static str,
     pub support: FlagSupport,
 }
@@ -54,7 +54,7 @@ const ONE_CERTIFICATE: &str =
     "--peer-cert-file is used in both directions: issue it for server and client authentication";
 const REVOCATION: &str = "PEM or DER; also closes open connections";
 
-/// In the order of `etcd --help`.
+/// All flags of etcd, in the order of `etcd --help`.
 pub(super) const FLAGS: &[Flag] = &[
     same("name", ""),
     same("data-dir", "defaults to `NAME.quorate`; an etcd data directory is refused"),

@@ -1,7 +1,8 @@
 //! Collects flag values from the command line, environment variables and the configuration file.
 //!
-//! etcd accepts Go's flag syntax: one or two dashes, `=true`, lists with spaces, and empty variables. This module
-//! normalizes all of that into one command line for clap. It does no I/O: variables and files are passed in.
+//! etcd accepts Go's flag syntax, which allows one or two dashes and `=true`. It also accepts lists with spaces and empty environment
+//! variables. This module normalizes all of these forms into one command line for clap. It does no I/O, because the caller passes in
+//! the variables and files.
 
 use std::any::TypeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,7 @@ const CONFIG_FILE: &str = "config-file";
 /// Flags such as `--help`, for which clap prints a response and ignores all other flags.
 const QUESTIONS: [&str; 4] = ["h", "help", "V", "version"];
 
-/// Variables that other programs use. They are not reported as unknown.
+/// Environment variables that belong to other programs. They are not reported as unknown.
 const OF_OTHERS: [&str; 11] = [
     "QUORATE_ADMIN_ENDPOINTS",
     "QUORATE_ENDPOINTS",
@@ -32,10 +33,11 @@ const OF_OTHERS: [&str; 11] = [
     "ETCD_UNSUPPORTED_ARCH",
     "ETCD_VERSION",
 ];
-/// The prefix of the variables of `quorate-tx`.
+/// The prefix of the environment variables that belong to the `quorate-tx` program.
 const OF_TRANSACTIONS: &str = "QUORATE_TX_";
 
-/// A flag's value and its source: a variable name, a file path, or empty for the command line.
+/// A flag's value and its source. The source is the name of an environment variable or the path of a file, and is empty for the command
+/// line.
 struct Value {
     text: String,
     place: String,
@@ -80,8 +82,8 @@ fn is_switch(arg: &Arg) -> bool {
 struct DefinedFlags<'a>(BTreeMap<&'a str, &'a Arg>);
 
 impl DefinedFlags<'_> {
-    /// Returns the canonical flag name. etcd drops the `experimental-` prefix when a flag becomes stable, so both forms
-    /// are accepted.
+    /// Returns the canonical flag name. A name is accepted with or without the `experimental-` prefix, because etcd drops that prefix
+    /// when a flag becomes stable.
     fn settled<'n>(&self, name: &'n str) -> &'n str {
         let settled = name.strip_prefix("experimental-").unwrap_or(name);
         if self.0.contains_key(settled) || etcd::flag(settled).is_some() { settled } else { name }
@@ -93,7 +95,8 @@ impl DefinedFlags<'_> {
         defined.or_else(|| etcd::flag(name).map(|flag| flag.is_switch)).or((name == CONFIG_FILE).then_some(false))
     }
 
-    /// Converts a YAML boolean or number to the syntax of the flag. Text flags are left alone: a member may be named `no`.
+    /// Converts a YAML boolean or number to the syntax of the flag. The values of text flags are not converted, because `no`, for
+    /// example, is a valid member name.
     fn typed(&self, name: &str, value: &serde_json::Value) -> Option<String> {
         if self.is_switch(name)? {
             return yaml::boolean(value).map(|is_on| is_on.to_string());
@@ -101,14 +104,15 @@ impl DefinedFlags<'_> {
         let kind = self.0.get(name)?.get_value_parser().type_id();
         let number = yaml::number(value)?;
         if kind == TypeId::of::<Duration>() {
-            // In etcd's file, a duration without a unit is in nanoseconds.
+            // In etcd's configuration file, a duration without a unit is in nanoseconds.
             return Some(number + "ns");
         }
         let is_integer = [TypeId::of::<u64>(), TypeId::of::<i64>(), TypeId::of::<usize>()].iter().any(|id| kind == *id);
         (is_integer || name == "auto-compaction-retention").then_some(number)
     }
 
-    /// Returns the flag for which `name` is probably a typo. Short names may differ by only one edit, to avoid false matches.
+    /// Returns the flag for which `name` is probably a typo. To avoid false matches, a short name may differ from the flag by only one
+    /// edit.
     fn meant_by(&self, name: &str) -> Option<&str> {
         let edits_max = if name.len() < 6 { 1 } else { 2 };
         self.0
@@ -150,7 +154,8 @@ pub(super) fn collect(
     let file = values.remove(CONFIG_FILE).map(|value| value.text).filter(|path| !path.is_empty());
     if let Some(path) = file.or_else(|| Some(variable(CONFIG_FILE, true, environment)?.0)) {
         add_variables(&defined, &mut values, environment);
-        // Keep `--max-cluster-version` even with a configuration file, because ignoring it would make an upgrade irreversible.
+        // A configuration file replaces all other flags except `--max-cluster-version`. Ignoring that flag would make an upgrade
+        // irreversible.
         let limit = values.remove_entry("max-cluster-version");
         if !values.is_empty() {
             let name =
@@ -177,7 +182,7 @@ pub(super) fn collect(
     Ok(given)
 }
 
-/// Returns a reason if the other flags make an otherwise unsupported flag redundant.
+/// Checks whether an unsupported flag can be ignored because the other flags already have the same effect. If so, returns the reason.
 fn why_needless(values: &Values, name: &str, text: &str) -> Option<&'static str> {
     let given = |name: &str| values.get(name).map(|value| value.text.trim()).filter(|text| !text.is_empty());
     match name {
@@ -188,8 +193,8 @@ fn why_needless(values: &Values, name: &str, text: &str) -> Option<&'static str>
     }
 }
 
-/// Parses flags as Go does: the value follows `=` or is the next argument, and the last occurrence wins. On failure, the error is the
-/// first argument that could not be parsed.
+/// Parses flags as Go does. The value follows `=` or is the next argument, and the last occurrence of a flag is used. On failure, the
+/// error is the first argument that could not be parsed.
 fn on_the_line(defined: &DefinedFlags<'_>, mut words: impl Iterator<Item = String>) -> Result<Values, String> {
     let mut values = Values::new();
     while let Some(word) = words.next() {
@@ -222,13 +227,13 @@ fn variable(flag: &str, is_of_etcd: bool, environment: &FlagEnvironment<'_>) -> 
     })
 }
 
-/// Adds values from the environment. Only known flags are looked up, because Kubernetes sets variables such as
+/// Adds values from the environment. Only the variables of known flags are read, because Kubernetes sets unrelated variables such as
 /// `ETCD_PORT` for a Service named `etcd`.
 fn add_variables(defined: &DefinedFlags<'_>, values: &mut Values, environment: &FlagEnvironment<'_>) {
     let of_etcd = etcd::FLAGS.iter().map(|flag| flag.name);
     let names: BTreeSet<&str> = defined.0.keys().copied().chain(of_etcd).collect();
     for name in names {
-        // etcd's flags may also use the `ETCD_EXPERIMENTAL_` prefix.
+        // The environment variables for etcd's flags may also have the `ETCD_EXPERIMENTAL_` prefix.
         let is_of_etcd = etcd::flag(name).is_some();
         let found = variable(name, is_of_etcd, environment)
             .or_else(|| is_of_etcd.then(|| variable(&format!("experimental-{name}"), true, environment)).flatten());
@@ -254,9 +259,8 @@ fn of_no_flag(defined: &DefinedFlags<'_>, environment: &FlagEnvironment<'_>) -> 
     set.filter(is_odd).map(|variable| format!("{variable} has no effect: no flag has this name")).collect()
 }
 
-/// Reads etcd's configuration file, whose keys are flag names, with TLS and socket options in nested groups. Unknown
-/// keys are ignored as in etcd, but a likely typo is an error, because the intended key might restrict access to a
-/// port.
+/// Reads etcd's configuration file. Its keys are flag names, and the TLS and socket options are in nested groups. Unknown keys are
+/// ignored, as in etcd. However, a likely typo is an error, because the intended key might restrict access to a port.
 fn in_file(
     defined: &DefinedFlags<'_>,
     path: &str,
@@ -360,7 +364,7 @@ impl Given {
         }
     }
 
-    /// Adds the source of the value, a variable or file, to an error from clap.
+    /// Extends an error from clap with the environment variable or file that the invalid value came from.
     pub(super) fn explain(&self, error: Error) -> Error {
         let words = error.to_string();
         let names = |flag: &str| words.split([' ', '\'', '=']).any(|word| word == flag);

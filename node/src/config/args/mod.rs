@@ -1,4 +1,4 @@
-//! Command-line flags, with etcd's names where etcd has an equivalent. This is the only module that reads the environment.
+//! Command-line flags. A flag has etcd's name if etcd has an equivalent flag. This is the only module that reads the environment.
 
 mod etcd;
 mod given;
@@ -102,8 +102,9 @@ pub struct Args {
     /// addresses. The default token matches any cluster
     #[arg(long, default_value = TOKEN_DEFAULT)]
     pub initial_cluster_token: String,
-    /// Keep the cluster version at or below this version, such as 0.3, so that an upgrade can be rolled back. Setting it on one
-    /// member is enough. Features of later versions are unavailable until it is removed. It never lowers the cluster version
+    /// Keep the cluster version at or below this version, such as 0.3, so that an upgrade can be rolled back. Setting this flag on one
+    /// member is enough. Features of later versions are unavailable until the flag is removed. The flag never lowers the cluster
+    /// version
     #[arg(long, value_name = "VERSION", value_parser = units::cluster_version)]
     pub max_cluster_version: Option<ClusterVersion>,
     /// Start a new cluster of one member from a backup, a snapshot of etcd, a directory of backups, or the data directory
@@ -121,8 +122,8 @@ pub struct Args {
     /// damage and report the rest as lost
     #[arg(long)]
     pub accept_data_loss: bool,
-    /// With --restore-from, or --force-new-cluster at another address: this cluster replaces the one that the data is from, so it
-    /// may write to the same transaction participants. Do not use it for a copy
+    /// With --restore-from, or with --force-new-cluster at a new address: confirm that this cluster replaces the cluster that the data
+    /// came from, so that it may write to the same transaction participants. Do not use this flag for a copy of a cluster
     #[arg(long)]
     pub confirm_participants: bool,
     /// Milliseconds between two heartbeats of the leader; at most a third of --election-timeout
@@ -132,9 +133,9 @@ pub struct Args {
     /// and twice this value. At least 3 heartbeats
     #[arg(long, default_value_t = 150)]
     pub election_timeout: u64,
-    /// Let the leader answer reads of level `lease` without asking the other members while its lease lasts. Set it on
-    /// every member or on none. It is safe only if all clocks run at the same speed to within 5 % and do not stop when
-    /// a machine is paused
+    /// Let the leader answer reads of level `lease` without asking the other members while its lease lasts. Set this flag on every
+    /// member or on none. Lease reads are safe only if all clocks run at the same speed to within 5 % and do not stop when a machine is
+    /// paused
     #[arg(long)]
     pub lease_reads: bool,
     /// Number of log entries between two checkpoints. A larger store is checkpointed less often: for every 64 MiB of data above 1 GiB, 1 MiB
@@ -159,8 +160,8 @@ pub struct Args {
     /// Maximum number of writes per batch; 1 disables batching. Batches form only under load
     #[arg(long, default_value_t = 100)]
     pub max_batch_size: usize,
-    /// Maximum time that a write waits for its batch to fill, on the receiving member and on the leader. A single
-    /// client never waits
+    /// Maximum time that a write waits for its batch to fill, on the receiving member and on the leader. Writes do not wait if only one
+    /// client is writing
     #[arg(long, default_value = "10ms", value_parser = units::duration)]
     pub max_batch_delay: Duration,
     /// Size of each log file in bytes. Files are allocated in full, and up to three spare files are kept
@@ -197,7 +198,7 @@ pub struct Args {
     pub tls: TlsArgs,
     #[command(flatten)]
     pub auth: AuthArgs,
-    /// Warnings about ignored or adjusted flags, logged once logging is set up.
+    /// Warnings about ignored or adjusted flags. They are logged after logging has been set up.
     #[arg(skip)]
     pub remarks: Vec<String>,
     /// The systemd socket for the readiness notification, from `NOTIFY_SOCKET`.
@@ -205,13 +206,14 @@ pub struct Args {
     pub notify_socket: Option<String>,
 }
 
-/// The etcd release that members report. Clients enable features according to it.
+/// The etcd release that members report as their version. Clients use this version to decide which features to enable.
 pub const ETCD_VERSION: &str = "3.7.3";
 static VERSION_AS_ETCD: LazyLock<String> =
     LazyLock::new(|| format!("Version: {ETCD_VERSION}\nQuorate Version: {}", env!("CARGO_PKG_VERSION")));
-/// The default token, which is treated as no token.
+/// The default value of `--initial-cluster-token`. It is treated as if no token were set.
 pub(crate) const TOKEN_DEFAULT: &str = "quorate-cluster";
-/// Half the maximum size of a log entry, which leaves space for the entry's other fields.
+/// The upper limit of `--max-request-bytes`. It is half the maximum size of a log entry, which leaves space for the entry's other
+/// fields.
 const REQUEST_BYTES_MAX: usize = quorate_raft::codec::ENTRY_DATA_BYTES_MAX / 2;
 /// The minimum election timeout, in heartbeat intervals.
 const HEARTBEATS_MIN: u64 = 3;
@@ -221,8 +223,8 @@ const BATCH_DELAY_MAX: Duration = Duration::from_secs(1);
 /// The minimum interval between progress notifications. With a shorter interval, idle watchers would cost more than busy watchers.
 const PROGRESS_NOTIFY_MIN: Duration = Duration::from_millis(100);
 
-/// Derives URLs to advertise from listen URLs. A wildcard address cannot be dialed and the external address is unknown,
-/// so `localhost` replaces it.
+/// Derives the URLs to advertise from the listen URLs. A wildcard address is replaced with `localhost`, because clients cannot connect
+/// to a wildcard address and the external address is unknown.
 fn reachable(urls: &[String]) -> Vec<String> {
     urls.iter().map(|url| url.replace("://0.0.0.0:", "://localhost:").replace("://[::]:", "://localhost:")).collect()
 }
@@ -246,7 +248,8 @@ impl Args {
 
     fn read(words: Vec<String>, environment: &FlagEnvironment<'_>) -> Result<Args, Error> {
         let mut command = Args::command();
-        // Installers and test frameworks parse the output of `etcd --version`.
+        // If the program is run under the name `etcd`, print the version in etcd's format. Installers and test frameworks parse the
+        // output of `etcd --version`.
         if words.first().is_some_and(|program| std::path::Path::new(program).ends_with("etcd")) {
             command = command.display_name("etcd").version(VERSION_AS_ETCD.as_str());
         }
@@ -311,7 +314,7 @@ impl Args {
         }
         if !is_given("advertise_client_urls") {
             self.advertise_client_urls = reachable(&self.listen_client_urls);
-            // Clients on other machines cannot use a Unix socket.
+            // Advertise Unix sockets only if there is no other URL, because clients on other machines cannot use them.
             if self.advertise_client_urls.iter().any(|url| socket_path(url).is_none()) {
                 self.advertise_client_urls.retain(|url| socket_path(url).is_none());
             }
@@ -340,7 +343,7 @@ impl Args {
     }
 }
 
-/// The minimum segment size. With smaller segments, most batches would need a segment of their own.
+/// The minimum size of a log segment. With smaller segments, most batches of writes would need a segment of their own.
 const LOG_SEGMENT_BYTES_MIN: u64 = 1 << 20;
 /// The maximum segment size. Segments are preallocated in full, so larger segments only waste space.
 const LOG_SEGMENT_BYTES_MAX: u64 = 1 << 30;

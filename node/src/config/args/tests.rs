@@ -56,7 +56,8 @@ fn flags_override_environment_variables_and_empty_variables_are_ignored() {
     assert_eq!((args.name.as_str(), args.tls.client_cert_auth, args.max_txn_ops), ("a", true, 5));
     assert_eq!(by_variables(&[("ETCD_NAME", "a"), ("QUORATE_NAME", "b")]).name, "b");
     assert_eq!(read(&["--name=c"], &[("QUORATE_NAME", "b")], "").expect("valid").name, "c");
-    // The environment has variables that Kubernetes sets for a Service named `etcd`, and variables that a template left empty.
+    // The environment contains the variables that Kubernetes sets for a Service named `etcd`, and variables with empty values, as a
+    // deployment template may produce.
     let empty = by_variables(&[
         ("ETCD_PORT", "tcp://10.0.0.1:2379"),
         ("ETCD_SERVICE_HOST", "10.0.0.1"),
@@ -184,7 +185,7 @@ fn unsupported_values_of_nonessential_flags_cause_only_warnings() {
 }
 
 #[test]
-fn errors_name_the_flag_the_value_and_a_remedy() {
+fn flag_errors_name_the_invalid_flag_and_value_and_give_a_remedy() {
     let refused = |words: &[&str], variables: &[(&str, &str)], file: &str| {
         read(words, variables, file).expect_err(&format!("{words:?} {variables:?} must be refused"))
     };

@@ -9,7 +9,8 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     quorate_duration::parse(text).map_err(|error| error.to_string())
 }
 
-/// Parses `0.1` or a release name such as `v0.1.3`. An unknown version is rejected, because it would not limit anything.
+/// Parses a cluster version such as `0.1`, or a release name such as `v0.1.3`. An unknown version is rejected, because it would have no
+/// effect as the value of `--max-cluster-version`.
 pub(super) fn cluster_version(text: &str) -> Result<ClusterVersion, String> {
     let numbers: Result<Vec<u16>, _> = text.strip_prefix('v').unwrap_or(text).split('.').map(str::parse).collect();
     let version = match numbers.as_deref() {
@@ -29,7 +30,7 @@ pub(super) fn log_filter(text: &str) -> Result<String, String> {
         "debug" => Some("debug"),
         "info" => Some("info"),
         "warn" | "warning" => Some("warn"),
-        // `error` is the most severe level here.
+        // Map etcd's more severe levels to `error`, which is Quorate's most severe level.
         "error" | "dpanic" | "panic" | "fatal" => Some("error"),
         "off" => Some("off"),
         _ => None,

@@ -1,4 +1,4 @@
-//! The values of `--config-file`. etcd reads YAML 1.1, so its booleans and numbers are accepted too.
+//! Parses the values in `--config-file`. The Boolean and number forms of YAML 1.1 are accepted too, because etcd reads YAML 1.1.
 
 use serde_json::Value;
 
@@ -10,7 +10,7 @@ pub(super) fn boolean(value: &Value) -> Option<bool> {
     }
 }
 
-/// Returns the digits of a number, which may also be written as `8e+07` or `80_000_000`.
+/// Returns a number as plain decimal digits. The input may also have forms such as `8e+07` or `80_000_000`.
 pub(super) fn number(value: &Value) -> Option<String> {
     match value {
         Value::Number(number) if number.is_f64() => number.as_f64().map(|number| number.to_string()),

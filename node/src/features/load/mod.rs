@@ -37,14 +37,15 @@ pub struct LoadService {
 
 #[derive(Clone, Debug)]
 struct OwnLoad {
-    /// `None` if accounting is disabled.
+    /// The load of the last few minutes, or `None` if load accounting is disabled.
     window: Option<Arc<LoadWindow>>,
     /// Limits the computation of summaries to one thread, regardless of the number of callers.
     summarizing: Arc<Semaphore>,
 }
 
 impl OwnLoad {
-    /// The summary has a window of 0 if accounting is disabled.
+    /// Summarizes this member's load over the last `window_seconds`. If load accounting is disabled, the summary is empty and has a
+    /// window of 0.
     async fn summary(self, window_seconds: u32) -> TopResponse {
         let Some(window) = self.window else { return TopResponse::default() };
         let permit = self.summarizing.acquire_owned().await;

@@ -1,4 +1,4 @@
-//! The load of one period by prefix, key, user and client address.
+//! The load of one time period, counted by prefix, key, user and client address.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -9,17 +9,18 @@ use quorate_state::command::FROM_KEY;
 
 use super::table::{Counts, LoadTable, add_counts};
 
-/// Longer keys are counted under a prefix of this many bytes.
+/// A key that is longer than this is counted under its prefix of this many bytes.
 pub(super) const NAME_BYTES_MAX: usize = 128;
-/// The number of prefix levels that are counted. Four levels reach the namespace of a Kubernetes custom resource.
+/// The number of slash-separated prefix levels that are counted. Four levels are enough to include the namespace in the key of a
+/// Kubernetes custom resource.
 const PREFIX_LEVELS: usize = 4;
 
 /// A finished request, or a part of a stream.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct LoadSample<'a> {
-    /// Empty if the caller has not logged in.
+    /// The name of the calling user. Empty if the caller has not logged in.
     pub user: &'a [u8],
-    /// `None` for a Unix socket.
+    /// The client's IP address, or `None` if the client uses a Unix socket.
     pub address: Option<IpAddr>,
     /// Empty if the request has no key.
     pub key: &'a [u8],
@@ -30,8 +31,8 @@ pub(crate) struct LoadSample<'a> {
 }
 
 impl LoadSample<'_> {
-    /// Returns the name under which the request is counted: its key, or the longest prefix that contains its whole range. The flag is
-    /// true for a prefix.
+    /// Returns the name under which the request is counted. That is its key or, for a range request, the longest prefix that contains
+    /// the whole range. The Boolean is true if the name is a prefix.
     fn subject(&self) -> (&[u8], bool) {
         let key = &self.key[..self.key.len().min(NAME_BYTES_MAX)];
         if self.range_end.is_empty() {
@@ -49,12 +50,13 @@ impl LoadSample<'_> {
 }
 
 /// Returns the length of each prefix of `key` that ends with a slash. A slash at the start of the key, or directly after another slash,
-/// does not end a level.
+/// is skipped.
 pub(super) fn level_ends(key: &[u8]) -> impl Iterator<Item = usize> {
     (1..key.len()).filter(move |at| key[*at] == b'/' && key[at - 1] != b'/').map(|at| at + 1)
 }
 
-/// The name under which a user is counted. A checksum distinguishes long names that have the same beginning.
+/// Returns the name under which a user is counted. A long user name is truncated and gets a checksum, which distinguishes long names
+/// that have the same beginning.
 pub(super) fn counted_user(user: &[u8]) -> Cow<'_, [u8]> {
     if user.len() <= NAME_BYTES_MAX {
         return Cow::Borrowed(user);
@@ -65,19 +67,20 @@ pub(super) fn counted_user(user: &[u8]) -> Cow<'_, [u8]> {
 #[derive(Clone, Default, Debug)]
 pub(super) struct LoadTables {
     total: Counts,
-    /// Separate tables for the first level, the second level and all deeper levels, so that the many names of a deep level cannot evict
-    /// the first levels.
+    /// The load by key prefix. There are separate tables for the first prefix level, the second level and all deeper levels, so that
+    /// the many prefixes of a deep level cannot evict the short prefixes.
     prefixes: [LoadTable; 3],
-    /// Each name ends with a byte that is 1 for a prefix and 0 for a key.
+    /// The load by key or range. Each name in this table ends with a byte that is 1 for a prefix and 0 for a single key.
     keys: LoadTable,
     users: LoadTable,
-    /// Each name is an address in [`ADDRESS_BYTES`] bytes, followed by a user.
+    /// The load by client. Each name in this table is an address of [`ADDRESS_BYTES`] bytes, followed by a user name.
     clients: LoadTable,
-    /// Reused to build names without an allocation.
+    /// A buffer that is reused to build table names without allocating.
     name: Vec<u8>,
 }
 
-/// An IPv6 address. An IPv4 address is mapped to IPv6, and a Unix socket is all zeros.
+/// The size of a client address, which is stored in IPv6 form. An IPv4 address is mapped to IPv6, and a Unix socket is stored as all
+/// zeros.
 const ADDRESS_BYTES: usize = 16;
 
 impl LoadTables {
@@ -127,7 +130,7 @@ impl LoadTables {
         self.each_mut().into_iter().filter(|table| table.size() > size_max).for_each(|table| table.keep_busiest(kept));
     }
 
-    /// Frees the capacity of evicted names.
+    /// Frees the memory that the tables still hold for evicted names.
     pub fn shrink(&mut self) {
         self.each_mut().into_iter().for_each(LoadTable::shrink);
     }
@@ -141,7 +144,7 @@ impl LoadTables {
         self.each().into_iter().flat_map(LoadTable::iter).map(|(name, _)| name.len()).sum()
     }
 
-    /// All rows, unsorted and unfiltered. Each row of `clients` has exactly one user.
+    /// Returns the rows of all tables, unsorted and unfiltered. Each row of `clients` has exactly one user.
     pub fn summary(&self, window_ms: u64) -> TopResponse {
         let ranking = |tables: &[LoadTable], row_of: fn(&[u8]) -> TopRow| {
             let rows = tables.iter().flat_map(LoadTable::iter);

@@ -25,7 +25,7 @@ fn report_of(window: &LoadWindow, query: &TopQuery<'_>, window_seconds: u32, now
     query.report(&[MemberLoad { id: 1, name: String::new(), summary: Ok(window.summary(window_seconds, now_us)) }])
 }
 
-/// Each row as `NAME=REQUESTS`, with a star after the name of a prefix.
+/// Formats each row as `NAME=REQUESTS`. The name of a prefix is followed by `*`.
 fn rows(ranking: &Option<Ranking>) -> Vec<String> {
     let rows = ranking.as_ref().unwrap().rows.iter();
     rows.map(|row| {
@@ -70,7 +70,7 @@ fn a_range_is_counted_under_the_longest_prefix_that_contains_it() {
 }
 
 #[test]
-fn a_user_sees_only_readable_keys_and_its_own_name_addresses_and_totals() {
+fn a_load_report_hides_other_users_and_keys_that_the_caller_may_not_read() {
     let samples = [request("ann", 1, b"t/a/1"), request("bob", 1, b"t/b/1"), request("bob", 2, b"t/b/1")];
     let may_read = |range: &KeyRange| range.key.starts_with(b"t/a/");
     let report = TopQuery { only_user: Some(b"ann"), may_read: &may_read, ..ROOT }.report(&[member(1, &samples)]);
@@ -100,7 +100,7 @@ fn old_requests_expire_from_the_load_statistics() {
 }
 
 #[test]
-fn the_busiest_key_per_metric_is_found_in_bounded_memory_among_many_long_keys() {
+fn a_bounded_load_table_finds_the_busiest_key_for_each_measure_among_many_long_keys() {
     let (window, padding) = (LoadWindow::new(0), "x".repeat(10_000));
     for number in 0..20_000_u64 {
         let (key, now_us) = (format!("{number}/a/b/c/{padding}"), number * 500);

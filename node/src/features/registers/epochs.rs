@@ -25,17 +25,17 @@ use crate::replica::handle::{CallError, Handle};
 
 /// How often a member checks whether the epoch needs to change.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The number of registers that a handover copies concurrently.
+/// The number of registers that are copied to new members concurrently.
 const CARRIED_AT_ONCE: usize = 16;
-/// The polling interval of a membership change that waits for a handover.
+/// How often a waiting membership change checks whether the registers have been copied to the new members.
 const CHANGE_POLL: Duration = Duration::from_millis(20);
 
 /// Returns the latest epoch that this member has applied.
 pub(super) fn epoch_of(overview: &Overview) -> Epoch {
     let Some((number, bytes)) = overview.catalog().register_epoch() else { return Epoch::default() };
     epoch::decode_whole(number, bytes).unwrap_or_else(|error| {
-        // This should not happen: only a newer release could write another format, and this binary would stop at that release's cluster
-        // version.
+        // This error should be impossible. Only a newer release could write another format, and this binary stops before it applies
+        // entries of a cluster version that it does not support.
         tracing::error!(number, "the epoch of the registers cannot be read: {error}");
         Epoch::default()
     })
@@ -46,8 +46,8 @@ fn fixed_quorums(overview: &Overview) -> impl Iterator<Item = FixedQuorum> {
     fixed.filter_map(|(name, text)| FixedQuorum::parse(name.strip_prefix(REGISTER_QUORUM)?, text).ok())
 }
 
-/// Returns the fixed quorum settings that exceed the limit on their number and are therefore ignored. Concurrent changes through
-/// different members can exceed the limit.
+/// Returns the `register-quorum/` settings that are ignored because there are more of them than the limit allows. Concurrent changes
+/// through different members can exceed the limit.
 pub(crate) fn surplus_quorums(overview: &Overview) -> impl Iterator<Item = FixedQuorum> {
     fixed_quorums(overview).skip(FIXED_MAX)
 }
@@ -61,7 +61,8 @@ pub(super) fn lost_members(overview: &Overview) -> BTreeSet<MemberId> {
 }
 
 impl Registers {
-    /// Persists new epochs and, on the leader, proposes epochs and runs handovers. Never returns.
+    /// Persists each new register epoch. On the leader, this also proposes epochs and copies the registers to new members. Never
+    /// returns.
     pub(crate) async fn follow(self) {
         let mut persisted = 0;
         let mut closure = ClosureTimer::default();
@@ -101,7 +102,8 @@ impl Registers {
         }
     }
 
-    /// Returns the log index of the proposal once it is applied. The proposal has no effect if `follows` is not the latest epoch.
+    /// Proposes the epoch `next`, and returns the log index of the proposal once it is applied. The proposal takes effect only if
+    /// `follows` is still the number of the latest epoch.
     pub(super) async fn begin_epoch(&self, follows: u64, next: &Epoch) -> Option<u64> {
         tracing::info!(follows, old = ?next.old, new = ?next.new, closed = next.is_closed, "proposing a new register epoch");
         let mut epoch = BytesMut::new();
@@ -134,8 +136,8 @@ impl Registers {
     }
 }
 
-/// Performs a membership change once it is safe for the registers. While registers are being handed over to new members, enough of the
-/// old members must remain to complete the handover.
+/// Performs a membership change once it cannot cause the loss of registers. While the registers are being copied to new members, enough
+/// of the old members must remain to complete the copy.
 pub(crate) async fn change_members(
     handle: &Handle,
     expect: Option<ConfigId>,

@@ -1,7 +1,7 @@
-//! A member's register service: a worker for the local replica, a coordinator for quorum calls, and epochs that follow
-//! the membership. The protocol itself is in [`quorate_register`].
+//! A member's register service. A worker thread serves the local copy of the registers, a coordinator runs the quorum calls, and a
+//! background task adjusts the epochs to the membership. The protocol itself is in [`quorate_register`].
 //!
-//! Only epoch changes, which are log entries, need the driver or a leader.
+//! Only epoch changes need the Raft event loop or a leader, because only they are log entries.
 
 mod closure;
 mod epochs;
@@ -29,7 +29,7 @@ pub(crate) use worker::{RegisterPaths, RegisterWorker};
 
 /// The time limit for a call to reach its quorums.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Estimated peak memory per call: the largest value from each of three members, plus overhead.
+/// The estimated peak memory of one register call. It allows for a value of the maximum size from each of three members, plus overhead.
 const CALL_BYTES: u64 = 4 << 20;
 /// Calls in flight may use 1/`CALLS_PART` of the memory.
 const CALLS_PART: u64 = 16;
@@ -53,7 +53,7 @@ pub(crate) enum RegisterCallError {
     NoChance(anyhow::Error),
 }
 
-/// Counters since the process started.
+/// Counts of register events since the process started.
 #[derive(Debug, Default)]
 pub(crate) struct RegisterCounts {
     pub reads_failed: AtomicU64,
@@ -74,7 +74,7 @@ struct RegistersInner {
     links: RegisterLinks,
     calls: Semaphore,
     calls_max: usize,
-    /// The client writes that have been admitted and may not be stored yet.
+    /// The client writes that have passed the quota checks but may not be stored yet.
     admitted: Mutex<Vec<Weak<AdmittedWrite>>>,
     counts: RegisterCounts,
 }
@@ -138,8 +138,8 @@ impl Registers {
         called
     }
 
-    /// Rejects a write that exceeds the quota before any member stores it. A write that does not grow its register is
-    /// allowed, because that is how clients free space.
+    /// Rejects a write that exceeds the quota, before any member stores the write. A write that does not grow its register is always
+    /// allowed, because clients free space with such writes.
     async fn check_capacity(&self, task: &Task, epoch: &Arc<Epoch>) -> Result<(), RegisterCallError> {
         let Task::Write { key, value } = task else { return Ok(()) };
         let Err(full) = self.worker().check_capacity(register_bytes(key, value)) else { return Ok(()) };

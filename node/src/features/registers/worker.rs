@@ -23,14 +23,16 @@ const BATCH_BYTES_MAX: usize = 8 << 20;
 /// Registers may use 1/`MEMORY_PART` of the memory, and briefly twice that while their file is rewritten.
 const MEMORY_PART: u64 = 16;
 const BYTES_MAX: u64 = 256 << 20;
-/// Client writes are refused above this fraction of the quota, which leaves space for writes that other members have accepted.
+/// Client writes are refused once the registers use this fraction of the quota. The remaining space is reserved for replicating writes
+/// that other members have accepted.
 const CLIENTS_PART: (u64, u64) = (3, 4);
 
 /// The paths of the register files in a data directory.
 #[derive(Clone, Debug)]
 pub(crate) struct RegisterPaths {
     dir: PathBuf,
-    /// A marker file outside `dir`. If it exists and the register file does not, the member has lost acknowledged state.
+    /// A marker file outside `dir`, which shows that the register file was once created. If the marker exists and the register file
+    /// does not, the member has lost acknowledged state.
     mark: PathBuf,
 }
 
@@ -104,14 +106,15 @@ impl RegisterWorker {
         Ok(worker)
     }
 
-    /// Sends a request to the local replica. Returns `None` if it has stopped serving.
+    /// Sends a request to this member's register replica. Returns `None` if the replica has stopped serving.
     pub(crate) async fn ask(&self, asked: Asked) -> Option<Reply> {
         let (sender, reply) = oneshot::channel();
         self.questions.send(WorkerRequest::Question(asked, sender)).ok()?;
         reply.await.ok()
     }
 
-    /// The size of the local registers in ranges that do not overlap. Returns `None` if the replica has stopped serving.
+    /// Returns the total size of this member's registers in `ranges`, which must not overlap. Returns `None` if the replica has stopped
+    /// serving.
     pub(crate) async fn measure(&self, ranges: Vec<KeyRange>) -> Option<u64> {
         let (sender, bytes) = oneshot::channel();
         self.questions.send(WorkerRequest::Measurement((ranges, sender))).ok()?;
@@ -179,7 +182,7 @@ impl WorkerStatus {
             let before = sizes.sizes_before(durable_replica.replica(), &asked);
             match durable_replica.answer(&asked) {
                 Ok(replies) => {
-                    // The caller may have stopped waiting.
+                    // Ignore send errors, because a caller may have stopped waiting.
                     senders.into_iter().zip(replies).for_each(|(sender, reply)| drop(sender.send(reply)));
                     self.publish_status(&durable_replica);
                     sizes.update(durable_replica.replica(), before);
@@ -237,7 +240,7 @@ mod tests {
         let epoch = Arc::new(Epoch { number: 1, ..Epoch::default() });
         let stored = worker.ask(Asked { epoch: epoch.clone(), question }).await;
         assert_eq!(stored, Some(Reply::Done));
-        // The worker publishes its size after replying, so wait for a second reply.
+        // The worker publishes the size of the registers only after it has replied, so wait for the reply to a second request.
         worker.ask(Asked { epoch, question: RegisterQuestion::Epoch }).await;
         let new_bytes = quorate_register::register_bytes(b"new", b"");
         assert!(matches!(worker.check_capacity(new_bytes), Err(RegisterCallError::Full { bytes_max: 3_000, .. })));

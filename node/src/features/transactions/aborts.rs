@@ -4,7 +4,8 @@ use quorate_patterns::{AbortCause, AbortKind, AbortReason};
 use quorate_proto::quorate::v1 as pb;
 use tonic::{Code, Status};
 
-/// Limits on the texts and keys from another cluster, which are written to the log.
+/// Limits on the length of the texts and keys in another cluster's abort reason. The limits are needed because the reason is written to
+/// the log.
 const TEXT_CHARS_MAX: usize = 1_000;
 const KEY_BYTES_MAX: usize = 1_024;
 
@@ -22,7 +23,7 @@ pub(crate) fn no_vote(why: AbortReason) -> pb::PrepareResponse {
     pb::PrepareResponse { reason: why.message, abort_cause, ..Default::default() }
 }
 
-/// The reason in a participant's no vote. Participants older than 0.4 send only the message.
+/// Returns the abort reason in a participant's no vote. Participants that run a release before 0.4 send only `message` and no `cause`.
 pub(super) fn of_vote(message: &str, cause: Option<pb::AbortCause>) -> AbortReason {
     let pb::AbortCause { kind, statement, sqlstate, key, .. } = cause.unwrap_or_default();
     let cause = AbortCause {
@@ -36,7 +37,7 @@ pub(super) fn of_vote(message: &str, cause: Option<pb::AbortCause>) -> AbortReas
     AbortReason { message: shortened(message), cause: Some(cause.into()) }
 }
 
-/// The reason for a Prepare that failed with an error which the coordinator does not retry.
+/// Returns the abort reason for a Prepare call that failed with an error that the coordinator does not retry.
 pub(super) fn of_status(status: &Status) -> AbortReason {
     let reason = status.metadata().get("quorate-reason").and_then(|value| value.to_str().ok());
     let kind = match (reason, status.code()) {
@@ -51,7 +52,8 @@ pub(super) fn of_status(status: &Status) -> AbortReason {
     AbortReason::new(kind, shortened(status.message()))
 }
 
-/// Whether an abort of this kind may mean that a participant was restored or replaced, so that its identity must be checked again.
+/// Whether an abort of this kind may mean that a participant was restored or replaced. If so, the participant's identity must be
+/// checked again.
 pub(crate) fn may_follow_a_restore(kind: AbortKind) -> bool {
     !matches!(
         kind,
@@ -82,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_prepare_is_classified_by_its_reason_and_code() {
+    fn a_failed_prepare_call_gets_an_abort_kind_from_its_error_reason_and_grpc_code() {
         let mut full = Status::resource_exhausted("");
         assert_eq!(of_status(&full).kind(), AbortKind::Unspecified);
         full.metadata_mut().insert("quorate-reason", "NO_SPACE".parse().unwrap());

@@ -1,4 +1,5 @@
-//! Requests that the coordinator's leader sends to participants and to the coordinators of deadlock victims.
+//! Requests that the leader of the coordinating cluster sends to participants, and to the coordinators of transactions that are aborted
+//! to break a deadlock.
 
 use prost::Message;
 use quorate_patterns::coordinator::{Question, Vote};
@@ -13,7 +14,8 @@ use tonic::Status;
 use super::wire::{ShareCaller, to_wire};
 use super::{Transactions, aborts, links};
 
-/// The Paxos acceptors: all participants in three-phase commit, and none in two-phase commit.
+/// Returns the clusters that act as Paxos acceptors. In three-phase commit, every participant is an acceptor. Two-phase commit has no
+/// acceptors.
 fn acceptors_of(record: &TransactionRecord) -> Vec<ClusterHistory> {
     match record.protocol {
         Protocol::TwoPhase => Vec::new(),
@@ -64,7 +66,7 @@ impl Transactions {
         Ok(self.links.call(name, decide_call).await?.revision)
     }
 
-    /// Sends a prepare. After an error, the participant's vote is unknown.
+    /// Asks a participant to prepare the transaction and vote. After an error, the participant's vote is unknown.
     async fn ask_for_vote(
         &self,
         id: TransactionId,
@@ -123,7 +125,7 @@ impl Transactions {
         self.links.call(&one.name, ask).await
     }
 
-    /// Aborts a deadlock victim, either locally or through its coordinator.
+    /// Aborts a transaction to break a deadlock. If another cluster coordinates the transaction, that cluster is asked to abort it.
     pub(super) async fn abort_victim(&self, victim: Victim) {
         let id = victim.id;
         tracing::info!(victim = %id, "{}", victim.why);
@@ -140,8 +142,9 @@ impl Transactions {
 
     async fn ask_to_give_way(&self, id: TransactionId, reason: String) -> Result<(), Status> {
         let name = self.links.name_of(id.coordinator.cluster).await;
-        let name =
-            name.ok_or_else(|| Status::failed_precondition("no participant setting refers to the coordinator"))?;
+        let name = name.ok_or_else(|| {
+            Status::failed_precondition("no participant/NAME setting refers to the coordinating cluster")
+        })?;
         let request = pb::GiveWayRequest { id: id.to_string(), reason };
         let ask = |mut client: links::Client| {
             let request = request.clone();

@@ -1,4 +1,4 @@
-//! Keeps a restored copy of a cluster from writing to the participants of the original.
+//! Prevents a cluster that was restored from a backup from writing to the transaction participants of the original cluster.
 //!
 //! A restore into a new cluster stores each `participant/NAME` setting of the backup as `unconfirmed-participant/NAME`. Members may ask
 //! such a participant for a transaction's outcome, but may not modify its data until an administrator sets `participant/NAME` again.
@@ -39,7 +39,7 @@ pub(super) fn require(catalog: &Catalog, name: &str) -> Result<(), Status> {
     })
 }
 
-/// Fails if `request` could change an unconfirmed participant.
+/// Fails if the participant's address has not been confirmed since a restore and `request` could change that participant's data.
 pub(super) fn check_call(catalog: &Catalog, name: &str, request: &Request<()>) -> Result<(), Status> {
     let method = request.extensions().get::<GrpcMethod<'static>>();
     if method.is_some_and(|method| READ_ONLY_METHODS.contains(&method.method())) {

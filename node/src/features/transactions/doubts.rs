@@ -21,8 +21,8 @@ use crate::system::tasks;
 const FATE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Transactions {
-    /// While this member leads, polls the coordinator of each prepared transaction until its outcome is known. Each transaction
-    /// has its own task, so an unreachable coordinator does not delay the others.
+    /// While this member is the leader, polls the coordinator of each prepared transaction until the outcome is known. Each transaction
+    /// has its own task, so an unreachable coordinator does not delay other transactions.
     pub(crate) async fn settle_doubts(self: Arc<Transactions>) {
         let (mut seen, mut settling) = (BTreeSet::new(), BTreeMap::<TransactionId, JoinHandle<()>>::new());
         loop {
@@ -36,7 +36,7 @@ impl Transactions {
             let mut in_doubt = BTreeSet::new();
             for (id, prepared) in overview.catalog().in_doubt(TransactionId::default()) {
                 in_doubt.insert(id);
-                // Skip transactions that were just prepared: their coordinator normally sends the decision unprompted.
+                // Skip transactions that were just prepared, because their coordinator normally sends the decision without being asked.
                 if seen.contains(&id) {
                     settling.entry(id).or_insert_with(|| tasks::spawn(self.clone().settle(id, prepared)));
                 }
@@ -52,8 +52,8 @@ impl Transactions {
         let is_old = |since_ms: u64| Duration::from_millis(unix_ms().saturating_sub(since_ms)) > 2 * PREPARE_TIMEOUT;
         let waiting = overview.catalog().waiting_for_locks(TransactionId::default());
         for (id, _) in waiting.filter(|(_, waiting)| is_old(waiting.since_ms)) {
-            // The abort is addressed to the zero value of `ClusterHistory`, which makes it a no-op if this participant has voted in the
-            // meantime.
+            // Address the abort to the default `ClusterHistory` instead of a real cluster identity. Such an abort has no effect if this
+            // participant has voted in the meantime.
             let message = Addressed { id, to: ClusterHistory::default(), own: self.own() };
             if self.transact(TransactionCommand::Abort(message)).await.is_none() {
                 return;
@@ -62,7 +62,8 @@ impl Transactions {
     }
 
     async fn settle(self: Arc<Transactions>, id: TransactionId, prepared: Participation) {
-        // A restored participant has lost its Paxos promises, so it leaves the takeover to the other participants.
+        // A participant that was restored from a backup has lost its Paxos promises. It therefore does not try to decide the
+        // transaction in place of the coordinator, and leaves that to the other participants.
         let can_take_over = prepared.acceptor.is_some() && prepared.history == self.own();
         let fate = if can_take_over {
             self.fate(id, prepared.history).await
@@ -94,7 +95,8 @@ impl Transactions {
         }
     }
 
-    /// Asks the coordinator for the outcome, and then all other clusters if the coordinator is unreachable or does not know it.
+    /// Asks the coordinator for the transaction's outcome. If the coordinator is unreachable or does not know the outcome, asks all
+    /// other clusters.
     pub(crate) async fn fate_from_any_cluster(
         &self,
         id: TransactionId,
@@ -113,7 +115,8 @@ impl Transactions {
         asked.unwrap_or_else(|_| Err(Status::unavailable("the transaction's coordinator does not respond")))
     }
 
-    /// Asks the coordinator for the outcome of a transaction that this cluster prepared while it had the identity `history`.
+    /// Asks the coordinator for the outcome of a prepared transaction. `history` is the cluster ID and incarnation that this cluster
+    /// had when it prepared the transaction.
     async fn ask_coordinator(&self, id: TransactionId, history: ClusterHistory) -> Result<Fate, Status> {
         let cluster = id.coordinator.cluster;
         let name = self.links.name_of(cluster).await.ok_or_else(|| {
@@ -128,12 +131,13 @@ impl Transactions {
         };
         let answered = self.links.call(&name, ask).await;
         if answered.as_ref().is_err_and(|status| status.code() == Code::NotFound) {
-            // Another cluster has this address now.
+            // A different cluster now answers at the coordinator's address, so the cached identity is out of date.
             self.links.forget_history(&name);
         }
         Ok(match fate_of(answered?.fate()) {
-            // A coordinator also answers "abort" for a finished transaction whose record it has evicted. This cluster has been restored
-            // since it prepared the transaction, so it may have committed the transaction before the restore.
+            // The answer "abort" is not reliable here. A coordinator also gives this answer for a finished transaction whose record it
+            // has evicted. This cluster has been restored since it prepared the transaction, so it may have committed the transaction
+            // before the restore.
             Fate::Abort if history != self.own() => Fate::Unknowable,
             fate => fate,
         })

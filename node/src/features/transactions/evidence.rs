@@ -17,7 +17,8 @@ use super::wire::evidence_of;
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Transactions {
-    /// Returns the first response from any member of the named cluster. Every response is linearizable.
+    /// Asks the members of the named cluster what it has recorded about the transaction, and returns the first response. Every response
+    /// is linearizable.
     async fn inspect(&self, name: &str, id: TransactionId) -> Option<TransactionEvidence> {
         let calls = self.links.members(name).into_iter().map(|mut client| async move {
             timeout(INSPECT_TIMEOUT, client.inspect(pb::InspectRequest { id: id.to_string() })).await
@@ -31,14 +32,15 @@ impl Transactions {
         None
     }
 
-    /// Queries a single member of another cluster. Reads call this often, and they retry a request that gets no response.
+    /// Asks another cluster what it has recorded about the transaction. It queries one member at a time, because reads call this
+    /// function often and retry if there is no response.
     pub(super) async fn inspect_cluster(&self, cluster: u64, id: TransactionId) -> Option<TransactionEvidence> {
         let name = self.links.name_of(cluster).await?;
         let ask = |mut client: Client| async move { client.inspect(pb::InspectRequest { id: id.to_string() }).await };
         self.links.call(&name, ask).await.ok().map(evidence_of)
     }
 
-    /// Collects the evidence about a transaction from this cluster and from every reachable cluster in its settings.
+    /// Collects what this cluster and every reachable cluster in its settings have recorded about a transaction.
     pub(crate) async fn evidence(&self, id: TransactionId) -> Vec<TransactionEvidence> {
         let names = self.links.names();
         let others = join_all(names.iter().map(|name| self.inspect(name, id))).await;
@@ -50,8 +52,8 @@ impl Transactions {
         recorded_decision(&self.evidence(id).await)
     }
 
-    /// Collects the evidence from each participant of a record, in order. An entry is `None` only if no member of that participant
-    /// responds.
+    /// Collects what each participant has recorded about the transaction, in the order of `record.participants`. An entry is `None`
+    /// only if no member of that participant responds.
     pub(crate) async fn evidence_of_participants(
         &self,
         id: TransactionId,

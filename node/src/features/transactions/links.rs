@@ -1,4 +1,4 @@
-//! Connections to other clusters, as an ordinary client of their client ports.
+//! Connections to other clusters. This member connects to their client ports as an ordinary client.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,7 +27,7 @@ use crate::config::settings::{PARTICIPANT, PARTICIPANT_SECRET, PARTICIPANT_TLS};
 use crate::replica::handle::Handle;
 use crate::tls::{Stream, Tls};
 
-/// Timeout for one attempt on one member of the other cluster, which may have to wait for its own leader.
+/// The timeout for one request to one member of another cluster. That member may first have to wait for its cluster's leader.
 const TRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// These timeouts bound how long an unresponsive connection can block a call.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -35,16 +35,17 @@ const PING_EVERY: Duration = Duration::from_secs(2);
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for asking a cluster for its identity.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
-/// A longer timeout for an identity request, used when a cluster that does not respond would be considered destroyed.
+/// A longer timeout for asking a cluster for its identity. It applies when a missing response would cause the cluster to be treated as
+/// destroyed.
 const LAST_CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Minimum interval between identity checks of a link while searching for an unknown cluster ID.
+/// The minimum interval between two identity requests to the same cluster during a search for an unknown cluster ID.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// A cached identity that is older than this is checked before a transaction begins, because the cluster may have been
-/// restored. The check is best effort: a stale identity only aborts the transaction.
+/// If a cluster's cached identity is older than this, it is requested again before a transaction begins, because the cluster may have
+/// been restored. The request may fail, because a stale identity causes nothing worse than an aborted transaction.
 const IDENTITY_FRESH_FOR: Duration = Duration::from_millis(500);
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(250);
-/// The error message with which a learner refuses a call. The message is matched because the status code does not distinguish this
-/// error from a refusal by the whole cluster.
+/// The error message with which a learner refuses a call. Callers compare the message, because the status code does not distinguish
+/// this error from a refusal by the whole cluster.
 const NOT_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
 
 pub(super) type Client = ParticipantClient<InterceptedService<Channel, SendSecret>>;
@@ -79,10 +80,10 @@ struct ClusterLink {
     clients: Vec<Client>,
     /// Index of the client to try first.
     first: usize,
-    /// No member responded to the last call.
+    /// Whether the last call got no response from any member of the cluster.
     is_silent: bool,
     history: Option<ClusterHistory>,
-    /// When this link was last checked in a search for a cluster ID.
+    /// When a search for an unknown cluster ID last requested this cluster's identity.
     checked_at: Instant,
     /// When the cached cluster identity in `history` was last checked.
     refreshed: Instant,
@@ -193,7 +194,7 @@ impl Links {
         let count = link.clients.len();
         let mut last = Status::unavailable(format!("participant {name:?} has no URL"));
         for at in (link.first..link.first + count).map(|at| at % count) {
-            // Advance before the call, so that the next caller skips an unresponsive member even if this call is cancelled.
+            // Advance `first` before the call, so that the next caller skips an unresponsive member even if this call is cancelled.
             self.note(name, |link| link.first = (at + 1) % count);
             let answered = timeout(TRY_TIMEOUT, call(link.clients[at].clone())).await;
             match answered.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))) {
@@ -212,8 +213,8 @@ impl Links {
         self.lock().get_mut(name).map(change);
     }
 
-    /// The participant name of a cluster ID. If no cached identity matches, asks the clusters again, since a name may now refer
-    /// to a different cluster.
+    /// Returns the participant name of the cluster with this ID. If no cached identity matches, asks the clusters for their identities
+    /// again, because a name may now refer to a different cluster.
     pub(crate) async fn name_of(&self, cluster: u64) -> Option<String> {
         if let Some(name) = self.known_name_of(cluster) {
             return Some(name);
@@ -260,7 +261,8 @@ impl Links {
         join_all(members).await.into_iter().flatten().max_by_key(|history| history.incarnation)
     }
 
-    /// The participant name of a cluster ID, from the cache only. Returns all names if the cluster has not identified itself yet.
+    /// Returns the participant name of the cluster with this ID, using only cached identities. If no cached identity matches, returns
+    /// all participant names.
     pub(crate) fn names_known_of(&self, cluster: u64) -> Vec<String> {
         let links = self.lock();
         let is_it = |link: &ClusterLink| link.history.is_some_and(|history| history.cluster == cluster);

@@ -1,5 +1,5 @@
-//! Drives transactions across clusters. The rules are in [`quorate_patterns`] and the records are in the state machine. This
-//! module adds connections, clocks and timeouts.
+//! Runs transactions across clusters. The protocol rules are in [`quorate_patterns`], and the transaction records are in the state
+//! machine. This module adds connections, clocks and timeouts.
 //!
 //! Each open transaction has a task on the coordinating cluster's leader. The task passes the transaction record to a [`Drive`] and
 //! executes the resulting actions. A new leader starts the same tasks from the same records.
@@ -39,7 +39,7 @@ pub(crate) use holds::VoteHoldService;
 use links::Links;
 
 pub(crate) const PREPARE_TIMEOUT: Duration = Duration::from_millis(PREPARE_TIMEOUT_MS);
-/// How often a leader checks the records and its own leadership.
+/// How often a leader checks the transaction records and whether it is still the leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The maximum number of transactions that a status request examines.
 const COUNTED_MAX: usize = 1_000;
@@ -56,15 +56,15 @@ pub(crate) struct Transactions {
     handle: Handle,
     pub links: Links,
     pub holds: VoteHoldService,
-    /// Notified when another cluster calls, because failed links may then work again.
+    /// Notified when another cluster calls this member, because connections to other clusters that failed earlier may then work again.
     contact: Notify,
-    /// Lock waits of the transactions that this member drives.
+    /// Records which locks are awaited by the transactions that this member coordinates, to detect deadlocks.
     waits: Mutex<WaitGraph>,
     started: Instant,
 }
 
-/// The term and incarnation in which this member coordinates. It advances a transaction only while it leads in the same term and the
-/// cluster has not been restored.
+/// The term and incarnation in which this member started to coordinate a transaction. The member advances the transaction only while it
+/// is still the leader in that term and the cluster has not been restored.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct CoordinatorTenure {
     term: Term,
@@ -96,7 +96,7 @@ impl Transactions {
         self.handle.identity().cluster_id
     }
 
-    /// Builds the command that advances a transaction record by one coordinator step, in a form that every member can decode.
+    /// Builds the command that applies `step` to a transaction record. The command uses an encoding that every member can decode.
     pub(crate) fn step(&self, incarnation: u64, number: u64, step: CoordinatorStep) -> TransactionCommand {
         TransactionCommand::step_for(self.handle.overview().cluster_version(), incarnation, number, step)
     }
@@ -110,7 +110,7 @@ impl Transactions {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// The unfinished transactions, for status reports.
+    /// Counts the unfinished transactions, for status reports.
     pub(crate) fn counts(&self) -> TransactionCounts {
         let overview = self.handle.overview();
         let catalog = overview.catalog();
@@ -150,7 +150,8 @@ impl Transactions {
         loop {
             self.links.trust();
             let (term, overview) = (self.handle.term_led(), self.handle.overview());
-            // The transaction records on a replica cluster belong to its source, which coordinates them.
+            // A replica cluster coordinates nothing. Its transaction records are copied from its source cluster, which coordinates
+            // those transactions.
             let term = term.filter(|_| overview.catalog().site().is_primary());
             let tenure = term.map(|term| CoordinatorTenure { term, incarnation: overview.catalog().incarnation() });
             if tenure != led {
@@ -162,12 +163,13 @@ impl Transactions {
                     tasks::spawn(self.clone().drive(overview.catalog().transaction_id(self.cluster(), number), tenure));
                 }
             }
-            // A lagging receiver loses nothing, because the next iteration reads the records again.
+            // Missed notifications are harmless, because the next iteration reads the transaction records again.
             tokio::select! { _ = notices.recv() => {}, () = sleep(POLL_INTERVAL) => {} }
         }
     }
 
-    /// Returns the transaction's record, or `None` once the transaction has finished or this member's tenure as coordinator has ended.
+    /// Returns the transaction's record. Returns `None` if the transaction has finished, or if this member no longer leads in the term
+    /// and incarnation of `tenure`.
     fn driven_record(&self, id: TransactionId, tenure: CoordinatorTenure) -> Option<TransactionRecord> {
         let overview = self.handle.overview();
         let is_current = self.handle.term_led() == Some(tenure.term)
@@ -184,8 +186,8 @@ impl Transactions {
         drive.end(&mut self.waits());
     }
 
-    /// Waits until the transaction can be advanced. An orphaned transaction cannot be advanced until another cluster or an
-    /// administrator supplies its outcome.
+    /// Waits until the transaction can be advanced. A transaction that was undecided in a restored backup cannot be advanced until
+    /// another cluster or an administrator supplies its outcome.
     async fn await_drivable(&self, id: TransactionId, tenure: CoordinatorTenure) -> Option<TransactionRecord> {
         loop {
             let record = self.driven_record(id, tenure)?;
@@ -252,7 +254,8 @@ impl Transactions {
         let random = crate::random().unwrap_or_default();
         let victim = drive.hear(ask, word, &mut self.waits(), self.now_ms(), random);
         while victims.try_join_next().is_some() {}
-        // Abort one deadlock victim at a time. Further victims are found again with the next response.
+        // Abort only one transaction at a time to break deadlocks. Any remaining deadlock is detected again when the next response
+        // arrives.
         if let Some(victim) = victim.filter(|_| victims.is_empty()) {
             let this = self.clone();
             victims.spawn(async move { this.abort_victim(victim).await });

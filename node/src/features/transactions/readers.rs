@@ -1,4 +1,4 @@
-//! Executes the effects of a [`ReadValidation`].
+//! Performs the actions that a [`ReadValidation`] requests, for reads of keys that prepared transactions write to.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,8 @@ use super::Transactions;
 use super::holds::ReadHold;
 
 impl Transactions {
-    /// Fails with [`StateError::KeyLocked`] if no view is valid within `limit`.
+    /// Finds a view that can answer a read although prepared transactions write to its keys. Fails with [`StateError::KeyLocked`] if no
+    /// such view is found within `limit`.
     pub(crate) async fn validate_read(
         &self,
         validation: &mut ReadValidation,

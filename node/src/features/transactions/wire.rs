@@ -12,8 +12,8 @@ use quorate_proto::quorate::v1::inspect_response::ShareState;
 /// The header that carries the setting `participant-secret/NAME`. Older members would refuse a header name that begins with `quorate-`.
 pub(crate) const SECRET_HEADER: &str = "participant-secret";
 
-/// The caller's roles. The coordinator's transaction record stores them after the encoded `Share`, under a field number that `Share`
-/// reserves. Without roles, the encoding is empty.
+/// The roles of the client that began the transaction. The coordinator's transaction record stores this message directly after the
+/// encoded `Share` message, which reserves the field number. If the client has no roles, the encoding is empty.
 #[derive(Clone, Message)]
 pub(crate) struct ShareCaller {
     #[prost(bytes = "bytes", repeated, tag = "15")]
@@ -86,7 +86,7 @@ pub(crate) fn answer_to_wire(answer: AcceptorAnswer) -> pb::AgreeResponse {
     pb::AgreeResponse { answer: answer.into(), ballot: ballot.map(ballot_to_wire), commit }
 }
 
-/// Returns `None` for a response kind from a later release.
+/// Decodes an acceptor's response. Returns `None` if the response is of a kind that a later release added.
 pub(super) fn answer_of(answer: &pb::AgreeResponse) -> Option<AcceptorAnswer> {
     let ballot = answer.ballot.map(ballot_of);
     match answer.answer() {

@@ -9,11 +9,12 @@ use tokio::sync::Notify;
 use super::WatcherKey;
 use crate::replica::handle::EventBatch;
 
-/// The base number of items that every stream may queue. Each of its watchers adds an allowance to this capacity.
+/// The base capacity of a stream's queue, in items. Each watcher of the stream adds [`allowance`] items to this capacity.
 pub(super) const QUEUED_MAX: usize = 1024;
-/// Maximum size of the values queued for one stream. Queued batches keep even compacted values in memory.
+/// The maximum size of the values that are queued for one stream. The limit is needed because a queued batch keeps its values in memory
+/// even after they are compacted.
 pub(super) const QUEUED_BYTES_MAX: usize = 8 << 20;
-/// The limit on the total queue allowance of all watchers on the member. This many items take about 10 MiB.
+/// The limit on the queue capacity that all watchers on the member together add to their streams. This many items take about 10 MiB.
 const ALLOWANCES_MAX: usize = 1 << 18;
 const ALLOWANCE_MAX: usize = 64;
 
@@ -29,12 +30,13 @@ pub enum QueuedItem {
     Events { watcher: WatcherKey, batch: Arc<EventBatch>, span: Range<usize> },
     /// The watcher has fallen behind. It gets no more events until it has read history starting at `from` and is resumed.
     Behind { watcher: WatcherKey, from: i64 },
-    /// All events up to `revision` precede this item, for the given watcher or, if `None`, for all watchers of the stream.
+    /// A progress notification: all events up to `revision` were queued before this item. It applies to the given watcher, or to all
+    /// watchers of the stream if `watcher` is `None`.
     Progress { watcher: Option<WatcherKey>, revision: i64 },
 }
 
 impl QueuedItem {
-    /// The size of the values that this item keeps in memory, not counting those that it shares with the previous item.
+    /// The size of the values that this item keeps in memory. It is 0 if the previous item refers to the same event batch.
     fn weight(&self, previous: Option<&QueuedItem>) -> usize {
         match (self, previous) {
             (QueuedItem::Events { batch, .. }, Some(QueuedItem::Events { batch: other, .. }))
@@ -62,16 +64,17 @@ struct EventQueue {
     items: VecDeque<QueuedItem>,
     bytes: usize,
     watchers: usize,
-    /// The number of items at the front that belong to the current round. They are grouped by watcher.
+    /// The number of items at the front of the queue that have been grouped by watcher for delivery. These items form the current
+    /// delivery round.
     round: usize,
-    /// The memory that the items of the current round keep alive. The items share their event batches, so it is released with the last
-    /// item.
+    /// The size of the values that the items of the current delivery round keep in memory. The items share their event batches, so this
+    /// amount is released only when the round's last item is taken.
     round_bytes: usize,
 }
 
 impl EventQueue {
-    /// Begins a round: groups the queued events up to the next marker by watcher, so that the stream can combine them into fewer
-    /// responses.
+    /// Begins a delivery round. The events before the next `Behind` or `Progress` item are grouped by watcher, so that the stream can
+    /// combine them into fewer responses.
     fn begin_round(&mut self) {
         let watcher = |item: &QueuedItem| match item {
             QueuedItem::Events { watcher, .. } => Some(*watcher),
@@ -110,7 +113,7 @@ impl Sink {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes the next item, and begins a new round if the current one has ended.
+    /// Takes the next item, and begins a new delivery round if the current round has ended.
     pub fn pop(&self) -> Option<QueuedItem> {
         let mut queue = self.lock();
         if queue.round == 0 {

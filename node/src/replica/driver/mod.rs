@@ -30,11 +30,12 @@ use status::Counts;
 
 /// Maximum number of inputs that are handled before their effects are submitted. This bounds latency under load.
 const BATCH_INPUTS_MAX: usize = 4096;
-/// The maximum number of deferred requests that are handled ahead of a peer's response. It is small enough not to delay that response.
+/// The maximum number of requests that are taken from the queue before a peer's response is handled. These requests arrived without
+/// waking the driver. The number is small enough not to delay the response.
 const UNSEEN_MAX: usize = 256;
 /// Interval for closing connections to removed members and collecting the versions of connected members.
 const SWEEP_EVERY_US: u64 = 500_000;
-/// The sweep interval while a new cluster waits for its first cluster version.
+/// The interval that replaces `SWEEP_EVERY_US` while a new cluster waits for its first cluster version.
 const FIRST_SWEEPS_US: u64 = 10_000;
 
 /// The destinations of the member's effects.
@@ -48,7 +49,8 @@ pub(crate) struct Outlets {
     pub halted: PathBuf,
 }
 
-/// A caller that waits for a response. Writers wait in [`Shared`] instead, where the apply thread answers them directly.
+/// A caller that waits for a response from the driver. The callers of writes wait in [`Shared`] instead, where the apply thread answers
+/// them directly.
 enum PendingRequest {
     Read(ReadSender),
     /// Linearizable reads that share one read index.
@@ -146,13 +148,13 @@ impl Driver {
         Ok(())
     }
 
-    /// Waits for input and handles everything that has arrived. Each input gets a fresh timestamp, so that an input that is handled
-    /// late is not treated as timely.
+    /// Waits for input and handles everything that has arrived. The clock is read again for each input, so that an input that is
+    /// handled late does not get an earlier timestamp.
     fn take_inputs(&mut self) -> anyhow::Result<()> {
         let condition = self.wait();
         if !condition.reads {
-            // These reads arrived while a ReadIndex request was in flight. Queue them now, so that they join the next request, which
-            // starts when the current request is answered.
+            // Reads may have been queued while a ReadIndex request was in flight. Submit them before handling the response to that
+            // request, so that they join the next ReadIndex request, which the response starts.
             for _ in 0..UNSEEN_MAX {
                 let Some(input) = self.inbox.request() else { break };
                 self.take((self.clock)(), input)?;
@@ -342,7 +344,7 @@ impl Driver {
         self.apply(ApplyInput::Install(staged));
     }
 
-    /// Consecutive entries from the start of `range`, up to the response size limit.
+    /// Returns consecutive entries from the start of `range`, up to the response size limit.
     fn entries(&self, range: MissingEntries) -> Vec<Entry> {
         let mut bytes = 0;
         let held = (range.first..=range.last).map_while(|index| self.member.node().entry_at(index));
@@ -387,7 +389,7 @@ impl Driver {
         }
     }
 
-    /// Fails a request. The caller may have gone away.
+    /// Fails a request. Nothing happens if its caller has stopped waiting.
     fn fail(&mut self, token: Token, error: CallError) {
         match self.callers.remove(&token) {
             Some(PendingRequest::Read(sender)) => drop(sender.send(Err(error))),
@@ -401,7 +403,7 @@ impl Driver {
         }
     }
 
-    /// Records the halt on disk, so that it survives a restart.
+    /// Records on disk that this member has halted permanently, so that it stays halted after a restart.
     fn halt(&self, why: &str) -> anyhow::Error {
         let file = &self.out.halted;
         match quorate_datadir::durable_file::write_durably(file, format!("{why}\n").as_bytes()) {

@@ -11,7 +11,7 @@ use crate::replica::status::NodeStatus;
 
 /// How often the status is published while the member is busy.
 const STATUS_EVERY_US: u64 = 20_000;
-/// How often the status is published while the member is idle. An idle member has few other wake-ups.
+/// How often the status is published while the member is idle. The interval is longer because few other events wake an idle member.
 const STATUS_AT_REST_US: u64 = 250_000;
 
 /// Counts since this process started.
@@ -19,7 +19,7 @@ const STATUS_AT_REST_US: u64 = 250_000;
 pub(super) struct Counts {
     pub(super) inputs: u64,
     published: Time,
-    /// The value of `inputs` at the last publication.
+    /// The value of `inputs` when the status was last published.
     published_inputs: u64,
     leader_changes: u64,
     elections: Elections,

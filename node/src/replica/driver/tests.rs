@@ -14,7 +14,7 @@ use crate::transport::testing::{CheckpointedMember, local, small_member};
 
 const OWN: MemberId = MemberId(1);
 const LEADER: MemberId = MemberId(2);
-/// The time that passes with each reading of the clock.
+/// The time by which the test clock advances each time it is read.
 const READING_US: u64 = 1_000;
 
 /// A follower in a three-member cluster, without peer connections or log and apply threads.

@@ -1,8 +1,8 @@
 //! Memory budgets for the work that a member does for clients. `docs/reference/limits.md` documents the policy.
 //!
-//! Each connection has an account. The last quarter of every budget is available only to connections that hold little of that budget,
-//! so a client that reaches a limit does not lock out other clients. Calls are also charged to their user, whose share of the budget
-//! does not depend on the number of connections.
+//! The memory use of each connection is tracked separately. The last quarter of every budget is available only to connections that use
+//! little of that budget, so a client that reaches a limit does not lock out other clients. Calls are also charged to their user. The
+//! part of a budget that one user may take does not depend on the user's number of connections.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -59,7 +59,8 @@ pub(crate) struct BudgetExhausted {
     used: usize,
 }
 
-/// The bytes that would be in use if a reservation were granted.
+/// The bytes that would be in use if a reservation were granted: by the connection, in the requested budget, and in all budgets
+/// together.
 #[derive(Clone, Copy, Debug)]
 struct BudgetDemand {
     connection: usize,
@@ -69,7 +70,8 @@ struct BudgetDemand {
 
 fn permits(memory: usize, kind: BudgetKind, demand: BudgetDemand) -> bool {
     let is_light = demand.connection <= memory / 256;
-    // The budgets, in sixteenths of the memory. Small requests have a reserve that idle streams and connections cannot use.
+    // The limits for one budget and for all budgets together, in sixteenths of the memory. Small requests may use a reserve that is not
+    // available to idle streams and connections.
     let (budget, all_budgets) = match kind {
         _ if !is_light => (3, 6),
         BudgetKind::Requests => (4, 9),
@@ -107,7 +109,7 @@ impl ClientBudgets {
         self.memory_bytes.store(usize::try_from(memory_bytes).unwrap_or(usize::MAX), Relaxed);
     }
 
-    /// The memory from which the budgets are derived.
+    /// The amount of memory from which the budgets are derived.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.memory_bytes.load(Relaxed).max(MEMORY_BYTES_MIN)
     }
@@ -133,7 +135,7 @@ impl ClientAccount {
         Arc::new(ClientAccount { budgets, used: Arc::default(), user: None })
     }
 
-    /// An account of the same connection that also charges `user`.
+    /// Returns an account for the same connection. Its reservations also count against the budget of `user`.
     pub(crate) fn for_user(&self, user: Arc<UserBudget>) -> Arc<ClientAccount> {
         Arc::new(ClientAccount { budgets: self.budgets.clone(), used: self.used.clone(), user: Some(user) })
     }
@@ -178,7 +180,8 @@ impl Reservation {
         permits(memory, self.kind, demand) && user.as_deref().is_none_or(is_within_user_share)
     }
 
-    /// Adds `bytes` to the reservation. Concurrent threads can each exceed a budget by one reservation.
+    /// Adds `bytes` to the reservation, or fails if the budget is exhausted. The check is not atomic, so concurrent threads can each
+    /// exceed a budget by one reservation.
     pub(crate) fn grow(&self, bytes: usize) -> Result<(), BudgetExhausted> {
         if bytes == 0 || self.has_capacity_for(bytes) {
             self.force(bytes);

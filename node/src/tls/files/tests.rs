@@ -1,4 +1,4 @@
-//! Full handshakes with the kinds of certificates that tutorials produce.
+//! Tests full TLS handshakes with the kinds of certificates that users create when they follow tutorials.
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, SanType,
@@ -74,7 +74,7 @@ fn version_1(issuer: &TestIssuer, key: &KeyPair, last_year: &str) -> Certificate
     der(SEQUENCE, &[&signed, ECDSA_WITH_SHA256, &der(3, &[&[0], &signature])]).into()
 }
 
-/// Presents a certificate without validating it, as clients in other languages do.
+/// A client certificate resolver that presents its certificate without validating it first, as TLS clients in other languages do.
 #[derive(Debug)]
 struct Shows(Arc<CertifiedKey>);
 

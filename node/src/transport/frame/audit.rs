@@ -7,17 +7,18 @@ use quorate_state::AuditMark;
 use super::PeerFrameError;
 use super::fields::{u8_of, u64_of};
 
-/// An operation that the auditor asks a member to perform as a client would.
+/// An operation that the auditor asks a member to perform. The member performs it in the same way as a client request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AuditQuestion {
     Write {
         round: u64,
     },
-    /// Reads the probe linearizably, and returns the state hash at the probe write with this `index`.
+    /// Reads the auditor's probe value linearizably. Also returns the state hash that the member had after it applied the probe write
+    /// at log index `index`.
     Read {
         index: Index,
     },
-    /// Reads the probe from a state that includes at least this index.
+    /// Reads the auditor's probe value from a state that has applied the log at least up to `index`.
     ReadAfter {
         index: Index,
     },

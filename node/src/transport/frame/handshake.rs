@@ -20,7 +20,7 @@ pub enum ConnectionPurpose {
     Control,
     Bulk,
     Snapshot,
-    /// Requests the cluster's membership. The identity is not checked, because a joining member has none yet.
+    /// Requests the cluster's membership. The caller's identity is not checked, because a joining member has no identity yet.
     Members,
     /// Requests log entries that are damaged or lost on the caller's disk.
     Repair,
@@ -28,9 +28,10 @@ pub enum ConnectionPurpose {
     Leases,
     /// Reads and writes registers.
     Registers,
-    /// Carries the auditor's probe reads and writes, which a member performs as it would for a client.
+    /// Carries the test reads and writes of the consistency auditor. The receiving member performs them in the same way as client
+    /// requests.
     Audit,
-    /// Places and releases vote holds, with which reads delay the votes on cross-cluster transactions.
+    /// Carries the requests with which reads start and stop delaying the votes on cross-cluster transactions.
     VoteHolds,
     /// Requests the counts of the member's recent client requests.
     Load,
@@ -45,7 +46,7 @@ pub struct Hello {
     pub member: MemberId,
     pub generation: u64,
     pub boot_nonce: u64,
-    /// The earlier process starts that are recorded in the sender's data directory.
+    /// The earlier starts of the sender's process, as recorded in its data directory.
     pub before: Lineage,
     /// The member that the sender intends to reach, or 0 if it is unknown.
     pub to: MemberId,
@@ -57,7 +58,8 @@ pub struct Hello {
 }
 
 impl Hello {
-    /// The hello of a process that is not running as a member. It has no cluster ID or member ID, and accepts any peer.
+    /// Returns the hello frame for a process that is not running as a member. It has no cluster ID or member ID, and is not addressed
+    /// to a particular member.
     pub(crate) fn anonymous(purpose: ConnectionPurpose, token_hash: u64) -> Hello {
         Hello {
             purpose,

@@ -1,4 +1,4 @@
-//! The encoding of a [`HoldUpdate`], which extends to the end of its frame.
+//! The encoding of a [`HoldUpdate`]. The encoded update takes up the rest of its frame.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_state::KeyRange;

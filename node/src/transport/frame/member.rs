@@ -1,6 +1,7 @@
-//! [`PeerMessage`]: forwarded requests, disk space reports and replication progress.
+//! The encoding of [`PeerMessage`], which covers forwarded requests, disk space reports and replication progress.
 //!
-//! Each message has its own frame kind. The kind numbers share one number space with the kinds in [`super::Frame::decode`].
+//! Each message has its own frame kind. The numbers of these kinds must differ from the numbers that [`super::Frame::decode`] uses for
+//! other frames.
 
 use std::sync::Arc;
 

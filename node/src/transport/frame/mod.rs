@@ -34,8 +34,8 @@ pub use identity::IdentityMessage;
 pub use lease::{LeaseAnswer, LeaseQuestion};
 pub(crate) use samples::samples;
 
-/// The maximum frame size. It is above the size of the largest append, which can exceed its byte budget by one entry of the maximum
-/// size.
+/// The maximum frame size. It is larger than the largest Raft append message, which can exceed its byte limit by one entry of the
+/// maximum size.
 pub const FRAME_BYTES_MAX: usize = 48 << 20;
 /// The size of the frame header, which has the length and the checksum.
 pub const FRAME_HEADER_BYTES: usize = envelope::HEADER_BYTES;
@@ -57,7 +57,8 @@ pub enum Frame {
         first: Index,
         last: Index,
     },
-    /// The consecutive entries that the member has, from the first requested index. Empty if it lacks that entry.
+    /// The consecutive log entries that the member has, starting at the first requested index. The list is empty if the member lacks
+    /// the entry at that index.
     Entries(Vec<Entry>),
     LeaseAsked {
         number: u64,
@@ -88,7 +89,7 @@ pub enum Frame {
         number: u64,
         window_seconds: u32,
     },
-    /// `summary` is an encoded `quorate.v1.TopResponse` with all of the member's rows.
+    /// The response to a request for load statistics. `summary` is an encoded `quorate.v1.TopResponse` with all of the member's rows.
     LoadResponse {
         number: u64,
         summary: Bytes,
@@ -98,8 +99,8 @@ pub enum Frame {
         meta: SnapshotMeta,
         runs: Vec<RunFile>,
     },
-    /// Sent by the receiver of a snapshot: the number of complete, verified chunks that it has, counted across all checkpoint files.
-    /// The sender resumes from that chunk.
+    /// The receiver of a snapshot sends this frame to report how many complete, verified chunks it has, counted across all checkpoint
+    /// files. The sender resumes with the chunk that has this number.
     SnapshotFrom {
         chunk: u64,
     },
@@ -162,7 +163,7 @@ impl Frame {
         frames.into_iter().map(Frame::Msgs).collect()
     }
 
-    /// The approximate size of the frame in memory and on the wire, for budgets.
+    /// The approximate size of the frame in memory and on the wire. It is used to enforce buffer limits.
     pub fn size_bytes(&self) -> usize {
         const SMALL: usize = 64;
         match self {

@@ -1,4 +1,4 @@
-//! Transactions combined with restores, fences, retries and the cluster version.
+//! Tests how cross-cluster transactions interact with restores, lock fences, retries and the cluster version.
 
 use bytes::Bytes;
 use quorate_patterns::{
@@ -130,8 +130,8 @@ impl TestCoordinator {
     }
 }
 
-/// Returns a backup with a committed, an aborted and an undecided transaction. The first and the last are still prepared on the
-/// participant.
+/// Returns a backup with a committed, an aborted and an undecided transaction. The committed and the undecided transaction are still
+/// prepared on the participant.
 fn backup() -> (Bytes, [TransactionId; 3]) {
     let mut old = TestCoordinator::new(2);
     assert!(old.export().is_empty());
@@ -207,7 +207,7 @@ fn restoring_a_cluster_from_its_own_backup_keeps_later_transaction_outcomes() {
 }
 
 #[test]
-fn a_salvaged_commit_decision_counts_only_if_a_later_step_confirms_it() {
+fn a_commit_decision_in_a_recovered_log_counts_only_if_a_later_entry_confirms_it() {
     let steps = [(7, decide()), (8, decide()), (9, abort()), (8, abort()), (7, CoordinatorStep::Commit)];
     let commands = steps.map(|(number, step)| Command::Transaction(TransactionCommand::Step { number, step }));
     assert_eq!(unconfirmed_decisions((1..).zip(commands)), [2, 4].into());
@@ -270,7 +270,7 @@ fn a_lock_fence_is_checked_when_the_transaction_starts_and_when_it_is_decided() 
 }
 
 #[test]
-fn a_commit_with_an_abandoned_participant_is_never_presumed_aborted() {
+fn a_transaction_committed_without_one_of_its_participants_is_never_presumed_aborted() {
     let mut cluster = TestCoordinator::new(2);
     let id = cluster.start(TransactionCommand::Begin(begin(None)));
     for step in [decide(), CoordinatorStep::Commit, CoordinatorStep::Abandon { names: vec!["a".into()] }] {

@@ -1,8 +1,8 @@
 //! The cluster version, and the features that it gates.
 //!
 //! A command may enter the log only when every member can apply it. [`crate::Command::ClusterVersion`] raises the agreed version at one
-//! log index, and the state machine rejects newer commands before that index. The version never decreases, because the log then
-//! contains entries that a program of a lower version must not apply.
+//! log index. Before that index, the state machine rejects the commands that need the new version. The version never decreases, because
+//! the log may already contain entries that a program of a lower version must not apply.
 
 use std::fmt;
 
@@ -18,7 +18,7 @@ impl ClusterVersion {
         ClusterVersion { major, minor }
     }
 
-    /// The first version after release 0.3. A new [`Feature`] returns this from [`Feature::since`].
+    /// The first version after release 0.3. [`Feature::since`] must return this version for any newly added [`Feature`].
     pub const V0_4: ClusterVersion = ClusterVersion::new(0, 4);
 
     /// The highest version that this program supports. A test checks that it equals the package version.
@@ -31,7 +31,7 @@ impl fmt::Display for ClusterVersion {
     }
 }
 
-/// A behavior that starts only when all members support it.
+/// A behavior that is enabled only when all members support it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Feature {
     /// Replicated alarms that an administrator raises, and that every member enforces when it applies a command.
@@ -42,24 +42,25 @@ pub enum Feature {
     Settings,
     /// Transactions across clusters.
     Transactions,
-    /// Registers and their epochs.
+    /// Registers, and the epochs that determine which members store them.
     Registers,
-    /// Writes with a fence or a request ID.
+    /// Writes that are conditional on holding a lock, or that have a request ID.
     GuardedWrites,
-    /// Writes that wait for more than a majority.
+    /// Writes that wait until more than a majority of the members have stored them.
     SynchronousReplication,
-    /// The auditor's probe write.
+    /// The test write with which the auditor checks the consistency of the members.
     Audit,
     /// The remaining time of a lease survives a leader change.
     LeaseRemainders,
     /// A restored cluster continues from a higher revision.
     RevisionBumps,
-    /// Transactions accept fences, can be resolved without destroyed participants, and block compares on keys with prepared writes. A
-    /// retried request reports its first outcome under every replication policy.
+    /// Extends cross-cluster transactions and retries. A transaction can have a lock fence, and can be resolved without participants
+    /// that were destroyed. A compare is refused while a prepared transaction writes to its key. A retried request reports its first
+    /// outcome under every replication policy.
     CombinedGuarantees,
-    /// A transaction may put keys directly after an open-ended delete that covers them.
+    /// A transaction may delete a range that has no upper bound, and directly afterwards put keys within that range.
     ReplacedKeys,
-    /// A backup is installed as one state, which begins a new incarnation.
+    /// A backup is installed in one atomic step, which begins a new incarnation of the data.
     Restore,
     /// Users, roles, and commands that carry their caller.
     Authentication,
@@ -69,15 +70,17 @@ pub enum Feature {
     PacedCompaction,
     /// A read can ask the other members to delay their votes on cross-cluster transactions that write its keys.
     VoteHolds,
-    /// A lock fence is refused while a prepared transaction deletes a queue key that the fence depends on.
+    /// A write that requires a lock is refused while a prepared transaction deletes a key in the lock's wait queue that determines the
+    /// lock holder.
     SettledFences,
     /// The record of an aborted transaction stores a structured cause.
     AbortCauses,
     /// Quotas, and per-user ownership and limits for the entries of shared tables.
     Quotas,
-    /// Shared locks and semaphores, whose fences are valid even if their key is not the oldest in the queue.
+    /// Shared locks and semaphores. A write that requires such a lock is accepted even if the holder's key is not the oldest in the
+    /// wait queue.
     SharedLocks,
-    /// A restore records its source, chooses a revision below 10^14, and works under the CORRUPT alarm.
+    /// A restore records which backup it installed, chooses a revision below 10^14, and is allowed while the CORRUPT alarm is raised.
     RecordedRestores,
     /// A cluster can be a replica of another cluster, or be demoted.
     Replicas,

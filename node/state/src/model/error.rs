@@ -56,7 +56,8 @@ pub enum StateError {
     /// The cluster already has [`crate::lease::LEASES_MAX`] leases.
     #[error("etcdserver: too many leases: revoke some first")]
     TooManyLeases,
-    /// A lease expiry was decided in one term but appended in a later term, so the lease may have been renewed in between.
+    /// The lease expiry was decided in one term but appended to the log in a later term. It is rejected because the lease may have been
+    /// renewed in between.
     #[error("etcdserver: leader changed")]
     LeaderChanged,
     /// A NOSPACE alarm is raised and the command would add data.
@@ -85,16 +86,17 @@ pub enum StateError {
         "etcdserver: client_id is too old, so the outcome of its transaction is no longer known: read the keys to check whether it committed, and use a new client_id to retry"
     )]
     ClientIdForgotten,
-    /// A decision refers to a write that is not pending, or the request cannot be stored as a pending write.
+    /// A `DecideWrite` command refers to a write that is not pending, or the request cannot be stored as a pending write.
     #[error("etcdserver: no such write is pending")]
     NoPendingWrite,
     /// Pending writes exceed [`crate::pending_write::PENDING_WRITES_MAX`] or the limit on their total size.
     #[error("etcdserver: too many writes wait for their replicas: try again, or ask for fewer")]
     TooManyPendingWrites,
-    /// A pending write was dropped. It was never executed, and never will be.
+    /// A write that was waiting for replication was discarded. It was never executed, and never will be.
     #[error("etcdserver: the write was rolled back")]
     RolledBack,
-    /// A pending write was dropped, but another pending write with the same request ID may still be executed.
+    /// A write that was waiting for replication was discarded, but another attempt with the same request ID is still waiting and may be
+    /// executed.
     #[error(
         "request id: another attempt of this request is still waiting for its replicas: send it again to learn the outcome"
     )]
@@ -111,7 +113,7 @@ pub enum StateError {
     /// The fence's lock key was deleted or recreated.
     #[error("fence: the lock is lost, as its lease has ended or it was unlocked: take it again")]
     LockLost,
-    /// An earlier key in the wait queue holds the lock.
+    /// The write requires a lock, but an earlier key in the lock's wait queue holds that lock.
     #[error("fence: another one holds the lock: wait until it is your turn")]
     LockNotHeld,
     /// The lease in the request ID does not exist.
@@ -130,10 +132,10 @@ pub enum StateError {
     /// The cluster already has [`crate::sessions::SESSIONS_MAX`] sessions.
     #[error("request id: too many sessions are open: revoke leases that are not needed")]
     TooManySessions,
-    /// The request exceeds a quota, or its user's share of a table.
+    /// The request exceeds a quota, or the part of a shared table that one user may fill.
     #[error("{0}")]
     Quota(QuotaRefusal),
-    /// Only key writes can have a guard. Indicates a server bug, not a client error.
+    /// A command other than a key write has a guard. This indicates a server bug, not a client error.
     #[error("etcdserver: this command cannot have a guard")]
     NotGuardable,
     /// A transaction with writes was evaluated on a view. Indicates a server bug, not a client error.
@@ -208,7 +210,7 @@ impl StateError {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum AuthError {
-    /// As in etcd, this is also the error for a request without credentials.
+    /// The user name is empty. As in etcd, this error is also returned for a request without credentials.
     UserEmpty,
     UserExists,
     UserNotFound,

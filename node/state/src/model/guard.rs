@@ -19,7 +19,7 @@ pub struct Guard {
     pub request: Option<RequestId>,
 }
 
-/// The condition that a given key holds its lock.
+/// The precondition that a given lock key still holds its lock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fence {
     /// The key from the lock response: the lock's name, a `/`, and a suffix that identifies the contender.
@@ -31,9 +31,9 @@ pub struct Fence {
 /// Identifies one request of a session across retries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RequestId {
-    /// The ID of the lease that defines the session's lifetime.
+    /// The ID of the lease that serves as the session. The session ends when the lease ends.
     pub session: i64,
-    /// Starts at 1 and increases with each new request.
+    /// The request's number within the session. It starts at 1 and increases with each new request.
     pub number: u64,
 }
 

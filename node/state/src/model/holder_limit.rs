@@ -1,10 +1,10 @@
 //! Decides which keys in a lock's wait queue hold the lock.
 //!
-//! The name of each key encodes the maximum number of concurrent holders that the key allows, including itself. To decide whether a key
-//! holds the lock, take that key and all older keys in the queue. It holds the lock if their number does not exceed the limit of any of
-//! them. Keys join only at the end of the queue, so a holder remains a holder until its own key is deleted.
+//! The name of each key encodes a limit: the maximum number of concurrent holders that the key allows, including itself. To decide
+//! whether a key holds the lock, count that key and all older keys in the queue. The key holds the lock if this count is within the
+//! limit of every counted key. Keys join only at the end of the queue, so a holder remains a holder until its own key is deleted.
 //!
-//! Granting a lock and checking a fence both use this rule.
+//! The same rule is used to grant a lock and to check the lock fence of a write.
 
 use bytes::Bytes;
 
@@ -17,7 +17,7 @@ pub struct HolderLimit(usize);
 impl HolderLimit {
     pub const EXCLUSIVE: HolderLimit = HolderLimit(1);
     pub const SHARED: HolderLimit = HolderLimit(usize::MAX);
-    /// The size of the largest semaphore.
+    /// The maximum number of permits that a semaphore can have.
     pub const PERMITS_MAX: usize = 1_000;
 
     /// The limit of a semaphore, or `None` if `count` is not between 1 and [`HolderLimit::PERMITS_MAX`].
@@ -25,7 +25,8 @@ impl HolderLimit {
         (1..=HolderLimit::PERMITS_MAX).contains(&count).then_some(HolderLimit(count))
     }
 
-    /// The queue key of a contender: `prefix`, its lease ID in hexadecimal, and `.shared` or `.maxN` unless it is exclusive.
+    /// Returns a contender's key in the wait queue. The key consists of `prefix`, the lease ID in hexadecimal, and the suffix `.shared`
+    /// or `.maxN`. The key for an exclusive lock has no suffix.
     pub fn key(self, prefix: &[u8], lease: i64) -> Bytes {
         let name = match self {
             HolderLimit::EXCLUSIVE => format!("{lease:x}"),
@@ -35,8 +36,8 @@ impl HolderLimit {
         [prefix, name.as_bytes()].concat().into()
     }
 
-    /// The holder limit that is encoded in a key's name, or `None` if [`HolderLimit::key`] could not have produced that name for the
-    /// key's lease.
+    /// Returns the holder limit that is encoded in a key's name. Returns `None` if the name does not have the form that
+    /// [`HolderLimit::key`] produces for this lease.
     pub fn stated_by(key: &[u8], lease: i64) -> Option<HolderLimit> {
         let start = key.iter().rposition(|byte| *byte == b'/')? + 1;
         let name = std::str::from_utf8(&key[start..]).ok()?;
@@ -53,7 +54,7 @@ impl HolderLimit {
         HolderLimit::stated_by(kv.key(), kv.lease()).unwrap_or(HolderLimit::EXCLUSIVE)
     }
 
-    /// Whether a key with this limit holds the lock, given all older keys of its queue in any order.
+    /// Whether a key with this limit holds the lock. `older` must contain all older keys of the wait queue, in any order.
     pub fn holds_behind<'a>(self, older: impl IntoIterator<Item = &'a KeyValue>) -> bool {
         let (mut holders, mut lowest) = (1, self);
         older.into_iter().all(|kv| {
@@ -62,8 +63,8 @@ impl HolderLimit {
         })
     }
 
-    /// Returns a few of the `older` keys, at least one of which must be deleted before a key with this limit can hold the lock. The
-    /// result is empty if the key already holds the lock. `older` is sorted from newest to oldest.
+    /// Returns a small subset of the `older` keys. At least one key of this subset must be deleted before a key with this limit can
+    /// hold the lock. The result is empty if the key already holds the lock. `older` is sorted from newest to oldest.
     ///
     /// Each waiter watches only these keys, so that releasing the lock does not wake every waiter.
     pub fn blockers(self, older: &[KeyValue]) -> Vec<KeyValue> {
@@ -119,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn lock_holders_are_the_longest_queue_prefix_within_all_their_limits() {
+    fn the_oldest_keys_hold_the_lock_up_to_the_lowest_holder_limit_among_them() {
         for limits in all_queues() {
             let keys = queue(&limits);
             let fits = |count: &usize| limits[..*count].iter().all(|limit| *count <= limit.0);
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiter_cannot_hold_the_lock_while_all_of_its_blockers_exist() {
+    fn a_waiter_cannot_hold_the_lock_until_one_of_its_blocking_keys_is_deleted() {
         for [own, older @ ..] in all_queues() {
             let keys = queue(&older);
             let blockers = own.blockers(&keys);

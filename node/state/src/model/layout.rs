@@ -20,7 +20,8 @@ pub(crate) trait StoredField: Sized {
     }
 }
 
-/// Implements [`StoredField`]. A struct is its fields in the listed order. An enum is a tag followed by the fields of the variant.
+/// Implements [`StoredField`]. A struct is encoded as its fields in the listed order. An enum is encoded as a tag followed by the
+/// fields of the variant.
 macro_rules! layout {
     (struct $type:ident { $($field:tt),* }) => {
         impl $crate::model::layout::StoredField for $type {

@@ -9,7 +9,7 @@ use super::hash;
 pub const TTL_MAX: i64 = 9_000_000_000;
 /// Maximum number of leases. Every checkpoint contains all of them.
 pub const LEASES_MAX: usize = 1_000_000;
-/// Bytes by which a lease grows the state: an estimate, but the same on every member.
+/// The estimated number of bytes that a lease adds to the state. The estimate is the same on every member.
 pub const LEASE_BYTES: u64 = 128;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,8 +1,9 @@
 //! The remaining time of leases, recorded so that the next leader continues their countdowns instead of restarting them.
 //!
-//! A leader records a lease's remaining time, and clears that record before it acknowledges a renewal. These commands can reach the log
-//! out of order, so they are numbered. A command that records a time is ignored if a command with a higher number has already cleared a
-//! time. Clearing is always safe. Both operations are valid only in the term of the leader that issued them.
+//! A leader proposes one command to record a lease's remaining time, and another command to clear that time before it acknowledges a
+//! renewal. These commands can reach the log out of order, so they are numbered. A command that records a time is ignored if a command
+//! with a higher number has already cleared a time. Clearing is always safe. Both kinds of commands are valid only in the term of the
+//! leader that issued them.
 
 use bytes::{Bytes, BytesMut};
 
@@ -14,7 +15,7 @@ pub const REMAINDERS_MAX: usize = 1_000;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaseRemainders {
     pub term: u64,
-    /// A sequence number that increases with each such command in the term.
+    /// A sequence number. It increases with each command of this kind that the leader issues in its term.
     pub number: u64,
     pub remainders: Vec<LeaseRemainder>,
 }
@@ -24,8 +25,8 @@ pub struct LeaseRemainder {
     pub id: i64,
     /// The log index at which the lease was granted, which identifies the lease because IDs can be reused.
     pub granted_at: u64,
-    /// The remaining time in whole seconds, or in milliseconds tagged by [`LeaseRemainder::tag_millis`]. Zero clears it after a
-    /// renewal.
+    /// The remaining time in whole seconds, or in milliseconds if it was encoded by [`LeaseRemainder::tag_millis`]. Zero means that the
+    /// lease was renewed, and clears the recorded time.
     pub seconds: u64,
 }
 

@@ -14,9 +14,9 @@ use super::version::{KeyValue, KeyValueFields};
 /// Maximum size of an outcome that is stored in full. It fits typical write responses, but not large values.
 const OUTCOME_BYTES_MAX: usize = 256;
 
-/// The errors that are stored as a request's final outcome, because they depend on the state. They are encoded by position, so
-/// the order must not change. Other errors are not stored: a request rejected for lack of space may be retried, and a malformed
-/// request fails the same way again.
+/// The errors that are stored as a request's final outcome, because they depend on the state and a retry could give a different result.
+/// Each is encoded as its position in this list, so the order must not change. Other errors are not stored: a request that was rejected
+/// for lack of space may be retried, and a malformed request fails the same way again.
 const KEPT_REFUSALS: [StateError; 6] = [
     StateError::Compacted,
     StateError::FutureRevision,
@@ -33,7 +33,7 @@ const RANGE: u8 = 3;
 const TXN: u8 = 4;
 const NOT_KEPT: u8 = 5;
 
-/// Encodes an outcome for storage. Returns `None` for an error that is not final.
+/// Encodes a request's outcome for storage in its session. Returns `None` for an error that is not in `KEPT_REFUSALS`.
 pub(crate) fn kept_outcome(outcome: &Result<Response, StateError>, version: ClusterVersion) -> Option<Bytes> {
     let mut out = BytesMut::new();
     match outcome {

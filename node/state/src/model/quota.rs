@@ -1,10 +1,11 @@
 //! Quotas: named limits on the cluster resources that users and key prefixes may consume.
 //!
-//! Quotas are stored in the catalog as text, and backups carry them among the settings. Independently of quotas, every user is limited
-//! to a [share](is_within_share) of each table that all users have in common.
+//! Quotas are stored in the catalog as text, and a backup stores them together with the settings. Some tables, such as the table of
+//! leases, are shared by all users. Independently of quotas, each user may fill only a [share](is_within_share) of such a table.
 //!
-//! The limits on live bytes and on replicated tables are checked when an entry is applied, so they are exact. The other limits depend on
-//! time or on one member's state, and are checked by the member that receives a request; see [`crate::request::quota`].
+//! The limits on the size of current key versions and on replicated tables are checked when an entry is applied, so they are exact. The
+//! other limits depend on time or on one member's state, and are checked by the member that receives a request; see
+//! [`crate::request::quota`].
 
 use std::fmt::{self, Write};
 
@@ -15,7 +16,7 @@ use super::kv::KeyRange;
 pub use super::quota_refusal::{QuotaName, QuotaRefusal, Resource};
 use super::setting::SETTING_BYTES_MAX;
 
-/// In the settings of a backup, the name of a quota follows this prefix.
+/// A backup stores each quota as a setting. The setting's name is this prefix followed by the name of the quota.
 pub const QUOTA_SETTING: &str = "quota/";
 /// The maximum number of quotas. Every checkpoint contains all of them.
 pub const QUOTAS_MAX: usize = 4_096;
@@ -29,9 +30,10 @@ const REPORT_ONLY: &str = "report-only";
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Quota {
     pub name: QuotaName,
-    /// The [tenants](tenant_name) that share the limits on rates and counts.
+    /// The users, by [tenant name](tenant_name), whose combined usage counts toward the limits on rates and counts.
     pub users: Vec<Bytes>,
-    /// The key prefixes that share the size limits. If the quota has no users, writes to these prefixes also share the rate limits.
+    /// The key prefixes whose combined size counts toward the size limits. If the quota has no users, writes to these prefixes also
+    /// count toward the rate limits.
     pub prefixes: Vec<Bytes>,
     /// If set, violations are only counted, and no request is rejected or delayed.
     pub is_report_only: bool,
@@ -65,8 +67,8 @@ impl Quota {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
     }
 
-    /// Returns the refusal for a request that would raise the usage of `resource` from `used` by `more` and so exceed the limit.
-    /// The result does not depend on `is_report_only`.
+    /// Returns a refusal if adding `more` to the current usage `used` would exceed the quota's limit on `resource`. The result does not
+    /// depend on `is_report_only`.
     pub fn breach(&self, resource: Resource, used: u64, more: u64) -> Option<QuotaRefusal> {
         let limit = self.limit(resource).filter(|limit| used.saturating_add(more) > *limit)?;
         Some(QuotaRefusal { quota: Some(self.name), resource, limit, used })
@@ -75,7 +77,8 @@ impl Quota {
     /// Validates the quota and converts it to its canonical form.
     ///
     /// # Errors
-    /// Fails if a limit has nothing to apply to, a rate is 0, or the quota is too long to store.
+    /// Fails if the quota lacks the users or prefixes that one of its limits applies to, if a rate is 0, or if the quota is too long to
+    /// store.
     pub fn validated(mut self) -> Result<Quota, String> {
         self.users = self.users.iter().map(tenant_name).collect();
         self.users.sort_unstable();
@@ -178,9 +181,9 @@ pub fn tenant_name(user: &Bytes) -> Bytes {
     if name.is_empty() || name.contains(&b'_') { user.clone() } else { user.slice(..b"k8s_".len() + name.len()) }
 }
 
-/// An upper bound on the bytes needed to record the caller as the owner of one shared-table entry, such as a lease.
+/// An upper bound on the bytes needed to record the caller as the owner of one entry in a table that all users share, such as a lease.
 pub(crate) fn holding_bytes(caller: &Caller) -> u64 {
-    /// The catalog's overhead, the key and the size field.
+    /// The bytes for the catalog's overhead per entry, the entry's key and its size field.
     const ENTRY_BYTES: usize = 192;
     match caller {
         Caller::Token { user, .. } | Caller::Certificate { user } => (ENTRY_BYTES + user.len()) as u64,
@@ -189,7 +192,7 @@ pub(crate) fn holding_bytes(caller: &Caller) -> u64 {
     }
 }
 
-/// Whether a user that holds `held` units of a shared table may take more while `free` units are left.
+/// Whether a user that already holds `held` units of a table that all users share may take more. `free` is the table's unused capacity.
 ///
 /// One user can take three quarters of an empty table, the next user three quarters of the rest, and so on. A user that holds no
 /// entries is rejected only if the table is full.

@@ -1,10 +1,11 @@
-//! The error for a request that exceeds a quota or a user's share of a table, and the resource and quota names in that error.
+//! The error for a request that exceeds a quota or the per-user limit of a shared table. This module also defines the resource names
+//! and quota names that appear in the error.
 
 use std::fmt;
 
 const NAME_BYTES_MAX: usize = 63;
 
-/// A resource that is limited by a quota or by a user's share of a table.
+/// A resource that is limited by a quota or by the per-user limit of a shared table.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Resource {
     Bytes,
@@ -59,7 +60,7 @@ impl Resource {
         })
     }
 
-    /// Whether the resource is measured under the prefixes of a quota, regardless of which user wrote the keys.
+    /// Whether the resource is a size that is measured over the keys under a quota's prefixes, regardless of which user wrote the keys.
     pub fn is_size(self) -> bool {
         matches!(self, Resource::Bytes | Resource::HistoryBytes | Resource::RegisterBytes)
     }
@@ -112,13 +113,13 @@ impl fmt::Debug for QuotaName {
     }
 }
 
-/// A request that exceeds a quota, or its user's share of a table.
+/// The error for a request that exceeds a quota or the per-user limit of a shared table.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct QuotaRefusal {
-    /// The exceeded quota, or `None` if the user's share of a table was exceeded.
+    /// The exceeded quota, or `None` if the request exceeded the per-user limit of a shared table.
     pub quota: Option<QuotaName>,
     pub resource: Resource,
-    /// The quota's limit or, if a user's share of a table was exceeded, the table's capacity.
+    /// The quota's limit. If the request exceeded the per-user limit of a shared table instead, this is the capacity of that table.
     pub limit: u64,
     /// The usage before the request, or 0 for a rate limit.
     pub used: u64,

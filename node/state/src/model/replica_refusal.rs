@@ -2,12 +2,12 @@
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ReplicaRefusal {
-    // The variants from here on are reasons for rejecting client requests.
+    // This variant and the next three are reasons for rejecting client requests.
     IsReplica,
     IsFenced,
     AwaitsSeed,
     IsCutOff,
-    // The variants from here on are reasons for rejecting follower requests and role changes.
+    // This variant and all later variants are reasons for rejecting role changes and requests from the follower process.
     NotReplica,
     NotPrimary,
     NotSeeded,
@@ -121,7 +121,7 @@ impl ReplicaRefusal {
         }
     }
 
-    /// Whether this error applies to a client request that the primary would accept.
+    /// Whether this error rejects an ordinary client request, as opposed to a role change or a request from the follower process.
     pub fn is_for_clients(self) -> bool {
         self <= ReplicaRefusal::IsCutOff
     }

@@ -28,7 +28,7 @@ pub enum Response {
     /// A retried request was already executed at this revision, but its response was too large to store.
     NotKept {
         revision: i64,
-        /// For a `Txn`, whether its compares held.
+        /// For a `Txn`, whether all of its compares succeeded.
         succeeded: Option<bool>,
     },
 }
@@ -56,7 +56,7 @@ pub struct DecidedWrite {
     pub revision: i64,
     /// [`StateError::RolledBack`] if the write was discarded. Other errors come from evaluating it.
     pub outcome: Result<Response, StateError>,
-    /// The members that had stored the write, in the encoding that members exchange.
+    /// The members that had stored the write, in the same encoding as in messages between members.
     pub report: Bytes,
 }
 
@@ -100,8 +100,8 @@ pub struct TxnResult {
 pub struct Event {
     pub kind: EventKind,
     pub kv: KeyValue,
-    /// The key's version before this revision. Set only on events produced by apply; for events read from history, use
-    /// [`crate::View::prev_kv`].
+    /// The key's version before this revision. It is set only on events that the state machine produces while it applies an entry. For
+    /// events that are read from history, use [`crate::View::prev_kv`].
     pub replaced: Option<KeyValue>,
 }
 

@@ -16,19 +16,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// The bytes that each stored version counts beyond its key and value. Quotas and checkpoints depend on this number, so it must be
-/// the same in every release. It exceeds the memory that a small version really adds, which is about 90 bytes.
+/// The overhead that is counted for each stored version, in addition to its key and value. Quotas and checkpoints depend on this
+/// number, so it must be the same in every release. It exceeds the actual memory overhead of a small version, which is about 90 bytes.
 pub const VERSION_OVERHEAD_BYTES: u64 = 256;
 
-/// If a key and its value together are at least this long, the value gets an allocation of its own. Allocators round a size up
-/// by as much as a quarter, so packing would waste more than it saves on the many large values whose length is a power of two.
+/// If a key and its value together are at least this long, the value gets an allocation of its own. Many large values have a length
+/// that is a power of two. Packing such a value together with its key would waste more memory than it saves, because allocators round a
+/// size up by as much as a quarter.
 const SPLIT_BYTES_MIN: usize = 512;
 
 const KEY_OFFSET_AT: usize = 8;
 const VARINTS_AT: usize = 9;
 const HEADER_BYTES_MAX: usize = VARINTS_AT + 45;
 
-/// Position of a change: main revision, sub-revision.
+/// The position of a change in the history: its main revision and its sub-revision.
 pub type ChangePosition = (i64, u32);
 
 /// The decoded contents of a [`KeyValue`]. A tombstone has version 0, no value and create revision 0.
@@ -57,14 +58,15 @@ enum VersionLayout {
     Split(Arc<SplitVersion>),
 }
 
-/// A record that ends after the key, and the value that belongs to the record.
+/// The layout of a version with a large value. The record ends after the key, and the value has its own allocation.
 struct SplitVersion {
     record: Arc<[u8]>,
     value: Bytes,
 }
 
 impl KeyValue {
-    /// Copies the key and the value, so the version does not keep the log entry or file chunk that they came from in memory.
+    /// Creates a version. The key and the value are copied, so that the version does not keep their source, such as a log entry or a
+    /// file chunk, in memory.
     pub fn new(fields: KeyValueFields<'_>) -> KeyValue {
         if fields.key.len() + fields.value.len() < SPLIT_BYTES_MIN {
             KeyValue(VersionLayout::Packed(encode_record(&fields, fields.value)))
@@ -85,7 +87,7 @@ impl KeyValue {
         }
     }
 
-    /// This version with an empty value. Only a key shorter than [`SPLIT_BYTES_MIN`] is ever copied.
+    /// Returns this version with an empty value. The key is copied only if it is shorter than [`SPLIT_BYTES_MIN`].
     pub(crate) fn without_value(&self) -> KeyValue {
         KeyValue(VersionLayout::Packed(match &self.0 {
             VersionLayout::Packed(record) => Arc::from(&record[..key_span(record).end]),
@@ -143,7 +145,7 @@ impl KeyValue {
         }
     }
 
-    /// A copy of the key, which does not keep the version in memory.
+    /// Returns a copy of the key. Holding the copy does not keep the version in memory.
     pub fn copy_key(&self) -> Bytes {
         Bytes::copy_from_slice(self.key())
     }
@@ -231,7 +233,7 @@ impl fmt::Debug for KeyValue {
     }
 }
 
-/// Builds a record that ends with `packed_value` in place of `fields.value`.
+/// Builds the packed byte string for a version. It ends with `packed_value`, and `fields.value` is ignored.
 fn encode_record(fields: &KeyValueFields<'_>, packed_value: &[u8]) -> Arc<[u8]> {
     let mut record = Vec::with_capacity(HEADER_BYTES_MAX + fields.key.len() + packed_value.len());
     record.extend_from_slice(&fields.mod_revision.to_le_bytes());

@@ -1,8 +1,8 @@
-//! Admits calls while authentication may be enabled.
+//! Decides whether a call is authorized, for a cluster in which authentication may be enabled.
 //!
-//! A member's state can lag behind a login or a grant that the caller has just made. A call may therefore be admitted on the local
-//! state, but it is rejected only on the latest state. If a call is not checked again later, both admitting and rejecting it require a
-//! fresh state.
+//! A member's state can lag behind a login that the caller has just made or a permission that it has just been granted. A call may
+//! therefore be admitted based on the local state, but it is rejected only based on the latest state. If no later step checks the call
+//! again, admitting it also requires a recent state.
 
 use bytes::Bytes;
 
@@ -20,18 +20,20 @@ pub enum AccessRule {
     Identified,
     /// Requires an existing user. The handler checks the permissions that the request needs.
     User,
-    /// Requires the root role. It is checked on a state that a quorum has confirmed, because most of these calls are not checked again.
+    /// Requires the root role. The check uses a state that a quorum has confirmed, because most of these calls are not checked again
+    /// later.
     Root,
-    /// Requires the root role, checked on the local state if there is no quorum. A handler that returns keys must check again.
+    /// Requires the root role. If there is no quorum, the check uses the local state. A handler that returns keys must therefore check
+    /// the permission again.
     LocalRoot,
     /// Requires the caller to be a cluster that the settings name as a transaction participant.
     Participant,
-    /// The handler checks everything, because it answers some requests without valid credentials.
+    /// No check is made here. The handler makes all checks, because it answers some requests without valid credentials.
     InHandler,
     AdminPort,
 }
 
-/// How recent the state must be on which a call is authorized.
+/// How recent a state must be for a call to be authorized against it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Freshness {
     /// The state that this member has applied, however old it is.
@@ -49,7 +51,7 @@ pub enum Freshness {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TokenRefusal {
     Invalid,
-    /// The token refers to a state that this member has not reached.
+    /// The token was issued in a state that this member has not yet applied.
     Ahead,
 }
 
@@ -57,7 +59,7 @@ pub enum TokenRefusal {
 /// and that its password is unchanged.
 ///
 /// # Errors
-/// Returns [`TokenRefusal::Ahead`] if the token refers to a state that this member has not reached.
+/// Returns [`TokenRefusal::Ahead`] if the token was issued in a state that this member has not yet applied.
 pub fn token_caller(state: &Overview, user: Bytes, revision: u64) -> Result<Caller, TokenRefusal> {
     if revision > state.catalog().auth().revision() {
         return Err(TokenRefusal::Ahead);
@@ -84,8 +86,8 @@ pub enum CallAdmission {
 }
 
 impl AccessRule {
-    /// Decides whether to admit a call. The first attempt passes [`Freshness::Local`]. `has_outdated_users` is true if the member has
-    /// restarted and has not yet applied a change of users that is in its log.
+    /// Decides whether to admit a call. `freshness` says how recent `state` is, and must be [`Freshness::Local`] on the first attempt.
+    /// `has_outdated_users` is true if the member has restarted and its log contains a change of users that it has not yet applied.
     pub fn admit(
         self,
         credentials: &impl PresentedCredentials,
@@ -152,7 +154,8 @@ pub enum WriteAdmission {
     Deny(AuthError),
 }
 
-/// Keeps commands that would be denied out of the log. Applying a command checks it again.
+/// Checks the caller's permissions before a command is proposed, so that commands that would be denied stay out of the log. The state
+/// machine checks the permissions again when it applies the command.
 pub fn admit_write(command: &Command, caller: &Caller, state: &Overview, is_latest: bool) -> WriteAdmission {
     match state.authorize(caller, command) {
         Err(denied) if is_latest => WriteAdmission::Deny(denied),
@@ -177,8 +180,8 @@ pub fn lacked_caller(
         && needs_caller(caller, state)
 }
 
-/// Whether a command must carry its caller. Members of earlier releases cannot decode a caller, and they may be present until the first
-/// user or role is added.
+/// Whether a command must carry its caller. The caller is omitted until the first user or role is added. Until then, the cluster may
+/// contain members of earlier releases, which cannot decode a caller.
 fn needs_caller(caller: &Caller, state: &Overview) -> bool {
     state.catalog().auth().is_in_use() && *caller != Caller::Anonymous
 }

@@ -1,7 +1,8 @@
 //! Permissions in transactions across clusters.
 //!
 //! The coordinator checks its caller's permissions for every participant's operations, and sends the caller's role names with each
-//! `Prepare`. A participant maps each name to its own role `ROLE@CLUSTER`. No step after the vote depends on permissions.
+//! `Prepare`. A participant maps each role name to the local role `ROLE@CLUSTER`. Permissions are not checked again after the
+//! participant has voted.
 
 use bytes::Bytes;
 use quorate_patterns::{ParticipantState, TransactionId};
@@ -22,8 +23,8 @@ pub fn exported_roles(caller: &Caller, state: &Overview) -> Vec<Bytes> {
     }
 }
 
-/// Maps a caller with `roles` in `cluster` to local roles. Remote names that contain `@` are ignored, because they could impersonate
-/// the roles of another cluster.
+/// Maps the `roles` that a caller has in the other cluster `cluster` to local roles. Role names that contain `@` are ignored, because
+/// they could impersonate the roles of a third cluster.
 pub fn delegated_caller(cluster: &str, roles: &[Bytes]) -> Caller {
     let names = roles.iter().map(|role| &role[..]).filter(|role| !role.contains(&b'@')).chain([&b"*"[..]]);
     Caller::Delegated { roles: names.map(|role| [role, b"@", cluster.as_bytes()].concat().into()).collect() }
@@ -33,13 +34,14 @@ pub fn delegated_caller(cluster: &str, roles: &[Bytes]) -> Caller {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DecisionAdmission {
     Propose,
-    /// Respond without a log entry.
+    /// Acknowledge the decision without writing a log entry.
     Acknowledge,
     Deny,
 }
 
-/// Acknowledges a decision from an unrecognized coordinator only if it would change nothing. The coordinator can then finish after this
-/// cluster has fetched the outcome itself. `latest` must be linearizable.
+/// Decides how to handle a transaction decision from an unrecognized coordinator. While authentication is enabled, the decision is
+/// accepted only if it would change nothing. This lets the coordinator finish once this cluster has fetched the outcome itself.
+/// `latest` must come from a linearizable read.
 pub fn admit_unrecognized_decision(latest: &Overview, id: TransactionId, commits: bool) -> DecisionAdmission {
     match (latest.catalog().participation(id).map(|share| share.state), commits) {
         _ if !latest.catalog().auth().is_enabled() => DecisionAdmission::Propose,

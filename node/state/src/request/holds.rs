@@ -1,10 +1,10 @@
-//! Vote holds, with which a read that keeps failing [validation](super::validation) can delay this cluster's votes on new transactions
-//! that write its keys.
+//! Vote holds. A read that keeps failing [validation](super::validation) places a hold on its keys. The hold delays this cluster's
+//! votes on new cross-cluster transactions that write to those keys.
 //!
-//! No transaction commits without this cluster's vote, so the prepared writes in a held key range eventually finish, and no new writes
-//! take their place. A vote waits only for the holds that existed when it was requested, so readers cannot starve it. Every member
-//! keeps its own table of holds in memory, because a coordinator may ask any member to vote. If a hold is lost, the read needs another
-//! validation round, but its result is not affected.
+//! No transaction commits without this cluster's vote. While a hold exists, the transactions that are already prepared on its keys
+//! eventually finish, and no new transactions take their place. A vote waits only for the holds that existed when the vote was
+//! requested, so readers cannot starve it. Every member keeps its own table of holds in memory, because a coordinator may ask any
+//! member to vote. If a hold is lost, the read needs another validation round, but its result is not affected.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use crate::storage::catalog::Catalog;
 pub const HOLD_TTL_MS: u64 = 2_000;
 /// The longest delay of one vote. It is well below the timeout after which a coordinator aborts.
 pub const VOTE_DELAY_MAX_MS: u64 = 3_000;
-/// The memory limit of the table. A hold that would exceed it is ignored.
+/// The memory limit for the table of vote holds. A hold that would exceed the limit is ignored.
 const TABLE_BYTES_MAX: usize = 4 << 20;
 const RANGE_OVERHEAD_BYTES: usize = 256;
 
@@ -27,7 +27,7 @@ const RANGE_OVERHEAD_BYTES: usize = 256;
 pub struct HoldUpdate {
     /// The read's ID, which the member that serves the read chooses at random.
     pub read: u64,
-    /// The ranges to hold. An empty list releases the hold.
+    /// The key ranges on which transaction votes are delayed. An empty list ends the delay for this read.
     pub ranges: Vec<KeyRange>,
 }
 
@@ -40,11 +40,12 @@ impl HoldUpdate {
 /// The holds with which reads delay transaction votes on this member. All times are from one monotonic clock.
 #[derive(Default, Debug)]
 pub struct VoteHolds {
-    /// The holds by read, each with its expiry time.
+    /// The vote holds by read ID, each with its expiry time.
     by_read: BTreeMap<u64, (HoldUpdate, u64)>,
 }
 
-/// A delayed vote, and the reads whose holds existed when the vote was requested.
+/// A transaction vote that is delayed, and the reads that it waits for. These are the reads that were delaying votes on its keys when
+/// the vote was requested.
 #[derive(Debug)]
 pub struct DelayedVote {
     reads: Vec<u64>,
@@ -60,8 +61,8 @@ impl VoteHolds {
         }
     }
 
-    /// Registers a vote that may be delayed. Call this once, when a request to prepare `share` arrives. The vote is not delayed if the
-    /// transaction is already prepared, because reads are waiting for that transaction's outcome.
+    /// Registers a vote that may be delayed. Call this once, when a request to prepare the operations in `share` arrives. The vote is
+    /// not delayed if the transaction is already prepared, because the reads are then waiting for that transaction's outcome.
     pub fn enqueue(&self, catalog: &Catalog, id: TransactionId, share: &Txn, now_ms: u64) -> DelayedVote {
         let covers_write =
             |hold: &HoldUpdate| written_keys(share).any(|key| hold.ranges.iter().any(|range| range.contains(key)));

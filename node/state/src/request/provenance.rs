@@ -29,8 +29,8 @@ pub struct ChangeAuthor {
 }
 
 impl ChangeAuthor {
-    /// The author of the changes that `command` makes. `catalog` must be the catalog before the command is applied, because the
-    /// decision on a pending write removes the write and its caller.
+    /// Returns the author of the changes that `command` makes. `catalog` must be the catalog from before the command is applied,
+    /// because a command that executes a pending write also removes that write and its caller from the catalog.
     pub fn of(command: &Command, catalog: &Catalog) -> ChangeAuthor {
         let cause = match command.as_on_primary() {
             Command::As { caller, command } => {
@@ -68,9 +68,9 @@ pub struct TimeMark {
     pub complete_us: u64,
 }
 
-/// Returns the last revision that is known to be committed at `time_us`. The second value is the uncertainty: how many microseconds
-/// before `time_us` the next revision may have been acknowledged. `marks` must be in log order. Returns `None` if they begin after
-/// `time_us`.
+/// Returns the last revision that is known to have been committed by `time_us`, and the uncertainty of that result. The uncertainty is
+/// the number of microseconds before `time_us` at which the next revision may already have been acknowledged. `marks` must be in log
+/// order. Returns `None` if the first mark is later than `time_us`.
 pub fn revision_at(marks: impl IntoIterator<Item = TimeMark>, time_us: u64) -> Option<(i64, u64)> {
     let mut marks = marks.into_iter();
     let mut last = marks.next().filter(|first| first.applied_us <= time_us)?;

@@ -1,11 +1,12 @@
-//! The limits that a member checks before it proposes a write: rates, history, and each user's share of the store.
+//! The limits that a member checks before it proposes a write: write rates, the size of old key versions, and the part of the store
+//! that each user may fill.
 //!
 //! These limits cannot be checked when an entry is applied, because they depend on a clock, on the progress of compaction, or on the
 //! member's storage quota. Concurrent writes can therefore exceed a size limit by up to their combined size.
 //!
-//! [`QuotaMeter::assess`] sees every write and needs only the state without its keys. It requests a [`SizeCheck`] on a full view if a
-//! limit is nearly reached, or if the state machine has just rejected a similar write. The second case keeps a flood of rejected writes
-//! out of the log.
+//! [`QuotaMeter::assess`] is called for every write and needs only the state without its keys. It requests a [`SizeCheck`] on a full
+//! view in two cases: if a limit is nearly reached, or if the state machine has just rejected a similar write. The second case keeps a
+//! flood of rejected writes out of the log.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,19 +26,20 @@ use crate::storage::catalog::tenants::{HoldingKind, Tenant};
 use crate::storage::store::Store;
 use crate::view::{Overview, View};
 
-/// For this long after the state machine refuses a write because of a quota, similar writes are tried on a copy of the state before
-/// they are proposed.
+/// The length of the period that starts when the state machine refuses a write because of a quota. During this period, similar writes
+/// are tried on a copy of the state before they are proposed.
 const REHEARSE_US: u64 = 2_000_000;
-/// A measurement of a quota's prefixes is reused for this long, unless the writes since then could have reached a limit.
+/// The measured size of the keys under a quota's prefixes is reused for this long, unless the writes since the measurement could have
+/// reached a limit.
 const MEASUREMENT_US: u64 = 100_000;
 /// The meter's tables are pruned when they exceed this size. Only leftover entries of deleted quotas and users can make them this
 /// large.
 const ENTRIES_MAX: usize = 16 * QUOTAS_MAX;
 
-/// Identifies a counter of limit violations. The quota is `None` if the limit is a user's share of a table.
+/// Identifies a counter of limit violations. The quota is `None` for the per-user limit of a shared table.
 pub type BreachKey = (Option<QuotaName>, Resource, BreachAction);
 
-/// The bytes that may be written under a quota before its prefixes are measured again.
+/// The bytes that may be written under a quota before the size of the keys under its prefixes is measured again.
 #[derive(Clone, Debug)]
 struct Headroom {
     quota: Arc<Quota>,
@@ -56,7 +58,7 @@ pub struct Assessment {
 #[derive(Clone, Debug)]
 pub struct SizeCheck {
     quotas: Vec<QuotaName>,
-    /// This member's storage quota, if the store is so full that each user is limited to a share of it.
+    /// This member's storage quota. It is set only if the store is so full that the per-user limit on the store must be checked.
     store_bytes: Option<u64>,
     rehearses: bool,
     growth: u64,
@@ -74,8 +76,8 @@ pub struct SizeVerdict {
 pub struct QuotaMeter {
     rates: RateLimiter,
     headroom: BTreeMap<QuotaName, Headroom>,
-    /// The time until which writes are first tried on a copy of the state. The map key has the quota name if the resource is bytes, and
-    /// the tenant name otherwise.
+    /// For each recently exceeded limit, the time until which writes are first tried on a copy of the state. The map key is the
+    /// resource and a name. The name is that of the quota if the resource is bytes, and that of the tenant otherwise.
     refused: BTreeMap<(Resource, Bytes), u64>,
     breaches: BTreeMap<BreachKey, u64>,
 }
@@ -204,7 +206,8 @@ impl QuotaMeter {
         self.refused.get(key).is_some_and(|until_us| *until_us > now_us)
     }
 
-    /// Returns false if the quota's prefixes must be measured before the write.
+    /// Deducts `growth` from the bytes that may be written under the quota without a new measurement. Returns false if the keys under
+    /// the quota's prefixes must be measured before the write.
     fn take_headroom(&mut self, now_us: u64, quota: &Arc<Quota>, growth: u64) -> bool {
         if measured_limits(quota).next().is_none() {
             return true;
@@ -226,8 +229,9 @@ fn quotas_of<'a>(state: &'a Overview, tenant: Option<&Tenant>) -> &'a [Arc<Quota
     tenant.map_or(&[], |tenant| state.catalog().quotas().of_user(&tenant.name))
 }
 
-/// Returns the size limits that a member measures before proposing a write. The state machine enforces the limit on live bytes itself,
-/// but does not count violations of a report-only quota.
+/// Returns the size limits that a member checks before proposing a write. The limit on the size of current versions is included only
+/// for a report-only quota. The state machine enforces that limit for other quotas, but does not count the violations of a report-only
+/// quota.
 fn measured_limits(quota: &Quota) -> impl Iterator<Item = (Resource, u64)> {
     let resources = [Some(Resource::HistoryBytes), quota.is_report_only.then_some(Resource::Bytes)];
     resources.into_iter().flatten().filter_map(|resource| Some((resource, quota.limit(resource)?)))
@@ -241,7 +245,7 @@ impl SizeCheck {
 
     pub fn run(&self, view: &View, command: &Command) -> SizeVerdict {
         let mut verdict = SizeVerdict::default();
-        // Look the quotas up again, because the view may be newer than the state in which they were found.
+        // Fetch the quotas from the view again, because the view may be newer than the state in which they were found.
         for quota in self.quotas.iter().filter_map(|name| view.catalog().quotas().get(name)) {
             let usage = view.state().usage_under(quota);
             let used = |resource| if resource == Resource::Bytes { usage.live_bytes } else { usage.history_bytes };
@@ -251,8 +255,8 @@ impl SizeCheck {
             if quota.is_report_only {
                 verdict.reported.extend(breach);
             } else {
-                // If a quota limits only live bytes, also apply the per-user share of the store, so that old versions under the quota's
-                // prefixes cannot fill the store.
+                // If a quota limits the size of current versions, also apply the per-user limit on the store to the old versions under
+                // its prefixes. Otherwise those old versions could fill the store.
                 let share = || quota.limit(Resource::Bytes).and_then(|_| self.store_share(view, usage.history_bytes));
                 verdict.refusal = verdict.refusal.or(breach).or_else(share);
             }
@@ -300,8 +304,8 @@ impl<S> View<S> {
         Some(ranges_of(&self.rights(caller).ok()?.writable()).collect())
     }
 
-    /// Whether another user without the root role may write keys that the caller may not. If not, no space needs to be reserved for
-    /// other users.
+    /// Whether another user without the root role may write to keys that the caller cannot write to. If there is no such user, no space
+    /// needs to be reserved for other users.
     pub fn has_other_writers(&self, caller: &Caller) -> bool {
         let (store, Ok(rights)) = (self.catalog().auth(), self.rights(caller)) else { return false };
         let roles = store.users.values().filter(|user| !user.roles.contains(ROOT)).flat_map(|user| &user.roles);
@@ -310,7 +314,8 @@ impl<S> View<S> {
         writable.any(|permission| rights.range(KeyAccess::Write, &permission.range).is_err())
     }
 
-    /// The leases, sessions, pending writes and transactions that each user holds. Entries without a holder are under the empty name.
+    /// Counts the leases, sessions, pending writes and transactions that each user owns. Entries without an owner are counted under the
+    /// empty name.
     pub fn holders(&self) -> BTreeMap<Bytes, BTreeMap<Resource, u64>> {
         let (catalog, mut holders) = (self.catalog(), BTreeMap::<Bytes, BTreeMap<Resource, u64>>::new());
         for (resource, kind, total) in [

@@ -8,14 +8,14 @@ use crate::model::quota::Quota;
 use crate::model::transaction::TransactionCommand;
 use crate::storage::catalog::Catalog;
 
-/// A number of puts, and the total length of their keys and values.
+/// The number of puts in a write, and the total length of their keys and values.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct PutCost {
     pub puts: u64,
     pub bytes: u64,
 }
 
-/// A client's write, without its caller and its guard.
+/// The operations of a client's write, without the caller, lock fence and request ID.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum WriteShape<'a> {
     Put(&'a Put),
@@ -29,7 +29,8 @@ pub(super) enum WriteShape<'a> {
 }
 
 impl<'a> WriteShape<'a> {
-    /// Returns `None` for a command that no limit applies to, such as a compaction or any step of a transaction that has been admitted.
+    /// Returns `None` for a command that no quota applies to, such as a compaction or a later step of a cross-cluster transaction that
+    /// has already been admitted.
     pub fn of(command: &'a Command, catalog: &Catalog) -> Option<WriteShape<'a>> {
         Some(match command.without_caller() {
             Command::Guarded { write, .. } => return WriteShape::of(write, catalog),
@@ -68,7 +69,8 @@ impl<'a> WriteShape<'a> {
         }
     }
 
-    /// The quotas that cover a key which the write may put, or the first key of a range which it may delete.
+    /// Returns the quotas whose prefixes cover a key that the write may put. For a range that the write may delete, only the first key
+    /// of the range is considered.
     pub fn prefix_quotas(self, catalog: &Catalog) -> Vec<&Arc<Quota>> {
         let mut quotas = Vec::new();
         if catalog.quotas().has_prefixes() {

@@ -1,4 +1,5 @@
-//! Dispatches a command to its rule. Guarded and pending writes contain a command, so they are executed here too.
+//! Dispatches a command to the code that applies it. Guarded writes and pending writes wrap another command, so they are also executed
+//! in this module.
 
 use super::write::RevisionWriter;
 use crate::model::auth::Caller;
@@ -69,7 +70,8 @@ pub(crate) fn execute<S: Store>(state: &mut State<S>, command: &Command) -> Exec
         Command::Audit { round } => state.mark_audit(*round),
         Command::LeaseGrant { id, ttl } => state.grant_to(caller, *id, *ttl),
         Command::LeaseRemainders(noted) => state.note_remainders(noted),
-        // The machine handles replica commands before this point, so this command is nested in another command, which is not allowed.
+        // Reject a replica command that is nested in another command. The state machine handles all other replica commands before this
+        // point.
         Command::Replica(_) => Err(StateError::NotGuardable),
         Command::Guarded { .. } | Command::As { .. } => unreachable!("handled above"),
     };
@@ -88,8 +90,8 @@ fn write_revision<S: Store>(
     (outcome, events)
 }
 
-/// Executes `write` if its guard holds. The outcome is stored under the request ID even if it is an error, so that a client that
-/// saw a final error cannot later find that another attempt succeeded.
+/// Executes `write` if its guard holds. The outcome is stored under the request ID even if it is an error. A client that has received a
+/// final error can therefore be sure that no other attempt of the request succeeds.
 pub(crate) fn execute_guarded<S: Store>(
     state: &mut State<S>,
     caller: &Caller,
@@ -131,7 +133,7 @@ impl<S: Store> State<S> {
         let Some(pending) = self.take_pending(decision.index) else {
             return (Err(StateError::NoPendingWrite), Vec::new());
         };
-        // The permission may have been revoked while the write waited.
+        // Check the caller's permission again, because it may have been revoked while the write was pending.
         let (outcome, events) = if let Err(denied) = self.authorize(&Caller::Anonymous, &pending.write) {
             (Err(denied.into()), Vec::new())
         } else if decision.is_executed {

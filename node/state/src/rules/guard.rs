@@ -1,4 +1,4 @@
-//! Checks fences, and stores the sessions that make a request execute at most once.
+//! Checks the lock fences of writes, and stores the sessions that make a request execute at most once.
 
 use bytes::{Bytes, BytesMut};
 use quorate_patterns::TransactionId;
@@ -35,9 +35,9 @@ impl<S: Store> State<S> {
         self.check_fence_ignoring(fence, |_| false)
     }
 
-    /// Checks a lock fence. If a prepared transaction deletes the lock key or an earlier contender's key, the lock holder is unknown,
-    /// because that transaction may already be committed. `is_own` identifies the transaction that carries the fence, which may release
-    /// its own lock.
+    /// Checks that the lock in a fence is still held. The check fails if a prepared transaction deletes the lock key or an earlier
+    /// contender's key. That transaction may already be committed, so the lock holder is unknown. The exception is the transaction that
+    /// carries the fence, which may release its own lock; `is_own` identifies it.
     pub(crate) fn check_fence_ignoring(
         &self,
         fence: &Fence,
@@ -54,13 +54,14 @@ impl<S: Store> State<S> {
                 return Err(StateError::KeyLocked(deleter));
             }
         }
-        // The key's existence is not enough, because a contender that is still waiting for the lock has a key too.
+        // Check that the key holds the lock. Its existence is not enough, because a contender that is still waiting for the lock has a
+        // key too.
         let limit = self.require(Feature::SharedLocks).map_or(HolderLimit::EXCLUSIVE, |()| HolderLimit::of(own));
         let older = contenders().filter(|kv| kv.create_revision() < fence.token);
         if limit.holds_behind(older) { Ok(()) } else { Err(StateError::LockNotHeld) }
     }
 
-    /// The session of a lease. The session is empty if the lease has made no request yet.
+    /// Returns the session that belongs to a lease. The session is empty if no request has used the lease as its session yet.
     pub(crate) fn session(&self, lease: i64) -> Result<ClientSession, StateError> {
         let is_closed = self.catalog.holder_of(HoldingKind::ClosedSession, &lease.to_be_bytes()).is_some();
         if is_closed || self.leases.get(lease).is_none_or(|lease| self.catalog.is_inherited(lease)) {
@@ -89,7 +90,8 @@ impl<S: Store> State<S> {
         Ok(session)
     }
 
-    /// Stores a session. It is counted against the caller of its first request, who need not be the user that granted the lease.
+    /// Stores a session. The session counts toward the limits of the user who sent its first request, who may differ from the user who
+    /// was granted the lease.
     pub(crate) fn store_session(&mut self, caller: &Caller, lease: i64, before: &ClientSession, encoded: Bytes) {
         if before.count == 0 {
             if let Some(tenant) = self.tenant(caller) {

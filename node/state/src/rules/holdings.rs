@@ -1,6 +1,7 @@
-//! Records which user holds each entry of the shared tables, and rejects entries that exceed a quota or the user's share.
+//! Records which user owns each entry of the tables that all users share, such as the table of leases. Rejects entries that would
+//! exceed a quota or the part of the table that one user may fill.
 //!
-//! An entry has no holder if it was created without authentication, before cluster version 0.4, or by a restore. Such entries count
+//! An entry has no owner if it was created without authentication, before cluster version 0.4, or by a restore. Such entries count
 //! toward the table's capacity, but not toward any user's limits.
 
 use bytes::Bytes;
@@ -16,7 +17,7 @@ use crate::storage::catalog::transaction::Usage;
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
-/// The contents and the capacity of a shared table.
+/// The current usage and the capacity of a table that all users share.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TableFill {
     pub used: TableAmount,
@@ -24,7 +25,7 @@ pub(super) struct TableFill {
 }
 
 impl TableFill {
-    /// A table that limits only the number of its entries.
+    /// Describes a table that limits the number of its entries but not their size.
     pub fn of_count(used: u64, capacity: u64) -> TableFill {
         TableFill {
             used: TableAmount { count: used, bytes: 0 },
@@ -53,7 +54,7 @@ impl<S> State<S> {
                 && is_within_share(held.bytes, capacity.bytes.saturating_sub(used.bytes))
     }
 
-    /// Checks that the tenant's share permits one more entry of `resource`.
+    /// Checks that one more entry of `resource` stays within the part of the table that the tenant may fill.
     pub(super) fn check_table_share(
         &self,
         tenant: &Tenant,
@@ -67,7 +68,8 @@ impl<S> State<S> {
         Err(StateError::Quota(QuotaRefusal { quota: None, resource, limit: fill.capacity.count, used }))
     }
 
-    /// Checks that the tenant's quotas and its share permit one more entry of `resource`.
+    /// Checks that one more entry of `resource` stays within the tenant's quotas, and within the part of the table that the tenant may
+    /// fill.
     pub(super) fn check_holding(&self, tenant: &Tenant, resource: Resource, fill: TableFill) -> Result<(), StateError> {
         match self.count_breaches(tenant, resource, false).next() {
             Some(refusal) => Err(StateError::Quota(refusal)),
@@ -75,7 +77,8 @@ impl<S> State<S> {
         }
     }
 
-    /// The limits that one more entry of `resource` would exceed, among the tenant's enforced or report-only quotas.
+    /// Returns the limits that one more entry of `resource` would exceed. `is_report_only` selects whether the tenant's report-only
+    /// quotas or its enforced quotas are checked.
     pub(crate) fn count_breaches(
         &self,
         tenant: &Tenant,
@@ -112,8 +115,9 @@ impl<S: Store> State<S> {
 
     /// Frees the sessions and leases of a deleted user, unless another user belongs to the same tenant.
     ///
-    /// A lease with keys is kept until it expires or is revoked, because ending it would delete the keys, and detaching them would make
-    /// locks permanent. A lease with another user's session is also kept. In both cases the lease no longer has a holder.
+    /// A lease with keys is kept until it expires or is revoked. Ending it would delete the keys, and detaching the keys would make the
+    /// locks among them permanent. A lease that serves as another user's session is also kept. In both cases the lease no longer has an
+    /// owner.
     pub(super) fn release_user(&mut self, user: &Bytes) {
         let tenant = tenant_name(user);
         if self.catalog.has_tenant(&tenant) {

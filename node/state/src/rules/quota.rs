@@ -1,7 +1,7 @@
-//! Stores quotas, and refuses writes that would exceed a quota's limit on live bytes.
+//! Stores quotas, and refuses writes that would exceed a quota's limit on live bytes, which is the size of the current key versions.
 //!
-//! Only puts are checked, and only those of the branches that are executed. A write that does not increase the live bytes under a quota
-//! is accepted even if the quota is already exceeded.
+//! Only the puts in the executed branches of a write are checked. A write that does not increase the live bytes under a quota is
+//! accepted even if the quota is already exceeded.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub(super) struct KeyWrites<'a> {
 }
 
 impl<'a> KeyWrites<'a> {
-    /// Ignores reads and nested transactions.
+    /// Adds `op` if it is a put or a delete. Reads and nested transactions are ignored.
     pub fn add(&mut self, op: &'a TxnOp) {
         match op {
             TxnOp::Put(put) => self.puts.push(put),
@@ -43,12 +43,12 @@ impl<'a> KeyWrites<'a> {
 pub(super) struct QuotaGrowth {
     pub quota: Arc<Quota>,
     added: u64,
-    /// The live bytes that the write replaces or deletes.
+    /// The size of the current key versions that the write replaces or deletes.
     freed: u64,
 }
 
 impl QuotaGrowth {
-    /// The increase of the live bytes.
+    /// The amount by which the write increases the size of the current key versions.
     pub fn live_bytes(&self) -> u64 {
         self.added.saturating_sub(self.freed)
     }
@@ -79,7 +79,8 @@ impl<S: Store> State<S> {
         self.catalog.held(HoldingKind::Reservation, quota.name.as_str().as_bytes()).bytes
     }
 
-    /// The effect of the writes on each quota that limits bytes and covers one of the puts.
+    /// Returns the effect of the writes on each relevant quota. A quota is relevant if it limits bytes and covers the key of at least
+    /// one put.
     pub(super) fn quota_growths(&self, writes: &KeyWrites<'_>) -> Vec<QuotaGrowth> {
         let deleted = KeyIntervals::union(writes.deletes.iter().copied());
         let limits_bytes = |quota: &&Arc<Quota>| quota.limit(Resource::Bytes).is_some();
@@ -114,7 +115,8 @@ impl<S: Store> State<S> {
                 continue;
             }
             let breach = |live_bytes| quota.breach(Resource::Bytes, live_bytes + self.reserved_under(quota), more);
-            // The size of the whole state is an upper bound, which often makes it unnecessary to measure the prefixes.
+            // Check the size of the whole state first. It is an upper bound on the quota's usage, so the keys under the prefixes often
+            // need not be measured.
             if let Some(refusal) = breach(self.size_bytes).and_then(|_| breach(self.usage_under(quota).live_bytes)) {
                 return Err(StateError::Quota(refusal));
             }
@@ -122,7 +124,7 @@ impl<S: Store> State<S> {
         Ok(())
     }
 
-    /// Sets or deletes quotas. Each change has the name of a quota and its stored form.
+    /// Sets or deletes quotas. Each change has the name of a quota, and its limits in the text form that the catalog stores.
     pub(crate) fn set_quotas(&mut self, changes: &[SettingChange]) -> Result<Response, StateError> {
         self.require(Feature::Quotas)?;
         let is_new =
@@ -137,7 +139,8 @@ impl<S: Store> State<S> {
         Ok(Response::Nothing { revision: self.revision })
     }
 
-    /// Moves the quotas out of the settings of a backup into this state. Existing quotas keep their limits.
+    /// Removes the quotas from the settings of a backup and stores them in this state. A quota that already exists in this state keeps
+    /// its limits.
     pub(crate) fn import_quotas(&mut self, settings: &mut BTreeMap<Bytes, Bytes>) {
         if self.require(Feature::Quotas).is_err() {
             return;

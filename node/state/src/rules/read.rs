@@ -21,16 +21,16 @@ impl<S: Store> State<S> {
         Ok(())
     }
 
-    /// Reads a range whose revision has been checked. `current` is the revision to read if the request has none. In a transaction
-    /// that has already written, it is the transaction's new revision.
+    /// Reads a range whose revision has already been checked. `current` is the revision to read if the request specifies no revision.
+    /// In a transaction that has already written, `current` is the transaction's new revision.
     ///
-    /// Filters and sorting apply to the whole range before the limit. This differs from etcd, which applies the limit first if a sort
-    /// target has no sort order, and can therefore omit the keys that sort first.
+    /// Filters and sorting apply to the whole range before the limit is applied. etcd differs if a request has a sort target but no
+    /// sort order: it then applies the limit first, and can therefore omit the keys that sort first.
     pub(crate) fn read(&self, range: &Range, current: i64) -> RangeResult {
         self.read_counted(range, current, None)
     }
 
-    /// [`State::read`] for a caller that may already know how many keys the range holds.
+    /// Like [`State::read`], but uses `count` as the number of keys in the range if the caller already knows it.
     pub(crate) fn read_counted(&self, range: &Range, current: i64, count: Option<usize>) -> RangeResult {
         let revision = if range.revision > 0 { range.revision } else { current };
         let limit = limit_of(range);
@@ -95,7 +95,8 @@ pub(crate) fn passes(range: &Range, kv: &KeyValue) -> bool {
 /// A version and its position in key order.
 pub(crate) type SortCandidate<'a> = (usize, &'a KeyValue);
 
-/// The minimum number of candidates that are collected before the best are selected, when the limit is small.
+/// A sorted read with a limit collects at least this many versions before it discards those that sort beyond the limit. This minimum
+/// matters only for small limits.
 const CANDIDATES_MIN: usize = 64;
 
 /// Compares two versions in the requested sort order, which is ascending by default. Ties stay in key order.

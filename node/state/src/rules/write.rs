@@ -1,8 +1,8 @@
 //! Atomic puts, deletes and transactions.
 //!
-//! A transaction runs in two passes. The first evaluates all compares, including nested ones, and all state-dependent checks
-//! against the state before the transaction. It yields the branches to take or an error. The second executes those branches and
-//! cannot fail.
+//! A transaction runs in two passes. The first pass evaluates all compares, including nested compares, and all checks that depend on
+//! the state. It uses the state from before the transaction, and yields either the branches to take or an error. The second pass
+//! executes those branches and cannot fail.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,8 @@ use crate::model::version::{KeyValue, KeyValueFields};
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
-/// Whether each transaction takes its success branch: the outer transaction first, then nested transactions in the order of execution.
+/// One flag per transaction, which is true if that transaction takes its success branch. The outer transaction comes first, followed by
+/// the nested transactions in the order of execution.
 type Branches = Vec<bool>;
 
 impl<S: Store> State<S> {
@@ -272,7 +273,8 @@ impl<S: Store> State<S> {
 }
 
 impl<S> State<S> {
-    /// Rejects a logged `Txn` that depends on a prepared write, because applying an entry cannot wait for that write's outcome.
+    /// Rejects a `Txn` that compares or reads a key that a prepared cross-cluster transaction writes to. The state machine cannot wait
+    /// for the outcome of that transaction while it applies an entry.
     pub(crate) fn check_reads_settled(&self, txn: &Txn) -> Result<(), StateError> {
         if self.require(Feature::CombinedGuarantees).is_err() {
             return Ok(());

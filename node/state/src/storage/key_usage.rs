@@ -5,7 +5,8 @@ use std::ops::{Add, AddAssign, Sub, SubAssign};
 
 use crate::model::version::KeyValue;
 
-/// Bytes are counted as for the quota: each version takes its key, its value and a fixed overhead.
+/// The number and size of a set of keys. Sizes are counted as for the storage quota: each version counts as its key, its value and a
+/// fixed overhead.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct KeyUsage {
     /// The number of keys that exist.
@@ -17,7 +18,7 @@ pub struct KeyUsage {
 }
 
 impl KeyUsage {
-    /// The usage of a key's newest version.
+    /// Returns the key count and size that a key's newest version contributes.
     pub(crate) fn of_newest(version: &KeyValue) -> KeyUsage {
         if version.is_tombstone() {
             KeyUsage::of_history(version.size_bytes())

@@ -8,7 +8,7 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::model::lease::Lease;
 
-/// All leases at one applied index. A clone is O(1).
+/// All leases at one applied index. Cloning takes O(1).
 ///
 /// # Invariants
 /// - The newest version of a key names a lease if and only if `keys` holds that pair, and the lease is in `by_id`.
@@ -65,7 +65,7 @@ impl Leases {
         self.by_id.range((from, Bound::Unbounded)).next().map(|(id, lease)| (*id, *lease))
     }
 
-    /// Returns the previous lease with this ID, if any.
+    /// Stores a lease, and returns the previous lease with this ID, if any.
     pub(crate) fn insert(&mut self, id: i64, lease: Lease) -> Option<Lease> {
         self.by_id.insert(id, lease)
     }

@@ -22,7 +22,8 @@ pub(crate) const FIRST_REVISION: i64 = 1;
 /// The highest revision that a restore may choose. It leaves half of the revision range for later writes.
 pub const BUMPED_REVISION_MAX: i64 = i64::MAX / 2;
 
-/// Maximum number of raised alarms. It exceeds any cluster size and bounds the data that a view copies.
+/// The maximum number of raised alarms. It is larger than the number of members in any cluster, and limits how much data is copied when
+/// a view is created.
 pub const ALARMS_MAX: usize = 64;
 
 /// The whole replicated state at one applied index.
@@ -81,7 +82,7 @@ impl<S: Store> State<S> {
         self.size_bytes += version.size_bytes();
     }
 
-    /// The hash of all replicated state except the applied index, so an entry without effect does not change it.
+    /// The hash of all replicated state except the applied index. A log entry that has no effect therefore does not change the hash.
     pub fn whole_hash(&self) -> u64 {
         let first = self.store.first_change().unwrap_or_default();
         let version = u64::from(self.cluster_version.major) << 16 | u64::from(self.cluster_version.minor);
@@ -98,7 +99,7 @@ impl<S: Store> State<S> {
         ])
     }
 
-    /// Whether compacted changes remain to be removed.
+    /// Whether compaction has marked changes for removal that have not been freed yet.
     pub fn compaction_pending(&self) -> bool {
         self.store.can_forget(self.compact_revision)
     }

@@ -1,8 +1,8 @@
 //! The interface between the state machine and the data structure that stores key versions.
 //!
-//! A store holds every version that has been appended and not compacted, indexed by (key, revision) and in the order of the
-//! changes. It does not interpret commands. `tests/integration/store.rs` tests the contract that every implementation must
-//! satisfy.
+//! A store holds every version that has been appended and not compacted. It indexes the versions in two ways: by (key, revision), and
+//! in the order of the changes. It does not interpret commands. `tests/integration/store.rs` tests the contract that every
+//! implementation must satisfy.
 
 use std::ops::Bound;
 
@@ -17,10 +17,10 @@ pub use crate::model::version::ChangePosition;
 
 /// A multi-version key store. Cloning takes O(1), and later changes do not affect the clone.
 pub trait Store: Clone + Default + Send + Sync {
-    /// The newest version of `key`, a tombstone included.
+    /// Returns the newest version of `key`, which may be a tombstone.
     fn latest(&self, key: &[u8]) -> Option<&KeyValue>;
 
-    /// The newest version of `key` made at or before `revision`, a tombstone included.
+    /// Returns the newest version of `key` that was made at or before `revision`. The version may be a tombstone.
     fn at(&self, key: &[u8], revision: i64) -> Option<&KeyValue>;
 
     /// The live versions in a range at a revision, in key order.
@@ -31,7 +31,7 @@ pub trait Store: Clone + Default + Send + Sync {
         self.scan(range, revision).count()
     }
 
-    /// The keys and bytes that `range` holds now. [`TreeStore`] computes them in O(log n).
+    /// Returns the current number and size of the keys in `range`. [`TreeStore`] computes them in O(log n).
     fn usage(&self, range: &KeyRange) -> KeyUsage {
         let usage_of = |version: &KeyValue| match self.latest(version.key()) {
             Some(newest) if newest.at() == version.at() => KeyUsage::of_newest(version),
@@ -52,17 +52,17 @@ pub trait Store: Clone + Default + Send + Sync {
     /// The number of retained changes.
     fn change_count(&self) -> usize;
 
-    /// The number of pruned changes at the start of the change log. A change is pruned once the version that it replaced has been
-    /// removed.
+    /// The number of changes at the start of the change log that are pruned. A change counts as pruned if compaction has removed the
+    /// version that the change replaced.
     fn pruned_changes(&self) -> usize;
 
     /// Appends a version that is newer than all others. A tombstone must follow a live version.
     fn append(&mut self, version: KeyValue);
 
-    /// Performs one step of compaction at `revision`. If the oldest change is older than `revision`, removes it from the change
-    /// log together with the version it replaced, and removes its own version if that is a tombstone. A change at exactly
-    /// `revision` is kept because a watch may start there, but the version it replaced is removed. Returns `None` when compaction
-    /// is complete.
+    /// Performs one step of compaction at `revision`. If the oldest change is older than `revision`, the change is removed from the
+    /// change log, and the version that it replaced is removed from the store. If the change is a delete, its tombstone is removed too.
+    /// A change at exactly `revision` is kept because a watch may start there, but the version that it replaced is removed. Returns
+    /// `None` when compaction is complete.
     fn forget_change(&mut self, revision: i64) -> Option<RemovedVersions>;
 
     /// Whether [`Store::forget_change`] has anything left to do.
@@ -85,7 +85,8 @@ impl RemovedVersions {
     }
 }
 
-/// The production store: a B+ tree of keys with subtree sums, and a log of changes. Both are persistent data structures.
+/// The production store. It consists of a B+ tree of keys, which tracks the key count and size of each subtree, and a log of changes.
+/// Both are persistent (copy-on-write) data structures.
 ///
 /// # Invariants
 /// - `keys` holds every retained version. A key is removed when its final tombstone is compacted.
@@ -115,7 +116,8 @@ impl TreeStore {
         low
     }
 
-    /// The newest version of each key in `range`, tombstones included: the entries that a scan visits at any revision.
+    /// Returns the newest version of each key in `range`, including tombstones. A scan of `range` visits exactly these keys, regardless
+    /// of the revision that it reads.
     pub(crate) fn newest<'a>(&'a self, range: &KeyRange) -> impl Iterator<Item = &'a KeyValue> {
         self.keys.range(Bound::Included(&range.key), end_of(range)).map(|entry| entry.newest)
     }
@@ -242,7 +244,7 @@ impl Store for TreeStore {
     }
 }
 
-/// Builds a store from versions that ascend by (key, revision).
+/// Builds a store from versions that are sorted in ascending order of (key, revision).
 #[derive(Debug)]
 pub(crate) struct Loader {
     first_change: Option<ChangePosition>,

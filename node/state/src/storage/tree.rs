@@ -1,6 +1,6 @@
 //! A persistent B+ tree that maps keys to their versions, and tracks the key count and size of each subtree.
 //!
-//! A clone shares every node, and a change copies only the shared nodes on its path. It differs from a standard ordered map in
+//! A clone shares every node, and a change copies only the shared nodes on its path. The tree differs from a standard ordered map in
 //! two ways:
 //!
 //! - Each branch stores the number of live keys and the bytes below each child, so measuring a range takes O(log n). Every page
@@ -8,8 +8,8 @@
 //! - Each node stores, for each key, the eight bytes after the node's common prefix. A search compares these integers and
 //!   dereferences only one or two keys, each of which costs a cache miss.
 //!
-//! A node that is less than a quarter full is merged with a neighbor if both fit. Stricter balancing is unnecessary, because only
-//! splits increase the depth.
+//! A node that is less than a quarter full is merged with a neighbor if their entries fit in one node. Stricter balancing is
+//! unnecessary, because only splits increase the depth.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -20,11 +20,12 @@ use imbl::Vector;
 use super::key_usage::KeyUsage;
 use crate::model::version::KeyValue;
 
-/// Maximum entries per leaf. Changing a shared leaf copies all of them.
+/// The maximum number of entries per leaf. Changing a leaf that is shared with a clone of the tree copies all of its entries.
 const LEAF_MAX: usize = 32;
 /// Maximum children per branch.
 const BRANCH_MAX: usize = 64;
-/// Entries per leaf in a bulk load: nearly full, with enough slack that the first insertion does not cause a split.
+/// The number of entries per leaf in a bulk load. The leaves are nearly full, but have enough free space that the first insertion does
+/// not cause a split.
 const LEAF_BUILT: usize = 28;
 /// Children per branch in a bulk load.
 const BRANCH_BUILT: usize = 56;
@@ -32,8 +33,8 @@ const BRANCH_BUILT: usize = 56;
 /// The number of items by which the arrays of a node grow. Doubling would leave up to half of the tree's memory unused.
 const GROWTH_STEP: usize = 4;
 
-/// Number of a key's recent replaced versions that are kept in a plain array. At this size, copying the array on write takes less
-/// time and memory than one node of a persistent vector.
+/// The number of a key's most recently replaced versions that are kept in a plain array. At this size, copying the array on each write
+/// takes less time and memory than copying one node of a persistent vector.
 const RECENT_MAX: usize = 16;
 
 /// A key with all its retained versions.
@@ -122,7 +123,7 @@ impl<'a> KeyVersions<'a> {
         older.get(low.checked_sub(1)?)
     }
 
-    /// The oldest retained version, or `None` if the key has only one version.
+    /// Returns the key's oldest retained version if it has been replaced, or `None` if the key has only one version.
     pub fn oldest_replaced(self) -> Option<&'a KeyValue> {
         self.older?.get(0)
     }
@@ -172,7 +173,7 @@ struct Lowest {
     keys: Vec<Bytes>,
 }
 
-/// Fixed-size key prefixes that speed up binary search in a node.
+/// Speeds up the binary search in a node. For each key, it stores the eight bytes that follow the common prefix of the node's keys.
 ///
 /// # Invariants
 /// - All keys begin with the same `shared` bytes.
@@ -235,13 +236,13 @@ impl Heads {
         self.search_heads(key, key_at)
     }
 
-    /// Returns the position of `key` if present. The common prefix need not be checked, because a key that lacks it cannot equal any
-    /// stored key.
+    /// Returns the position of `key` if it is present. The function skips the check of the node's common prefix, because a key without
+    /// that prefix cannot equal any stored key.
     fn find<'a>(&self, key: &[u8], key_at: impl Fn(usize) -> &'a [u8]) -> Option<usize> {
         if key.len() < self.shared { None } else { self.search_heads(key, key_at).ok() }
     }
 
-    /// [`Heads::search`] for a key that has the common prefix.
+    /// Like [`Heads::search`], for a key that is known to begin with the node's common prefix.
     fn search_heads<'a>(&self, key: &[u8], key_at: impl Fn(usize) -> &'a [u8]) -> Result<usize, usize> {
         let wanted = head(&key[self.shared..]);
         let mut low = self.heads.partition_point(|head| *head < wanted);
@@ -280,7 +281,7 @@ impl Leaf {
         self.heads = Heads::of(self.newest.len(), |at| self.newest[at].key());
     }
 
-    /// Shortens `older` so that it ends with the last key that has replaced versions.
+    /// Removes the trailing `None` elements from `older`. These belong to keys that have no replaced versions.
     fn trim_older(&mut self) {
         let len = self.older.iter().rposition(Option::is_some).map_or(0, |last| last + 1);
         self.older.truncate(len);
@@ -293,7 +294,7 @@ impl Leaf {
         KeyVersions { newest: &self.newest[at], older: self.older.get(at).and_then(|older| older.as_deref()) }
     }
 
-    /// The usage of the first `count` keys.
+    /// The number of live keys and the bytes that the first `count` entries of the leaf contribute.
     fn usage_of_first(&self, count: usize) -> KeyUsage {
         (0..count).map(|at| self.entry(at).usage()).sum()
     }
@@ -341,7 +342,7 @@ impl Leaf {
         freed
     }
 
-    /// Removes key `at` and returns its usage.
+    /// Removes the key at position `at`, and returns the key count and size that it contributed.
     fn remove(&mut self, at: usize) -> KeyUsage {
         let usage = self.entry(at).usage();
         self.heads.heads.remove(at);
@@ -381,7 +382,7 @@ impl Branch {
         }
     }
 
-    /// Edits the lower bounds of the children without changing the children.
+    /// Changes the lower key bounds of the children. The children themselves stay unchanged.
     fn edit_lowest(&mut self, edit: impl FnOnce(&mut Vec<Bytes>)) {
         let mut keys = self.lowest.keys.clone();
         edit(&mut keys);
@@ -394,7 +395,8 @@ impl Branch {
         self.edit_lowest(|keys| drop(keys.remove(at)));
     }
 
-    /// Merges child `at`, which has just lost an entry, with a neighbor if the child is small and both fit in one node.
+    /// Merges child `at` with a neighbor if the child is small and their entries fit in one node. It is called after the child has lost
+    /// an entry.
     fn maybe_merge(&mut self, at: usize) {
         let small = self.children[at].len() * 4 < self.children[at].max();
         if !small || self.children.len() < 2 {
@@ -422,7 +424,7 @@ impl Lowest {
 /// The effect of an insertion on a subtree.
 struct Inserted {
     replaced: bool,
-    /// The usage of the key before and after the insertion.
+    /// `before` and `after` are the key count and size that the key contributed before and after the insertion.
     before: KeyUsage,
     after: KeyUsage,
     /// The new right sibling and its lowest key, if the node had to split.
@@ -473,7 +475,7 @@ impl TreeNode {
         }
     }
 
-    /// Returns the usage of the removed key.
+    /// Removes `key` from the subtree, and returns the key count and size that it contributed.
     fn remove(self: &mut Arc<TreeNode>, key: &[u8]) -> Option<KeyUsage> {
         match Arc::make_mut(self) {
             TreeNode::Leaf(leaf) => leaf.search(key).ok().map(|at| leaf.remove(at)),
@@ -558,8 +560,8 @@ impl Branch {
     }
 }
 
-/// The position at which to split a node of `len` items after an insertion at `grew_at`. Normally the middle; after an append,
-/// only the new item is split off, so that ascending insertions leave full nodes.
+/// Returns the position at which to split a node of `len` items after an insertion at `grew_at`. A node is normally split in the
+/// middle. After an insertion at the end, only the new item is split off, so that ascending insertions leave full nodes.
 fn split_point(len: usize, grew_at: usize) -> usize {
     if grew_at + 1 == len { len - 1 } else { len / 2 }
 }
@@ -567,7 +569,7 @@ fn split_point(len: usize, grew_at: usize) -> usize {
 /// Bulk-loads a tree from entries in key order, from the leaves up, without searches or splits.
 #[derive(Default, Debug)]
 pub(crate) struct Builder {
-    /// The arrays of the unfinished leaf.
+    /// `newest` and `older` hold the entries of the leaf that is currently being filled.
     newest: Vec<KeyValue>,
     older: Vec<Option<Arc<OlderVersions>>>,
     leaves: TreeLevel,
@@ -686,7 +688,8 @@ impl KeyTree {
             .expect("an in-memory key count fits in usize")
     }
 
-    /// Counts the live keys below `key`. Unlike [`KeyTree::usage_before`], it does not load the history of the keys in the leaf.
+    /// Counts the live keys below `key`. Unlike [`KeyTree::usage_before`], this function does not access the replaced versions of the
+    /// keys in the leaf.
     fn living_below(&self, key: &[u8]) -> u64 {
         let (leaves, leaf, at) = self.split_before(key);
         leaves.keys + leaf.newest[..at].iter().filter(|newest| !newest.is_tombstone()).count() as u64
@@ -708,7 +711,7 @@ impl KeyTree {
         self.get(key).map(KeyVersions::usage).unwrap_or_default()
     }
 
-    /// The first key at which the running sum of `measure` exceeds `offset`. `measure` must be additive.
+    /// Returns the first key at which the running sum of `measure`, taken in key order, exceeds `offset`. `measure` must be additive.
     pub fn key_at_offset(&self, measure: fn(KeyUsage) -> u64, mut offset: u64) -> Option<&[u8]> {
         let mut contains_offset = |usage: KeyUsage| match offset.checked_sub(measure(usage)) {
             Some(rest) => {
@@ -731,7 +734,8 @@ impl KeyTree {
         }
     }
 
-    /// The usage of the leaves before the leaf of `key`, that leaf, and the number of its keys below `key`.
+    /// Finds the leaf that has or would receive `key`. Returns three values: the total usage of all earlier leaves, the leaf itself,
+    /// and the number of keys in the leaf that are below `key`.
     fn split_before(&self, key: &[u8]) -> (KeyUsage, &Leaf, usize) {
         let (mut node, mut below) = (&self.root, KeyUsage::default());
         loop {
@@ -788,7 +792,8 @@ pub(crate) struct Entries<'a> {
 }
 
 impl<'a> Entries<'a> {
-    /// Starts iterating over a leaf. The upper bound is checked once per leaf, because each key comparison is a cache miss.
+    /// Starts iterating over a leaf. The upper bound is checked once per leaf instead of once per key, because each key comparison
+    /// causes a cache miss.
     fn enter(&mut self, leaf: &'a Leaf, start: usize) {
         let is_inside = |newest: &KeyValue| match &self.end {
             Bound::Unbounded => true,

@@ -14,15 +14,16 @@ impl View {
         ImageSource { revision: self.revision(), incarnation: catalog.incarnation(), dataset_id }
     }
 
-    /// Returns this state without the cross-cluster transactions that could still change its keys, and the IDs of the prepared
-    /// transactions that were removed. With `keeps_committed`, a transaction stays if this cluster has already decided to commit it.
+    /// Returns a copy of this state without the cross-cluster transactions that could still change its keys. Also returns the IDs of
+    /// the prepared transactions that were removed. If `keeps_committed` is true, transactions that this cluster has already decided to
+    /// commit are kept.
     pub fn without_unapplied_transactions(&self, keeps_committed: bool) -> (View, Vec<TransactionId>) {
         let mut state = self.state().clone();
         let discarded = state.discard_unapplied(keeps_committed);
         (View::of(state), discarded)
     }
 
-    /// The settings, quotas, transactions, users and roles of the cluster with this ID.
+    /// Returns the settings, quotas, transactions, users and roles as a restore image. `cluster` is the ID of this cluster.
     pub fn catalog_image(&self, cluster: u64) -> RestoreImage {
         let catalog = self.catalog();
         let settings = catalog.settings("").filter(|(name, _)| is_portable_setting(name));

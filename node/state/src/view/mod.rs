@@ -47,7 +47,8 @@ pub struct Events {
     pub next_revision: i64,
 }
 
-/// A hash of the data that clients can see. Members can compare it if `hash_revision` and `compact_revision` are equal.
+/// A hash of the data that clients can see. The hashes of two members are comparable only if they have the same `hash_revision` and the
+/// same `compact_revision`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HashKv {
     pub hash: u32,
@@ -96,7 +97,8 @@ impl<S> View<S> {
     }
 
     /// # Errors
-    /// Returns [`StateError::NotAllMembersCan`] if the cluster version is too low. The command must then not be proposed.
+    /// Returns [`StateError::NotAllMembersCan`] if the cluster version is too low for `feature`. In that case, a command that uses the
+    /// feature must not be proposed.
     pub fn require(&self, feature: Feature) -> Result<(), StateError> {
         self.state.require(feature)
     }
@@ -142,7 +144,7 @@ impl<S: Store> View<S> {
         self.range_counted(range, None)
     }
 
-    /// [`View::range`] for a caller that may already know [`View::count`] of the range.
+    /// Like [`View::range`], but the caller can pass the range's [`View::count`] in `count` if it is already known.
     pub fn range_counted(&self, range: &Range, count: Option<usize>) -> Result<RangeResult, StateError> {
         range.validate()?;
         self.state.check_revision(range.revision)?;
@@ -181,7 +183,8 @@ impl<S: Store> View<S> {
         self.get_at(event.kv.key(), event.kv.mod_revision() - 1).ok().flatten()
     }
 
-    /// Evaluates a transaction of ranges only (see [`Txn::is_read_only`]). The caller has validated it.
+    /// Evaluates a transaction whose operations are all reads (see [`Txn::is_read_only`]). The caller must have validated the
+    /// transaction.
     ///
     /// # Errors
     /// Returns [`StateError::Compacted`] or [`StateError::FutureRevision`] if a revision cannot be read, and
@@ -190,11 +193,11 @@ impl<S: Store> View<S> {
         self.state.read_txn(txn)
     }
 
-    /// The events of `range` from `from_revision` on, in order, whole revisions only.
+    /// Returns the events in `range` in order, starting at `from_revision`. The events of one revision are never split across calls.
     ///
-    /// Stops at the end of the revision in which it reaches `limit` events (0 for no limit) or has examined
-    /// [`EVENTS_EXAMINED_MAX`] changes. Continue at [`Events::next_revision`]. A start above the current revision returns no
-    /// events.
+    /// The call stops at the end of a revision once it has collected `limit` events (0 means no limit) or examined
+    /// [`EVENTS_EXAMINED_MAX`] changes. To continue, call it again with [`Events::next_revision`]. If `from_revision` is above the
+    /// current revision, no events are returned.
     ///
     /// # Errors
     /// Returns [`StateError::Compacted`] if `from_revision` is below [`View::compact_revision`].
@@ -283,16 +286,18 @@ impl<S> View<S> {
         self.state().authorize(caller, command)
     }
 
-    /// The coordinator's answer to a participant in doubt. The view must be linearizable.
+    /// Returns the outcome of a transaction, as the coordinator reports it to a participant that is in doubt. The view must come from a
+    /// linearizable read.
     pub fn fate(&self, cluster: u64, id: TransactionId, asker: ClusterHistory) -> Fate {
         let catalog = self.catalog();
         let record = catalog.transaction_by_id(cluster, id);
         if record.is_none() && id.number <= catalog.highest_abandoned() {
             return Fate::Unknowable;
         }
-        // A cluster that is bootstrapped again with the same flags has the same ID and incarnation as before, until it is restored.
-        // When another cluster asks, a missing transaction record therefore proves an abort only if this cluster has a later finished
-        // record. That record shows that this cluster could have issued the number itself.
+        // A cluster that is bootstrapped again with the same flags has the same ID and incarnation as its predecessor, until it is
+        // restored. A missing transaction record may therefore belong to the predecessor. When another cluster asks, a missing record
+        // proves an abort only if this cluster has a record of a later finished transaction, which shows that this cluster could have
+        // issued the transaction number itself.
         let own = catalog.own_history(cluster);
         let may_have_issued = asker == own || catalog.transactions(true, id.number).next().is_some();
         let newest = if may_have_issued { catalog.transaction_number_at(self.applied_index()) } else { 0 };

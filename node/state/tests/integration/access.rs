@@ -1,4 +1,4 @@
-//! Admission of calls by a member whose state may lag behind the cluster's.
+//! Tests how a member admits or denies calls when its state may lag behind the cluster's state.
 
 use std::collections::BTreeSet;
 
@@ -60,8 +60,8 @@ impl PresentedCredentials for Presented {
     }
 }
 
-/// Returns the admission decision and the freshness levels that it required. The member's state is `local` until it makes a
-/// linearizable read.
+/// Returns the admission decision and the freshness levels that were requested to reach it. The decision is based on the state `local`,
+/// or on the state `latest` once a linearizable read has been requested.
 fn admit(rule: AccessRule, caller: &Caller, local: &Machine, latest: &Machine) -> (CallAdmission, Vec<Freshness>) {
     let (credentials, mut taken) = (Presented { caller: caller.clone(), is_participant: false }, Vec::new());
     loop {

@@ -1,4 +1,4 @@
-//! Permissions as they are checked when commands are applied.
+//! Tests the permission checks that run when commands are applied.
 
 use bytes::{Bytes, BytesMut};
 use quorate_state::auth::{KeyPermission, PasswordHash};
@@ -10,7 +10,8 @@ use quorate_state::{
 const DENIED: Result<Response, StateError> = Err(StateError::Auth(AuthError::PermissionDenied));
 const INVALID: Result<Response, StateError> = Err(StateError::Auth(AuthError::InvalidToken));
 
-/// Applies a command. Also checks its encoding, and that a refusal changes nothing.
+/// Applies a command. Also checks that the command survives encoding and decoding, and that a rejected command does not change the
+/// state.
 fn apply(machine: &mut Machine, command: Command) -> Result<Response, StateError> {
     let (mut bytes, before) = (BytesMut::new(), machine.state_hash());
     command.encode(&mut bytes);
@@ -63,7 +64,7 @@ fn put(caller: &Caller) -> Command {
 }
 
 #[test]
-fn unused_authentication_adds_no_state_and_requires_version_0_3() {
+fn authentication_requires_version_0_3_and_adds_no_state_while_unused() {
     let mut machine = Machine::new();
     apply(&mut machine, Command::ClusterVersion(ClusterVersion::new(0, 2))).unwrap();
     assert_eq!(

@@ -99,7 +99,8 @@ fn expiry(rng: &mut Rng, machine: &Machine) -> Command {
     Command::LeaseExpire { id, granted_at: granted_at - u64::from(rng.one_in(4)), term: 1 - u64::from(rng.one_in(4)) }
 }
 
-/// Random remaining TTLs for leases that may not exist. Command numbers usually increase, but some commands arrive late.
+/// Generates a command that sets random remaining TTLs, possibly for leases that do not exist. The sequence numbers of these commands
+/// usually increase, but some are lower, to simulate commands that arrive late.
 fn remainders(rng: &mut Rng, machine: &Machine, index: u64) -> Command {
     let view = machine.view();
     let one = |rng: &mut Rng| {
@@ -112,13 +113,13 @@ fn remainders(rng: &mut Rng, machine: &Machine, index: u64) -> Command {
     Command::LeaseRemainders(LeaseRemainders { term: 1 - u64::from(rng.one_in(6)), number, remainders })
 }
 
-/// Generates a decision on the first pending write, if any.
+/// Generates a command that executes or drops the first pending write, if there is one.
 fn decision(rng: &mut Rng, machine: &Machine) -> Command {
     let pending = machine.view().catalog().pending_writes(0).next();
     Command::DecideWrite(commands::decision(rng, pending.map_or(3, |(index, _)| index)))
 }
 
-/// An upper bound on the growth from executing a pending write.
+/// Returns an upper bound on the growth of the store if `command` executes a pending write.
 fn pending_growth(command: &Command, view: &View) -> u64 {
     let Command::DecideWrite(decision) = command else { return 0 };
     let pending = view.catalog().pending_writes(decision.index).next().filter(|(index, _)| *index == decision.index);
@@ -134,7 +135,7 @@ fn run(seed: u64) {
     let mut sent = vec![Command::Compact { revision: 0 }];
     for index in 1..=250 {
         let mut command = match rng.below(20) {
-            // A revision bump succeeds only before the first write.
+            // A revision bump succeeds only before the first write, so some seeds start with a bump.
             _ if index == 1 && seed.is_multiple_of(4) => Command::ClusterVersion(ClusterVersion::new(0, 1)),
             _ if index == 2 && seed.is_multiple_of(4) => Command::BumpRevision { revision: 30 },
             0 => expiry(&mut rng, &machine),
@@ -178,7 +179,8 @@ fn run(seed: u64) {
             made.iter().filter(|v| v.is_tombstone()).map(|v| v.key().len() as u64 + VERSION_OVERHEAD_BYTES);
         let growth = growth + pending_growth(&command, &before);
         let bound = before.size_bytes() + growth + tombstones.sum::<u64>();
-        // These commands report no growth, so that they remain possible in a full store.
+        // These commands report a growth of zero, so that a full store still accepts them. Add an allowance for the space that they
+        // use.
         let bound = bound
             + match &command {
                 Command::Configure(changes) => 256 * changes.len() as u64,

@@ -1,4 +1,5 @@
-//! Tests quotas, per-user shares and rate limits, both in the state machine and in a member's `QuotaMeter`.
+//! Tests quotas, the limits on how much of a shared resource one user can take, and rate limits. The tests cover both the state machine
+//! and a member's `QuotaMeter`.
 
 use bytes::{Bytes, BytesMut};
 use quorate_patterns::{
@@ -21,7 +22,8 @@ use crate::common::rng::Rng;
 const HERE: ClusterHistory = ClusterHistory { cluster: 1, incarnation: 1 };
 const UNLIMITED_STORE: u64 = u64::MAX;
 
-/// Applies a command. Also checks its encoding, that a refusal changes nothing, and that the command's growth is an upper bound.
+/// Applies a command. Also checks that the command survives encoding and decoding, and that a quota rejection does not change the
+/// state. For lease grants and pending writes, checks that the store grows by at most `Command::growth`.
 fn apply(machine: &mut Machine, command: Command) -> Result<Response, StateError> {
     let (mut bytes, hash, size) = (BytesMut::new(), machine.state_hash(), machine.size_bytes());
     command.encode(&mut bytes);
@@ -208,7 +210,7 @@ fn an_exceeded_quota_still_allows_shrinking_deleting_and_compacting() {
 }
 
 #[test]
-fn guarded_and_pending_writes_obey_the_limit_on_bytes() {
+fn guarded_and_pending_writes_obey_the_byte_quota() {
     let mut machine = cluster(ClusterVersion::SUPPORTED);
     set_quota(&mut machine, "q", "user=a prefix=a/ bytes=1000 pending-writes=1");
     apply(&mut machine, by("a", grant(1))).unwrap();
@@ -356,7 +358,8 @@ fn quotas_survive_a_checkpoint_and_a_restore() {
     assert_eq!((restored.catalog().quotas().len(), restored.catalog().settings("").count()), (2, 0));
 }
 
-/// Returns the delay or the rejection that a member with this storage quota decides for a write.
+/// Runs a member's quota checks on a write, with `store` as the storage quota. Returns the delay in microseconds, or the reason for the
+/// rejection.
 fn admit(
     meter: &mut QuotaMeter,
     machine: &Machine,

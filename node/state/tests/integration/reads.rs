@@ -1,4 +1,5 @@
-//! Tests reads and fences while writes are prepared, on one state machine with a scripted coordinator.
+//! Tests reads and fenced writes while cross-cluster transactions are prepared. Each test uses one state machine and simulates the
+//! coordinator.
 
 use quorate_patterns::visibility::WriterReport;
 use quorate_patterns::{Addressed, ClusterHistory, CoordinatorStep, Enlisted, Fate, Protocol, TransactionId};
@@ -225,7 +226,7 @@ fn a_waiting_read_is_denied_when_it_loses_its_permission() {
 }
 
 #[test]
-fn a_vote_is_delayed_only_by_earlier_reads_of_keys_that_it_writes() {
+fn a_vote_is_delayed_only_by_earlier_reads_of_keys_that_its_transaction_writes() {
     let (mut cluster, mut holds) = (Participant::new(ClusterVersion::V0_4), VoteHolds::default());
     cluster.prepare(id(1), writes("a"));
     let state = cluster.state.reader().overview();
@@ -254,7 +255,7 @@ fn requests_to_delay_votes_are_ignored_above_the_memory_limit() {
     assert_eq!(["a", "b"].map(delay), [HOLD_TTL_MS, 0]);
 }
 
-/// Creates a lock key without a lease, which a transaction can therefore delete.
+/// Creates a lock key. The key has no lease, so that a transaction can delete it.
 fn lock(cluster: &mut Participant, key: &'static str) -> Fence {
     Fence { lock_key: key.into(), token: cluster.apply(put(key, "")).unwrap().revision() }
 }

@@ -1,4 +1,5 @@
-//! Replica clusters: seeding, following a log or etcd, and every change of role.
+//! Tests replica clusters: seeding, following the log of another cluster, following etcd, and every change between the primary and
+//! replica roles.
 
 use bytes::{Bytes, BytesMut};
 use quorate_patterns::{ClusterHistory, Enlisted, Protocol};
@@ -25,7 +26,7 @@ const STAMP: RestoreStamp = RestoreStamp { unix_us: 1_800_000_000_000_000, nonce
 struct TestSite {
     id: u64,
     machine: Machine,
-    /// Each log entry's position and command, and the revision and data hash after it.
+    /// For each log entry: its position, its command, and the revision and data hash after it was applied.
     log: Vec<(SourcePosition, Command, DataCheck)>,
     events: Vec<Event>,
 }
@@ -66,7 +67,7 @@ impl TestSite {
         site
     }
 
-    /// Applies a command, and checks that the command and the resulting state survive their encodings.
+    /// Applies a command, and checks that the command and the resulting state survive encoding and decoding.
     fn run(&mut self, command: impl Into<Command>) -> Result<Response, StateError> {
         let (command, mut bytes) = (command.into(), BytesMut::new());
         command.encode(&mut bytes);
@@ -258,7 +259,7 @@ fn a_handover_token_promotes_only_its_caught_up_successor_and_only_once() {
     assert_eq!(new.follow(&old, None), refusal(NotEmpty), "a follower that still runs must not demote the new primary");
     new.must(put("new", 0));
 
-    // The third cluster sees its source become a replica, and then follows the new primary without a new copy of the data.
+    // The third cluster, `other`, halts when its source becomes a replica. It then follows the new primary without being seeded again.
     let fenced = old.machine.clone();
     old.follow(&new, None).unwrap();
     other.catch_up(&old);
@@ -289,7 +290,7 @@ fn after_declining_a_handover_token_a_replica_follows_the_resumed_primary() {
 }
 
 #[test]
-fn a_late_duplicate_of_a_demotion_fences_neither_the_resumed_primary_nor_its_replica() {
+fn a_late_duplicate_demotion_fences_neither_the_resumed_primary_nor_its_replica() {
     let mut primary = TestSite::primary(1);
     let mut replica = TestSite::replica_of(2, &primary);
     let demotion = primary.demotion(2);
@@ -379,7 +380,7 @@ fn begin_transaction(site: &mut TestSite) -> u64 {
 }
 
 #[test]
-fn a_switchover_keeps_transaction_numbers_increasing_and_is_refused_while_any_are_open() {
+fn a_switchover_keeps_transaction_numbers_increasing_and_is_refused_with_open_transactions() {
     let mut old = TestSite::primary(9);
     let mut new = TestSite::replica_of(1, &old);
     old.hand_over_to(&mut new);

@@ -38,7 +38,7 @@ fn plan(source: &Machine, unix_us: u64, nonce: u64) -> RestorePlan {
     RestorePlan { source: source.view().image_source(), stamp: RestoreStamp { unix_us, nonce }, ..Default::default() }
 }
 
-/// Returns the command that installs the staged image.
+/// Uploads `image` to `target`, and returns the command that installs it.
 fn stage(target: &mut Machine, image: &RestoreImage, plan: RestorePlan) -> Command {
     apply(target, Command::LeaseGrant { id: UPLOAD, ttl: 60 }).unwrap();
     apply(target, Command::Restore(RestoreCommand::Stage { upload: UPLOAD, number: 0, part: image.encode() })).unwrap();
@@ -148,7 +148,8 @@ fn revisions_after_a_restore_fit_in_14_digits_and_exceed_those_of_release_0_3() 
     assert!(restore(ClusterVersion::V0_4, &original, NOW_US + 1).revision() > old.revision());
     assert!(restore(ClusterVersion::V0_4, &original, NOW_US + 15 * 365 * DAY_US).revision() < 10_i64.pow(14));
 
-    // In 2028, the revision that release 0.3 derives from the clock is higher than the revision that version 0.4 derives.
+    // In 2028, release 0.3 derives a higher revision from the clock than cluster version 0.4 does. Later restores must still increase
+    // the revision.
     let mut current = restore(v0_3, &original, NOW_US + 365 * DAY_US);
     for day in 366..600 {
         let [earlier, later] =

@@ -126,7 +126,8 @@ fn missing_duplicated_reordered_and_unrelated_chunks_are_rejected() {
     let after = RestoreError::Chunk { sequence: last, found: ChunkDamage::AfterLast };
     assert_eq!(refused([&whole[..], &whole[..1]].concat()), after);
 
-    // A chunk from another snapshot has a valid sequence number and checksum, but a different predecessor.
+    // A chunk from another snapshot has a valid sequence number and checksum. It is rejected because it was written after a different
+    // preceding chunk.
     let other: Vec<_> = machine.view().snapshot_chunks(b"mete").collect();
     let mut mixed = whole.clone();
     mixed[1] = other[1].clone();
@@ -143,7 +144,8 @@ fn a_snapshot_can_be_restored_one_chunk_at_a_time() {
     assert_eq!(restorer.finish().unwrap().machine.state_hash(), machine.state_hash());
 }
 
-/// A chain of runs, as written by checkpoints.
+/// The snapshot data that successive checkpoints write: one run of chunks with the full state, followed by incremental runs with the
+/// changes.
 struct Chain {
     whole: Vec<Bytes>,
     changes: Vec<Vec<Bytes>>,
@@ -179,7 +181,8 @@ impl Chain {
     }
 }
 
-/// Applies random commands, including compactions, and writes an incremental run every few commands.
+/// Applies random commands, including compactions. Every few commands, appends the changes to the checkpoint chain as an incremental
+/// run.
 fn chain_and_machine(seed: u64) -> (Chain, Machine) {
     let mut rng = Rng::new(seed);
     let (mut machine, mut changes) = (Machine::new(), Vec::new());
@@ -201,7 +204,7 @@ fn chain_and_machine(seed: u64) -> (Chain, Machine) {
             assert_eq!(restored.view().hash_kv(0), machine.view().hash_kv(0));
             assert!(restored.view().snapshot_chunks(b"").eq(machine.view().snapshot_chunks(b"")));
             if rng.one_in(2) {
-                // The restored machine must behave like the original from here on.
+                // Continue with the restored machine, which must behave like the original.
                 std::mem::swap(&mut machine, &mut restored);
             }
         }
@@ -243,7 +246,7 @@ fn a_chain_with_a_missing_reordered_or_unrelated_run_is_rejected() {
     chain.changes[long].pop();
     let error = chain.restore().unwrap_err();
     assert!(matches!(error, RestoreError::Chunk { found: ChunkDamage::Misplaced, .. }), "{error}");
-    // Without the last run, the chain restores a valid older state.
+    // Without its last incremental run, the checkpoint chain restores a valid older state.
     chain.changes = whole[..whole.len() - 1].to_vec();
     assert_eq!(chain.restore().unwrap().applied_index(), machine.applied_index() - 1);
 }

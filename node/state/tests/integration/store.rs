@@ -237,14 +237,14 @@ fn wide_key(rng: &mut Rng) -> Bytes {
     key.into()
 }
 
-/// Compares multi-level trees with a map of live keys while they grow, shrink and split.
+/// Compares a tree of several levels with a map of the live keys, while the tree grows, shrinks and splits its nodes.
 #[test]
 fn scans_and_counts_are_correct_in_deep_trees() {
     let mut rng = Rng::new(11);
     let (mut store, mut living) = (TreeStore::default(), BTreeMap::new());
     let mut pictures = Vec::new();
     for main in 2..40_000 {
-        // Alternate growth and shrinking, so that nodes merge and the tree loses levels.
+        // Alternate between phases that add keys and phases that delete keys, so that nodes merge and the tree loses levels.
         let delete = rng.one_in(if main / 8_000 % 2 == 0 { 5 } else { 1 });
         let key = match living.range(wide_key(&mut rng)..).next() {
             Some((key, _)) if delete => Bytes::clone(key),
@@ -282,7 +282,8 @@ fn scans_and_counts_are_correct_in_deep_trees() {
     assert!(most > Some(2_000), "some trees have two levels of branches: {most:?} keys");
 }
 
-/// Replaces whole key ranges with lower keys, which must update the branches' lower bounds.
+/// Deletes whole key ranges, and then refills each range in descending key order. The tree must update the lower bounds in its branch
+/// nodes.
 #[test]
 fn replacing_key_ranges_with_lower_keys_keeps_the_order() {
     let key = |n: u64| Bytes::from(format!("{n:08}"));
@@ -336,7 +337,7 @@ fn assert_same_range(rng: &mut Rng, store: &TreeStore, living: &BTreeMap<Bytes, 
     assert!(after.iter().all(|v| v.key() > &key[..]) && after.is_sorted_by_key(|v| (v.key(), v.mod_revision())));
 }
 
-/// A machine after 3,000 random transactions on 600 keys, and all of their events.
+/// Returns a machine that has applied 3,000 random transactions on 600 keys, and all the events that those transactions produced.
 fn machine_with_history() -> (Machine, Vec<Event>) {
     let (mut rng, mut machine, mut events) = (Rng::new(13), Machine::new(), Vec::new());
     for index in 1..=3_000 {
@@ -374,7 +375,7 @@ fn a_sorted_range_with_a_limit_is_a_prefix_of_the_full_sort() {
 }
 
 #[test]
-fn narrow_and_wide_ranges_replay_the_events_that_were_applied() {
+fn reading_events_of_narrow_and_wide_key_ranges_returns_the_applied_events() {
     let (mut machine, events) = machine_with_history();
     machine.apply(3_001, 1, Some(&Command::Compact { revision: 500 })).outcome.unwrap();
     let view = machine.view();
@@ -394,7 +395,7 @@ fn narrow_and_wide_ranges_replay_the_events_that_were_applied() {
 }
 
 #[test]
-fn puts_after_an_open_ended_delete_recreate_their_keys_from_version_0_2() {
+fn puts_after_a_delete_without_an_upper_bound_recreate_their_keys_from_version_0_2() {
     let put = |key: &'static str, lease| TxnOp::Put(Put { key: key.into(), lease, ..Put::default() });
     let delete = |end| TxnOp::DeleteRange(DeleteRange { range: KeyRange::new("b", end), prev_kv: false });
     let txn = |ops: &[TxnOp]| Command::Txn(Txn { success: ops.to_vec(), ..Txn::default() });

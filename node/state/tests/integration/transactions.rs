@@ -1,5 +1,6 @@
-//! Three state machines act as clusters and transfer money between accounts while messages are lost, duplicated and delayed. The
-//! total must not change. Any cluster can coordinate, and each is occasionally reloaded from its own checkpoint.
+//! Three state machines act as clusters and transfer money between accounts while messages are lost, duplicated and delayed. The total
+//! balance must not change. Any cluster can coordinate a transaction, and each cluster is occasionally reloaded from its own
+//! checkpoint.
 
 use std::collections::BTreeMap;
 
@@ -88,7 +89,8 @@ impl Clusters {
         let amount = i64::try_from(rng.below(20)).unwrap();
         let enlisted = [(from, -amount), (to, amount)].map(|(cluster, change)| {
             let key = account(rng.below(ACCOUNTS));
-            // The client reads first. The compare fails if the balance has changed since.
+            // The client reads the balance before it starts the transaction. The transaction's compare fails if the balance has changed
+            // since this read.
             let now = self.amount(cluster, &key);
             let operations = encoded(&share(&key, now, now + change));
             Enlisted { name: cluster.to_string(), history: history(cluster), operations, ..Enlisted::default() }
@@ -166,7 +168,7 @@ impl Clusters {
         open.collect()
     }
 
-    /// Lets a participant in doubt ask the coordinator for the outcome.
+    /// Makes a participant that has a transaction in doubt ask the coordinator for the outcome.
     fn ask(&mut self, cluster: u64) {
         let view = self.machines[usize::try_from(cluster).unwrap()].view();
         for (id, prepared) in view.catalog().in_doubt(TransactionId::default()) {
@@ -378,7 +380,7 @@ fn a_client_clock_that_is_ahead_neither_blocks_other_clients_nor_allows_a_duplic
     assert_eq!(execute(49_999, 60_002), Err(StateError::ClientIdForgotten));
 }
 
-/// A message to the first machine about a transaction that another cluster coordinates.
+/// Builds a message to the first cluster about a transaction that another cluster coordinates.
 fn to_first(coordinator: u64, number: u64) -> Addressed {
     let id = TransactionId { coordinator: history(coordinator), number };
     Addressed { id, to: history(0), own: history(0) }
@@ -418,7 +420,7 @@ fn a_restored_cluster_reports_a_transaction_that_it_committed_before_the_restore
 }
 
 #[test]
-fn evicting_old_coordinators_does_not_reopen_their_finished_transactions() {
+fn a_finished_transaction_cannot_be_prepared_again_after_its_coordinator_record_is_evicted() {
     const MANY: u64 = 600;
     let mut clusters = Clusters::new();
     for coordinator in 10..10 + MANY {

@@ -17,7 +17,8 @@ use crate::{add_role, add_user, administer, apply, certificate, grant, grant_rol
 const NO_KEYS: i64 = 1;
 const READABLE: i64 = 2;
 const WRITABLE: i64 = 3;
-/// A lease whose first keys are permitted, and whose last key lies just after a permitted range.
+/// The ID of a lease whose keys are only partly accessible. The user may access its first keys, but its last key sorts just after a
+/// permitted range.
 const PARTLY_PERMITTED: i64 = 4;
 
 fn with_leases() -> Machine {
@@ -106,8 +107,8 @@ fn begin(lock_key: Option<&'static str>) -> Command {
     })
 }
 
-/// Asserts that root may execute the command, that callers without valid credentials may not, and that a denied command changes
-/// nothing.
+/// Asserts that root may execute the command, that the user `app` may execute it only if `app_may` is true, and that callers without
+/// valid credentials may not. Also asserts that a denied command does not change the state.
 fn assert_access(machine: &Machine, command: &Command, app_may: bool) {
     let overview = machine.overview();
     for (caller, expected) in [
@@ -272,7 +273,7 @@ fn each_kind_of_caller_is_assigned_the_appropriate_roles() {
 }
 
 #[test]
-fn a_token_from_a_later_auth_revision_is_reported_as_ahead_of_the_member() {
+fn a_token_with_a_higher_auth_revision_than_the_member_is_refused_as_ahead() {
     let overview = secured().overview();
     let now = overview.catalog().auth().revision();
     let refusals = [now - 1, now, now + 1].map(|revision| token_caller(&overview, "app".into(), revision).err());
@@ -350,7 +351,7 @@ fn a_response_needs_read_access_to_every_key_in_it() {
     }
 }
 
-/// The outcome of a write that takes effect in a later entry.
+/// Executes or drops the pending write that was stored at log index `index`, and returns the write's outcome.
 fn decide(machine: &mut Machine, index: u64, is_executed: bool) -> Result<Response, StateError> {
     match apply(machine, Command::DecideWrite(WriteDecision { index, is_executed, report: Bytes::new() })) {
         Ok(Response::Decided(decided)) => decided.outcome,
@@ -358,8 +359,9 @@ fn decide(machine: &mut Machine, index: u64, is_executed: bool) -> Result<Respon
     }
 }
 
-/// Two requests with equal request hashes share a stored response. The test constructs such a collision by flipping bits. The flips
-/// cancel out in the hash only at some alignments, so the test tries several keys and positions.
+/// If two requests have the same request ID and the same hash, the second request is treated as a retry of the first. The test
+/// constructs a hash collision by flipping bits of the key. The flips cancel out in the hash only at some alignments, so the test tries
+/// several keys and positions.
 #[test]
 fn a_request_hash_collision_does_not_disclose_unreadable_keys() {
     let (base, mut collisions) = (with_leases(), 0);

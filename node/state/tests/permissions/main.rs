@@ -1,6 +1,6 @@
 //! Permission checks and the management of users and roles.
 //!
-//! These tests are a separate binary, because mutation testing builds and runs them for every mutant.
+//! These tests are in a separate binary, because mutation testing builds and runs them for every mutant.
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 #[path = "../integration/access.rs"]

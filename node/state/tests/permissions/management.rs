@@ -109,8 +109,8 @@ fn the_root_user_and_role_cannot_be_removed_while_authentication_is_enabled() {
 fn a_full_auth_store_rejects_additions_until_an_entry_is_removed() {
     let (base, padding) = (changed(&secured(), &[add_user("large")]), Bytes::from(vec![0; 16 << 20]));
     let with_hash_of = |bytes| changed(&base, &[set_password("large", padding.slice(..bytes))]);
-    // The state has five entries: the header, three users and a role. The limit counts one byte less for each entry than the state size
-    // does.
+    // The state has five entries: the header, three users and a role. Subtract 5, because the size limit counts one byte less per entry
+    // than `size_bytes` does.
     let trial = 2 << 20;
     let fitting = padding.len() - (usize::try_from(with_hash_of(trial).size_bytes()).unwrap() - 5 - trial);
     let (almost_full, full) = (with_hash_of(fitting - 1), with_hash_of(fitting));
@@ -201,7 +201,8 @@ fn only_the_newest_64_token_signing_keys_are_kept() {
 
 fn restore(target: &Machine, backup: &Machine) -> Machine {
     let (mut machine, view) = (target.clone(), backup.view());
-    // The clock is barely ahead of the target's incarnation, which counts microseconds since 2026.
+    // An incarnation number counts microseconds since the start of 2026. Choose a time just after the time of the target's current
+    // incarnation.
     let stamp =
         RestoreStamp { unix_us: 1_767_225_600_000_000 + target.catalog().incarnation().max(1_000) + 1, nonce: 0 };
     let plan = RestorePlan { source: view.image_source(), stamp, ..RestorePlan::default() };
@@ -233,7 +234,7 @@ fn a_restore_replaces_users_and_roles_only_while_authentication_is_disabled() {
 fn a_restore_never_disables_authentication_and_invalidates_every_token() {
     let (unused, enabled) = (without_users(), secured());
     let disabled = changed(&enabled, &[Disable]);
-    // This cluster's auth revision is higher than the incarnation number that the next restore will get.
+    // The auth revision of `restored` is higher than the incarnation number that its next restore will assign.
     let restored = changed(&restore(&enabled, &enabled), &[add_role("x"), add_role("y")]);
     for (target, backup, is_enabled, is_in_use) in [
         (&unused, &unused, false, false),

@@ -58,7 +58,7 @@ async fn every_kind_of_call_is_recorded_with_its_user_and_result() {
     admin.set("participant-secret/b", "shared-with-cluster-b").await;
     expect(json!({"class": "admin", "port": "admin", "parameters": {"settings": ["participant-secret/b"]}}));
 
-    // The second lock call waits for the first lock until the client cancels the second call.
+    // The first lock call acquires the lock. The second call waits in the queue until the client cancels it.
     for lease in [1, 2] {
         app.ok("Lease/LeaseGrant", json!({"ID": lease, "TTL": 600})).await;
     }

@@ -1,4 +1,4 @@
-//! Users survive each kind of restore.
+//! Tests that user accounts are preserved by each kind of restore.
 
 use std::process::Command;
 
@@ -8,7 +8,7 @@ use serde_json::json;
 use super::rpc::{RpcCaller, b64, key};
 use super::{ANONYMOUS, DENIED, INVALID, PASSWORD, Secured, secured};
 
-/// Returns whether the program succeeded, and its standard output and standard error.
+/// Runs the backup program. Returns whether it succeeded, and its standard output and standard error.
 fn try_backup_tool(endpoint: &str, words: &[&str]) -> (bool, String) {
     let output = Command::new(quorate_testbed::program("quorate-backup"))
         .args(["--endpoints", endpoint])
@@ -114,9 +114,10 @@ async fn only_an_administrator_can_back_up_a_member_that_has_no_quorum() {
     let Secured { mut bed, admin, app, .. } = secured(3, &[]).await;
     admin.ok("KV/Put", key("ro/k")).await;
     app.at(&bed.members[0].client_url).ok("KV/Range", key("ro/k")).await;
-    // A member can apply entries before it has flushed them. This write makes all earlier entries durable on the surviving member.
+    // A member can apply entries before it has flushed them. This write waits for all members, so all earlier entries become durable on
+    // the member that will survive.
     app.with("quorate-ack", "ALL").ok("KV/Put", key("app/k")).await;
-    // No client has logged in on a follower, so the follower's token key is not in the log.
+    // No client has logged in on a follower, so the log does not contain the key with which this follower signs tokens.
     let survivor = (bed.leader() + 1) % 3;
     RpcCaller::to(&bed.members[survivor].admin_url).ok("KV/Range", key("app/k")).await;
     (0..3).filter(|at| *at != survivor).for_each(|at| bed.members[at].kill());
@@ -124,7 +125,7 @@ async fn only_an_administrator_can_back_up_a_member_that_has_no_quorum() {
     let (url, user) = (&bed.members[survivor].client_url, format!("--user=root:{PASSWORD}"));
     backup_tool(url, &[&user, "--command-timeout=60s", "save", "--consistency=eventual", &file]);
     bed.members[survivor].kill();
-    // The surviving member has no checkpoint, so its applied state is from before authentication was enabled.
+    // The surviving member has no checkpoint. After the restart, its applied state is therefore from before authentication was enabled.
     bed.members[0].start();
     quorate_testbed::wait_for("the survivor", || bed.members[0].get("/metrics"));
     let anonymous = RpcCaller::to(&bed.members[0].client_url).with("quorate-consistency", "eventual");

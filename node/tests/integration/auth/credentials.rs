@@ -135,7 +135,7 @@ async fn a_certificate_common_name_identifies_a_user_only_over_grpc() {
 }
 
 #[tokio::test]
-async fn an_admin_port_that_is_more_exposed_than_the_client_port_serves_no_data() {
+async fn the_admin_port_serves_no_data_if_it_listens_on_more_addresses_than_the_client_port() {
     let mut bed = Testbed::configure(1, "http", &[]);
     for flag in bed.members[0].flags.iter_mut().filter(|flag| flag.starts_with("--listen-admin-urls")) {
         *flag = flag.replace("127.0.0.1", "0.0.0.0");

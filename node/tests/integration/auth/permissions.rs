@@ -171,7 +171,8 @@ async fn lock_and_election_calls_do_not_bypass_an_enforced_policy() {
     let Secured { mut bed, admin, app, .. } = secured(3, &[]).await;
     let created = app.ok("KV/Put", key("app/k")).await["header"]["revision"].clone();
     let before = app.ok("KV/Range", key("app/k")).await["kvs"].clone();
-    // The leader may have changed since the callers connected. The member to which they are connected must stay up.
+    // The leader may have changed since the callers connected. Reconnect them to the current leader, so that the test does not kill the
+    // member that they use.
     let at = bed.leader();
     let (admin, app) = (admin.at(&bed.members[at].admin_url), app.at(&bed.members[at].client_url));
     bed.members[(at + 1) % 3].kill();
@@ -193,7 +194,7 @@ async fn lock_and_election_calls_do_not_bypass_an_enforced_policy() {
     app.ok("Election/Proclaim", json!({"leader": leader, "value": b64("changed")})).await;
     app.ok("Election/Resign", json!({"leader": leader})).await;
     let held = app.ok("Lock/Lock", json!({"name": b64("app/lock")})).await;
-    // The second call finds no key.
+    // Unlock twice, so that the test also covers an unlock call whose key no longer exists.
     for _ in 0..2 {
         app.ok("Lock/Unlock", json!({"key": held["key"]})).await;
     }

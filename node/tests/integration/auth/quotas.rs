@@ -1,4 +1,5 @@
-//! Quotas on real members. The state machine's tests cover the rules; this test covers each way in which a request reaches them.
+//! Tests quotas on real members. The state machine's tests cover the quota rules. This test checks that the rules are enforced for each
+//! kind of request.
 
 use futures::StreamExt;
 use futures::future::join_all;

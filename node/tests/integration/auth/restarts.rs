@@ -75,7 +75,7 @@ async fn administrative_calls_that_wait_for_a_leader_need_root() {
 }
 
 #[tokio::test]
-async fn auth_flags_that_release_0_1_ignored_are_fatal_only_if_users_exist() {
+async fn invalid_auth_flags_that_release_0_1_ignored_are_fatal_only_if_the_auth_store_is_in_use() {
     for (flag, cause) in [
         ("--auth-token=jwt,sign-method=ES512,priv-key=missing.pem", "ES512"),
         ("--auth-token=jwt,sign-method=RS256,priv-key=missing.pem", "priv-key=missing.pem"),

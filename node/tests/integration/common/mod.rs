@@ -29,7 +29,7 @@ pub fn test_size<T>(short: T, long: T) -> T {
     if std::env::var_os("ALL_FAULTS").is_some() { long } else { short }
 }
 
-/// Retries until there is a result.
+/// Calls `ask` until it returns `Some`. After `LIMIT`, panics with a message that includes `what`.
 pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut() -> F) -> T {
     let asked = async {
         loop {
@@ -158,7 +158,8 @@ pub struct Cluster {
     /// The election timeout in milliseconds for members that are started from now on.
     pub election_timeout: u64,
     pub members: Vec<Member>,
-    /// The cluster's directory. It is declared last, so that it is deleted after the members have printed their logs.
+    /// The cluster's directory. This field is declared last, so that the directory is deleted only after the members have printed their
+    /// logs.
     dir: TempDir,
 }
 
@@ -211,7 +212,7 @@ impl Cluster {
         self.spawn(at, state, &[], |command| command);
     }
 
-    /// Like `run`, but after the shell commands in `setup`, and with `log` as standard error.
+    /// Like `run`, but first runs the shell commands in `setup`, and redirects the member's standard error to `log`.
     pub fn run_under(&mut self, at: usize, state: &str, setup: &str, log: Stdio) {
         let shell = ["sh", "-c", &format!("{setup}; exec \"$0\" \"$@\"")];
         self.spawn(at, state, &shell, |command| command.stdout(Stdio::null()).stderr(log));
@@ -226,7 +227,7 @@ impl Cluster {
             quorate_testbed::Testbed::SMALL_LOG.to_owned(),
         ];
         let member = &mut self.members[at];
-        // Kill any previous process, which may not have exited yet after logging its refusal to start.
+        // Kill the member's previous process, if any. A process that has logged its refusal to start may not have exited yet.
         member.kill();
         member.wrapper = wrapper.iter().map(|word| (*word).to_owned()).collect();
         member.set_flags(&initial, flags.iter().chain(&self.flags));
@@ -252,7 +253,7 @@ impl Cluster {
     }
 }
 
-/// Status code and body of a GET over HTTP/1.1.
+/// Sends a GET request over HTTP/1.1, and returns the status code and the body.
 pub fn http(address: SocketAddr, path: &str) -> Option<(u16, String)> {
     let mut socket = TcpStream::connect(address).ok()?;
     socket.set_read_timeout(Some(Duration::from_secs(10))).ok()?;

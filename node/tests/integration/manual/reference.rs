@@ -17,7 +17,7 @@ fn check_page(file: &str, title: &str, body: &str) {
     assert!(read(&path) == page, "{file} is out of date: run `{REGENERATE}`");
 }
 
-/// The help of a command and its subcommands. `words` begins with the program's name.
+/// Returns the help text of a command and its subcommands. `words` is the command line, starting with the program's name.
 fn help_sections(program: &std::path::Path, words: &[&str]) -> String {
     // Clear the environment, because the help text shows the current values of environment variables.
     let output = Command::new(program).args(&words[1..]).arg("--help").env_clear().output().expect("the program runs");
@@ -47,7 +47,7 @@ fn the_command_reference_is_current() {
     check_page("docs/reference/cli.md", "Member commands", &sections.concat());
 }
 
-/// The comment above a definition, on one line.
+/// Returns the comment above a protobuf definition, joined into one line.
 fn comment(file: &FileDescriptor, path: &[i32]) -> String {
     let source = file.file_descriptor_proto().source_code_info.as_ref().expect("descriptors include comments");
     let location = source.location.iter().find(|location| location.path == path);

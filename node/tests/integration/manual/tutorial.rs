@@ -1,4 +1,4 @@
-//! Runs the tutorial's `sh` blocks in one shell. A `text` block is the exact output of the block before it.
+//! Runs the tutorial's `sh` code blocks in one shell. Each `text` block must match the output of the preceding `sh` block exactly.
 //!
 //! The test uses the built programs instead of the tutorial's installation step, and free ports instead of its fixed ports.
 //! `quoratectl` is in another package, so run this test with `--workspace` or build `quoratectl` first.
@@ -11,7 +11,7 @@ use super::{read, root};
 use quorate_testbed::free_port;
 
 const HOST: &str = "127.0.0.1:";
-/// Shell setup that stops at the first failure and leaves no member running.
+/// Shell commands that make the script stop at the first failure and kill all members on exit.
 const PRELUDE: &str = "set -eu\ntrap 'kill -9 $(jobs -p) 2> /dev/null || true' EXIT\nhash quoratectl\n";
 /// A timeout that is reached only if the tutorial hangs.
 const LIMIT: &str = "300s";

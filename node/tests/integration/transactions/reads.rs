@@ -68,8 +68,8 @@ async fn a_read_skips_a_prepared_three_phase_write_only_while_a_vote_is_missing(
     for member in [b, c] {
         prepare(member, 1, "k/1", &acceptors).await;
     }
-    // The coordinator may have checked the transaction's fence by now, so the read must wait. Only a takeover by the participants,
-    // which aborts the transaction, could end the wait.
+    // All participants have voted, so the coordinator may already have checked the transaction's fence, and the read must wait. The
+    // wait can end only if the participants take over from the coordinator and abort the transaction.
     let result = count(a, BRIEF).await;
     let inspected = ParticipantClient::new(channel(a)).inspect(pb::InspectRequest { id: id(1) }).await;
     assert!(result.is_err() || inspected.expect("it serves").get_ref().commit == Some(false), "{result:?}");
@@ -93,7 +93,7 @@ async fn a_restarted_read_delays_transaction_votes_on_other_members() {
     let cluster = Cluster::start(3, &[]);
     let (reader, voter) = (&cluster.members[0], &cluster.members[1]);
     let mut rounds = 0;
-    // A slow member may obtain its first view of the state so late that the read never has to restart. The test then repeats with new
+    // A slow member may start the read so late that the read never has to restart. In that case, the test tries again with new
     // transactions.
     until("a vote waits for a read", || {
         rounds += 1;

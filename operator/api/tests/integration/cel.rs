@@ -184,7 +184,7 @@ fn the_paused_and_replicas_fields_can_always_be_edited() {
 }
 
 #[test]
-fn tls_mode_changes_one_step_at_a_time_and_has_one_certificate_source() {
+fn tls_mode_changes_one_step_at_a_time_and_a_listener_has_one_certificate_source() {
     let issuer = IssuerRef { name: "house".into(), kind: "Issuer".into(), group: "cert-manager.io".into() };
     let by = |issuer: &IssuerRef| Some(CertManager { private_key_algorithm: None, issuer_ref: issuer.clone() });
     accepted(&cluster("orders", |spec| spec.tls.peer.cert_manager = by(&issuer)));

@@ -25,7 +25,7 @@ pub use crate::model::backup::{BackupOutput, BackupOutputEntry, BackupProblem, S
 /// Maximum length of a name. It leaves space for the suffix that Kubernetes adds to the name of a pod.
 const NAME_BYTES_MAX: usize = 56;
 
-/// `name-suffix`, with `name` shortened so that the result is a valid label value and Job name.
+/// Returns `name-suffix`, with `name` shortened if necessary so that the result is a valid label value and Job name.
 pub fn suffixed(name: &str, suffix: &str) -> String {
     let stem: String = name.replace('.', "-").chars().take(NAME_BYTES_MAX - 1 - suffix.len()).collect();
     format!("{}-{suffix}", stem.trim_end_matches('-'))

@@ -14,7 +14,7 @@ use crate::model::backup::{BackupOutput, BackupProblem};
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant, reason = "only one value of this type exists at a time")]
 pub enum BackupJob {
-    /// The Job does not exist, for this reason.
+    /// The Job does not exist. The value gives the reason.
     Absent(BackupProblem),
     /// The Job is running. The optional problem explains why its pod is blocked, or why an earlier attempt failed.
     Active(Option<BackupProblem>),
@@ -38,7 +38,7 @@ pub fn remaining_ms(backup: &ConsistentBackup, now_ms: u64) -> u64 {
     created_ms(backup).saturating_add(deadline_ms(&backup.spec.settings)).saturating_sub(now_ms)
 }
 
-/// Returns why a backup has failed or is blocked. A backup that completed and was lost later has no such problem.
+/// Returns why a backup has failed or is blocked. Returns `None` for a completed backup, even if it was lost later.
 pub(super) fn reported_problem(backup: &ConsistentBackup) -> Option<BackupProblem> {
     let status = backup.status.as_ref().filter(|status| status.phase != BackupPhase::Completed)?;
     BackupProblem::of(status.conditions.first()?)
@@ -48,14 +48,15 @@ pub(super) fn verified_message(name: &str, warnings: &[String]) -> String {
     [&[format!("backup {name} is stored and verified")], warnings].concat().join("; ")
 }
 
-/// For a backup that has no Job, returns the reason, if any, why it must fail instead of starting a Job.
+/// Checks whether a backup that has no Job may start a Job. If not, returns the reason why the backup must fail.
 pub fn start_refusal(backup: &ConsistentBackup, now_ms: u64) -> Option<BackupProblem> {
     let meta = &backup.metadata;
     let schedule = meta.labels.as_ref().and_then(|labels| labels.get(LABEL_SCHEDULE_UID));
     if backup.phase() == BackupPhase::Running {
         Some(BackupProblem::new("JobDeleted", format!("Job {} was deleted before it finished", backup_name(backup))))
     } else if schedule.is_some_and(|uid| meta.owner_references.iter().flatten().all(|owner| owner.uid != *uid)) {
-        // Tools that restore a namespace drop owner references and statuses. If each restored ConsistentBackup ran again, the retention
+        // This backup has a schedule's label but is not owned by that schedule. It was probably recreated by a tool that restores a
+        // namespace, because such tools drop owner references and statuses. If every such ConsistentBackup ran again, the retention
         // policy would delete the original backups.
         Some(BackupProblem::new(
             "Orphaned",

@@ -1,8 +1,8 @@
 //! Checks that the backups listed in resource statuses still exist in the repository.
 //!
-//! The operator has no access to the storage. An archiver already scans the backups of the backup history that it writes to. For all
-//! other backups, a short-lived pod runs `quorate-backup scan`. One resource is responsible for each repository folder: a schedule if
-//! there is one, and otherwise the newest completed backup.
+//! The operator cannot access the backup storage itself. An archiver pod scans the backups that belong to the backup history to which
+//! it writes. For all other backups, a short-lived pod runs `quorate-backup scan`. Exactly one resource starts the scans of each
+//! repository folder: a schedule if the folder has one, and otherwise the newest completed ConsistentBackup.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,8 @@ use super::validate::check_settings;
 use crate::model::backup::{BackupOutput, BackupProblem, ScannedState};
 
 const MINUTE_MS: u64 = 60_000;
-/// The longest interval between scans of the backups in a schedule's status. An archiver's scan stays valid for the same time.
+/// The longest interval between scans of a backup that a schedule's status lists. The result of an archiver's scan also stays valid for
+/// this long.
 const SCHEDULED_INTERVAL_MS: u64 = 5 * MINUTE_MS;
 /// The longest interval between scans of backups that are not in any schedule's status.
 const INTERVAL_MAX_MS: u64 = 60 * MINUTE_MS;
@@ -49,7 +50,7 @@ pub struct ScanRequest {
     pub repository_hash: String,
     /// The backups to check, each as `CLUSTER/HISTORY/NAME`.
     pub backups: Vec<String>,
-    /// The log archive to check, as `CLUSTER/HISTORY`. It is set if that archive's archiver does not report its status.
+    /// The log archive to check, as `CLUSTER/HISTORY`. It is set if the archiver pod does not report its status.
     pub log: Option<String>,
 }
 
@@ -70,7 +71,7 @@ pub struct ScanInput<'a> {
     pub backups: &'a [ConsistentBackup],
     pub archiver: Option<&'a ArchiverScan>,
     pub pod: Option<&'a ScanPod>,
-    /// The current time, taken before the archiver was queried, so that the age of the archiver's scan is never understated.
+    /// The current time. It is read before the archiver is queried, so that the age of the archiver's scan is never understated.
     pub now_ms: u64,
 }
 
@@ -113,7 +114,8 @@ pub fn plan_scan(input: &ScanInput<'_>) -> ScanPlan {
     folder.sort_by_key(created_ms);
     let mut known = Vec::new();
     if let Some(status) = &mut plan.schedule {
-        // After `spec.repository` has changed, the schedule's last backup is still in the previous repository.
+        // If `spec.repository` has changed, the schedule's last backup is still in the previous repository. Do not search for it in the
+        // new repository.
         let is_here =
             |last: &CheckedBackup| elsewhere.iter().all(|other| backup_name(other) != last.backup.backup_name);
         if let Some(last) = CheckedBackup::of_schedule(status).filter(is_here) {
@@ -195,11 +197,11 @@ impl ScanInput<'_> {
         Some((request.time_ms, result.as_ref().map_err(Clone::clone).and_then(|output| worst(output))))
     }
 
-    /// Updates a backup's last check from the latest scan. A scan that began before the last check, or before the backup was complete,
-    /// is ignored.
+    /// Updates the result of a backup's last check from the latest scan. A scan is ignored if it began before the last check, or before
+    /// the backup was complete.
     fn rechecked(&self, known: CheckedBackup, folder: &[ConsistentBackup]) -> CheckedBackup {
         let findings = self.found_by_archiver(&known.backup).into_iter().chain(self.found_by_pod(&known.backup));
-        // Times in a status are rounded down to seconds.
+        // Add one second, because the times in a status are rounded down to whole seconds.
         let later = findings.filter(|(started_ms, _)| *started_ms >= known.checked_ms() + 1_000);
         let Some((started_ms, state)) = later.max_by_key(|(started_ms, _)| *started_ms) else { return known };
         let (name, location) = (&known.backup.backup_name, self.settings.repository.location());
@@ -238,8 +240,8 @@ impl ScanInput<'_> {
         named.flatten().any(|backup| backup.backup_name == known.backup.backup_name)
     }
 
-    /// Whether a backup is due for a scan. The interval starts at one minute and then doubles, so that the operator notices early if
-    /// the storage loses new objects.
+    /// Whether a backup is due for a scan. The scan interval starts at one minute and doubles up to a maximum. The early scans let the
+    /// operator notice quickly if the storage loses new objects.
     fn is_due(&self, known: &CheckedBackup) -> bool {
         let longest_ms = if self.is_in_schedule_status(known) {
             SCHEDULED_INTERVAL_MS
@@ -252,7 +254,8 @@ impl ScanInput<'_> {
         self.now_ms >= known.checked_ms() + interval_ms
     }
 
-    /// Returns a scan request if any backup is due. The request includes the other backups too, because each costs only one read.
+    /// Returns a scan request if any backup is due for a scan. The request also includes the backups that are not due, because checking
+    /// a backup costs only one read.
     fn request(&self, mut known: Vec<CheckedBackup>) -> Option<ScanRequest> {
         known.retain(|known| !self.is_covered(known));
         known.iter().find(|known| self.is_due(known))?;

@@ -20,8 +20,8 @@ use super::validate::{check_archive, check_settings, deadline_ms, invalid_spec};
 use super::{short_hash, suffixed};
 use crate::model::backup::BackupProblem;
 
-/// The number of finished ConsistentBackups that are kept. It also limits how many times the retry delay doubles after consecutive
-/// failures.
+/// The number of finished ConsistentBackups that are kept. This number also limits how many times the retry delay doubles after
+/// consecutive failures.
 const HISTORY_MAX: usize = 7;
 const FIRST_RETRY_MS: u64 = 30_000;
 
@@ -50,7 +50,7 @@ pub struct ScheduledRun {
     pub source_hash: String,
 }
 
-/// Validates a schedule's spec, and checks it for conflicts with the `others` that the operator knows.
+/// Validates a schedule's spec, and checks the schedule for conflicts with `others`, the other schedules that the operator knows.
 ///
 /// # Errors
 /// Fails if the spec is invalid. Also fails if an older schedule writes to the same folder, because this schedule's retention policy
@@ -82,11 +82,12 @@ pub fn check_schedule<'a>(
     Err(BackupProblem::new("RepositoryInUse", message))
 }
 
-/// Validates a backup against the `schedules` that the operator knows.
+/// Checks a backup for conflicts with the `schedules` that the operator knows.
 ///
 /// # Errors
-/// Fails if a schedule uses the same folder for a different set of clusters. Restoring the newest state would then combine one
-/// cluster's backup from a consistent cut with a later backup of another cluster.
+/// Fails if a schedule uses the same folder for a different set of clusters. Clusters that are backed up together must be restored to
+/// the same point. If this backup were stored in that folder, a restore of the newest state could combine backups of these clusters
+/// that were taken at different times.
 pub fn check_backup<'a>(
     backup: &ConsistentBackup,
     mut schedules: impl Iterator<Item = &'a ConsistentScheduledBackup>,
@@ -167,13 +168,13 @@ impl ScheduleInput<'_> {
         suffixed(meta.name.as_deref().unwrap_or_default(), &format!("{time}-{}", &schedule[4..]))
     }
 
-    /// Whether the backup has a problem and the schedule has been edited since the backup started.
+    /// Whether the backup has failed or is blocked, and the schedule's backup settings have changed since the backup was created.
     fn is_superseded(&self, backup: &ConsistentBackup) -> bool {
         reported_problem(backup).is_some() && backup.spec.settings != self.schedule.spec.settings
     }
 
-    /// Whether a backup is in the current repository and belongs to each cluster's current backup history, which changes with every
-    /// restore.
+    /// Whether a backup is in the current repository and belongs to each cluster's current backup history. Every restore of a cluster
+    /// begins a new backup history.
     fn is_current(&self, backup: &VerifiedBackup) -> bool {
         Some(&backup.source_hash) == self.source_hash().as_ref()
     }
@@ -183,7 +184,7 @@ impl ScheduleInput<'_> {
         status.last_verified_backup.as_ref().filter(|backup| self.is_current(backup) && status.lost_backup.is_none())
     }
 
-    /// Returns the number of consecutive most recent backups that were started to replace a lost backup.
+    /// Counts how many of the most recent backups, in a row, were each started to replace a lost backup.
     fn replacements(&self) -> usize {
         let replaces = |pair: &&[ConsistentBackup]| {
             let lost =
@@ -240,8 +241,8 @@ impl ScheduleInput<'_> {
         let BackupProblem { reason, message } = check_problem(status.last_check.as_ref()?)?;
         let next = match self.obstacle(status) {
             Some(obstacle) => format!("the replacement backup is blocked by {obstacle}"),
-            // The next backup's Job has already deleted this backup under the retention policy and is about to finish, so report
-            // progress instead of a loss.
+            // A newer backup's Job has deleted this backup under the retention policy and is about to finish. Report that as progress
+            // instead of as a loss.
             None if reason == BackupCheck::EXPIRED && !self.backups.iter().all(ConsistentBackup::is_finished) => {
                 return Some(BackupProblem::in_progress(message));
             }

@@ -40,12 +40,13 @@ impl BackupSource {
         Ok(BackupSource { cluster: with_defaults(cluster, defaults), status })
     }
 
-    /// Whether members stream their log and serve backups on the admin port, which needs no login. They do from cluster version 0.3.
+    /// Whether the members stream their log and serve backups on the admin port, which requires no login. This is true for cluster
+    /// version 0.3 and later.
     pub fn has_backup_api(&self) -> bool {
         !matches!(self.status.cluster_version.as_deref(), None | Some("0.1" | "0.2"))
     }
 
-    /// The Secret with the certificate that backup pods present, unless they connect in plain text.
+    /// Returns the name of the Secret with the client certificate for backup pods, or `None` if they connect without TLS.
     pub fn tls_secret(&self) -> Option<String> {
         let (tls, name) = (&self.cluster.tls, &self.cluster.identity.name);
         if self.has_backup_api() {
@@ -56,7 +57,7 @@ impl BackupSource {
     }
 }
 
-/// Returns the cluster spec that supplies the placement and security context of a pod that only reads the repository.
+/// Returns the cluster spec from which a pod that only reads the repository takes its scheduling settings and security context.
 ///
 /// Backups outlive their cluster, so the default spec is used if the cluster is deleted or its spec is invalid.
 pub fn pod_model(resource: Option<ConsistentCluster>, defaults: Option<Defaults>) -> ValidatedCluster {

@@ -48,8 +48,8 @@ impl CheckedBackup {
 
     /// Whether the retention policy of a later backup in `folder` allows this backup to be deleted.
     pub fn is_expired(&self, folder: &[ConsistentBackup], now_ms: u64) -> bool {
-        // A Job applies its retention policy before it exits, so running backups count too. Their status lists no backup history yet,
-        // so they match any history.
+        // A Job applies its retention policy before it exits, so a backup that is still running may already have deleted this backup.
+        // The status of a running backup lists no backup history yet, so it matches any history.
         let has_same_history = |status: &ConsistentBackupStatus| {
             status.clusters.iter().all(|theirs| self.backup.clusters.iter().any(|own| own.history == theirs.history))
         };
@@ -92,7 +92,7 @@ fn intact(time: &str) -> BackupCheck {
     BackupCheck { time: time.to_owned(), reason: BackupCheck::INTACT.to_owned(), message: None }
 }
 
-/// Returns why a repository check did not find the backup intact, or `None` if it did.
+/// Returns the problem that a repository check found, or `None` if the backup was intact.
 pub(super) fn check_problem(check: &BackupCheck) -> Option<BackupProblem> {
     (check.reason != BackupCheck::INTACT)
         .then(|| BackupProblem::new(&check.reason, check.message.clone().unwrap_or_default()))

@@ -1,7 +1,7 @@
-//! Bootstraps a cluster exactly once. The first member (the seed) serves no clients until the operator has durably recorded that the
-//! cluster exists.
+//! Bootstraps a cluster exactly once. The first member (the bootstrap member, or seed) serves no clients until the operator has durably
+//! recorded that the cluster exists. This record is the bootstrap marker.
 //!
-//! Once that is recorded, a member with an empty disk counts as lost and never bootstraps a new cluster.
+//! Once the bootstrap marker is written, a member with an empty disk counts as lost and never bootstraps a new cluster.
 
 use quorate_api::{DataOrigin, names};
 
@@ -33,18 +33,19 @@ pub(crate) fn bootstrap(pass: &mut Pass<'_>) -> Next {
     }
     if pass.cluster.identity.origin == DataOrigin::Volumes {
         pass.operate(Operation::Recover, None);
-        // Recreate all member records (StatefulSets) before any member starts, because a restarted member may report an outdated
-        // configuration.
+        // Recreate all member records (StatefulSets) before any member starts. A member that has just restarted may report an outdated
+        // Raft configuration, which cannot be used to decide which records to recreate.
         return remember(pass);
     }
-    // A member record (StatefulSet) gets a member ID or `StartAs::Member` only after the bootstrap marker is written. If a record has
-    // either, the cluster exists and only the marker was lost.
+    // A member record (StatefulSet) gets a member ID or `StartAs::Member` only after the bootstrap marker (an annotation on the peer
+    // Service) is written. If any record has a member ID or `StartAs::Member`, the cluster already exists and only the marker was lost.
     if pass.view.records.values().any(|r| r.member_id.is_some() || r.start == Some(StartAs::Member)) {
         return None;
     }
     let mut records = pass.records();
     records.sort_by_key(|r| (r.deletion == Deletion::Requested, r.created_ms, r.name.as_str()));
-    // Remove surplus and deleted bootstrap members. They have never acknowledged a write, so no data is lost.
+    // Remove all bootstrap members except the first, and any whose deletion was requested. They have never acknowledged a write, so no
+    // data is lost.
     for extra in records.iter().filter(|r| r.deletion == Deletion::Requested).chain(records.iter().skip(1)) {
         let done = abort_restore(pass).or_else(|| clean_up(pass, extra));
         if done.is_some() {
@@ -95,7 +96,7 @@ fn start_seed(pass: &mut Pass<'_>, seed: &MemberRecord) -> Next {
             template_hash: pass.template_hash.clone(),
         });
     }
-    // The bootstrap member has no clients yet, so a corrected spec is applied to it immediately.
+    // The bootstrap member has no clients yet, so apply a changed pod template to it immediately.
     fix_template(pass, seed).or_else(|| {
         let reason = ClusterView::why_down(seed);
         Some(Decision::Wait(Waiting::MemberStarting { member: seed.name.clone(), reason }))

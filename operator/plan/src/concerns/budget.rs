@@ -29,12 +29,13 @@ fn min_available(pass: &Pass<'_>, current: Option<u32>) -> Option<u32> {
         return if leader.is_changing() { floor.max(current) } else { floor };
     }
     if pass.cluster.replicas == 0 {
-        // A disruption budget without pods would be reported as violated for as long as the cluster is scaled to zero.
+        // When the cluster is scaled to zero, remove the disruption budget once no pods are left. Otherwise, the budget would be
+        // reported as violated for as long as the cluster is stopped.
         let has_pods = pass.view.records.values().any(|record| record.pod.is_some());
         return current.filter(|_| has_pods || pass.cluster.paused);
     }
-    // The voters are unknown. Keep an existing disruption budget unchanged, and size a new budget as if every member with an ID or a
-    // volume were a voter.
+    // Without a leader, the set of voters is unknown. Keep an existing disruption budget unchanged. Size a new budget as if every
+    // member with an ID or a volume were a voter.
     let members = pass.view.records.values().filter(|record| record.member_id.is_some()).count();
     current.or(Some(budget_floor(members.max(pass.view.observed.volumes.len()))))
 }

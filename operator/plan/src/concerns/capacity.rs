@@ -1,8 +1,8 @@
-//! Decides which member gets a node or pod quota when existing voters and a new member compete for it.
+//! Decides which member takes priority when existing voters and a new member compete for a node or for resource quota.
 //!
-//! An existing voter has priority: no learner starts while a voter's pod is unscheduled, and a learner that may have taken the voter's
-//! node or quota is removed. If there is no spare node, a voter that is being replaced is stopped to free its node for the learner. It
-//! is restarted if the learner still cannot run.
+//! An existing voter has priority. No learner starts while a voter's pod is unscheduled, and a learner that may have taken the voter's
+//! node or quota is removed. The exception is a voter that is being replaced: if there is no spare node, that voter is stopped to free
+//! its node for the learner. The voter is restarted if the learner still cannot run.
 
 use quorate_api::PodAntiAffinity;
 
@@ -19,8 +19,8 @@ use crate::view::{ClusterView, ConfirmedLeader, DiskState};
 
 /// How long the scheduler may search for a spare node before another member must release its node.
 const SPARE_NODE_WAIT_MS: u64 = 15_000;
-/// A voter is stopped to free its node for a learner only while the learner's pod is at most this old. This leaves the voter time to
-/// terminate before the learner's pod reaches `RESTART_MS_MAX` and counts as failed.
+/// A voter is stopped to free its node for a learner only if the learner's pod is at most this old. The limit gives the voter time to
+/// terminate before the age of the learner's pod reaches `RESTART_MS_MAX`, at which point the learner counts as failed.
 const VACATE_UNTIL_MS: u64 = 75_000;
 /// Maximum time from when a member releases its node until its next pod is created. It equals one termination grace period.
 const HANDOVER_MS: u64 = 30_000;
@@ -47,8 +47,8 @@ fn stays(pass: &Pass<'_>, voter: &MemberRecord) -> bool {
     voter.retirement.is_none() && pass.replaced.is_none_or(|replaced| replaced.record.name != voter.name)
 }
 
-/// Whether an unscheduled voter still has priority over learners. The priority must expire, because a voter whose node is gone would
-/// otherwise block the replacement of all other members.
+/// Whether an unscheduled voter still has priority over learners. The priority expires after some time. Otherwise, a voter whose node
+/// no longer exists would block the replacement of all other members.
 fn has_priority(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, voter: &MemberRecord) -> bool {
     let limit_ms = pass.cluster.replace_after_ms.map_or(LEARNER_DEADLINE_MS, |ms| ms.min(LEARNER_DEADLINE_MS));
     silence_ms(leader, voter) < limit_ms
@@ -61,7 +61,8 @@ fn waiting_for(voter: &MemberRecord) -> Waiting {
 /// Returns a reason to wait if a voter's pod is unscheduled, because no new member may start before that voter.
 pub(crate) fn await_unscheduled_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<Waiting> {
     let voters = pass.voter_records(leader);
-    // A node that a removed member frees is reserved for an unscheduled voter, even if that voter's priority has expired.
+    // If a removed member is about to free its node, reserve that node for an unscheduled voter, even if the voter's priority over
+    // learners has expired.
     let frees_node = pass.records().into_iter().any(|r| {
         r.retirement.is_some() && r.pod.is_some() && !ClusterView::hangs(r, pass.now_ms) && !voters.contains(&r)
     });
@@ -80,8 +81,8 @@ fn may_displace(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, learner: &MemberRe
     !is_unplaced(learner) && pod.scheduled_ms.is_some_and(came_later) && may_share_domain(pass, leader, learner, voter)
 }
 
-/// Removes a learner that may occupy the node or quota that a voter needs. The learner is not promoted until it is clear whether it
-/// must be removed.
+/// Removes a learner that may be using the node or quota that an unscheduled voter needs. First waits up to `SPARE_NODE_WAIT_MS` for
+/// the voter to find another node, and does not promote the learner during that time.
 pub(crate) fn yield_to_voter(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, learner: &MemberRecord) -> Next {
     let outranks = |voter: &MemberRecord| stays(pass, voter) || (was_resumed(pass, voter) && has_failed(pass, learner));
     let voter = unscheduled_voters(pass, leader).into_iter().find(|voter| {
@@ -93,8 +94,8 @@ pub(crate) fn yield_to_voter(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, l
     Some(abandon(pass, leader, learner, displacement(voter)))
 }
 
-/// Returns a reason to remove a learner before its deadline. That happens if the learner's failure domain prevents its promotion, and a
-/// voter is still unscheduled after that voter's priority over learners has expired.
+/// Returns a reason to remove a learner before its deadline. The caller has found that the learner's failure domain prevents its
+/// promotion. The learner is removed early if a voter is still unscheduled when the learner is older than `RESTART_MS_MAX`.
 pub(crate) fn lasting_displacement(
     pass: &Pass<'_>,
     leader: ConfirmedLeader<'_>,
@@ -123,8 +124,8 @@ fn can_resume(pass: &Pass<'_>, voter: &MemberRecord) -> bool {
         && !pass.is_fenced(voter)
 }
 
-/// Whether the voter that is being replaced was recently restarted after it had been stopped to free its node for a learner. This is
-/// assumed if its pod was created long enough after the voter was marked for removal.
+/// Whether a voter that is being replaced was stopped to free its node for a learner, and was recently restarted. This is assumed if
+/// the voter's pod was created more than `SPARE_NODE_WAIT_MS` after the voter was marked for removal.
 fn was_resumed(pass: &Pass<'_>, voter: &MemberRecord) -> bool {
     let Some(pod) = &voter.pod else { return false };
     can_resume(pass, voter)
@@ -185,8 +186,8 @@ pub(crate) fn vacate_node(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, succ
     match (outgoing.deletion, outgoing.running) {
         (Deletion::Requested, _) => act(ObjectStep::DeletePod { record, pod_uid: pod.uid.clone() }),
         (Deletion::No, Running::Stopped) => None,
-        // The deadline for the replacement to start counts from the creation of its pod. If that pod is old, recreate it before
-        // stopping the voter.
+        // The replacement's startup deadline counts from the creation of its pod. If that pod is already old, recreate it to restart
+        // the deadline before stopping the voter.
         (Deletion::No, Running::Started) if can_resume(pass, outgoing) && age_ms(pass, pending) > VACATE_UNTIL_MS => {
             let (record, pod_uid) = (record_ref(successor), pending.uid.clone());
             act(ObjectStep::RestartMember { record, pod_uid, evict: Eviction::Delete })

@@ -23,8 +23,8 @@ pub const STOP_WAIT_MS: u64 = 60_000;
 pub(crate) const TRANSACTIONS_WAIT_MS: u64 = 600_000;
 
 impl DeletionPolicy {
-    /// Whether the deletion uses `--cascade=orphan`. The finalizer alone does not show this, because the garbage collector removes it
-    /// as soon as it has removed the owner references.
+    /// Whether the deletion uses `--cascade=orphan`. Checking for the `orphan` finalizer is not enough, because the garbage collector
+    /// removes that finalizer as soon as it has removed the owner references.
     pub fn orphans(&self, observed: &Observation) -> bool {
         let group = self.identity.group();
         let mut records = observed.inventory.iter().flat_map(|inventory| &inventory.records);
@@ -86,7 +86,8 @@ fn decide(
     if let Some(record) = records.values().find(|r| r.pod.is_some()).filter(|_| may_wait) {
         return Decision::Wait(Waiting::PodStopping { member: record.name.clone() });
     }
-    // Skip the volume of a stuck pod: it cannot be removed until the pod is gone, and cluster deletion does not wait for that.
+    // Skip the volume of a pod that is stuck terminating. The volume cannot be deleted until the pod is gone, and the cluster's
+    // deletion does not wait for that pod.
     let is_deletable = |volume: &&crate::model::member::Volume| {
         policy.volumes == ReclaimPolicy::Delete && volume.deletion == Deletion::No
     };

@@ -22,7 +22,7 @@ pub(crate) fn needs_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool 
     pass.kept_voters(leader).len() - usize::from(replaced(pass, leader).is_some()) < pass.cluster.replicas
 }
 
-/// Whether a learner has caught up and will increase the number of voters, rather than be swapped for one.
+/// Whether a learner has caught up and will be promoted as an additional voter, rather than replace an existing voter.
 pub(crate) fn is_about_to_promote(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
     let is_caught_up = |r: &&MemberRecord| r.member_id.is_some_and(|id| still_behind(pass, leader, r, id).is_none());
     let is_swap =
@@ -65,8 +65,8 @@ pub(crate) fn grow(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     match coming.first() {
         Some(record) => bring_in(pass, leader, record),
         None => {
-            // A member that is marked for removal no longer counts for topology spreading. A member that is not marked yet still
-            // counts, so its replacement needs an explicit affinity for the same failure domain.
+            // The topology spread rules ignore a member that is marked for removal, but still count a member that is not marked yet.
+            // The replacement for an unmarked member therefore needs an explicit affinity for that member's failure domain.
             let purpose = replaced.and_then(|r| r.record.member_id).map_or(RecordFor::Joiner, RecordFor::Successor);
             act(ObjectStep::CreateMember {
                 name: pass.fresh_name(),
@@ -104,8 +104,8 @@ fn bring_in(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRec
     }
     match still_behind(pass, leader, record, id) {
         Some(waiting) => await_learner(pass, leader, record, waiting),
-        // Do not promote the learner yet: with one more voter and the current disruption budget, node drains could break the quorum.
-        // The `budget` module has failed to raise the budget and reports that error.
+        // Do not promote the learner yet. With one more voter, the current disruption budget would allow node drains to break the
+        // quorum. This case occurs only if the `budget` module has failed to raise the budget, and that module reports the error.
         None if is_about_to_promote(pass, leader) && has_low_budget(pass, leader) => None,
         None => Some(match make_voter(pass, leader, record, id) {
             // The learner's failure domain prevents its promotion. A new learner may be scheduled in a more suitable domain.
@@ -132,7 +132,7 @@ fn has_low_budget(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
 
 /// Handles a learner that has not caught up: corrects its pod template, frees a node for it, or removes it.
 fn await_learner(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord, waiting: Waiting) -> Next {
-    // No quorum depends on a learner, so apply a corrected spec to it immediately.
+    // No quorum depends on a learner, so apply a changed pod template to it immediately.
     if let Some(decision) = fix_template(pass, record) {
         return Some(decision);
     }
@@ -169,14 +169,15 @@ fn still_behind(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRec
     }
 }
 
-/// Whether the learner is blocked by something that a rolling update need not wait for, such as a missing node or quota. Any other
-/// failure may be caused by the pod template: until a voter runs that template, the learner is its canary.
+/// Whether the learner is blocked by a cause that must not delay a rolling update, such as a missing node or insufficient quota. Other
+/// failures may be caused by a new pod template. Until a voter runs that template, such a failure must block the rolling update,
+/// because the learner acts as the canary.
 fn may_never_run(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
-    // A rolling update must wait for the learner if the cluster has one or two voters, because it then tolerates no failure. It must
-    // also wait while a voter is marked for removal, because that voter is no longer protected against node drains.
+    // A rolling update must wait for the learner in two cases. First, a cluster with one or two voters tolerates no failure. Second, a
+    // voter that is marked for removal is no longer protected against node drains, so restarting another voter is unsafe.
     let can_spare_one =
         leader.voters().count() > 2 && pass.voter_records(leader).iter().all(|r| r.retirement.is_none());
-    // A node or a volume may still be provisioning.
+    // Allow some time first, because a node or a volume for the learner may still be being provisioned.
     let since_ms = record.pod.as_ref().map_or(record.created_ms, |pod| pod.created_ms);
     let lasts = pass.now_ms.saturating_sub(since_ms) > RESTART_MS_MAX;
     let is_proven = || pass.kept_voters(leader).iter().any(|r| runs(r, &pass.template_hash) && is_up(pass, leader, r));
@@ -184,9 +185,9 @@ fn may_never_run(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRe
     can_spare_one && lasts && pass.view.is_idle(record) && (is_refused || is_unplaced(record) || is_proven())
 }
 
-/// Whether a running learner has made no progress for too long. Its total catch-up time is unlimited. A learner whose pod cannot be
-/// scheduled or cannot pull its image does not count, because a new learner would fail in the same way. The exception is a learner
-/// whose volume restricts it to certain nodes.
+/// Whether a running learner has made no progress for too long. The total time to catch up is not limited. A learner whose pod cannot
+/// be scheduled or cannot pull its image is not considered late, because a new learner would fail in the same way. However, a learner
+/// that is unschedulable because its volume restricts it to certain nodes can be late.
 fn learner_is_late(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
     let runs = is_tied(record) || (record.pod.is_some() && !pass.view.is_proven_down(record));
     let idle_ms = match (pass.view.report(record), record.member_id) {
@@ -215,12 +216,13 @@ fn leads_alone_and_leaves(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool 
 fn make_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord, id: MemberId) -> Decision {
     let mut leaving: Vec<_> = pass.voter_records(leader).into_iter().filter(|r| r.retirement.is_some()).collect();
     leaving.sort_by_key(|r| (r.member_id == Some(leader.id()), r.member_id.is_some_and(|id| leader.is_caught_up(id))));
-    // If several voters are to be replaced, choose one whose replacement by this learner gives no failure domain a majority.
+    // If several voters must be replaced, choose a voter that this learner can replace without giving any failure domain a majority.
     let suits = |r: &Replaced<'_>| r.record.member_id.is_some_and(|old| crowds_domain(pass, leader, id, old).is_none());
     let replaced = pass.replaced.filter(|_| leaving.is_empty());
     let replaced = replaced.and_then(|first| replaceable(pass, leader).into_iter().find(suits).or(Some(first)));
-    // Two operator processes may each have marked a voter for removal, and the learner may be in the failure domain of either voter.
-    // Choose the leader last, because it must transfer leadership first, which can fail.
+    // Several voters can be marked for removal, for example by two operator processes. Prefer a voter that this learner can replace
+    // without giving any failure domain a majority. Choose the leader last, because it must first transfer leadership, and the transfer
+    // can fail.
     let fits = |r: &&&MemberRecord| {
         r.member_id.is_some_and(|old| old != leader.id() && crowds_domain(pass, leader, id, old).is_none())
     };

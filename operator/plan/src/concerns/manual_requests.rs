@@ -1,4 +1,4 @@
-//! Executes the user's requests to transfer leadership, fence a member or restart a pod.
+//! Executes the user's requests to transfer leadership, to fence a member (keep it stopped), or to restart a pod.
 //!
 //! The usual safety rules apply: a quorum must remain, at most one voter is down at a time, and a leader transfers leadership before it
 //! stops. A request that has to wait does not block repairs.
@@ -28,8 +28,9 @@ pub(crate) fn transfer_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
     act(MemberStep::TransferLeader { leader: leader.id(), to, expect_term: leader.report.term })
 }
 
-/// Stops a voter that the user asked to keep stopped (fenced), if a quorum remains without it. A restart may briefly break the quorum
-/// of a cluster with one or two voters. Fencing may not, because it can last indefinitely.
+/// Stops a voter that the user asked to keep stopped (fenced), provided that a quorum remains without that voter. This rule is stricter
+/// than the rule for restarts, which may briefly break the quorum of a cluster with one or two voters, because fencing can last
+/// indefinitely.
 pub(crate) fn fence_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for record in pass.kept_voters(leader) {
         // Stopping a member whose volume or StatefulSet was deleted would destroy its data, so such a member is replaced instead.
@@ -83,9 +84,10 @@ pub(crate) fn restart_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) ->
 pub(crate) fn restart_is_asked(pass: &Pass<'_>, record: &MemberRecord) -> bool {
     let Some(pod) = &record.pod else { return false };
     let is_named = pass.cluster.asked.restarts.get(&record.name) == Some(&pod.uid);
-    // If the template changes too, the rolling update restarts the member.
+    // Count a `kubectl rollout restart` only if the member already has the current pod template. Otherwise, the rolling update restarts
+    // the member anyway.
     let is_current = record.template_hash == pass.template_hash && runs(record, &pass.template_hash);
-    // A member whose volume is being deleted is replaced, which also fulfils the request.
+    // A member whose volume is being deleted does not need a restart, because it is being replaced.
     let is_sound = pass.view.disk(record) != DiskState::Lost;
     (is_named || (pod.is_restart_asked && is_current)) && !pass.is_fenced(record) && is_sound
 }

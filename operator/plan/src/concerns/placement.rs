@@ -8,8 +8,8 @@ use crate::pass::Pass;
 use crate::topology::{VoterPlace, builds_majority, domain_of};
 use crate::view::{ConfirmedLeader, quorum};
 
-/// Returns the widest failure domain in which the member last ran. It is stored in the cluster settings, so it is known even while the
-/// member has no node.
+/// Returns the failure domain in which the member last ran, at the widest configured level (for example, its zone). The domain is
+/// stored in the cluster settings, so it is known even while the member has no node.
 pub(crate) fn recorded_domain<'a>(leader: ConfirmedLeader<'a>, id: MemberId) -> Option<&'a str> {
     leader.report.settings.as_ref()?.get(&format!("{FAILURE_DOMAIN}{id}")).map(String::as_str)
 }
@@ -38,7 +38,8 @@ pub(crate) fn crowds_domain(
     let swapped: Vec<MemberId> = voters().filter(|id| *id != old).chain([new]).collect();
     let leaves = |id: &MemberId| pass.record_of(*id).is_some_and(|r| r.retirement.is_some());
     let stay: Vec<MemberId> = voters().filter(|id| *id != old && !leaves(id)).chain([new]).collect();
-    // Check the final placement only for the last new member, because it is unknown while more members remain to be added.
+    // Check the final placement of the voters only if this is the last new member. While more members remain to be added, the final
+    // placement is unknown.
     let kept_voters = pass.kept_voters(leader).into_iter().filter(|r| r.member_id != Some(old));
     let is_last = kept_voters.count() + 1 >= pass.cluster.replicas;
     crowded_after(pass, leader, new, &swapped)

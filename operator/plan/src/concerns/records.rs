@@ -105,7 +105,7 @@ pub(crate) fn remember(pass: &mut Pass<'_>) -> Next {
     let is_theirs =
         |name: &str| names::is_member_of(&pass.cluster.identity.name, name) && !pass.view.records.contains_key(name);
     let left = pass.view.observed.volumes.iter().filter(|v| v.deletion == Deletion::No && is_theirs(&v.record));
-    // A member that is missing from the newest reported configuration has been removed.
+    // If a member is missing from the newest reported Raft configuration, it has been removed, so do not recreate its record.
     let purpose = |name: &str| match config_report {
         Some(report) => report.members.iter().find(|m| m.name == name).map(|m| RecordFor::Returning(m.id)),
         None => Some(RecordFor::Remembered),

@@ -17,9 +17,9 @@ use crate::model::step::{MemberStep, ObjectStep};
 use crate::pass::{Next, Pass, act};
 use crate::view::{ClusterView, ConfirmedLeader, DiskState, quorum};
 
-/// Marks for removal the members that must leave regardless of the spec, because they are lost, were deleted or were removed manually.
-/// Marking a voter takes it out of the disruption budget, so a voter that still serves is marked only when its replacement has caught
-/// up. See `repair`.
+/// Marks members for removal if they must leave regardless of the spec: members that are lost, whose StatefulSet was deleted, or that
+/// were manually removed from the Raft configuration. A marked voter is no longer covered by the disruption budget. A voter that still
+/// serves is therefore marked only when its replacement has caught up (see `repair`).
 pub(crate) fn mark_leavers(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for record in pass.records().into_iter().filter(|r| r.retirement.is_none()) {
         let in_configuration = record.member_id.map(|id| leader.report.members.iter().any(|m| m.id == id));
@@ -72,11 +72,11 @@ pub(crate) fn move_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> 
     if is_any_leaving(pass, leader) {
         return None;
     }
-    // A replacement is already pending, and whatever delays it would delay a second replacement too.
+    // Do not start another replacement while one is pending. Whatever delays the pending replacement would delay the second one too.
     if pass.replaced.is_some() || pass.kept_voters(leader).len() < pass.cluster.replicas {
         return None;
     }
-    // A volume that was expanded outside the operator keeps its size.
+    // Use the size that the operator requested, so that a volume that was expanded manually is not replaced for being too large.
     let asked_bytes = |v: &Volume| v.asked_bytes.unwrap_or(v.size_bytes);
     let is_wrong = |r: &&MemberRecord| {
         let volume = pass.view.volume(r);
@@ -227,8 +227,9 @@ pub(crate) fn shrink_down(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> N
 /// Marks one voter for removal if there are more voters than the spec requires.
 pub(crate) fn shrink(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let victim = victim(pass, leader, |_| true)?;
-    // Wait for a member that is only restarting, because being down makes it the preferred member to remove for a short time. If this
-    // pass marked it and that write arrived late, a later pass could mark another member, and both would be removed.
+    // If the chosen voter is only restarting, wait for it to return, because it is the preferred voter to remove only while it is down.
+    // If it were marked now and the write of the mark were delayed, a later reconcile pass could mark another voter, and both voters
+    // would be removed.
     if is_down(leader, victim) && is_coming_back(pass, leader, victim) {
         pass.operate(Operation::ScaleIn, Some(&victim.name));
         return Some(Decision::Wait(awaited(pass, leader, victim)));
@@ -245,8 +246,8 @@ fn is_down(leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
     record.member_id.is_some_and(|id| !leader.is_caught_up(id))
 }
 
-/// Chooses the voter to remove. The order of preference is: a voter that is down, a deleted voter, a voter in the zone with the most
-/// voters, and the newest voter. The leader is chosen last.
+/// Chooses the voter to remove. The order of preference is: a voter that is down, a voter whose StatefulSet or volume was deleted, a
+/// voter in the zone with the most voters, and the newest voter. The leader is chosen last.
 fn victim<'a>(
     pass: &Pass<'a>,
     leader: ConfirmedLeader<'_>,

@@ -1,8 +1,9 @@
 //! Selects voters to replace: those that are unreachable, and those whose volume or member record (StatefulSet) was deleted.
 //!
-//! `removal::mark_leavers` immediately handles a voter that is known to be lost. An unreachable voter may not be lost, so it is marked
-//! for removal and swapped out only when a new learner has caught up. If the voter returns or the spec changes before that, the learner
-//! is removed instead. A deleted voter is replaced in the same way, and counts toward the disruption budget until then.
+//! A voter that is known to be lost is handled immediately by `removal::mark_leavers`. An unreachable voter may still return, so it is
+//! marked for removal and replaced only after a new learner has caught up. If the voter returns or the spec changes before then, the
+//! learner is removed instead. A voter whose volume or StatefulSet was deleted is replaced in the same way, and counts toward the
+//! disruption budget until it is marked.
 
 use super::health::{is_up, runs};
 use crate::model::member::{Deletion, MemberRecord, Pod, RetireReason, Running};
@@ -10,7 +11,8 @@ use crate::model::report::Waiting;
 use crate::pass::{Pass, Replaced};
 use crate::view::{ClusterView, ConfirmedLeader, DiskState, quorum};
 
-/// A member counts as down, and is reported as unreachable, after it has not responded for this long. A pod restart takes less time.
+/// A member that has not responded for this long counts as down, and is reported as unreachable. The limit is longer than a normal pod
+/// restart.
 const DOWN_AFTER_MS_MIN: u64 = 30_000;
 /// A pod older than this is no longer considered to be starting.
 pub(crate) const RESTART_MS_MAX: u64 = 120_000;
@@ -20,7 +22,8 @@ pub(crate) fn replaced<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>) -> Opti
     replaceable(pass, leader).into_iter().next()
 }
 
-/// The candidates for replacement: one unreachable voter, or otherwise all deleted voters with the leader last.
+/// Returns the voters that need replacement. If a voter has been unreachable for too long, returns only that voter. Otherwise, returns
+/// all voters whose volume or StatefulSet was deleted, with the leader last.
 pub(crate) fn replaceable<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>) -> Vec<Replaced<'a>> {
     let kept_voters = pass.kept_voters(leader);
     // A surplus voter is removed rather than replaced.
@@ -57,10 +60,10 @@ pub(crate) fn pending_loss(
     }
 }
 
-/// The voter that has been unreachable for longer than `spec.repair.replaceUnhealthyAfter`.
+/// Returns a voter that has been unreachable for longer than `spec.repair.replaceUnhealthyAfter`, if there is one.
 ///
-/// The timeout alone is not enough. A confirmed leader must have lost contact with the voter, the other voters must form a caught-up
-/// quorum, and one of them must already run the pod template that the replacement will get.
+/// Three further conditions must hold. A confirmed leader must have lost contact with the voter. The other voters must form a caught-up
+/// quorum. At least one voter must already run the pod template that the replacement will get.
 fn overdue<'a>(
     pass: &Pass<'a>,
     leader: ConfirmedLeader<'_>,
@@ -76,7 +79,8 @@ fn overdue<'a>(
     kept_voters.iter().any(proven).then_some(silent)
 }
 
-/// How long a member has been unreachable for both the leader and the operator, if it should be running and has its disk.
+/// Returns how long a member has been unreachable from both the leader and the operator. Returns 0 if the member is not supposed to be
+/// running, or has lost its disk.
 fn silence_ms(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> u64 {
     let awaited = record.running == Running::Started
         && !pass.is_fenced(record)
@@ -87,8 +91,9 @@ fn silence_ms(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecor
 
 /// Whether the member is restarting with the current template, and nothing prevents its return.
 ///
-/// Only contact with the leader counts, because a member that responds only to the operator cannot replicate. The wait is limited by
-/// the pod's age, because a member that never catches up would otherwise block other work indefinitely.
+/// Only contact with the leader is considered, because a member that responds only to the operator cannot replicate. A member whose pod
+/// is older than `RESTART_MS_MAX` no longer counts as restarting. Otherwise, a member that never catches up would block other work
+/// indefinitely.
 pub(crate) fn is_coming_back(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
     let is_young = |pod: &Pod| pass.now_ms.saturating_sub(pod.created_ms) < RESTART_MS_MAX;
     record.template_hash == pass.template_hash

@@ -1,7 +1,8 @@
-//! Rolls out a changed pod template: unhealthy members first, then followers, and the leader after a leadership transfer.
+//! Rolls out a changed pod template. Unhealthy members are restarted first, then the followers. The leader is restarted last, after it
+//! has transferred leadership.
 //!
-//! Each member must catch up on the new template before the next one restarts. A bad template therefore affects one member, which
-//! recovers automatically when the spec is reverted.
+//! Each member must run the new template and catch up before the next member restarts. A bad template therefore affects only one
+//! member, which recovers automatically when the spec is reverted.
 
 use super::health::{is_up, runs};
 use super::records::is_needed_to_wake;
@@ -35,7 +36,7 @@ pub(crate) fn roll(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
         }
         let proven = runs(record, &pass.template_hash) && is_up(pass, leader, record);
         if pass.is_fenced(record) && record.running == Running::Stopped {
-            // The rolling update waits, because this member is fenced and only one voter at a time may be down.
+            // This member is kept stopped (fenced), and only one voter may be down at a time, so the rolling update must wait.
             if let Some(next) = outdated.first() {
                 pass.operate(Operation::Upgrade, Some(&next.name));
                 let (member, other) = (next.name.clone(), record.name.clone());
@@ -82,7 +83,8 @@ pub(crate) fn restart(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &Mem
 
 /// Returns the step or wait that must precede stopping this member, or `None` if it may be stopped now.
 ///
-/// A member that is already behind may be restarted if the others form a quorum, or if its process is not running.
+/// A member that is not caught up may be restarted if the other voters form a caught-up quorum, or if the member's process is not
+/// running.
 fn may_go_down(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Option<Decision> {
     let voters = leader.voters().count();
     let caught_up = leader.caught_up_count();
@@ -100,8 +102,8 @@ fn may_go_down(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberReco
     (leads && voters > 1).then(|| pass.transfer_away(leader))
 }
 
-/// Updates a member to the current pod template. Used for members on which no quorum depends, such as a learner, or the first member
-/// before it has bootstrapped the cluster.
+/// Updates a member to the current pod template. This is used for members on which no quorum depends, such as a learner, or the first
+/// member before it has bootstrapped the cluster.
 pub(crate) fn fix_template(pass: &Pass<'_>, record: &MemberRecord) -> Next {
     if record.template_hash != pass.template_hash {
         return act(ObjectStep::ApplyTemplate {
@@ -114,8 +116,9 @@ pub(crate) fn fix_template(pass: &Pass<'_>, record: &MemberRecord) -> Next {
     act(ObjectStep::RestartMember { record: record_ref(record), pod_uid: pod.uid.clone(), evict: Eviction::Delete })
 }
 
-/// Applies the pod template updates that interrupt no running member. It reverts a template that no pod has used yet. If `works` is
-/// true, the current template is known to start, and every member that is not running is updated to it.
+/// Applies the pod template updates that do not interrupt a running member. If a member's pod already runs the current template but its
+/// StatefulSet has another template, the StatefulSet is reverted. `works` means that members are known to start with the current
+/// template. In that case, members whose process is not running are updated to that template too.
 fn heal(pass: &mut Pass<'_>, members: &[&MemberRecord], works: bool) -> Next {
     let is_taken_back = |r: &MemberRecord| r.template_hash != pass.template_hash && runs(r, &pass.template_hash);
     let may = |r: &&&MemberRecord| is_taken_back(r) || (works && r.running == Running::Started && pass.view.is_idle(r));

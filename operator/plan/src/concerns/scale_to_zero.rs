@@ -44,9 +44,9 @@ pub(crate) fn scale_to_zero(pass: &mut Pass<'_>) -> Next {
     Some(ending.map_or(Decision::Steady, |r| Decision::Wait(Waiting::PodStopping { member: r.name.clone() })))
 }
 
-/// Waits for open transactions, because a stopped cluster can neither send nor receive their outcomes. The deadline counts from the
-/// start of the newest transaction. A transaction that is still open after that is waiting for an unavailable cluster, and can resume
-/// later.
+/// Waits for open transactions, because a stopped cluster can neither send nor receive their outcomes. The wait ends
+/// `TRANSACTIONS_WAIT_MS` after the start of the newest transaction. A transaction that is still open by then is waiting for an
+/// unavailable cluster, and can resume later.
 fn open_transactions(leader: ConfirmedLeader<'_>, now_ms: u64) -> Option<Waiting> {
     let TransactionsReport { in_doubt, in_doubt_since_ms, open, open_since_ms, newest_ms, .. } =
         leader.report.transactions.as_ref()?;

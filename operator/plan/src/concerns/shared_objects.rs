@@ -12,7 +12,7 @@ pub(crate) fn shared_objects(pass: &mut Pass<'_>) -> Next {
     let (hash, policy) = (pass.cluster.objects_hash(), pass.cluster.policy_hash(&objects.home));
     let is_there =
         objects.applied_hash.as_ref() == Some(&hash) && objects.policy_hash == policy && objects.unserved.is_empty();
-    // The NetworkPolicy must exist before the cluster is bootstrapped.
+    // Before the cluster is bootstrapped, this step must not be postponed, because the NetworkPolicy must exist first.
     let is_founded = objects.bootstrapped.is_some();
     let step = ObjectStep::ApplyObjects { hash, policy, unserved: objects.unserved.clone() }.into();
     if is_there || (is_founded && pass.is_put_off(&step)) {

@@ -30,7 +30,7 @@ impl BackupProblem {
         BackupProblem::new(Self::IN_PROGRESS, message)
     }
 
-    /// The problem that a false condition reports, unless it only reports progress.
+    /// Returns the problem that a False condition reports, or `None` if the condition only reports work in progress.
     pub(crate) fn of(condition: &Condition) -> Option<BackupProblem> {
         (condition.status == ConditionStatus::False && condition.reason != Self::IN_PROGRESS)
             .then(|| BackupProblem::new(&condition.reason, &condition.message))
@@ -58,13 +58,13 @@ pub enum ScannedState {
 #[serde(default)]
 pub struct BackupOutput {
     pub backup: Option<BackupOutputEntry>,
-    /// The stored backups, one for each cluster of a consistent cut.
+    /// The stored backups. If several clusters were backed up together, there is one entry for each cluster.
     pub backups: Vec<BackupOutputEntry>,
     pub warnings: Vec<String>,
     /// The state of each backup that was scanned.
     pub states: Vec<ScannedState>,
     pub window: Option<PointInTimeWindow>,
-    /// The backup history from which `fetch` read. This field and the following ones describe the fetched data.
+    /// The backup history from which the `fetch` command read. This field and the following fields describe the fetched data.
     pub history: Option<String>,
     pub revision: i64,
     pub time: Option<String>,
@@ -87,7 +87,7 @@ pub struct BackupOutputEntry {
 }
 
 impl BackupOutput {
-    /// Interprets a terminated container. `reason` is the kubelet's, such as `OOMKilled`.
+    /// Returns the result of a terminated container. `reason` is the termination reason that the kubelet reports, such as `OOMKilled`.
     ///
     /// # Errors
     /// Fails if the command failed, was killed, or left no result.

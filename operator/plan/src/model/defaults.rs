@@ -11,16 +11,16 @@ pub enum Defaults {
     V1,
     /// TLS is required, and a NetworkPolicy is created.
     V2,
-    /// Like `V2`, and members request CPU. A pod without a request gets only the CPU time that other pods leave unused, and a leader
-    /// whose heartbeats are late loses its leadership.
+    /// Like `V2`, but members also request CPU. A pod without a CPU request gets only the CPU time that other pods leave unused, so a
+    /// leader could send its heartbeats late and lose its leadership.
     V3,
-    /// Like `V3`, and members request memory and compact old revisions automatically. All members hold the same state, so they would
-    /// otherwise run out of memory together.
+    /// Like `V3`, but members also request memory and compact old revisions automatically. Without compaction, all members would run
+    /// out of memory at the same time, because they hold the same state.
     V4,
 }
 
-/// The default CPU request, which is what Kubernetes requests for its own etcd. It guarantees a share of a busy node and is not a
-/// limit.
+/// The default CPU request, which is the same as Kubernetes requests for its own etcd. It guarantees this much CPU time on a busy node,
+/// and is not a limit.
 pub(crate) const CPU_REQUEST: &str = "100m";
 
 /// The default memory request, which is enough for a small cluster. Pods without a request are evicted first.

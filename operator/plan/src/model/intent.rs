@@ -44,8 +44,8 @@ pub struct RefusedSpec {
     pub identity: ClusterIdentity,
     /// One message for each invalid field, with its name, its value and the remedy. Never empty.
     pub problems: Vec<String>,
-    /// The spec to use for certificate renewal, if its TLS part is valid. Certificates expire even while the rest of the spec is
-    /// invalid.
+    /// The spec to use for certificate renewal, if its TLS settings are valid. Renewal must continue while the rest of the spec is
+    /// invalid, or the certificates would expire.
     pub certified: Option<Box<ValidatedCluster>>,
 }
 
@@ -164,7 +164,7 @@ pub struct ValidatedCluster {
     pub network: NetworkIntent,
     /// Cluster settings that differ from their default, by name. They do not affect the pod template.
     pub settings: BTreeMap<&'static str, String>,
-    /// The transaction participants. They become settings too, and do not affect the pod template.
+    /// The transaction participants. The operator applies them as cluster settings, so they do not affect the pod template.
     pub transactions: TransactionsIntent,
     /// The user's one-time requests, from annotations. They do not affect the pod template.
     pub asked: Requests,
@@ -205,7 +205,8 @@ pub struct StorageIntent {
     pub size_bytes: u64,
     /// `spec.storage.size`, as the user wrote it.
     pub size: String,
-    /// The size of new claims. If volumes can only grow, applying the defaults raises this to the size of the largest existing volume.
+    /// The size of new claims. If volumes can only grow, this value is raised to the size of the largest existing volume when the
+    /// defaults are applied.
     pub new_size: String,
     pub class: Option<String>,
     pub change: ChangePolicy,
@@ -233,8 +234,8 @@ impl Intent {
 }
 
 impl ValidatedCluster {
-    /// Returns a warning if the memory limit is too low for the storage quota. That is possible in a spec that was accepted before
-    /// validation checked for it.
+    /// Returns a warning if the memory limit is too low for the storage quota. Such a spec can exist if it was accepted before
+    /// validation included this check.
     pub(crate) fn memory_shortfall(&self) -> Option<String> {
         let limit = self.limits.memory.as_deref()?;
         let (bytes, quota) = (units::size_bytes(limit)?, self.quota_bytes?);
@@ -298,7 +299,8 @@ impl TlsIntent {
         [&self.client, &self.peer].into_iter().any(|listener| listener.mode != listener.goal)
     }
 
-    /// Whether the certificates contain a role name. Certificates that the user provides may lack it.
+    /// Whether the certificates are known to contain a role name, such as `peer` or `client`. Certificates that the user provides may
+    /// lack a role name.
     pub fn has_roles(&self) -> bool {
         [&self.client, &self.peer].into_iter().all(|listener| !matches!(listener.source, CertificateSource::Secret(_)))
     }
@@ -316,7 +318,8 @@ pub struct NetworkIntent {
 }
 
 impl NetworkIntent {
-    /// Whether the client Service is external and the spec does not restrict its sources.
+    /// Whether the client Service is reachable from outside the Kubernetes cluster, and the spec does not restrict which clients may
+    /// connect.
     pub fn is_open(&self) -> bool {
         self.allow_from.is_empty() && self.client_service.is_external()
     }

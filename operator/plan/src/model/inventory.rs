@@ -13,7 +13,7 @@ pub struct NamespaceInventory {
     pub records: Vec<FoundRecord>,
     pub pods: Vec<FoundPod>,
     pub claims: Vec<FoundClaim>,
-    /// The peer Service, and the CA Secret if there is no such Service.
+    /// The cluster's peer Service, or its CA Secret if the peer Service does not exist.
     pub shared: Vec<FoundShared>,
     pub tasks: Vec<FoundTask>,
     /// The recovery requests that have not finished.
@@ -32,7 +32,8 @@ pub enum SeedAdmission {
     Refused(String),
 }
 
-/// The lineage (the UID of the ConsistentCluster that first created the cluster) and the incarnation in an object's labels.
+/// The cluster that an object belongs to, according to its labels. It consists of the lineage (the UID of the ConsistentCluster that
+/// first created the cluster) and the incarnation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObjectGroup {
     pub lineage: String,
@@ -68,7 +69,8 @@ pub struct FoundPod {
     pub termination: Termination,
     /// The end of a terminating pod's grace period, in milliseconds since the Unix epoch.
     pub ends_ms: Option<u64>,
-    /// Whether the pod's init containers are still running. Backup tools use an init container to wait for the volume's files.
+    /// Whether the pod's init containers are still running. Backup tools add an init container that waits until the volume's files have
+    /// been restored.
     pub is_initializing: bool,
 }
 
@@ -98,7 +100,7 @@ pub struct FoundShared {
     pub is_bootstrapped: bool,
 }
 
-/// The pod of a `VolumeTask`.
+/// A pod that runs a `VolumeTask`, which inspects or restores a volume or a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FoundTask {
     pub name: String,
@@ -137,7 +139,7 @@ pub struct CopyContents {
     pub last_term: u64,
     pub last_index: u64,
     pub revision: i64,
-    /// The time that a backup represents.
+    /// For a backup, the time at which the source cluster had this data.
     pub time: Option<String>,
     pub keys: u64,
     pub registers: u64,

@@ -110,7 +110,7 @@ pub enum StartAs {
     Member,
 }
 
-/// The mark on a member that is being removed.
+/// The durable mark on a member's StatefulSet that records that the member is being removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Retirement {
     /// The ID of the member to remove, or `None` if the member was never added to the Raft configuration.
@@ -134,7 +134,7 @@ pub enum RetireReason {
     RemovedByHand,
     /// The user requested the member's replacement.
     Requested,
-    /// The member's volume is larger than the spec requests, or has another storage class.
+    /// The member's volume is larger than the spec requests, or has a different storage class than the spec requests.
     VolumeChange,
     /// The member was unreachable for longer than `spec.repair.replaceUnhealthyAfter`.
     Unreachable,
@@ -188,7 +188,7 @@ pub struct Pod {
     pub restarts: u32,
     /// The reason for the last exit of the member's process, such as "OOMKilled".
     pub last_exit: Option<String>,
-    /// Why the member's admin port did not answer the operator. None if it answered or is not listening yet.
+    /// Why the member's admin port did not answer the operator. `None` if the port answered, or if the member is not listening yet.
     pub out_of_reach: Option<String>,
     /// Whether `kubectl rollout restart` has changed the StatefulSet's template since this pod was created.
     pub is_restart_asked: bool,
@@ -242,8 +242,8 @@ pub struct Volume {
     pub name: String,
     pub uid: String,
     pub resource_version: String,
-    /// The UID of the member record (StatefulSet) that the volume was created for. A record with another UID must adopt the volume
-    /// before using it.
+    /// The UID of the member record (StatefulSet) for which the volume was created. If the record is recreated and gets a new UID, it
+    /// must adopt the volume before using it.
     pub record_uid: String,
     /// The claim's requested size. A platform without sizes reports the size in the spec.
     pub size_bytes: u64,

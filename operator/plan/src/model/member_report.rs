@@ -16,9 +16,10 @@ pub struct MemberReport {
     pub age_ms: u64,
     pub cluster_id: ClusterId,
     pub member_id: MemberId,
-    /// Incarnation of the data. It rises with every restore, independently of `config_at` and of `ClusterIdentity`.
+    /// The incarnation of the data, which increases with every restore. It is independent of the incarnations in `config_at` and in
+    /// `ClusterIdentity`.
     pub incarnation: u64,
-    /// Identifies the data across restores. 0 before the first backup, and for members that do not report it.
+    /// An ID that stays the same when the data is restored. It is 0 before the first backup, and for members that do not report it.
     pub dataset_id: u64,
     /// The latest restore, or `None` if the cluster was not restored at cluster version 0.4 or later.
     pub last_restore: Option<RestoreReport>,
@@ -35,9 +36,10 @@ pub struct MemberReport {
     pub last_index: u64,
     /// How long ago the member last received a log entry or a snapshot chunk, as observed by the operator.
     pub idle_ms: u64,
-    /// How long log entries have waited for the disk without any becoming durable, as observed by the operator.
+    /// How long the member has had log entries waiting for the disk without making any entry durable, as observed by the operator.
     pub flush_wait_ms: u64,
-    /// Leader only: how long log entries have waited for a majority without any being committed, as observed by the operator.
+    /// Leader only: how long the leader has had log entries waiting for a majority without committing any entry, as observed by the
+    /// operator.
     pub commit_wait_ms: u64,
     pub pending_entries: u64,
     /// Follower only: the time since the last message from the leader.
@@ -68,13 +70,15 @@ pub struct MemberReport {
     pub fault: String,
     /// The member's disk is nearly full. A leader in this state refuses writes that add data.
     pub disk_low: bool,
-    /// The number of damaged parts of the member's log that are not repaired.
+    /// The number of damaged parts of the member's log that have not been repaired yet.
     pub rot_open: u64,
     /// Leader only: whether the replication policy can be met.
     pub replication: Option<ReplicationHealth>,
-    /// The latest violation that the member's audits found while it was the leader. Empty if they found none.
+    /// The latest consistency violation that the member's audits found while the member was the leader. Empty if they found no
+    /// violation.
     pub consistency_violation: String,
-    /// The time since the member last audited as the leader, or `u64::MAX` if it never did. None for older members.
+    /// The time since the member last ran a consistency audit as the leader, or `u64::MAX` if it never has. `None` for older members
+    /// that do not report it.
     pub audit_age_ms: Option<u64>,
     /// The cluster settings that the member has applied, except settings at their default. None below cluster version 0.1.
     pub settings: Option<BTreeMap<String, String>>,
@@ -85,8 +89,8 @@ pub struct MemberReport {
 }
 
 impl MemberReport {
-    /// Whether the data still has the incarnation in which the Raft log was created. A restore through the client API starts a new
-    /// incarnation of the data without replacing the log.
+    /// Whether the data's incarnation is still the incarnation in which the Raft log was created. The two differ after a restore
+    /// through the client API, which starts a new incarnation of the data without replacing the log.
     pub(crate) fn has_initial_data(&self) -> bool {
         self.incarnation == self.config_at.incarnation
     }
@@ -111,7 +115,7 @@ pub struct RestoreReport {
 pub struct AlarmReport {
     /// The members that have a NOSPACE alarm. If the list is not empty, the reporting member rejects puts.
     pub no_space: Vec<MemberId>,
-    /// The members that CORRUPT alarms name.
+    /// The members that have a CORRUPT alarm.
     pub corrupt: Vec<MemberId>,
     /// Whether an administrator raised a CORRUPT alarm, which stops all writes. A CORRUPT alarm from the auditor only quarantines the
     /// member that it names.
@@ -144,7 +148,7 @@ pub struct TransactionsReport {
     pub open_since_ms: Option<u64>,
     /// When the newest unfinished transaction began or was prepared.
     pub newest_ms: Option<u64>,
-    /// The participants that the unfinished transactions need.
+    /// The participant clusters that are still needed to finish the unfinished transactions.
     pub awaited: BTreeSet<String>,
 }
 
@@ -153,7 +157,7 @@ pub struct TransactionsReport {
 pub struct ReplicationHealth {
     pub policy: String,
     pub is_satisfied: bool,
-    /// Writes are acknowledged without the missing replicas. If false, writes wait for those replicas.
+    /// Whether writes are acknowledged without waiting for the missing replicas. If false, writes wait for those replicas.
     pub is_degraded: bool,
     /// The failure domains of the missing replicas.
     pub missing: Vec<String>,

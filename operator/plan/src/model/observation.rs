@@ -1,8 +1,8 @@
-//! The planner's input: the facts that the caller has read about a cluster. Each fact includes the identity of its object and, where it
-//! matters, its age.
+//! The planner's input: the facts that the caller has read about a cluster. Each fact identifies the object from which it was read and,
+//! where that matters, includes the age of the reading.
 //!
-//! The caller fills in these types and makes no decisions. `view` derives the leader, lost members and failure tolerance from them. The
-//! same types describe StatefulSets and claims on Kubernetes, and processes and directories in local mode.
+//! The caller fills in these types and makes no decisions. From these types, the `view` module derives the leader, the lost members and
+//! the failure tolerance. The same types describe StatefulSets and claims on Kubernetes, and processes and directories in local mode.
 
 use super::defaults::Defaults;
 use super::intent::{ClusterKey, TransactionsIntent};
@@ -16,7 +16,8 @@ use super::step::Step;
 /// objects that describe the member.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Observation {
-    /// The objects that could not be read, such as "member records: timeout". Unless this is empty, a missing object proves nothing.
+    /// Describes each read that failed, such as "member records: timeout". If this list is not empty, an object that is missing from
+    /// the observation may still exist.
     pub unread: Vec<String>,
     pub objects: SharedObjects,
     /// Every member record (StatefulSet) that is labeled with this cluster's UID and incarnation, in any order. The planner sorts them
@@ -42,12 +43,13 @@ pub struct Observation {
     pub followers: ObservedFollowers,
 }
 
-/// A step that was refused, or repeatedly undone by another actor. It is retried later, and other steps proceed meanwhile.
+/// A postponed step. The step was refused, or another actor repeatedly undid it. It is retried later, and other steps proceed in the
+/// meantime.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PutOff {
     pub step: Step,
     pub why: String,
-    /// The step was a `GrowVolume` that the storage class does not allow, so no retry can succeed.
+    /// Whether the step was a `GrowVolume` step and the storage class does not allow expansion. In that case, no retry can succeed.
     pub is_not_expandable: bool,
 }
 
@@ -67,7 +69,8 @@ pub struct TlsReport {
 /// Objects that belong to the cluster as a whole.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SharedObjects {
-    /// The hash annotation of the shared objects, if all of them exist as last applied. See `Intent::objects_hash`.
+    /// The hash annotation of the shared objects. It is set only if all of these objects exist and are unchanged since the operator
+    /// last applied them. See `Intent::objects_hash`.
     pub applied_hash: Option<String>,
     /// The names of the members that lack the Service through which their peers reach them.
     pub unserved: Vec<String>,
@@ -81,8 +84,8 @@ pub struct SharedObjects {
     pub operator_image: String,
     /// The image of the operator that created the cluster, as recorded on the peer Service.
     pub founding_image: Option<String>,
-    /// The cluster ID from the bootstrap marker, an annotation that shows that the cluster was bootstrapped. It is stored on an owned
-    /// object because the status can be lost.
+    /// The cluster ID from the bootstrap marker, which is the annotation that records that the cluster was bootstrapped. The marker is
+    /// stored on an object that the cluster owns, because the ConsistentCluster's status can be lost.
     pub bootstrapped: Option<ClusterId>,
     /// `minAvailable` of the existing PodDisruptionBudget; absent when there is none.
     pub budget_min_available: Option<u32>,

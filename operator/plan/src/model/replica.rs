@@ -57,27 +57,30 @@ impl SourceIntent {
 pub struct ReplicaReport {
     pub role: ObservedRole,
     pub revision: i64,
-    /// Whether the cluster is an unused primary, which can become a replica without discarding any data.
+    /// Whether the cluster is a primary that has not been used yet. Such a cluster can become a replica without discarding any data.
     pub is_empty: bool,
     /// Whether a replica has installed its first copy of the source.
     pub is_seeded: bool,
-    /// Whether a replica that has not copied its source yet still has its own earlier data, which the copy will replace.
+    /// Whether the cluster is a replica that has not copied its source yet and still has its own earlier data. Copying the source will
+    /// replace that data.
     pub has_earlier_data: bool,
     /// The log index at which the cluster last became the primary, or 0.
     pub primary_since: u64,
-    /// The name of the source, as the follower reported it.
+    /// The name of the source, as the follower pod reported it.
     pub source_name: String,
-    /// The newest revision seen at the source, or 0 until a follower has reached the source.
+    /// The newest revision seen at the source, or 0 until a follower pod has reached the source.
     pub source_revision: i64,
     /// The time since the replica last had every write of its source. It includes `delay_ms`.
     pub lag_ms: Option<u64>,
     pub delay_ms: u64,
-    /// The time from which `lag_ms` counts, in microseconds since the Unix epoch, or 0. It advances only while the source responds.
+    /// The time at which the replica last had every write of its source, in microseconds since the Unix epoch, or 0. `lag_ms` is
+    /// measured from this time. It advances only while the source responds.
     pub complete_us: u64,
     pub halt: Option<HaltCause>,
     /// The explanation of `halt`, or the follower pod's latest error. Empty while replication works.
     pub problem: String,
-    /// On a demoted cluster, the token of its demotion. On a replica, the token of a demotion that names this cluster as the successor.
+    /// The handover token of a switchover. On a demoted cluster, it is the token that the demotion created. On a replica, it is the
+    /// token of its source's demotion, if that demotion names this replica as the successor.
     pub token: Option<String>,
 }
 
@@ -115,7 +118,7 @@ pub enum HaltCause {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ObservedFollowers {
     pub pods: Vec<FollowerPod>,
-    /// The source, if it is a ConsistentCluster of this namespace that the operator has reconciled.
+    /// The admin endpoints of the source, if the source is a ConsistentCluster in this namespace that the operator has reconciled.
     pub local_source: Option<AdminEndpoints>,
 }
 
@@ -163,12 +166,12 @@ pub struct FollowerError {
 pub struct SourceReport {
     pub role: SourceRole,
     pub cluster_id: u64,
-    /// The source's replica ID. A demotion of this cluster uses it to name the source as the successor.
+    /// The source's replica ID. When this cluster is demoted, the demotion uses this ID to name the source as its successor.
     pub replica_id: u64,
     pub incarnation: u64,
-    /// The cluster that the source follows, or 0.
+    /// The ID of the cluster that the source follows, or 0.
     pub source_cluster_id: u64,
-    /// The cluster that the source followed before its promotion, or 0.
+    /// The ID of the cluster that the source followed before its promotion, or 0.
     pub predecessor_cluster_id: u64,
     pub lag_ms: Option<u64>,
     pub halted: bool,
@@ -191,7 +194,7 @@ pub struct FollowerTemplate {
     pub image: String,
     pub own: AdminEndpoints,
     pub local_source: Option<AdminEndpoints>,
-    /// Lets the follower replace the data of a halted replica, provided that the replica is still at this revision.
+    /// Allows the follower pod to replace the data of a halted replica, provided that the replica is still at this revision.
     pub discard_revision: Option<i64>,
 }
 
@@ -200,14 +203,14 @@ pub struct FollowerTemplate {
 pub enum RoleChange {
     /// Makes the cluster a replica that waits for a copy of its source. The cluster must be empty, or still be at `discard_revision`.
     BecomeReplica { discard_revision: Option<i64> },
-    /// Stops writes, and names the only replica that may take over. It is rejected unless the cluster's `primary_since` still has the
-    /// given value.
+    /// Makes the primary stop accepting writes, and names the only replica that may take over. The change is rejected if the cluster's
+    /// `primary_since` differs from the given value.
     Demote { successor: u64, leave_registers: bool, primary_since: u64 },
-    /// Completes a switchover.
+    /// Makes a replica the primary after its source has been demoted, which completes a switchover.
     Promote { token: String },
     /// Promotes a replica without a prior demotion of its primary, provided that the replica is still at this revision.
     Failover { revision: i64 },
-    /// Makes a cluster writable again. It applies to a demoted cluster, without the consent of its successor, and to a replica that has
-    /// not copied its source yet.
+    /// Makes a cluster writable again. This applies to a demoted cluster, in which case its successor is not consulted. It also applies
+    /// to a replica that has not copied its source yet.
     Resume { token: Option<String> },
 }

@@ -12,7 +12,8 @@ use super::step::{Step, StepName};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
     pub next: Decision,
-    /// The steps that are expected to follow, in order, at most `UPCOMING_MAX`. They are only displayed.
+    /// The steps that are expected to follow, in order. There are at most `UPCOMING_MAX`. They are only displayed in the status, and
+    /// are not executed from this list.
     pub upcoming: Vec<PlannedStep>,
     pub report: Report,
 }
@@ -78,7 +79,7 @@ impl Operation {
     }
 }
 
-/// The findings of a pass, apart from its decision.
+/// The information that a planning pass produces for the status, in addition to its decision.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Report {
     pub operation: Option<Operation>,
@@ -92,10 +93,11 @@ pub struct Report {
     pub failover_token: Option<String>,
     /// The token with which a user can request a new copy of the source's data. It is set while the cluster cannot follow its source.
     pub reseed_token: Option<String>,
-    /// The leader of this cluster, if the cluster is a replica that will be promoted as soon as it receives its source's demotion.
-    /// Writes pause until the promotion, so the platform should poll this member between passes.
+    /// The ID of this cluster's leader. It is set only if this cluster is a replica that will be promoted as soon as it receives its
+    /// source's demotion. Neither cluster accepts writes between the demotion and the promotion, so the controller should poll this
+    /// member between reconcile passes.
     pub awaits_handover_at: Option<MemberId>,
-    /// The first step that was skipped because it failed recently, with the error.
+    /// Describes the first step that was skipped because it failed recently, and includes that step's error.
     pub refused: Option<String>,
     /// Whether the cluster needs a new voter. None without a confirmed leader.
     pub needs_voter: Option<bool>,
@@ -118,7 +120,7 @@ pub enum Waiting {
     ChangeInFlight,
     /// The member's pod does not answer yet.
     MemberStarting { member: String, reason: String },
-    /// The member is unreachable. It is replaced after `replaced_after_ms` if the others form a quorum.
+    /// The member is unreachable. It is replaced after `replaced_after_ms`, provided that the other voters form a quorum.
     MemberSilent { member: String, silent_ms: u64, replaced_after_ms: u64, reason: String },
     /// The learner is behind.
     LearnerBehind { member: String, entries_behind: u64, entries_max: u64 },
@@ -128,15 +130,17 @@ pub enum Waiting {
     QuorumAtRisk { member: String, caught_up_after: usize, quorum_after: usize },
     /// The new member would give one failure domain a majority.
     DomainMajority { member: String, domain: String, inside: usize, inside_max: usize },
-    /// A voter's pod is unscheduled, and may be scheduled in the same failure domain as the new member.
+    /// A voter's pod is unscheduled. It may be scheduled in the same failure domain as the new member, which would give that domain a
+    /// majority of the voters.
     PlacementUnknown { member: String, other: String },
-    /// A voter waits for a node or for quota, which a new member could take from it.
+    /// A voter is waiting for a node or for resource quota. No member is added meanwhile, because a new member could take that node or
+    /// quota.
     VoterUnscheduled { voter: String, reason: String },
     /// Another voter is already down, and only one may be down at a time.
     OneAtATime { member: String, other: String },
     /// No follower can take over from the leader.
     NoSuccessor { leader: MemberId },
-    /// `spec.authentication` is not known to be in effect.
+    /// The operator has not confirmed yet that the members have applied `spec.authentication`.
     AuthenticationPending { why: String },
     /// The pod is still terminating.
     PodStopping { member: String },
@@ -148,11 +152,12 @@ pub enum Waiting {
     RecordDeleting { member: String },
     /// A step failed or was undone, and will be retried.
     StepRefused { step: StepName, why: String },
-    /// Cross-cluster transactions are unfinished. If this cluster stopped, other clusters would wait for it with their keys locked.
+    /// Some cross-cluster transactions are unfinished. If this cluster stopped now, the other clusters would keep their keys locked
+    /// while they wait for it.
     TransactionsOpen { in_doubt: u64, open: u64, left_ms: u64 },
     /// A recovery or restore waits for a pod.
     Recovering { what: String },
-    /// `spec.replica.role` is not in effect yet, usually because of the other cluster.
+    /// `spec.replica.role` is not in effect yet, usually because the change is waiting for the other cluster in the switchover.
     RolePending { why: String },
 }
 
@@ -303,19 +308,20 @@ pub enum Blocked {
     BootstrapRefused { volumes: usize },
     /// Too few voters still have a disk, so no leader can ever be elected.
     QuorumLost { with_disk: usize, quorum: usize },
-    /// Two members of the Raft configuration have the name of the same member record (StatefulSet).
+    /// Two members of the Raft configuration have the same name, so both match one member record (StatefulSet).
     AmbiguousMember { name: String },
-    /// A learner that the operator did not add exists, and a cluster can have only one learner.
+    /// The cluster has a learner that the operator did not add. The operator cannot add another learner, because a cluster can have
+    /// only one.
     ForeignLearner { id: MemberId },
     /// The member did not start with the new template, so the rolling update stopped.
     CanaryFailed { member: String, reason: String },
     /// `spec.approval` requires an approval for this step.
     ApprovalNeeded { step: StepName, hash: String },
-    /// The user has fenced these members, and no other step is due.
+    /// The user has asked to keep these members stopped (fenced), and no other step is due.
     MemberFenced { members: Vec<String> },
     /// A request in an annotation cannot be read.
     RequestRefused { problems: Vec<String> },
-    /// Several earlier clusters with this name left volumes behind, or the cluster selected for adoption left none.
+    /// Several earlier clusters with this name left volumes behind, or the cluster that was selected for adoption left no volumes.
     AdoptionAmbiguous { choices: Vec<String> },
     /// A recovery cannot be planned, for the given reason.
     RecoveryBlocked { why: String },

@@ -1,4 +1,4 @@
-//! Completes an intent with the values that depend on the observed cluster.
+//! Completes the validated spec (the intent) with the values that depend on the observed state of the cluster.
 
 use quorate_api::ChangePolicy;
 use quorate_api::spec::DEFAULT_IMAGE;
@@ -9,7 +9,8 @@ use crate::model::member::TlsModes;
 use crate::model::observation::Observation;
 
 impl Intent {
-    /// Fills in unset fields and chooses TLS modes that are compatible with all running members. Idempotent.
+    /// Fills in unset fields, and chooses TLS modes that are compatible with all running members. Calling this function again does not
+    /// change the result.
     #[must_use]
     pub fn with_defaults(&self, observed: &Observation) -> Intent {
         match self {
@@ -20,7 +21,7 @@ impl Intent {
 }
 
 impl StorageIntent {
-    /// If a volume was expanded manually or by an autoscaler, makes new volumes equally large, so that the data fits.
+    /// Makes new volumes as large as an existing volume that was expanded manually or by an autoscaler, so that the data fits on them.
     fn fit_new_volumes(&mut self, observed: &Observation, lineage: &str) {
         let claims = observed.inventory.iter().flat_map(|inventory| &inventory.claims);
         let superseded = claims.filter(|claim| claim.group.lineage == lineage).map(|claim| &claim.volume);
@@ -45,8 +46,8 @@ impl ValidatedCluster {
         self
     }
 
-    /// Chooses the image if the spec has none. The image recorded at bootstrap takes precedence, followed by the oldest pod's image, so
-    /// that an operator upgrade never changes a cluster's image.
+    /// Chooses the members' image if the spec has none. The first choice is the image that was recorded at bootstrap, and the second is
+    /// the image of the oldest pod. An operator upgrade therefore never changes a cluster's image.
     fn fill_image(&mut self, observed: &Observation) {
         let objects = &observed.objects;
         let own = Some(&objects.operator_image).filter(|image| !image.is_empty());
@@ -57,7 +58,7 @@ impl ValidatedCluster {
         if self.is_image_open {
             let image = founding.or(runs).or(own).cloned();
             self.image = image.unwrap_or_else(|| DEFAULT_IMAGE.to_owned());
-            // Record the choice, so that later passes keep it.
+            // Record the chosen image, so that later reconcile passes keep it.
             self.founding_image = Some(self.image.clone());
         } else {
             self.founding_image = founding.cloned();
@@ -66,8 +67,8 @@ impl ValidatedCluster {
 }
 
 impl Defaults {
-    /// Returns the defaults with which the cluster was bootstrapped. If the Service that records them was deleted, infers them from the
-    /// members' TLS modes.
+    /// Returns the version of the defaults with which the cluster was bootstrapped. If the Service that records this version was
+    /// deleted, infers the version from the members' TLS modes.
     pub(crate) fn of(observed: &Observation) -> Defaults {
         if let Some(defaults) = observed.objects.defaults {
             return defaults;
@@ -120,10 +121,10 @@ mod tests {
             (None, &[][..], TlsMode::Required, true),
             (Some(Defaults::V3), &[TLS], TlsMode::Required, true),
             (Some(Defaults::V2), &[TLS], TlsMode::Required, true),
-            // A cluster from an operator that predates versioned defaults.
+            // A cluster that was created by an operator release without versioned defaults.
             (Some(Defaults::V1), &[PLAIN], TlsMode::Disabled, false),
             (Some(Defaults::V1), &[], TlsMode::Disabled, false),
-            // The Service that records the defaults was deleted. The members' modes must not change.
+            // The Service that records the version of the defaults was deleted. The members' TLS modes must not change.
             (None, &[PLAIN], TlsMode::Disabled, false),
             (None, &[TLS], TlsMode::Required, true),
         ] {

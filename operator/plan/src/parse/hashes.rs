@@ -1,5 +1,5 @@
-//! Hashes of the inputs from which objects are rendered. They are stored on the objects of running clusters, and a changed hash restarts
-//! members. They must therefore not depend on Rust type names or on the number of fields.
+//! Computes hashes of the inputs from which Kubernetes objects are rendered. The hashes are stored on the objects of running clusters,
+//! and a changed hash restarts members. A hash must therefore not depend on Rust type names or on the number of fields in a type.
 //!
 //! The fields that existed in the first release are hashed in their original text form, which the module `first` defines. A newer field
 //! is hashed under its name in the spec, and only if it is set; see `Text::field`.
@@ -17,7 +17,8 @@ impl ValidatedCluster {
     /// and volume sizes are excluded, so changing them restarts nothing.
     pub fn template_hash(&self) -> String {
         let apart = match self.apart {
-            // The default value produces the same hash input as before this field existed, so that existing members do not restart.
+            // For the default value, hash the same text as releases without `podAntiAffinity` did, so that existing members do not
+            // restart.
             PodAntiAffinity::Preferred => "template/1",
             PodAntiAffinity::Required => "template/1/apart",
         };
@@ -25,7 +26,7 @@ impl ValidatedCluster {
         text.part(apart).part(&self.image);
         text.part(&self.timing.heartbeat_ms.to_string()).part(&self.timing.election_ms.to_string());
         text.part(&first::amounts(&self.requests)).part(&first::amounts(&self.limits));
-        // TLS is hashed only if enabled, so that members from before TLS support do not restart.
+        // Hash the TLS settings only if TLS is enabled, so that members created by releases without TLS support do not restart.
         if self.tls.admin() != TlsMode::Disabled {
             text.part(&first::tls(&self.tls));
         }
@@ -64,8 +65,8 @@ impl ValidatedCluster {
             text.part(number);
         }
         text.field("network.clientService", &json!(self.network.client_service));
-        // If the spec names no image, hash the default image too. The changed hash then causes that image to be recorded on the peer
-        // Service.
+        // If the spec names no image, also hash the image that the operator chose. When that changes the hash, the operator applies the
+        // peer Service again, which records the image on it.
         if self.is_image_open {
             text.field("foundingImage", &json!(self.founding_image));
         }
@@ -92,8 +93,8 @@ impl ValidatedCluster {
         self.network.has_policy.then(|| text.hash())
     }
 
-    /// Identifies a planned change, so that a user can approve it. Covers the spec generation, the operation and the member, because a
-    /// replacement can happen without a spec edit.
+    /// Returns the hash that identifies a planned change, so that a user can approve the change. The hash covers the spec's generation.
+    /// It also covers the operation and the member, because a member can be replaced without any change to the spec.
     pub fn plan_hash(&self, operation: &str, member: &str) -> String {
         let mut text = Text::default();
         text.part("plan/1").part(&self.identity.uid).part(&self.identity.generation.to_string());
@@ -101,7 +102,7 @@ impl ValidatedCluster {
     }
 }
 
-/// The input of a hash.
+/// The text from which a hash is computed.
 #[derive(Debug, Default)]
 struct Text(String);
 
@@ -112,8 +113,8 @@ impl Text {
         self
     }
 
-    /// Appends a field under its name in the spec. Unset fields are skipped, so that clusters older than the field keep their hash. For the
-    /// same reason, nested types must omit unset fields from their JSON.
+    /// Appends a field under its name in the spec. An unset field is skipped, so that clusters created before the field existed keep
+    /// their hash. For the same reason, nested types must omit unset fields from their JSON.
     fn field(&mut self, name: &str, value: &Value) -> &mut Text {
         let is_set = match value {
             Value::Null | Value::Bool(false) => false,
@@ -125,7 +126,8 @@ impl Text {
         if is_set { self.part(&format!("{name}={}", canonical(value))) } else { self }
     }
 
-    /// Appends all fields of an object except those in `before`, which module `first` covers.
+    /// Appends all fields of an object except the fields listed in `before`. Those fields existed in the first release, and the module
+    /// `first` hashes them.
     fn fields(&mut self, name: &str, value: Value, before: &[&str]) {
         let Value::Object(fields) = value else { return };
         // Sort by name, so that the declaration order does not affect the hash.
@@ -282,7 +284,7 @@ mod tests {
         }
     }
 
-    /// A spec with all of the original fields and every kind of value.
+    /// A spec that sets every field of the first release, and uses every kind of value.
     fn everything() -> Value {
         json!({
             "image": "registry.example/node:1",
@@ -310,8 +312,8 @@ mod tests {
         })
     }
 
-    /// Running clusters store these hashes, and a change would restart all their members after an operator upgrade. If this test fails,
-    /// restore the text that is hashed. Never update the expected values.
+    /// Running clusters store these hashes. If a hash changed, an operator upgrade would restart all their members. If this test fails,
+    /// revert the change to the text that is hashed. Never update the expected values.
     #[test]
     fn the_template_object_and_policy_hashes_of_running_clusters_never_change() {
         let plain = json!({"image": "registry.example/node:1"});
@@ -337,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn request_logs_and_revocation_lists_change_the_template_hash_only_if_set() {
+    fn request_log_and_revocation_list_settings_change_the_template_hash_only_if_set() {
         let of = |spec: Value| hashes(&spec, Some(Defaults::V4))[0].clone();
         let list = json!({"revocationListSecretRef": {"name": "revoked"}});
         let edited = [

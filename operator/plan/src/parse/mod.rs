@@ -1,4 +1,5 @@
-//! Parses a resource into an [`Intent`]. Validation reports every problem at once, with field, value and remedy.
+//! Parses a ConsistentCluster into an [`Intent`]. Validation reports all problems at once. Each message names the field, its value and
+//! the remedy.
 
 pub(crate) mod authentication;
 mod defaults;
@@ -34,14 +35,15 @@ const WAN: TimingIntent = TimingIntent { heartbeat_ms: 100, election_ms: 1_000 }
 const ELECTION_MS_MAX: u64 = 50_000;
 /// The minimum storage quota. A smaller quota would hold only a few requests of the maximum size.
 const QUOTA_BYTES_MIN: u64 = 16 << 20;
-/// The allowed range of the request size limit. Members reject a higher limit, and etcd's own tools fail with a lower one.
+/// The allowed range of the request size limit. Members reject a limit above this range, and etcd's own tools fail with a limit below
+/// it.
 const REQUEST_BYTES: std::ops::RangeInclusive<u64> = 64 << 10..=8 << 20;
 /// Upper limit for the options that count log entries or operations.
 const COUNT_MAX: i64 = 100_000_000;
-/// The minimum of `replaceUnhealthyAfter`. A recreated pod is briefly unreachable, and replacing its member would needlessly copy all
-/// data.
+/// The minimum of `replaceUnhealthyAfter`. A member is briefly unreachable whenever its pod is recreated. With a shorter time, that
+/// could trigger a replacement, which would copy all data unnecessarily.
 const REPLACE_AFTER_MS_MIN: u64 = 60_000;
-/// The minimum heartbeat interval. With a shorter one, scheduling delays alone would start elections.
+/// The minimum heartbeat interval. With a shorter interval, CPU scheduling delays alone would start elections.
 const HEARTBEAT_MS_MIN: u64 = 5;
 
 impl Intent {
@@ -50,7 +52,8 @@ impl Intent {
         let (meta, identity) = (&cluster.metadata, ClusterIdentity::of(cluster));
         if let Some(since) = &meta.deletion_timestamp {
             let since_ms = u64::try_from(since.0.as_millisecond()).unwrap_or_default();
-            // Never delete volume copies that this ConsistentCluster found but has not adopted.
+            // With `DataOrigin::Copies`, this ConsistentCluster has found existing volumes but has not adopted them. Never delete those
+            // volumes.
             let volumes = if identity.origin == DataOrigin::Copies {
                 ReclaimPolicy::Retain
             } else {
@@ -94,7 +97,7 @@ impl Intent {
 /// Parses a spec.
 ///
 /// # Errors
-/// Fails with all problems of the spec, each with field, value and remedy.
+/// Fails with a list of all problems in the spec. Each message names the field, its value and the remedy.
 #[allow(clippy::too_many_lines, reason = "a list of checks")]
 #[allow(clippy::result_large_err, reason = "the Ok type is even larger than the error")]
 pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Result<ValidatedCluster, RefusedSpec> {
@@ -142,7 +145,7 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
         0
     });
     let progress_deadline_ms = units::duration_ms(progress_deadline).filter(|ms| *ms > 0).unwrap_or_else(|| {
-        problems.push(format!("spec.progressDeadline is {progress_deadline:?}; write a time such as 10m"));
+        problems.push(format!("spec.progressDeadline is {progress_deadline:?}; set it to a duration such as 10m"));
         0
     });
     if let Some(version) = max_cluster_version.as_ref().filter(|version| parse_cluster_version(version).is_none()) {
@@ -246,7 +249,7 @@ fn check_topology(topology: &Topology, problems: &mut Vec<String>) -> Vec<Failur
     domains.sort_unstable();
     domains.dedup();
     if domains.len() < failure_domain_keys.len() {
-        problems.push("spec.topology.failureDomainKeys names a label twice; name each once".to_owned());
+        problems.push("spec.topology.failureDomainKeys lists a label twice; remove the duplicate".to_owned());
     }
     if *pod_anti_affinity == PodAntiAffinity::Required && !domains.contains(&FailureDomainKey::Hostname) {
         problems.push(
@@ -281,7 +284,8 @@ fn check_options(options: &Options, problems: &mut Vec<String>) -> (Option<u64>,
     check_request_logs(options, problems);
     if let Some(delay) = max_batch_delay.as_ref().filter(|delay| units::duration_ms(delay).is_none_or(|ms| ms > 1_000))
     {
-        problems.push(format!("spec.options.maxBatchDelay is {delay:?}; write a time of at most 1s, such as 10ms"));
+        problems
+            .push(format!("spec.options.maxBatchDelay is {delay:?}; set it to a duration of at most 1s, such as 10ms"));
     }
     let mut size = |field: &str, text: &Option<String>, allowed: std::ops::RangeInclusive<u64>, remedy: &str| {
         let text = text.as_ref()?;
@@ -323,7 +327,7 @@ fn check_request_logs(options: &Options, problems: &mut Vec<String>) {
     }
     if let Some(text) = options.slow_request_threshold.as_ref().filter(|text| units::duration_ms(text).is_none()) {
         problems.push(format!(
-            "spec.options.slowRequestThreshold is {text:?}; write a time such as 100ms, or 0s for never"
+            "spec.options.slowRequestThreshold is {text:?}; use a duration such as 100ms, or 0s to disable the log"
         ));
     }
 }
@@ -336,7 +340,7 @@ fn check_compaction(options: &Options, problems: &mut Vec<String>) {
     let (fits, remedy) = match mode {
         AutoCompactionMode::Periodic => {
             let is_time = |text: &String| is_number(text) || units::duration_ms(text).is_some();
-            (text.as_ref().is_none_or(is_time), "write a time such as 30m, or 0 for never".to_owned())
+            (text.as_ref().is_none_or(is_time), "use a duration such as 30m, or 0 to disable compaction".to_owned())
         }
         AutoCompactionMode::Revision => {
             (text.as_ref().is_some_and(is_number), format!("write a number of revisions {such_as}"))
@@ -428,12 +432,13 @@ fn check_amounts(path: &str, amounts: &ResourceAmounts, problems: &mut Vec<Strin
     }
     for (field, size) in [("memory", memory), ("ephemeral-storage", ephemeral_storage)] {
         if let Some(size) = size.as_deref().filter(|text| units::size_bytes(text).is_none_or(|bytes| bytes == 0)) {
-            problems.push(format!("{path}.{field} is {size:?}; write a size such as 512Mi"));
+            problems.push(format!("{path}.{field} is {size:?}; set it to a size such as 512Mi"));
         }
     }
 }
 
-/// Checks that requests do not exceed limits. Kubernetes would otherwise reject the pod only later, during the rollout.
+/// Checks that resource requests do not exceed their limits. Without this check, the error would appear only during the rollout, when
+/// Kubernetes rejects the pod.
 fn check_requests_within_limits(field: &str, Resources { requests, limits }: &Resources, problems: &mut Vec<String>) {
     let parse: fn(&str) -> Option<u64> = units::cpu_millis;
     let pairs = [
@@ -504,7 +509,11 @@ mod tests {
         );
         // The spec takes precedence. The operator's image is still recorded, in case `spec.image` is removed later.
         assert_eq!(image("q:7", &[], by("q:1", None)), is("q:7", Some("q:1")));
-        assert_eq!(image("q:7", &["q:7"], by("q:2", None)), is("q:7", None), "the image at bootstrap is unknown");
+        assert_eq!(
+            image("q:7", &["q:7"], by("q:2", None)),
+            is("q:7", None),
+            "the image that was used at bootstrap is unknown, so none is recorded"
+        );
         assert_eq!(image("", &["q:7"], by("q:2", Some("q:1"))), is("q:1", Some("q:1")));
         assert_eq!(image("", &[], by("", None)).0, DEFAULT_IMAGE, "without a chart");
     }

@@ -1,4 +1,5 @@
-//! Validates `spec.podTemplate`. Rejects values that Kubernetes would reject only during the rollout, and values that would break members.
+//! Validates `spec.podTemplate`. It rejects values that would break members, and values that Kubernetes would not reject until the
+//! rollout.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,8 @@ const RESERVED_LABELS: [&str; 6] = [
 const RESERVED_PREFIX: &str = "quorate.dev/";
 
 pub(crate) fn check_pods(pods: &PodTemplate, problems: &mut Vec<String>) {
-    // Destructure without `..`, so that a new field must be checked here, or explicitly ignored if the CRD schema is enough.
+    // Destructure without `..`, so that a new field causes a compile error here. Then either validate the new field, or ignore it
+    // explicitly if the CRD schema validates it fully.
     let PodTemplate {
         metadata,
         node_selector,

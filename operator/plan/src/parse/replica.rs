@@ -20,7 +20,7 @@ impl ReplicaIntent {
         let source = source.as_ref().and_then(|source| source_of(cluster, source, problems));
         let delay_ms = delay.as_deref().map_or(Some(0), units::duration_ms).unwrap_or_else(|| {
             let text = delay.as_deref().unwrap_or_default();
-            problems.push(format!("spec.replica.delay is {text:?}; write a time such as 1h"));
+            problems.push(format!("spec.replica.delay is {text:?}; set it to a duration such as 1h"));
             0
         });
         if delay_ms > 0 && matches!(source, Some(SourceIntent::Etcd(_))) {

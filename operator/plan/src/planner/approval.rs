@@ -1,7 +1,7 @@
 //! Decides which steps need approval under `spec.approval`.
 //!
-//! Only the first step of a change needs approval, so that no change is left half done. An approval covers one change under one
-//! generation of the spec, and expires when the spec is edited.
+//! Only the first step of a change needs approval, so that no change is left half done. An approval is valid for one change and one
+//! generation of the spec, so it expires when the spec is edited.
 
 use quorate_api::Approval;
 
@@ -32,7 +32,7 @@ pub(crate) fn hold_for_approval(pass: &mut Pass<'_>, decided: Decision) -> Decis
 /// Whether the step stops a healthy voter, moves leadership, or marks a voter for removal.
 fn disrupts(pass: &Pass<'_>, step: &Step) -> bool {
     match step {
-        // A transfer that the user requested needs no further approval.
+        // A leadership transfer that is not part of an operation was requested by the user, so it needs no further approval.
         Step::Member(MemberStep::TransferLeader { .. }) => pass.report.operation.is_some(),
         Step::Member(
             MemberStep::AddLearner { .. }
@@ -83,7 +83,8 @@ fn object_disrupts(pass: &Pass<'_>, step: &ObjectStep) -> bool {
 /// Whether the step is the first of a change.
 fn begins(pass: &Pass<'_>, step: &Step) -> bool {
     match step {
-        // These steps continue a change that began by creating a member record (StatefulSet) or marking a member for removal.
+        // These steps do not begin a change. Most of them continue a change that began when a member record (StatefulSet) was created
+        // or a member was marked for removal.
         Step::Member(
             MemberStep::AddLearner { .. }
             | MemberStep::Promote { .. }

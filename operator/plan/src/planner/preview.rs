@@ -64,7 +64,7 @@ pub(crate) fn preview(pass: &Pass<'_>, next: &Decision) -> Vec<PlannedStep> {
     lines
 }
 
-/// Returns the step that is delayed while the given operation is waiting.
+/// Returns the step that the given operation will take next when its wait is over.
 fn waiting_step(operation: Option<Operation>) -> StepName {
     match operation {
         Some(Operation::Bootstrap) => RecordBootstrap,

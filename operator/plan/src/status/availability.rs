@@ -7,7 +7,8 @@ use crate::model::member::MemberRecord;
 use crate::model::member_report::Role;
 use crate::model::report::{Blocked, Decision, Operation};
 
-/// Maximum age of the linearizable read that probes the cluster. An older result says nothing about the cluster's current state.
+/// The maximum age of the result of the linearizable read that probes the cluster. An older result is not evidence of the cluster's
+/// current state.
 const PROBE_AGE_MS_MAX: u64 = 10_000;
 
 pub(super) fn available(facts: &StatusFacts<'_>) -> ConditionText {
@@ -43,7 +44,7 @@ fn no_answer(facts: &StatusFacts<'_>) -> String {
     facts.view.records.values().find_map(|r| reason(r)).unwrap_or_else(|| text.to_owned())
 }
 
-/// Why there is no confirmed leader. None if there is one.
+/// Returns why there is no confirmed leader, or `None` if the cluster has a confirmed leader.
 pub(super) fn not_led(facts: &StatusFacts<'_>) -> Option<ConditionText> {
     if facts.leader.is_some() {
         return None;

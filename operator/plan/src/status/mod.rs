@@ -1,7 +1,8 @@
 //! Builds the status from the observation on which the plan was made.
 //!
-//! Data about a member from different sources is matched by member ID. A state that could not be observed is `Unknown`, never healthy.
-//! A field keeps its old value only if it states a committed fact, such as the number of voters.
+//! Data about a member from different sources is matched by member ID. A state that could not be observed is reported as `Unknown`,
+//! never as healthy. A field that could not be observed keeps its previous value only if it states a committed fact, such as the number
+//! of voters.
 
 mod availability;
 mod conditions;
@@ -52,7 +53,8 @@ pub fn status(input: StatusInput<'_>) -> ConsistentClusterStatus {
     let settings = facts.leader.and_then(|leader| leader.report.settings.as_ref());
     ConsistentClusterStatus {
         observed_generation: Some(identity.generation),
-        // A cluster that is scaled to zero has no members to observe.
+        // Keep the previous time if no member reported. The exception is a cluster that is scaled to zero, which has no members to
+        // observe.
         last_observed_time: if input.observed.reports.is_empty() && !facts.is_scaled_to_zero() {
             previous.and_then(|p| p.last_observed_time.clone())
         } else {
@@ -147,7 +149,7 @@ impl<'a> StatusFacts<'a> {
         Vec::from_iter(ids.into_iter().map(name).collect::<std::collections::BTreeSet<_>>()).join(", ")
     }
 
-    /// The first member whose pod is refused or cannot start, with the reason.
+    /// Returns the name of the first member whose pod cannot be created or cannot start, together with the reason.
     fn rejected_pod(&self) -> Option<String> {
         let record = self.view.records.values().find(|r| ClusterView::refusal(r).is_some())?;
         Some(format!("{}: {}", record.name, ClusterView::why_down(record)))
@@ -247,8 +249,8 @@ fn places<'a>(
 
 fn failover(facts: &StatusFacts<'_>) -> Option<FailoverStatus> {
     let previous = facts.input.previous.and_then(|p| p.failover.clone()).unwrap_or_default();
-    // Each failover is counted by the member that took over. A member resets its count when it restarts, so the status keeps the
-    // maximum.
+    // Each member counts the failovers in which it became the leader. A restart resets that count, so the status keeps the highest
+    // total that it has seen.
     let reported: i64 = facts.fresh_reports().map(|w| number(w.failover_count)).sum();
     let count = reported.max(previous.count);
     if count == 0 {
@@ -262,7 +264,7 @@ fn failover(facts: &StatusFacts<'_>) -> Option<FailoverStatus> {
     })
 }
 
-/// Steps as `status.plan` shows them.
+/// Converts planned steps to the form in which `status.plan` shows them.
 pub fn shown(steps: &[crate::model::report::PlannedStep]) -> Vec<PlannedStepStatus> {
     steps.iter().map(planned).collect()
 }

@@ -27,7 +27,7 @@ pub(super) fn operation(facts: &StatusFacts<'_>) -> Option<OperationStatus> {
 }
 
 /// Tracks how long a scale-out or repair has waited for a new voter. The timer is reset only when the set of voters changes. Adding a
-/// new learner does not reset it, because that is only another attempt.
+/// new learner does not reset the timer, because a new learner is only another attempt to gain the same voter.
 pub(super) fn awaited_voter(facts: &StatusFacts<'_>) -> Option<AwaitedVoterStatus> {
     let plan = facts.input.plan;
     let Intent::Run(cluster) = facts.input.intent else { return None };
@@ -81,7 +81,8 @@ fn overdue(facts: &StatusFacts<'_>) -> Option<String> {
 
 pub(super) fn stalled(facts: &StatusFacts<'_>) -> ConditionText {
     match (&facts.input.plan.next, overdue(facts)) {
-        // The user asked for these waits, so they do not count as stalled.
+        // The user caused these waits by pausing the cluster, fencing a member or requiring approval, so the cluster does not count as
+        // stalled.
         (
             Decision::Blocked(
                 blocked @ (Blocked::Paused { .. } | Blocked::MemberFenced { .. } | Blocked::ApprovalNeeded { .. }),

@@ -1,6 +1,7 @@
 //! Builds `status.replica` and the condition `Following`, and adjusts the other conditions for a replica.
 //!
-//! A replica refuses writes by design. `Writable` is then False, while `Ready` and `Degraded` say whether it keeps up with its source.
+//! A replica refuses writes by design, so its `Writable` condition is False. `Ready` and `Degraded` report whether the replica keeps up
+//! with its source.
 
 use quorate_api::replica::{ClusterReplicaStatus, ObservedRole};
 use quorate_api::{ConditionReason as Reason, ConditionStatus, ConditionType, units};
@@ -14,7 +15,7 @@ use crate::model::member_report::MemberReport;
 use crate::model::replica::{FollowerError, HaltCause, ReplicaReport, SourceIntent, SourceReport, SourceRole};
 use crate::model::report::{Decision, Waiting};
 
-/// After a follower pod is replaced, or after an election, the replica should have caught up again within this time.
+/// The time within which a replica is expected to catch up again after an election or the replacement of its follower pod.
 const INTERRUPTION_MS_MAX: u64 = 10_000;
 const LAG_MS_MAX: u64 = 30_000;
 /// The tolerated lag of a replica that follows an archive. The archiver of an idle cluster uploads only about once a minute.
@@ -23,12 +24,12 @@ const ARCHIVE_LAG_MS_MAX: u64 = 180_000;
 const STARTUP_MS: u64 = 60_000;
 
 impl<'a> StatusFacts<'a> {
-    /// Returns the replica state that the leader reports, unless the cluster is a primary.
+    /// Returns the replica state that the leader reports, or `None` if the cluster is a primary.
     pub(super) fn replica(&self) -> Option<&'a ReplicaReport> {
         self.leader?.report.replica.as_ref().filter(|state| state.role != ObservedRole::Primary)
     }
 
-    /// The valid spec, if it has `spec.replica`.
+    /// Returns the validated spec if it sets `spec.replica`.
     fn with_replica_spec(&self) -> Option<&'a ValidatedCluster> {
         match self.input.intent {
             Intent::Run(cluster) if cluster.replica.is_some() => Some(cluster),
@@ -104,7 +105,8 @@ fn of_primary(facts: &StatusFacts<'_>, cluster: &ValidatedCluster, leader: &Memb
             ),
         );
     }
-    // For a few seconds after this cluster's own promotion, the source's reported role can still be from before the switchover.
+    // For a few seconds after this cluster is promoted, the source can still be reported with the role that it had before the
+    // switchover. Wait for that time to pass before reporting two primaries.
     let before = facts.input.previous.and_then(|status| status.condition(ConditionType::Following.as_str()));
     let since_ms = before
         .filter(|before| before.status == ConditionStatus::False)
@@ -183,7 +185,7 @@ fn failure(facts: &StatusFacts<'_>, state: &ReplicaReport) -> Option<(Reason, St
     error.map(with_reason).or_else(stored)
 }
 
-/// The reason and message of `Degraded`, if the replica has a fault or a failover has replaced this primary.
+/// Returns the reason and message of `Degraded` if this cluster is a replica with a fault, or a primary that a failover has replaced.
 pub(super) fn fault(facts: &StatusFacts<'_>) -> Option<ConditionText> {
     match following(facts)? {
         (ConditionStatus::False, Reason::Superseded, message) => Some(yes(Reason::Superseded, message)),

@@ -15,7 +15,8 @@ use crate::model::member_report::{MemberReport, ReplicationHealth, Role};
 use crate::model::report::Operation;
 use crate::view::quorum;
 
-/// An election or a late readiness probe ends within this time. Until then the reason is `Interrupted`, which emits no Event.
+/// The time within which an election or a delayed readiness probe normally ends. During this time, a write failure has the reason
+/// `Interrupted`, which emits no Event.
 const INTERRUPTION_MS_MAX: u64 = 5_000;
 
 pub(super) fn writable(facts: &StatusFacts<'_>, available: &ConditionText) -> ConditionText {
@@ -38,8 +39,8 @@ fn refused(reason: Reason, why: impl std::fmt::Display) -> ConditionText {
     no(reason, format!("writes are refused: {why}"))
 }
 
-/// Builds the condition for a write failure that is usually brief. Its reason is `Interrupted` at first, and becomes `reason` after
-/// `INTERRUPTION_MS_MAX`.
+/// Builds the condition for a write failure that is usually brief. The condition's reason is `Interrupted` at first, and changes to the
+/// argument `reason` after `INTERRUPTION_MS_MAX`.
 fn interrupted(facts: &StatusFacts<'_>, reason: Reason, why: impl std::fmt::Display) -> ConditionText {
     let before = facts.input.previous.and_then(|status| status.condition(ConditionType::Writable.as_str()));
     let has_lasted = before.filter(|before| before.status == ConditionStatus::False).is_some_and(|before| {
@@ -94,7 +95,7 @@ fn alarm(facts: &StatusFacts<'_>) -> Option<ConditionText> {
         return Some(refused(Reason::CorruptAlarm, why));
     }
     let has_full_disk = |id| facts.fresh_reports().any(|report| report.member_id == id && report.disk_low);
-    // Apply the same free-space rule by which the leader rejects puts. It also works for members that do not report alarms.
+    // Apply the same free-space rule that the leader uses to reject puts. This check also works for members that do not report alarms.
     let with_space = leader.voters().filter(|voter| !has_full_disk(voter.id)).count();
     if leader.report.disk_low || with_space < quorum(leader.voters().count()) {
         return Some(no(Reason::DiskFull, format!("puts are refused: {}", full_disks(facts)?)));
@@ -120,7 +121,7 @@ fn no_endpoints(facts: &StatusFacts<'_>) -> Option<ConditionText> {
         .then(|| interrupted(facts, Reason::NoEndpoints, "no member's pod is ready"))
 }
 
-/// Why writes that the leader accepts are not acknowledged.
+/// Returns the condition if the leader accepts writes but cannot acknowledge them. The message gives the cause.
 fn delay(facts: &StatusFacts<'_>, leader: &MemberReport) -> Option<ConditionText> {
     if leader.commit_wait_ms >= STALL_MS_MIN {
         let cause = stalled_disks(facts).unwrap_or_else(|| "check the members' disks and network".to_owned());

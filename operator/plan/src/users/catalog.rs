@@ -10,8 +10,8 @@ pub(super) use super::names::role_name;
 use super::quota::ObservedQuota;
 use super::spec::{RoleGrants, ValidatedUser, combined, grants};
 
-/// The name prefix of a marker role. A marker role has no permissions. Its name ends in a namespace UID, and it records which namespace
-/// declared the logins that hold it.
+/// The name prefix of a marker role. A marker role has no permissions, and its name ends in a namespace UID. It is granted to each
+/// login to record which namespace declared that login.
 const MARKER: &str = "k8s_namespace_";
 const ANY_CALLER: &str = "*";
 
@@ -71,13 +71,14 @@ impl UserCatalog {
         self.logins_of(user).filter(|login| !self.is_inherited(login))
     }
 
-    /// Whether the login came with data that was restored from another namespace, or from this namespace before it was recreated.
+    /// Returns whether the login is part of data that was restored from another namespace, or from an earlier namespace with the same
+    /// name.
     pub fn is_inherited(&self, login: &str) -> bool {
         self.logins.get(login).is_some_and(|roles| !roles.is_empty() && !roles.contains(&self.marker()))
     }
 
-    /// Updates a role's permissions. New permissions are granted before old ones are revoked, so that access which both allow is never
-    /// interrupted.
+    /// Updates a role's permissions. New permissions are granted before old ones are revoked, so that access allowed by both the old
+    /// and the new permissions is never interrupted.
     fn set_role(&self, role: &str, wanted: &RoleGrants) -> Vec<CatalogChange> {
         let current = self.roles.get(role);
         let mut widen = Vec::from_iter(current.is_none().then(|| CatalogChange::AddRole(role.to_owned())));
@@ -122,12 +123,12 @@ impl UserCatalog {
         [vec![CatalogChange::AddLogin(login.to_owned())], self.set_login_roles(user, login)].concat()
     }
 
-    /// Revokes the logins whose ConsistentUser was deleted. Also returns the logins from restored data that have no ConsistentUser.
-    /// Those are kept, because their ConsistentUsers may not have been restored yet.
+    /// Returns the changes that revoke the logins of deleted ConsistentUsers. Also returns the logins that came with restored data and
+    /// have no ConsistentUser. These restored logins are kept, because their ConsistentUsers may not have been restored yet.
     ///
-    /// A role can have the operator's prefix by chance, for example in an etcd snapshot. Such a role is kept if another user holds it,
-    /// or if the cluster has no marker role, which means that the operator never created a role. Marker roles are deleted last, so that
-    /// the next pass can complete an interrupted cleanup.
+    /// A role that the operator did not create, such as one from an etcd snapshot, can have the operator's prefix by chance. A role is
+    /// therefore kept if an unmanaged user holds it. All roles are kept if the cluster has no marker role, because the operator has
+    /// then never created a role. Marker roles are deleted last, so that the next pass can complete an interrupted cleanup.
     pub fn prune(&self, declared: &BTreeSet<String>) -> (Vec<CatalogChange>, Vec<String>) {
         let orphans = self.logins.keys().filter(|login| user_of(login).is_some_and(|user| !declared.contains(user)));
         let (inherited, deleted): (Vec<String>, Vec<String>) =
@@ -165,7 +166,8 @@ impl UserCatalog {
         quotas.iter().filter(|(name, quota)| is_orphaned(name, quota)).map(|(name, _)| name.clone()).collect()
     }
 
-    /// Maintains the roles `CALLER@PARTICIPANT`, by which members authorize transactions of other clusters.
+    /// Returns the changes that make the roles named `CALLER@PARTICIPANT` match the spec. Members use these roles to authorize
+    /// transactions that come from other clusters.
     pub fn authorize_participants(&self, spec: &ClusterAuthentication) -> Vec<CatalogChange> {
         let mut wanted = BTreeMap::<String, Vec<&DeclaredPermission>>::new();
         for grant in &spec.participants {

@@ -7,8 +7,8 @@ use quorate_api::user::{DeclaredAccess, DeclaredPermission, UserQuota, UserQuota
 
 use super::names::role_name;
 
-/// Usage is written to the status at most this often. Each write triggers another pass, so without this limit the passes would keep
-/// finding new usage and writing it.
+/// The minimum interval between two writes of the quota usage to the status. Each write triggers another pass, so without this limit
+/// the passes would keep finding new usage and writing it.
 const USAGE_INTERVAL_MS: u64 = 10_000;
 
 /// A quota in the form in which members report it.

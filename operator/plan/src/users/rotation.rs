@@ -37,8 +37,9 @@ pub enum RotationCause {
 }
 
 impl CredentialRecord {
-    /// Creates the credential state for a new Secret. Applications may still use the login in the status (`published`) or a login from
-    /// restored data, so both stay valid for the grace period. Any other login was left by a deleted ConsistentUser with the same name.
+    /// Creates the credential state for a new Secret. Applications may still use the login named in the status (`published`) or a login
+    /// from restored data, so these logins stay valid for the grace period. Any other login gets no grace period, because it was left
+    /// by a deleted ConsistentUser with the same name.
     pub fn first(
         user: &ValidatedUser,
         (login, method): (String, LoginMethod),

@@ -29,7 +29,7 @@ pub struct ValidatedUser {
 
 impl ValidatedUser {
     /// # Errors
-    /// Fails with every problem of the spec, each with field, value and remedy.
+    /// Fails if the spec is invalid. The error lists every problem with its field, value and remedy.
     pub fn of(user: &ConsistentUser) -> Result<ValidatedUser, UserProblem> {
         let ConsistentUserSpec {
             cluster_name,
@@ -79,7 +79,7 @@ impl ValidatedUser {
         })
     }
 
-    /// Returns the authentication method to use. If the method defaulted to a password, that does not change when TLS is enabled later.
+    /// Returns the authentication method to use. A user that defaulted to a password keeps using a password if TLS is enabled later.
     ///
     /// # Errors
     /// Fails if the spec requires a certificate that the operator cannot issue.
@@ -123,7 +123,7 @@ pub enum UserProblem {
     InvalidSpec(String),
     ClusterNotFound,
     ClusterTooOld,
-    /// Why a replica cannot issue credentials.
+    /// The cluster is a replica and cannot provide the credentials. The string gives the reason.
     OnReplica(String),
     /// The user has a quota, and the cluster version is below 0.4.
     QuotaUnsupported,

@@ -165,7 +165,7 @@ fn a_cluster_scaled_to_zero_reports_certificate_faults() {
 }
 
 #[test]
-fn consistency_is_unknown_without_audits_except_just_after_an_election() {
+fn data_consistency_is_unknown_without_a_recent_audit_except_just_after_an_election() {
     let world = settled();
     let (intent, observed) = (world.intent(), world.observe());
     let made = plan(&intent, &observed, world.now_ms, names::seed("c1"));
@@ -223,13 +223,13 @@ fn advance(world: &mut World, previous: &ConsistentClusterStatus) -> ConsistentC
 }
 
 #[test]
-fn a_scale_out_is_reported_as_stalled_until_a_voter_joins_even_if_learners_are_added() {
+fn a_scale_out_that_adds_learners_but_no_voter_is_reported_as_stalled() {
     let mut world = settled();
     world.learners_starve = true;
     world.edit(|spec| (spec.replicas, spec.progress_deadline) = (4, "11m".to_owned()));
     let mut status = status_of(&world, None, None);
     let mut members = std::collections::BTreeSet::new();
-    // A learner is replaced after ten minutes, so no single step reaches the deadline.
+    // The planner replaces a learner after ten minutes, so no single step lasts as long as the progress deadline of eleven minutes.
     for second in 0..700 {
         status = advance(&mut world, &status);
         members.extend(world.records.keys().cloned());

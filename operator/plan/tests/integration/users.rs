@@ -1,4 +1,4 @@
-//! Decisions about ConsistentUsers.
+//! Tests the decisions about ConsistentUsers.
 
 #![allow(clippy::unwrap_used, reason = "a broken fixture is a failed test")]
 
@@ -55,7 +55,7 @@ fn created(user: &ValidatedUser) -> UserCatalog {
 }
 
 #[test]
-fn interrupted_user_creation_is_completed_or_removed() {
+fn an_interrupted_user_creation_can_be_completed_or_cleaned_up() {
     let shop = user(json!({"superuser": true, "permissions": [{"prefix": "a/", "access": "Read"}]}));
     let empty = UserCatalog::default();
     let changes = creation(&empty, &shop);
@@ -92,7 +92,7 @@ fn editing_permissions_never_interrupts_access_that_both_versions_grant() {
 }
 
 #[test]
-fn users_in_a_recreated_namespace_are_kept_until_their_resources_are_restored() {
+fn logins_in_a_recreated_namespace_are_kept_until_their_consistent_users_are_restored() {
     let shop = user(json!({}));
     let restored = UserCatalog { namespace_uid: "rebuilt".to_owned(), ..created(&shop) };
     assert_eq!(restored.prune(&BTreeSet::new()), (vec![], vec![login(1)]));
@@ -218,7 +218,7 @@ fn observed_quota(leases: u64) -> ObservedQuota {
 }
 
 #[test]
-fn changing_usage_does_not_rewrite_the_status_on_every_pass() {
+fn changing_quota_usage_does_not_rewrite_the_status_on_every_pass() {
     let first = observed_quota(1).status(None, 0);
     assert_eq!((json!(first.limits), json!(first.used)), (json!({"pendingWrites": 9}), json!({"leases": 1})));
     assert_eq!(observed_quota(2).status(Some(&first), 9_000), first);
@@ -230,7 +230,7 @@ fn changing_usage_does_not_rewrite_the_status_on_every_pass() {
 }
 
 #[test]
-fn quota_is_removed_only_if_its_resource_was_deleted() {
+fn a_quota_is_removed_only_if_its_consistent_user_was_deleted() {
     let quotas = ["k8s_shop", "k8s_made_by_hand", "shop"].map(|name| (name.to_owned(), observed_quota(0))).into();
     let mut catalog = created(&user(json!({})));
     assert_eq!(catalog.orphaned_quotas(&quotas, &BTreeSet::new()), ["k8s_shop"]);

@@ -65,7 +65,7 @@ pub(super) fn backups(cluster: &str, schedules: &[ConsistentScheduledBackup], ba
     })
 }
 
-/// A backup with the fields that `quoratectl backup list` reports.
+/// Converts a backup to a JSON row with the same fields as `quoratectl backup list`.
 fn backup_row(cluster: &str, backup: &ConsistentBackup) -> Value {
     let status = backup.status.clone().unwrap_or_default();
     let stored = status.clusters.iter().find(|stored| stored.name == cluster);

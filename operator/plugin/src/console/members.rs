@@ -16,7 +16,8 @@ use crate::connect::Connection;
 use crate::forward::{ForwardFailure, forward};
 use crate::port::MemberPort;
 
-/// The port and certificate are read again after this time, because TLS and authentication can change while the console runs.
+/// How long the port and certificate are cached. They must be read again because the TLS and authentication settings can change while
+/// the console runs.
 const ACCESS_LIFETIME: Duration = Duration::from_secs(15);
 
 pub(super) struct ClusterMembers {
@@ -69,8 +70,9 @@ impl ClusterMembers {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the port and certificate to use. One request at a time refreshes them, while other requests use the previous values. If
-    /// the refresh fails, the previous values stay in use, because established port-forwards can outlast an outage of the API server.
+    /// Returns the port and certificate to use. When the cached values have expired, one request refreshes them while other requests
+    /// keep using them. If the refresh fails, the cached values stay in use, because established port-forwards can keep working during
+    /// an outage of the API server.
     async fn access(&self) -> Result<PortAccess, String> {
         {
             let mut state = self.state();

@@ -28,13 +28,13 @@ pub struct RecoverArgs {
     /// approved
     #[arg(long)]
     pub replace_data: bool,
-    /// Allow a backup of another cluster, identified by the ID that the error message reports
+    /// Allow recovery from a backup of another cluster. Pass the cluster ID that the error message reports
     #[arg(long, value_name = "ID")]
     pub from_cluster: Option<String>,
     /// If a volume's log is damaged, recover the writes that precede the damage. The plan states what is lost
     #[arg(long)]
     pub accept_data_loss: bool,
-    /// Members that are permanently down; their pods are not waited for, and their volumes are not read
+    /// Members that are permanently down. The recovery does not wait for their pods or read their volumes
     #[arg(long, value_name = "MEMBER", value_delimiter = ',')]
     pub lost: Vec<String>,
     /// Accept the possible loss without asking
@@ -68,7 +68,8 @@ pub async fn run(connection: &Connection, args: &RecoverArgs) -> Result<()> {
     let given = given_spec(connection, args, current.map(|request| &request.spec)).await?;
     let request = match (pending.first(), committed.first()) {
         (Some(request), _) => match merged(&request.spec, given) {
-            // Create a new request, because the operator caches a request's inspection results and would not notice a repaired source.
+            // The request is blocked and unchanged, so replace it with a new request. The operator inspects the data source once per
+            // request and caches the result, so it would not notice that the source has been repaired.
             spec if spec == request.spec && request.is_blocked() => create(&api, &cluster, spec).await?,
             spec => edit(&api, &request.name_any(), replacement(&json!(request.spec), json!(spec))).await?,
         },
@@ -78,7 +79,7 @@ pub async fn run(connection: &Connection, args: &RecoverArgs) -> Result<()> {
     follow::follow(connection, &api, &request.name_any(), args).await
 }
 
-/// The request that the flags describe, with the repository of the cluster's backups filled in.
+/// Builds the recovery spec that the flags describe, and fills in the repository that holds the cluster's backups.
 async fn given_spec(
     connection: &Connection,
     args: &RecoverArgs,
@@ -122,7 +123,8 @@ async fn cancel(
     Ok(print("the recovery is cancelled\n")?)
 }
 
-/// Merges the given flags into the existing request, so that repeating the command with only `--yes` approves the plan that was shown.
+/// Merges the given flags into the existing request. Repeating the command with only `--yes` therefore keeps the request unchanged, and
+/// approves the plan that was shown.
 fn merged(existing: &ConsistentRecoverySpec, given: ConsistentRecoverySpec) -> ConsistentRecoverySpec {
     let mut spec = existing.clone();
     spec.backup = given.backup.or(spec.backup);

@@ -23,14 +23,14 @@ pub(super) struct SourceArgs {
     /// Recover the state at this revision from the scheduled backups
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..), conflicts_with = "backup_name")]
     to_revision: Option<i64>,
-    /// Recover this backup from the repository, as status.backupName of a ConsistentBackup names it
+    /// Recover the backup with this name from the repository. The name is in status.backupName of the ConsistentBackup
     #[arg(long, value_name = "NAME")]
     backup_name: Option<String>,
-    /// Consider only this history in the repository
+    /// Consider only this backup history in the repository
     #[arg(long)]
     history: Option<String>,
-    /// Use the repository of this ConsistentScheduledBackup [default: the repository that has the requested state, or else the latest
-    /// data]
+    /// Use the repository of this ConsistentScheduledBackup [default: the repository that has the requested state, or else the
+    /// repository with the latest data]
     #[arg(long, value_name = "NAME")]
     schedule: Option<String>,
     /// Recover from a backup file on this PersistentVolumeClaim
@@ -56,9 +56,9 @@ struct KnownRepository {
     schedule: Option<String>,
     settings: BackupSettings,
     window: Option<PointInTimeWindow>,
-    /// The backup that is known to be in the repository.
+    /// The name of a backup that is known to exist in the repository.
     backup_name: Option<String>,
-    /// The time of the latest data.
+    /// The time of the most recent data in the repository.
     latest_ms: Option<u64>,
 }
 
@@ -109,8 +109,8 @@ async fn known_repositories(connection: &Connection) -> Result<Vec<KnownReposito
     Ok(singles.chain(schedules.into_iter().map(KnownRepository::of_schedule)).collect())
 }
 
-/// Returns the repository to recover from if no volume survives. A recovery from a volume must not depend on the repository, so an
-/// error is reported only as a warning.
+/// Returns the repository to recover from if no volume survives. If the repositories cannot be listed, this only prints a warning,
+/// because a recovery from a volume must not depend on them.
 pub(super) async fn fallback(connection: &Connection, cluster: &str) -> Option<BackupLocation> {
     let known = known_repositories(connection).await;
     let known =
@@ -151,8 +151,7 @@ impl SourceArgs {
         self.from_backup || self.to_time.is_some() || self.to_revision.is_some() || self.backup_name.is_some()
     }
 
-    /// Applies the flags to a location in a repository. If only `--history` is given, the location keeps its backup name, revision or
-    /// time.
+    /// Applies the flags to a backup location. If only `--history` is given, the location keeps its backup name, revision or time.
     fn narrowed(&self, mut location: BackupLocation) -> BackupLocation {
         if self.selects_state() {
             (location.to_time, location.to_revision) = (self.to_time.clone(), self.to_revision);
@@ -162,8 +161,9 @@ impl SourceArgs {
         location
     }
 
-    /// Chooses a repository. It prefers one that is known to have the requested backup, revision or time, and then the one with the
-    /// latest data. A schedule without a status counts too, because the user may have recreated it after losing the original.
+    /// Chooses the repository to recover from. A repository that is known to have the requested backup, revision or time is preferred.
+    /// Among equal candidates, the repository with the latest data is chosen. The repository of a schedule without a status is also a
+    /// candidate, because the user may have recreated a lost schedule.
     fn choose<'a>(&self, known: &'a [KnownRepository], cluster: &str) -> Option<&'a KnownRepository> {
         let is_candidate = |known: &&KnownRepository| {
             known.settings.cluster_names().any(|name| name == cluster)
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn recovery_chooses_the_schedule_that_covers_the_restore_target_or_has_the_latest_data() {
+    fn recovery_prefers_the_schedule_that_covers_the_restore_target_and_then_the_latest_data() {
         let known = [
             schedule("long", ["orders", "stock"], window(1, 20)),
             schedule("recent", ["orders", "stock"], window(10, 21)),
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_restore_target_replaces_the_old_target_but_selecting_a_history_does_not() {
+    fn a_new_restore_target_replaces_the_old_one_but_selecting_a_backup_history_keeps_it() {
         let old = BackupLocation { to_revision: Some(7), ..BackupLocation::default() };
         let latest = SourceArgs { from_backup: true, ..SourceArgs::default() }.narrowed(old.clone());
         assert_eq!(latest, BackupLocation::default());

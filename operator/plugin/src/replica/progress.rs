@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn switchover_requires_that_the_primary_names_the_replica_as_successor() {
+    fn switchover_requires_the_primary_to_name_the_replica_as_its_successor() {
         let east = cluster("east", "Replica", json!({"role": "Replica"}));
         let west = |successor: Option<&str>| {
             cluster("west", "Primary", json!({"role": "Primary", "successorClusterID": successor}))

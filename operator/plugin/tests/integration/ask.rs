@@ -150,7 +150,7 @@ fn restart_completes_when_the_replacement_pods_are_ready() {
     world.pod(C, "new");
     world.pod(D, "new");
     assert_eq!(progress(world.seen(), &goal), RequestProgress::Done("3 restarted".to_owned()));
-    // The next request removes obsolete entries.
+    // A new request removes the annotation entries of the restarts that have completed.
     world.asked(&UserRequest::Restart { member: Some(B.to_owned()) });
     assert_eq!(world.requests().restarts.len(), 1);
 }

@@ -27,7 +27,7 @@ fn check_page(file: &str, title: &str, body: &str) {
     assert!(read(&path) == page, "{file} is out of date: run `{REGENERATE}`");
 }
 
-/// Plain text as a Markdown table cell.
+/// Escapes plain text for use in a Markdown table cell.
 fn cell(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ").replace('|', "\\|").replace('<', "&lt;")
 }
@@ -118,8 +118,8 @@ fn files_under(path: &Path) -> Vec<PathBuf> {
     entries.flat_map(|entry| files_under(&entry.expect("a readable entry").path())).collect()
 }
 
-/// The value and the comment of each string constant whose name has this prefix. This covers the public constants of the API crate,
-/// and the operator's own constants with a key under `quorate.dev`.
+/// Returns the value and the doc comment of each string constant whose name has this prefix. The search covers the public constants of
+/// the API crate, and the operator's own constants whose value contains `quorate.dev/`.
 fn documented_constants(prefix: &str) -> std::collections::BTreeMap<String, String> {
     let mut found = std::collections::BTreeMap::new();
     let declaration = format!("const {prefix}");
@@ -182,7 +182,7 @@ fn the_helm_reference_is_up_to_date() {
     check_page("docs/reference/helm-values.md", "Helm values", &body);
 }
 
-/// The help of a command and its subcommands. Global options appear only where they are declared.
+/// Appends the help text of a command and its subcommands to `body`. A global option appears only under the command that declares it.
 fn help_sections(name: &str, command: &clap::Command, body: &mut String) {
     let mut shown = command.clone().mut_args(|arg| arg.hide_env_values(true));
     shown.set_bin_name(name);

@@ -89,7 +89,7 @@ fn outdated_status_is_marked_as_outdated() {
 }
 
 #[test]
-fn a_schedule_is_overdue_even_if_no_operator_updates_its_conditions() {
+fn a_late_backup_schedule_is_shown_as_overdue_even_if_no_operator_updates_its_conditions() {
     let later = screen("healthy", &named("healthy"), NOW_MS + 86_400_000, Colors::NONE);
     assert!(later.contains("BACKUPS    nightly: overdue, last verified 29 h ago"), "{later}");
 }

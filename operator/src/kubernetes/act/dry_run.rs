@@ -1,7 +1,8 @@
-//! Asks the API server whether it would admit new objects, before a running member is stopped for them.
+//! Uses dry runs to ask the API server whether it would admit new objects, before the operator stops a running member in order to
+//! create them.
 //!
-//! A mistyped priority class, an exhausted quota or a rejection by an admission policy then causes no outage, and is reported with the
-//! API server's message.
+//! This check prevents an outage caused by a mistyped priority class, an exhausted quota or an admission policy. The problem is
+//! reported with the API server's message instead.
 
 use std::fmt::Debug;
 
@@ -23,12 +24,12 @@ use crate::kubernetes::render::objects::{self, RecordFacts};
 use crate::kubernetes::render::volume_task;
 use crate::platform::ActError;
 
-/// Error message fragments that mean that the dry run itself failed, not that the object is invalid: the operator lacks the permission,
-/// or a webhook has side effects.
+/// Fragments of error messages that mean that the dry run could not be performed, rather than that the object is invalid. This happens
+/// if the operator lacks the permission or if a webhook has side effects.
 const INCONCLUSIVE: [&str; 2] = ["cannot create resource", "does not support dry run"];
 
-/// Returns the API server's reason to reject the object, if any. `freed` returns how much of each quota resource, in thousandths, will
-/// be released before the object is created.
+/// Returns the reason why the API server would reject the object, if any. The callback `freed` returns how much of a quota resource
+/// will be released before the object is created, in thousandths of its unit.
 async fn refusal_of<K>(client: &Client, object: &K, freed: impl Fn(&str) -> u128) -> Result<Option<String>, kube::Error>
 where
     K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + Serialize + DeserializeOwned,
@@ -43,7 +44,8 @@ where
 }
 
 fn is_refusal(code: u16, message: &str, freed: impl Fn(&str) -> u128) -> bool {
-    // A name conflict (409) does not count: the API server checks it last, after admission has passed.
+    // A name conflict (409) does not count as a rejection. The API server checks the name last, so the object has already passed
+    // admission.
     code != 409 && !INCONCLUSIVE.iter().any(|words| message.contains(words)) && !fits_after(message, freed)
 }
 
@@ -64,7 +66,8 @@ pub(crate) async fn check_restart(client: &Client, set: &StatefulSet) -> Result<
     })
 }
 
-/// Sets `seed_admission` in the inventory while a recovery has not reached its commit point.
+/// Checks with dry runs whether the objects that a pending recovery needs would be admitted, and stores the result in the inventory's
+/// `seed_admission`. Does nothing once the recovery has reached its commit point.
 pub(crate) async fn check_recovery(client: &Client, cluster: &ValidatedCluster, observed: &mut Observation) {
     let Some(spec) = pending_request(cluster, observed) else { return };
     let has_volume = observed.volumes.iter().any(|volume| volume.deletion == Deletion::No);
@@ -99,7 +102,7 @@ async fn seed_refusal(
 ) -> Result<Option<String>, kube::Error> {
     let identity = &cluster.identity;
     let name = names::member(&identity.name, names::seed(&identity.uid), u64::MAX, 0);
-    // A recovery keeps the old claims, so no quota is freed.
+    // A recovery keeps the old PersistentVolumeClaims, so it frees no quota for the new claim.
     if let Some(why) = refusal_of(client, &objects::claim(cluster, &name, ""), |_| 0).await? {
         return Ok(Some(why));
     }
@@ -166,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dry_run_fails_if_the_object_is_rejected_but_not_if_dry_runs_are_unsupported() {
+    fn an_object_counts_as_rejected_if_admission_denies_it_but_not_if_dry_runs_are_unsupported() {
         let one_pod = |resource: &str| if resource == "pods" { 1_000 } else { 0 };
         for (code, words) in [
             (403, "pods \"orders-x-0\" is forbidden: no PriorityClass with name hihg was found"),

@@ -36,11 +36,11 @@ use super::render::placement::Predecessor;
 use super::render::{follower, network, objects, pod};
 use crate::platform::{ActError, ObservedCluster};
 
-/// The field manager of the annotation that marks the cluster as bootstrapped. It is separate, so that applying the Services again does
-/// not remove the annotation.
+/// The field manager of the annotation that marks the cluster as bootstrapped. The annotation has its own field manager, so that
+/// applying the Services again does not remove it.
 const MANAGER_BOOTSTRAP: &str = "quorate-operator-bootstrap";
-/// After this many refused evictions, the pod is deleted instead. The disruption budget's controller may lag, and the planner has
-/// checked the quorum for every attempt.
+/// After this many refused evictions, the pod is deleted instead, because the disruption budget's status may be out of date. This is
+/// safe because the planner checked the quorum before every attempt.
 const EVICTIONS_REFUSED_MAX: u32 = 10;
 
 type ActResult = Result<(), ActError>;
@@ -89,8 +89,8 @@ impl KubernetesPlatform {
                     "spec": {"resources": {"requests": {"storage": size}}},
                 });
                 act.patch_volume(volume, grown).await.map_err(|error| match error {
-                    // Match on the message, because the API server has no specific code for this error. Reword the message, because it
-                    // refers to the claim, whereas the user edited the cluster's spec.
+                    // Recognize this error by its message, because the API server has no specific code for it. The original message
+                    // refers to the PersistentVolumeClaim, so replace it with a message about the spec field that the user edited.
                     ActError::Failed(why) if why.contains("support resize") => ActError::NotExpandable(format!(
                         "spec.storage.size is {size}, but the storage class cannot expand volumes; with \
                          spec.storage.changePolicy Replace, members move to new volumes"
@@ -151,7 +151,7 @@ impl Act<'_> {
         }
     }
 
-    /// The members from which a joining member can fetch the configuration.
+    /// Returns the members from which a joining member can fetch the Raft configuration.
     fn others(&self) -> Vec<String> {
         let members = self.seen.observation.records.iter().filter(|r| r.member_id.is_some() && r.retirement.is_none());
         members.map(|r| r.name.clone()).collect()
@@ -177,7 +177,7 @@ impl Act<'_> {
     /// Applies all objects even if one is refused, and returns the first refusal.
     async fn apply_objects(&self, hash: &str, policy: Option<&str>) -> ActResult {
         let mut refused = self.apply_policy(policy).await.err();
-        // A new cluster gets no Services until its NetworkPolicy exists.
+        // Do not create the Services of a new cluster until its NetworkPolicy exists.
         if self.seen.observation.objects.bootstrapped.is_none()
             && let Some(refused) = refused
         {
@@ -382,8 +382,8 @@ impl Act<'_> {
         self.seen.observation.reports.iter().any(|report| report.record == record.name)
     }
 
-    /// Marks a member for removal. The pod's voter label is removed before the StatefulSet is updated, so that a crash between the two
-    /// writes leaves the disruption budget too strict rather than too lax.
+    /// Marks a member for removal. This first removes the pod's voter label, and then updates the StatefulSet. With this order, a crash
+    /// between the two writes leaves the disruption budget too strict rather than too lax.
     async fn mark_retiring(
         &self,
         record: &RecordRef,
@@ -391,8 +391,8 @@ impl Act<'_> {
         config_at: ConfigId,
         reason: RetireReason,
     ) -> ActResult {
-        // Check the StatefulSet's preconditions first. If it has changed, updating it would fail after the pod had already lost its
-        // voter label.
+        // Check first that the StatefulSet is unchanged. Otherwise its update would fail only after the pod's voter label had already
+        // been removed.
         self.live_record(&self.api::<StatefulSet>(), record).await?;
         let pods = self.api::<Pod>();
         let known = self.seen.observation.records.iter().find(|r| r.uid == record.uid);
@@ -445,7 +445,8 @@ impl Act<'_> {
         refused: impl FnOnce(&str) -> u32,
     ) -> ActResult {
         if self.runs(record) {
-            // An admission rule or quota may have been added since the pod was created.
+            // Check that the new pod would be admitted, because an admission rule or a quota may have been added since the current pod
+            // was created.
             dry_run::check_restart(self.client, &self.live_record(&self.api(), record).await?).await?;
         }
         match evict {

@@ -1,8 +1,9 @@
-//! Removes the finalizer from member StatefulSets whose ConsistentCluster no longer exists. That happens if the ConsistentCluster's
-//! finalizer was removed manually, or if the ConsistentCluster was deleted while no operator was running. The StatefulSets' own
-//! finalizer would then keep their pods running indefinitely.
+//! Removes the operator's finalizer from member StatefulSets whose ConsistentCluster no longer exists. Such StatefulSets remain if the
+//! ConsistentCluster's finalizer was removed manually, or if the ConsistentCluster was deleted while no operator was running. Without
+//! this cleanup, the finalizer on the StatefulSets would keep their pods running indefinitely.
 //!
-//! Removing that finalizer lets Kubernetes delete the pods. Volumes are kept, because their retention policy was lost with the cluster.
+//! Once the finalizer is removed, Kubernetes deletes the pods. The volumes are kept, because their retention policy was lost with the
+//! ConsistentCluster.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -15,7 +16,8 @@ use crate::kubernetes::observe::cache::Cache;
 
 /// Returns the name and UID of a StatefulSet's cluster, if the StatefulSet is being deleted and still has the operator's finalizer.
 ///
-/// Falls back to labels, because backup tools strip owner references on restore but keep labels and finalizers.
+/// If the StatefulSet has no owner reference, its labels identify the cluster. Backup tools strip owner references on restore, but keep
+/// labels and finalizers.
 pub(crate) fn owner(set: &StatefulSet) -> Option<(&str, &str)> {
     let is_held =
         set.metadata.deletion_timestamp.is_some() && set.finalizers().iter().any(|f| f == names::FINALIZER_LEAVE);
@@ -28,7 +30,8 @@ pub(crate) fn owner(set: &StatefulSet) -> Option<(&str, &str)> {
     owner.map(|owner| (owner.name.as_str(), owner.uid.as_str())).or_else(by_label).filter(|_| is_held)
 }
 
-/// Returns the remedy for a name conflict with an object that this cluster does not own.
+/// Returns the advice to show when an object that this cluster does not own has a name that the cluster needs. The advice is `usual`,
+/// unless the object was left by an earlier cluster.
 pub(crate) fn remedy(foreign: &ObjectMeta, usual: &'static str) -> &'static str {
     let was_ours = foreign.labels.iter().flatten().any(|(key, _)| key == names::LABEL_CLUSTER_UID);
     if was_ours && foreign.owner_references.iter().flatten().next().is_none() {
@@ -98,7 +101,7 @@ mod tests {
     const LABELS: [(&str, &str); 2] = [(names::LABEL_CLUSTER, "orders"), (names::LABEL_CLUSTER_UID, "c0")];
 
     #[test]
-    fn live_or_deliberately_detached_statefulsets_are_not_orphans() {
+    fn an_orphan_must_be_terminating_have_the_operators_finalizer_and_belong_to_a_cluster() {
         let owner = |deleted, finalizers: &[&str], owner: Option<&str>, labels: &[(&str, &str)]| {
             let set = set(deleted, finalizers, owner, labels);
             super::owner(&set).map(|(name, uid)| format!("{name} {uid}"))

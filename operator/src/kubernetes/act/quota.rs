@@ -1,4 +1,4 @@
-//! Decides whether an object that exceeds a ResourceQuota now would fit once the objects that it replaces are gone. Pure.
+//! Decides whether an object that currently exceeds a ResourceQuota would fit after the objects that it replaces are deleted. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ fn millis(quantity: &str) -> Option<u128> {
     }
 }
 
-/// Parses `pods=1,requests.cpu=100m`.
+/// Parses a list of resource amounts, such as `pods=1,requests.cpu=100m`.
 fn amounts(list: &str) -> Option<BTreeMap<&str, u128>> {
     let pairs = list.trim().split(',').map(|pair| pair.split_once('='));
     pairs.map(|pair| Some((pair?.0, millis(pair?.1)?))).collect()

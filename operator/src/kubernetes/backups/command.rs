@@ -1,4 +1,4 @@
-//! The command lines of `quorate-backup`, and the paths at which they expect their files. Pure.
+//! Builds the command lines of `quorate-backup`, and defines the paths of the files that those commands use. No I/O.
 
 use quorate_api::backup::{ArchiveSettings, BackupSettings};
 use quorate_api::repository::{BackupRepository, SecretFileRef};
@@ -22,7 +22,7 @@ pub(super) fn member_port(source: &BackupSource) -> i32 {
     if source.has_backup_api() { ADMIN_PORT } else { CLIENT_PORT }
 }
 
-/// The arguments that store and verify a backup, and then prune old backups.
+/// Returns the arguments of the command that stores a backup, verifies it, and then prunes old backups.
 pub(super) fn backup(settings: &BackupSettings, sources: &[BackupSource], name: &str) -> Vec<String> {
     let mut args = if let [source] = sources {
         of_cluster("create", source, connection(source, true))
@@ -61,7 +61,7 @@ pub(super) fn scan(namespace: &str, request: &ScanRequest) -> Vec<String> {
     ["scan".to_owned()].into_iter().chain(location).chain(backups).collect()
 }
 
-/// The arguments that write the selected state to [`FETCHED_FILE`].
+/// Returns the arguments of the command that downloads the selected backup or point in time to [`FETCHED_FILE`].
 pub(in crate::kubernetes) fn fetch(location: &BackupLocation, identity: &ClusterIdentity) -> Vec<String> {
     let prefix = location.folder(&identity.namespace, &identity.name);
     let selection = flags([
@@ -106,8 +106,8 @@ fn of_cluster(verb: &str, source: &BackupSource, connection: Vec<String>) -> Vec
     start.into_iter().chain(connection.iter().map(|option| format!("--{option}"))).collect()
 }
 
-/// Returns the options, as `key=value`, for connecting to a cluster's members. A long-running pod gets all members in a stable order; a
-/// Job tries ready followers first.
+/// Returns the `key=value` options for connecting to a cluster's members. If `prefers_followers` is set, as for a Job, ready followers
+/// are listed first. Otherwise, as for a long-running pod, the members are listed in a stable order.
 fn connection(source: &BackupSource, prefers_followers: bool) -> Vec<String> {
     let (identity, secret) = (&source.cluster.identity, source.tls_secret());
     let mut members: Vec<_> =

@@ -1,4 +1,4 @@
-//! Finds out how the container of a backup or follower pod ended, or why it does not start.
+//! Determines how the container of a backup or follower pod exited, or why the container does not start.
 
 use k8s_openapi::api::core::v1::{ContainerState, ContainerStatus, Event, Pod};
 use kube::api::ListParams;

@@ -1,4 +1,5 @@
-//! The controllers of ConsistentBackup and ConsistentScheduledBackup. `quorate_plan::backup` decides; pods move the data.
+//! The controllers of ConsistentBackup and ConsistentScheduledBackup. `quorate_plan::backup` makes the decisions, and separate pods
+//! transfer the data.
 
 pub(super) mod archiver;
 pub(super) mod command;

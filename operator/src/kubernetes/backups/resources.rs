@@ -6,13 +6,14 @@
 use quorate_api::{Resources, units};
 use quorate_plan::ValidatedCluster;
 
-/// The most ephemeral storage that a backup pod requests by default for a cluster without an explicit storage quota. A large memory
-/// limit does not imply much data, and a larger request could leave the pod unschedulable.
+/// The upper limit of a backup pod's default ephemeral storage request, if the cluster has no explicit storage quota. The quota is then
+/// estimated from the memory limit, which can be large even if there is little data. A larger request could leave the pod
+/// unschedulable.
 const DEFAULT_REQUEST_BYTES_MAX: u64 = 2 << 30;
 /// The memory limit and the volume size are each divided by this number to estimate the default storage quota.
 const CAPACITY_PER_QUOTA: u64 = 3;
-/// A backup pod's scratch space as a multiple of the cluster's storage quota. A backup and its verification need three times the size
-/// of the data, and the rest is for format overhead and logs.
+/// The size of a backup pod's scratch space, as a multiple of the cluster's storage quota. A backup and its verification need three
+/// times the size of the data. The remainder is for format overhead and logs.
 const SCRATCH_PER_QUOTA: u64 = 4;
 const SMALL_CPU_MILLIS: u64 = 50;
 const SMALL_MEMORY_BYTES: u64 = 64 << 20;

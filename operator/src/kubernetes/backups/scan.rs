@@ -10,17 +10,17 @@ use serde_json::json;
 
 use super::{BackupScope, NamespacedKind, command, diagnose, workload};
 
-/// On a pod that scans a repository: the backups and the archive that it checks, as JSON.
+/// The annotation on a repository scan pod that lists, as JSON, the backups and the archive that the pod checks.
 const ANNOTATION_REQUEST: &str = "quorate.dev/scan";
-/// A pod that is still pending at this age has failed. A shorter limit would not let a new node pull the image.
+/// A scan pod that is still pending at this age counts as failed. The limit is long enough for a new node to pull the image.
 const START_MS: u64 = 180_000;
-/// A pod that is still running at this age has failed. Each of its storage requests also has a time limit.
+/// A scan pod that is still running at this age counts as failed. Each of its storage requests also has its own time limit.
 const RUN_MS: u64 = 900_000;
 
 pub(super) struct FolderScan {
     pub plan: ScanPlan,
     pub is_running: bool,
-    /// The pods to delete once their findings are written.
+    /// The scan pods to delete after their results have been written to the status.
     pub finished_pods: Vec<String>,
 }
 
@@ -36,7 +36,8 @@ impl BackupScope<'_> {
         restored.chain(live.iter().cloned()).collect()
     }
 
-    /// Advances the repository scan that `owner` is responsible for. This function fills in `input.pod`.
+    /// Advances the repository scan that `owner` is responsible for. The caller need not set `input.pod`, because this function reads
+    /// the scan pod itself.
     pub(super) async fn scan(&self, owner: &impl NamespacedKind, input: ScanInput<'_>) -> kube::Result<FolderScan> {
         let name = suffixed(&owner.name_any(), &format!("scan-{}", short_hash(&owner.uid().unwrap_or_default())));
         let pod = match self.get::<Pod>(&name).await? {

@@ -55,7 +55,7 @@ impl BackupScope<'_> {
         Ok(pod_model(cluster, self.defaults(name).await?))
     }
 
-    /// The defaults that the cluster was created under.
+    /// Returns the version of the defaults with which the cluster was created, as recorded on its peer Service.
     async fn defaults(&self, name: &str) -> Result<Option<Defaults>, BackupProblem> {
         let peer = self.get::<Service>(&names::peer_service(name)).await.map_err(unreadable)?;
         Ok(peer.map(|peer| Defaults::parse(annotation(&peer.metadata, names::ANNOTATION_DEFAULTS))))

@@ -1,7 +1,7 @@
 //! Writes the status of backup resources, even if the installed CRDs are from an earlier release.
 //!
-//! Server-side apply rejects fields that the CRD lacks, so such fields are kept in memory instead. If the time of the last repository
-//! check were lost, every pass would start another scan.
+//! Server-side apply rejects fields that the CRD does not declare, so those fields are kept in memory instead. They cannot be dropped:
+//! without the time of the last repository check, every pass would start another scan.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -25,7 +25,7 @@ impl UndeclaredFields {
         self.0.lock().expect("the lock is not poisoned")
     }
 
-    /// Returns the resource after restoring the status fields that the installed CRD could not store.
+    /// Returns the resource with the status fields added back that are kept in memory because the installed CRD cannot store them.
     pub fn restore<K: NamespacedKind + Serialize>(&self, resource: K) -> K {
         let Some(fields) = self.lock().get(&resource.uid().unwrap_or_default()).cloned() else { return resource };
         let mut whole = json!(resource);

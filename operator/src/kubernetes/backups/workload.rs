@@ -23,9 +23,11 @@ use crate::kubernetes::render::objects::{RecordFacts, as_written, beside};
 use crate::kubernetes::render::pod;
 
 pub(in crate::kubernetes) const CONTAINER: &str = "backup";
-/// On pods that mount a repository volume: a hash of the claim's name. Pods with the same value run on the same node.
+/// The label on pods that mount a repository volume. Its value is a hash of the claim's name, and pods with the same value are
+/// scheduled on the same node.
 const LABEL_VOLUME: &str = "quorate.dev/backup-volume";
-/// Followed by a cluster's name. On backup and archiver pods: `true`. A NetworkPolicy admits these pods to that cluster's members.
+/// The prefix of the access label, whose key ends in a cluster's name. Backup and archiver pods have this label with the value `true`,
+/// and a NetworkPolicy allows such pods to connect to that cluster's members.
 const LABEL_ACCESS_PREFIX: &str = "backup.quorate.dev/";
 
 /// The label by which a NetworkPolicy admits a pod to the members of a cluster.
@@ -55,7 +57,7 @@ impl RepositoryPod<'_> {
         all.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect()
     }
 
-    /// The pod that runs `quorate-backup`.
+    /// Renders the spec of a pod that runs `quorate-backup`.
     pub fn spec(&self) -> PodSpec {
         let result_file = "--result-file=/dev/termination-log".to_owned();
         self.spec_running(CONTAINER, "quorate-backup", repository_flags(self.repository).chain([result_file]).collect())
@@ -169,7 +171,7 @@ pub(super) fn template(
     render(settings, &pod, settings.cluster_names().map(|name| access_label(name)).collect())
 }
 
-/// A pod that reads the repository and has no access to the members.
+/// Renders the template of a pod that reads the repository and has no access to the members.
 pub(super) fn offline_template(
     settings: &BackupSettings,
     cluster: &ValidatedCluster,

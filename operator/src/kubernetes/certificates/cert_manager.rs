@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn each_listener_requests_certificates_with_a_single_role() {
+    fn each_listener_gets_its_own_certificate_that_names_exactly_one_role() {
         let records = ["orders-b7xk2".to_owned(), "orders-k4m2p".to_owned()];
         let mut tls = TlsIntent::default();
         assert_eq!(wanted(&identity(), &tls, &records), []);
@@ -275,7 +275,8 @@ mod tests {
         }
     }
 
-    /// The lists of allowed names come from cert-manager's published CRD. The API server would prune or reject any other name.
+    /// The test's lists of allowed names are copied from cert-manager's published CRD. The API server would prune or reject any other
+    /// name.
     #[test]
     fn rendered_certificate_matches_the_cert_manager_crd() {
         const FIELDS: [&str; 8] =

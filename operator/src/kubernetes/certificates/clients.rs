@@ -1,4 +1,4 @@
-//! The connection entries of Secrets for clients: `endpoints`, `ca.crt`, `tls.crt` and `tls.key`.
+//! Maintains the Secret entries that clients need to connect: `endpoints`, `ca.crt`, `tls.crt` and `tls.key`.
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;

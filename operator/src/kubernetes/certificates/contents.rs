@@ -11,7 +11,8 @@ use quorate_plan::certificates::{CertificateInfo, ClusterCas, IssuedCertificate}
 use x509_parser::extensions::GeneralName;
 use x509_parser::oid_registry::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER;
 
-/// Entry names. A member has two certificates: `peer` for other members, and `server` for clients and the operator.
+/// The names of the entries in a certificate Secret. A member has two certificates: `peer` for other members, and `server` for clients
+/// and the operator.
 pub(super) const CA: &str = "ca.crt";
 pub(super) const PEER: &str = "peer";
 pub(super) const SERVER: &str = "server";
@@ -20,7 +21,7 @@ pub(super) const LEAF: &str = "tls";
 pub(super) const ISSUER: &str = "issuer";
 pub(super) const NEXT: &str = "next";
 pub(super) const PREVIOUS: &str = "previous";
-/// On certificate Secrets: the SHA-256 of the CA that issued the certificates.
+/// The annotation on certificate Secrets that holds the SHA-256 of the issuing CA.
 pub(super) const ANNOTATION_ISSUER: &str = "quorate.dev/issuer";
 
 pub(super) type SecretData = BTreeMap<String, ByteString>;
@@ -123,8 +124,9 @@ pub(super) fn is_by(leaf: &ByteString, ca: &ByteString) -> bool {
     leaf.issuer().as_raw() == ca.subject().as_raw() && leaf.verify_signature(Some(ca.public_key())).is_ok()
 }
 
-/// Merges the operator's metadata into that of the existing Secret. Other labels and annotations are kept, because controllers that copy
-/// Secrets select them by annotation. The resource version is kept too, so the write fails if the Secret has changed.
+/// Merges the operator's metadata into the metadata of the existing Secret. Third-party labels and annotations are kept, because
+/// controllers that copy Secrets select them by annotation. The resource version is also kept, so that the write fails if the Secret
+/// has changed.
 pub(super) fn merge_metadata(own: ObjectMeta, before: Option<&Secret>) -> ObjectMeta {
     let Some(mut kept) = before.map(|secret| secret.metadata.clone()) else { return own };
     kept.labels.get_or_insert_default().extend(own.labels.unwrap_or_default());
@@ -133,13 +135,14 @@ pub(super) fn merge_metadata(own: ObjectMeta, before: Option<&Secret>) -> Object
     kept
 }
 
-/// Whether `owner` owns the Secret. If a member's StatefulSet is recreated under the same name, its old Secret would either leak or be
-/// garbage collected with the old StatefulSet, so the certificates must be reissued.
+/// Returns whether `owner` owns the Secret. This is false after a member's StatefulSet is recreated under the same name. The
+/// certificates must then be reissued, because the old Secret would either never be deleted or be garbage collected with the old
+/// StatefulSet.
 pub(super) fn is_owned_by(secret: &Secret, owner: Option<&OwnerReference>) -> bool {
     owner.is_none_or(|owner| secret.owner_references().iter().any(|known| known.uid == owner.uid))
 }
 
-/// Parses the Secret of a certificate holder. Returns `None` if an entry is missing or malformed.
+/// Parses the certificate Secret of a member, a client or the operator. Returns `None` if an entry is missing or malformed.
 pub(super) fn held_in(secret: &Secret, ca: Option<&SecretData>) -> Option<IssuedCertificate> {
     let data = secret.data.as_ref()?;
     let entries: &[&str] = if data.contains_key(&crt(LEAF)) { &[LEAF] } else { &[PEER, SERVER] };

@@ -37,12 +37,12 @@ impl CertificateIssuer<'_> {
         Ok(())
     }
 
-    /// Issues a holder's certificates. Returns the Secret data and the digest of the issuing CA.
+    /// Issues the certificates for `holder`. Returns the Secret data and the digest of the issuing CA.
     pub fn made(&self, holder: &CertificateHolder, ca: &SecretData) -> Result<(SecretData, String), CertificateFault> {
         self.issue(holder, None, ca)
     }
 
-    /// A client certificate whose common name is a user of the cluster.
+    /// Issues a client certificate whose common name is the etcd user `login`.
     pub fn for_login(&self, login: &str, ca: &SecretData) -> Result<SecretData, CertificateFault> {
         Ok(self.issue(&CertificateHolder::Client, Some(login), ca)?.0)
     }
@@ -204,8 +204,8 @@ mod tests {
         };
         let mut ca = SecretData::new();
         CertificateIssuer { cluster: &cluster(), lifetimes }.put_ca(&mut ca, ISSUER).expect("the CA is created");
-        // Neither an extra name that is also a default name, nor a non-canonical IP address, may cause the certificate to be reissued
-        // endlessly.
+        // These specs include an extra name that is also a default name, and an IP address in non-canonical form. Such names must not
+        // cause the certificate to be reissued endlessly.
         let specs = [
             named(&[]),
             named(&["db.example.com", "*.db.example.com", "192.0.2.7", "2001:db8:0::7", "orders"]),
@@ -250,7 +250,7 @@ mod tests {
         let mut secret = Secret::default();
         secret.metadata.owner_references = Some(vec![old.clone()]);
         assert!(is_owned_by(&secret, Some(&old)) && is_owned_by(&secret, None));
-        assert!(!is_owned_by(&secret, Some(&new)), "the old record owns the Secret");
+        assert!(!is_owned_by(&secret, Some(&new)), "the old StatefulSet owns the Secret");
         assert!(!is_owned_by(&Secret::default(), Some(&new)), "the Secret has no owner");
     }
 }

@@ -36,7 +36,8 @@ const SKEW_SECONDS: i64 = 60;
 const GRACE_SECONDS_MAX: i64 = 3_600;
 /// The maximum number of times that one reconciliation reads and updates the Secrets, in case they never converge.
 const ROUNDS_MAX: usize = 3;
-/// Maximum age of a report of which CA bundles a cluster trusts. A reachable cluster is observed more often than this.
+/// A cluster's report of the CA bundles that it trusts is ignored after this time. A reachable cluster is observed more often than
+/// this.
 const TRUST_REPORT_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// Certificate lifetimes, in seconds.
@@ -46,12 +47,13 @@ pub(super) struct Lifetimes {
     pub ca: i64,
 }
 
-/// The CA bundles that one cluster trusts for the other participants of its transactions.
+/// The CA bundles that one cluster uses to verify the other clusters that participate in its transactions.
 #[derive(Debug)]
 struct ReportedTrust {
     at: Instant,
     lineage: String,
-    /// For each participant, the UID with which that cluster was first created and the digest of its CA bundle.
+    /// One pair for each participant: the UID with which that cluster was first created, and the digest of the CA bundle that is
+    /// trusted for it.
     digests: Vec<(String, String)>,
 }
 
@@ -190,7 +192,7 @@ impl CertificateController {
         self.states.lock().expect("the lock is not poisoned").get(uid).cloned()
     }
 
-    /// Returns the cluster's certificate status. Each rotation is reported only once.
+    /// Returns the cluster's certificate status. Each certificate rotation is included in only one result.
     pub fn status(&self, uid: &str) -> Option<TlsReport> {
         let mut kept = self.states.lock().expect("the lock is not poisoned");
         let kept = kept.get_mut(uid)?;
@@ -223,9 +225,9 @@ impl CertificateController {
         );
     }
 
-    /// Returns the digests of the CA bundles with which transaction participants, including this cluster, verify this cluster's
-    /// members. A participant that was not observed recently is skipped, because it is inactive and its bundle is updated before it
-    /// participates again.
+    /// Returns the digests of the CA bundles that transaction participants use to verify this cluster's members. This cluster itself
+    /// counts as a participant. A participant that was not observed recently is skipped: it is inactive, and its bundle will be updated
+    /// before it participates again.
     fn trusted_elsewhere(&self, uid: &str) -> BTreeSet<String> {
         let all = self.trusted.lock().expect("the lock is not poisoned");
         let Some(ReportedTrust { digests: participants, lineage, .. }) = all.get(uid) else { return BTreeSet::new() };
@@ -250,13 +252,14 @@ impl CertificateController {
         expiry_fault(heard.get(uid)?, now_seconds())
     }
 
-    /// Applies certificate changes until none is left. A fault in one certificate holder's Secret does not affect other holders, but
-    /// pauses CA rotation.
+    /// Applies certificate changes until no change is left. If one certificate's Secret has a fault, the other certificates are still
+    /// updated, but CA rotation is paused.
     async fn work(&self, secrets: &Secrets<'_>, rotated: &mut Vec<String>) -> Result<InventoryPass, CertificateFault> {
         // Skip member StatefulSets that are being deleted, because their Secrets would be garbage collected immediately.
         let staying = secrets.observed.records.iter().filter(|record| record.deletion == Deletion::No);
         let members = staying.map(|record| CertificateHolder::Member(record.name.clone()));
-        // Client certificates come from the same issuer as the members' server certificates.
+        // The client certificate has the same issuer as the members' server certificates, so the operator issues it only if it also
+        // issues those server certificates.
         let client =
             (secrets.cluster.tls.client.source == CertificateSource::Operator).then_some(CertificateHolder::Client);
         let holders: Vec<CertificateHolder> = members.chain([CertificateHolder::Admin]).chain(client).collect();
@@ -314,7 +317,7 @@ impl CertificateController {
     }
 }
 
-/// Reuses `known` if the credentials have not changed, so that existing connections stay open.
+/// Returns `known` if it has the same credentials as `shown`, so that existing connections stay open. Otherwise returns `shown`.
 fn newest(known: Option<Arc<AdminCredentials>>, shown: AdminCredentials) -> Arc<AdminCredentials> {
     known.filter(|known| known.sha256 == shown.sha256).unwrap_or_else(|| Arc::new(shown))
 }
@@ -325,7 +328,7 @@ struct InventoryPass {
     access: AdminCredentials,
     /// The trusted CAs, in PEM.
     cas: String,
-    /// The first fault that affected only one certificate holder.
+    /// The first fault that affected only a single certificate Secret.
     fault: Option<CertificateFault>,
 }
 
@@ -369,7 +372,7 @@ fn overdue(inventory: &CertificateInventory) -> Option<CertificateFault> {
     Some(format!("the certificate of {holder:?} expires at {until} and was not renewed; the operator's log says why"))
 }
 
-/// Reports a certificate in use by a member that has expired or is overdue for renewal.
+/// Returns a fault if a member uses a certificate that has expired or is overdue for renewal.
 fn expiry_fault(heard: &BTreeMap<String, Vec<TlsPlane>>, now: i64) -> Option<CertificateFault> {
     let of_all = heard.iter().flat_map(|(record, listeners)| listeners.iter().map(move |p| (record, p)));
     let shown: Vec<_> = of_all.filter(|(_, listener)| !listener.leaf_sha256.is_empty()).collect();

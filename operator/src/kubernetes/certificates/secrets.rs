@@ -25,7 +25,7 @@ use crate::kubernetes::observe::inventory;
 use crate::kubernetes::render::objects;
 use crate::members::AdminCredentials;
 
-/// One cluster's Secrets.
+/// Provides access to the certificate Secrets of one cluster.
 pub(super) struct Secrets<'a> {
     pub client: &'a Client,
     pub cluster: &'a ValidatedCluster,
@@ -76,8 +76,8 @@ impl Secrets<'_> {
         }
     }
 
-    /// Reports a `secretRef` whose Secret does not exist, which keeps pods from starting. Reads only metadata, and reports nothing if the
-    /// read is forbidden.
+    /// Returns a fault if a `secretRef` names a Secret that does not exist, because that prevents pods from starting. Only the Secret's
+    /// metadata is read. No fault is returned if the read is forbidden.
     pub async fn missing(&self) -> Option<CertificateFault> {
         let tls = &self.cluster.tls;
         let is_mounted = tls.admin() != TlsMode::Disabled;
@@ -123,8 +123,8 @@ impl Secrets<'_> {
         written.map(drop).map_err(|error| refusal(&error, name))
     }
 
-    /// Sets the owner of the CA Secret. If the volumes are retained when the ConsistentCluster is deleted, the Secret is retained too,
-    /// so that clients can still reach a cluster that adopts those volumes.
+    /// Sets the owner of the CA Secret. If the volumes are to be retained when the ConsistentCluster is deleted, the Secret gets no
+    /// owner and is retained too. Clients can then still connect to a later cluster that adopts those volumes.
     fn set_ca_owner(&self, metadata: &mut ObjectMeta, before: Option<&Secret>) {
         let is_retained = match before {
             // Keep the current ownership, because the reclaim policy is unknown while the spec is invalid.
@@ -151,8 +151,8 @@ impl Secrets<'_> {
         self.read(name).await
     }
 
-    /// Reads all certificates. Also returns the CA Secret, so that the resulting changes are conditional on its resource version. A
-    /// certificate holder whose Secret cannot be read is added to `faults`.
+    /// Reads all certificates. Also returns the CA Secret, so that later changes can be made conditional on its resource version. If
+    /// the Secret of a member, a client or the operator cannot be read, the error is added to `faults`.
     pub async fn inventory(
         &self,
         holders: &[CertificateHolder],

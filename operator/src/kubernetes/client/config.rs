@@ -72,7 +72,7 @@ fn proxy(server: &Uri, named: Option<&str>, variable: &dyn Fn(&str) -> Option<St
 
 fn address(name: &str, url: &str) -> Result<Uri> {
     let whole = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
-    // The library accepts only the scheme `socks5`, and always lets the proxy resolve host names.
+    // Rewrite `socks5h` to `socks5`. The client library accepts only that scheme, and always lets the proxy resolve host names anyway.
     let whole = whole.replacen("socks5h://", "socks5://", 1);
     whole
         .parse()

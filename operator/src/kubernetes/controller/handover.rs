@@ -17,14 +17,15 @@ use crate::reconcile::PassResult;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The connection to the member that must be polled after this pass, if there is such a member.
+/// Returns the connection to the member that must be polled for the source's demotion after this pass. Returns `None` if no polling is
+/// needed.
 pub(super) fn channel_to_poll(members: &MemberClients, pass: &PassResult) -> Option<Channel> {
     let url = pass.seen.admin_url_of(pass.plan.report.awaits_handover_at?)?;
     members.channel(url, pass.seen.admin_tls.get(url)).ok()
 }
 
-/// Returns when the replica has applied a demotion that names it as the successor. Errors are ignored, because reconciliation passes
-/// report them.
+/// Waits until the replica has applied a demotion of its source that names this replica as the successor. Errors are ignored, because
+/// reconciliation passes report them.
 pub(super) async fn arrival(channel: Channel) {
     let mut client = ReplicaClient::new(channel);
     loop {

@@ -19,7 +19,8 @@ use crate::kubernetes::client::request::{MANAGER, timed};
 /// The Lease expires if it is not renewed for this long.
 const DURATION: Duration = Duration::from_secs(15);
 const RENEW_EVERY: Duration = Duration::from_secs(2);
-/// An operator that cannot renew the Lease stops after this time, before another replica may take over.
+/// An operator that cannot renew the Lease for this long stops. The time is shorter than the Lease duration, so the operator stops
+/// before another operator replica can take over.
 const GIVE_UP: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
@@ -27,8 +28,8 @@ pub struct Lease {
     api: Api<LeaseObject>,
     name: String,
     pub identity: String,
-    /// The last resource version that another holder wrote, and when this process first saw it. Expiry is measured locally, because clocks
-    /// on other machines may differ.
+    /// The last resource version of the Lease that another holder wrote, and when this process first saw that version. Expiry is
+    /// measured on the local clock, because the clocks of other machines may differ.
     seen: Mutex<Option<(String, Instant)>>,
 }
 

@@ -30,16 +30,17 @@ use crate::metrics::Metrics;
 use crate::reconcile::{self, Acted, PassResult};
 use lease::Lease;
 
-/// The polling interval during an operation.
+/// The interval between passes while an operation is in progress.
 const MOVING: Duration = Duration::from_secs(1);
-/// The polling interval of a steady cluster. It keeps the status less than ten seconds old.
+/// The interval between passes for a cluster in a steady state. It keeps the status less than ten seconds old.
 const STEADY: Duration = Duration::from_secs(4);
 /// How often a steady cluster is read directly from the API server, because watches may lag.
 const LIVE_EVERY: Duration = Duration::from_secs(25);
 /// The delay between a step and the next pass, which lets the step's effects appear.
 const AFTER_STEP: Duration = Duration::from_millis(50);
 const BACKOFF_FIRST: Duration = Duration::from_millis(500);
-/// The maximum delay after a failed pass. With jitter, it is still below the ten seconds within which the status must be current.
+/// The maximum delay after a failed pass. Even with jitter, the delay is below ten seconds, which is the maximum allowed age of the
+/// status.
 const BACKOFF_MAX: Duration = Duration::from_secs(6);
 /// How often to check whether another operator still manages a cluster.
 const STEPPED_BACK: Duration = Duration::from_secs(15);
@@ -68,7 +69,7 @@ struct ClusterMemory {
     steady: Option<LastSteady>,
     /// Another operator that claims this cluster.
     other: Option<ownership::Other>,
-    /// A copy of `status.awaitedVoter`, which the CRD of release 0.3 cannot store.
+    /// An in-memory copy of `status.awaitedVoter`. It is needed because the CRD of release 0.3 cannot store that field.
     awaited_voter: Option<AwaitedVoterStatus>,
     /// The task that polls a replica for the demotion of its source. Dropping the set stops the task.
     handover_poll: JoinSet<()>,
@@ -95,8 +96,8 @@ impl RequestedState {
 }
 
 impl ClusterMemory {
-    /// Whether a pass may use the watch cache instead of reading from the API server. That is not allowed after the spec or an
-    /// annotation has changed.
+    /// Returns whether a pass may use the watch cache instead of reading from the API server. The cache may be used only if a recent
+    /// direct read found the cluster in a steady state, and the spec and annotations have not changed since then.
     fn may_use_cache(&self, intent: &Intent, cluster: &ConsistentCluster, now: Instant) -> bool {
         let is_steady = |steady: &LastSteady| {
             now.duration_since(steady.at) < LIVE_EVERY && steady.requested == RequestedState::of(cluster)
@@ -146,7 +147,7 @@ pub(super) async fn run(
                 tracing::debug!("{error}");
             }
         });
-    // The sweep needs its own timer, because no pass runs once the last cluster is gone.
+    // The sweep for deleted clusters needs its own timer, because no pass runs once the last cluster is gone.
     tokio::select! { () = reconciles => {}, _ = sweeps => {} }
 }
 
@@ -187,8 +188,8 @@ async fn reconcile(cached: Arc<ConsistentCluster>, context: Arc<Context>) -> Res
     context.platform.certificates.note_in_use(intent.identity(), &pass.seen);
     context.platform.users.note(&intent, &pass.seen);
     context.note(uid, |known| {
-        // If the cache disagreed with the status, do not rely on the cache for the next pass. The cache may stay wrong, for example if
-        // a label was removed.
+        // If the cache disagreed with the status, the next pass must also read from the API server. The cache may stay wrong
+        // indefinitely, for example if an object's label was removed.
         let is_steady = is_steady(&pass) && !matches!(check_cache, CacheCheck::Outdated);
         known.steady = is_steady.then(|| LastSteady { at: started, requested: RequestedState::of(&cluster) });
     });
@@ -249,8 +250,8 @@ impl Context {
         CacheCheck::Current(Action::requeue(self.pause(&identity.uid, &pass)))
     }
 
-    /// Replaces the task that polls a replica for its source's demotion. The task schedules an uncached pass as soon as the replica can
-    /// be promoted.
+    /// Restarts the background task that polls a replica until its source is demoted. As soon as the replica can be promoted, the task
+    /// schedules a pass that bypasses the cache.
     fn poll_for_handover(self: &Arc<Self>, cluster: &ConsistentCluster, pass: &PassResult) {
         let (uid, mut poll) = (cluster.uid().unwrap_or_default(), JoinSet::new());
         if let Some(channel) = handover::channel_to_poll(&self.members, pass) {
@@ -265,7 +266,7 @@ impl Context {
         self.note(&uid, |known| std::mem::swap(&mut known.handover_poll, &mut poll));
     }
 
-    /// The namespace of another operator that manages this cluster.
+    /// If another operator manages this cluster, returns that operator's namespace.
     fn kept_by_another(&self, cluster: &ConsistentCluster) -> Option<String> {
         let uid = cluster.metadata.uid.as_deref().unwrap_or_default();
         let reported = cluster.status.as_ref().and_then(|status| status.operator.as_ref());
@@ -305,8 +306,8 @@ impl Context {
         self.platform.tries.lock().expect("the lock is not poisoned").forget(uid);
     }
 
-    /// Periodically drops the state of clusters whose deletion this operator missed, because the finalizer was removed externally or
-    /// a response was lost.
+    /// Periodically drops the state of clusters whose deletion this operator did not see. That happens if the finalizer was removed
+    /// externally or if an API response was lost.
     fn sweep(&self) {
         {
             let mut swept = self.swept.lock().expect("the lock is not poisoned");

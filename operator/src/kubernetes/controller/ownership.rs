@@ -1,8 +1,9 @@
-//! Ensures that only one operator installation manages a cluster. Two installations in different namespaces would keep locking each
-//! other out of the members. An operator that finds another operator's entry in the status backs off until that entry is no longer
-//! renewed.
+//! Ensures that only one operator installation manages a cluster. Otherwise, two installations in different namespaces would keep
+//! revoking each other's access to the members. The managing operator writes and renews an entry in the cluster's status. An operator
+//! that finds another operator's entry waits until that entry is no longer renewed.
 //!
-//! The current time is passed in. Clocks of different machines are never compared: the operator only checks whether the entry changes.
+//! Callers pass in the current time. The clocks of different machines are never compared, because the operator only checks whether the
+//! status entry changes.
 
 use std::time::{Duration, Instant};
 

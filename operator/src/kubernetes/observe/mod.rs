@@ -1,8 +1,9 @@
 //! Reads one cluster's objects, either live or from the watch cache. The cache may lag, so it is used only for the status and never
 //! for a step.
 //!
-//! Objects are listed by the cluster's name. They are matched to the cluster by UID and by lineage, which is the UID of the
-//! ConsistentCluster that first created the cluster. Objects of other lineages appear only in the inventory.
+//! Objects are listed by the cluster's name, and then matched to the cluster by UID and by lineage. The lineage is the UID of the
+//! ConsistentCluster that first created the cluster. Objects of other lineages appear only in the inventory that is used for adoption
+//! and recovery.
 
 pub(super) mod cache;
 pub(super) mod drift;
@@ -50,7 +51,7 @@ pub struct RetirementMark {
     pub term: u64,
     pub index: u64,
     pub reason: String,
-    /// Milliseconds since the Unix epoch. Operators before 0.4 did not write it.
+    /// When the member was marked, in milliseconds since the Unix epoch. Operators before 0.4 did not write this field.
     #[serde(default)]
     pub marked_ms: u64,
 }
@@ -63,7 +64,7 @@ const RECORDS: &str = "member records";
 const PODS: &str = "pods";
 
 const ANNOTATION_RESTARTED: &str = "kubectl.kubernetes.io/restartedAt";
-/// The label by which Kubernetes counts the pods that have a StatefulSet's newest template.
+/// The pod label that names the StatefulSet revision of the pod. Kubernetes uses it to count the pods that have the newest template.
 pub(super) const LABEL_REVISION: &str = "controller-revision-hash";
 
 /// Whether the members' StatefulSets and pods could be read.
@@ -99,7 +100,8 @@ pub async fn observe(client: &Client, zones: &Zones, intent: &Intent, home: Opti
     let identity = intent.identity();
     let (mut unread, mut unread_shared) = (Vec::new(), Vec::new());
     let objects = live(client, identity, &mut unread, &mut unread_shared).await;
-    // Unreadable shared objects do not block a deletion, which removes them anyway.
+    // If the cluster is being deleted, ignore errors from reading its shared objects, such as Services. The deletion removes those
+    // objects anyway.
     if !matches!(intent, Intent::Delete(_)) {
         unread.append(&mut unread_shared);
     }
@@ -128,7 +130,8 @@ pub(super) async fn observe_cached(
     Some(seen)
 }
 
-/// Read errors are added to `shared` for shared objects, and to `unread` for the others.
+/// Reads the cluster's objects from the API server. Errors from reading objects that all members share are added to `shared`, and other
+/// errors to `unread`.
 async fn live(
     client: &Client,
     identity: &ClusterIdentity,
@@ -210,7 +213,7 @@ pub(super) fn read(
     let Objects { cluster, mut services, budget, policy, sets, pods, claims, refusals, namespace_ends, .. } = objects;
     services.retain(|service| !is_of_other_lineage(&service.metadata, identity));
     seen.observation.objects.namespace_ends = namespace_ends;
-    // An object that was edited externally counts as missing, regardless of its hash annotation.
+    // An object that was edited externally is treated as missing, even if its hash annotation is current.
     let budget = own(budget, identity).filter(|budget| drift::is_ours(&budget.metadata, drift::BUDGET));
     let policy = own(policy, identity).filter(|policy| drift::is_ours(&policy.metadata, drift::POLICY));
     let cluster = cluster.filter(|c| c.metadata.uid.as_deref() == Some(&identity.uid));
@@ -276,8 +279,8 @@ fn own<K: Resource>(object: Option<Arc<K>>, identity: &ClusterIdentity) -> Optio
     object.filter(|object| is_controlled_by(object.meta(), &identity.uid))
 }
 
-/// Reads the Services, the disruption budget and the recorded version of the defaults. A Service that is missing or not owned by the
-/// cluster is applied again.
+/// Adds the state of the Services and the disruption budget to the observation, together with the recorded version of the defaults. A
+/// Service that is missing or not owned by the cluster is reported as needing to be applied again.
 fn shared_objects(
     services: &[Arc<Service>],
     budget: Option<&PodDisruptionBudget>,
@@ -307,13 +310,14 @@ fn shared_objects(
     let unserved = staying.filter(is_unserved).map(|r| r.name.clone()).collect();
     let hash = stamps[0].filter(|first| stamps.iter().all(|s| *s == Some(first))).map(str::to_owned);
     seen.has_leader_service = shared[2].is_some();
-    // An adopted Service has no owner yet, but its annotations apply.
+    // Find the peer Service regardless of its owner. A Service that is being adopted has no owner yet, but its annotations are valid.
     let peer = services.iter().find(|s| s.metadata.name == Some(names::peer_service(cluster)));
     let objects = &mut seen.observation.objects;
     objects.unserved = unserved;
     let founded = |meta: &ObjectMeta| Defaults::parse(annotation(meta, names::ANNOTATION_DEFAULTS));
     let (said, by_policy) = (peer.map(|s| founded(&s.metadata)), policy.map(|p| founded(&p.metadata)));
-    // The NetworkPolicy also records the version of the defaults, so deleting the Service or its annotation does not turn TLS off.
+    // The version of the defaults is recorded on both the peer Service and the NetworkPolicy. Use the higher version, so that deleting
+    // the Service or its annotation does not revert to older defaults and turn TLS off.
     objects.defaults = said.max(by_policy);
     objects.applied_hash = hash.filter(|_| said == objects.defaults);
     objects.founding_image = peer.and_then(|s| annotation(&s.metadata, names::ANNOTATION_IMAGE)).map(str::to_owned);
@@ -448,8 +452,8 @@ fn scheduled_ms(pod: &core::Pod) -> Option<u64> {
     Some(millis(scheduled.last_transition_time.as_ref()))
 }
 
-/// Returns the pod if it is ready, terminating and still selected by its member's Service. An unready pod is not returned, because it
-/// may keep running on an unresponsive node, and its peers must still reach it.
+/// Returns the pod if it should be removed from its member's Service: it is ready, terminating and still selected by that Service. An
+/// unready pod is not returned, because it may keep running on an unresponsive node, and its peers must still reach it.
 fn ending(pod: &core::Pod) -> Option<TerminatingPod> {
     let meta = &pod.metadata;
     let is_selected = meta.labels.as_ref().is_some_and(|labels| labels.contains_key(names::LABEL_INCARNATION));
@@ -466,7 +470,8 @@ fn is_restart_asked(set: &StatefulSet, pod: &core::Pod) -> bool {
     asked.is_some() && asked != annotation(&pod.metadata, ANNOTATION_RESTARTED)
 }
 
-/// Returns the pod if it needs no restart although Kubernetes sees a newer revision of its template, as happens after bootstrap.
+/// Returns the pod if only its revision label is outdated. In that case Kubernetes sees a newer template revision, but the pod needs no
+/// restart. This happens after bootstrap.
 fn renamed(set: &StatefulSet, record: &MemberRecord, pod: &core::Pod) -> Option<RenamedRevision> {
     let status = set.status.as_ref().filter(|status| status.observed_generation == set.metadata.generation)?;
     let revision = status.update_revision.as_ref()?;
@@ -516,7 +521,7 @@ pub(super) fn waiting_reason(pod: &core::Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
     let waiting_of = |c: &core::ContainerStatus| c.state.as_ref()?.waiting.as_ref()?.reason.clone();
     let passes = |reason: &String| !PASSING.contains(&reason.as_str());
-    // While the member waits for init containers, report their waiting reason.
+    // While the member's container waits for init containers, report the waiting reason of the init containers.
     let before = || status.init_container_statuses.iter().flatten().filter_map(waiting_of).find(passes);
     let reason = match member_container(pod).and_then(waiting_of) {
         Some(reason) if reason == INITIALIZING => before().map(|reason| format!("Init:{reason}")),
@@ -552,8 +557,8 @@ fn bracketed(ip: &str) -> String {
     if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() }
 }
 
-/// Returns the claim if it has the label by which GitOps tools prune objects. Earlier operator releases set that label on claims, and
-/// claims have no owner to protect them from pruning.
+/// Returns the claim if it has the instance label, which GitOps tools use to select objects for pruning. Earlier operator releases set
+/// that label on claims. A claim has no owner reference that would protect it from pruning.
 fn prunable(meta: &ObjectMeta) -> Option<PrunableVolume> {
     meta.labels.as_ref()?.get(names::LABEL_INSTANCE)?;
     Some(PrunableVolume { name: meta.name.clone()?, uid: meta.uid.clone()? })
@@ -603,8 +608,8 @@ impl Zones {
         let zone = match timed(Api::<Node>::all(client.clone()).get_opt(node)).await {
             // A missing zone label is not cached, because it may still be added.
             Ok(found) => Some(found.and_then(|n| n.metadata.labels?.remove(FailureDomainKey::Zone.as_str()))?),
-            // An operator that is restricted to one namespace may lack permission to read nodes, so cache this result. Other errors are
-            // retried.
+            // An operator that is restricted to one namespace may lack permission to read nodes, so cache the zone as unknown. Other
+            // errors are not cached, so the read is retried.
             Err(kube::Error::Api(status)) if status.code == 403 => None,
             Err(_) => return known.and_then(|(_, zone)| zone),
         };
@@ -803,14 +808,14 @@ mod tests {
     }
 
     #[test]
-    fn recorded_defaults_survive_the_loss_of_one_annotation() {
+    fn the_recorded_defaults_version_survives_the_loss_of_one_of_its_two_annotations() {
         use Defaults::{V1, V2, V3, V4};
         let (there, again) = (Some("h".to_owned()), None);
         for (services, policy, founded, applied) in [
             (None, None, None, &again),
-            // A cluster from an operator that recorded no defaults is left unchanged.
+            // A cluster created by an operator that did not record the version of the defaults is left unchanged.
             (Some(V1), None, Some(V1), &there),
-            // A cluster without recorded defaults, but with a NetworkPolicy in its spec.
+            // This case is a cluster that has no recorded version of the defaults, but whose spec requests a NetworkPolicy.
             (Some(V1), Some(V1), Some(V1), &there),
             (Some(V2), Some(V2), Some(V2), &there),
             (Some(V2), None, Some(V2), &there),

@@ -31,8 +31,8 @@ impl NeighbourDirectory {
         self.accesses.lock().expect("the lock is not poisoned").remove(uid);
     }
 
-    /// Returns the ConsistentCluster that `spec.replica.source.clusterName` names, once that cluster has members and the operator has
-    /// reconciled it.
+    /// Returns the ConsistentCluster that `spec.replica.source.clusterName` names. Returns `None` until that cluster has members and
+    /// the operator has reconciled it.
     pub fn local_source(&self, cache: &Cache, cluster: &ValidatedCluster) -> Option<(ClusterIdentity, AdminEndpoints)> {
         let SourceIntent::Local(name) = cluster.replica.as_ref()?.source.as_ref()? else { return None };
         let mut clusters = cache.clusters()?.into_iter();

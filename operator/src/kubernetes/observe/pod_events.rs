@@ -61,7 +61,8 @@ fn obstacle(events: &[Event]) -> Option<String> {
     dated.max().map(|(_, message)| message.to_owned())
 }
 
-/// The API server's newest reason for rejecting the pod. Events from before the StatefulSet's last update are ignored as possibly obsolete.
+/// Returns the most recent reason why the API server rejected the pod. Events from before the StatefulSet's last update are ignored,
+/// because they may be obsolete.
 fn refusal(set: &StatefulSet, events: &[Event]) -> Option<String> {
     let ours = set.metadata.managed_fields.iter().flatten().filter(|f| f.manager.as_deref() == Some(MANAGER));
     let written = ours.filter_map(|field| Some(field.time.as_ref()?.0)).max();

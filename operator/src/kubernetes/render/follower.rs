@@ -1,7 +1,7 @@
 //! Renders the pod that runs `quoratectl replica follow`. Pure.
 //!
-//! Like an archiver pod, the follower pod is derived from a member's pod. It uses the admin port, so changes to the cluster's users
-//! cannot lock it out.
+//! Like an archiver pod, the follower pod is derived from a member's pod. The follower connects to the admin port, so changes to the
+//! cluster's users cannot lock it out.
 
 use k8s_openapi::api::core::v1::{
     KeyToPath, Pod, PodSpec, ProjectedVolumeSource, SecretProjection, Volume, VolumeMount, VolumeProjection,
@@ -42,7 +42,7 @@ pub fn render(cluster: &ValidatedCluster, template: &FollowerTemplate) -> Option
         args: command(replica, template).chain(connections).collect(),
         tls_secrets: with_tls.map(|(_, name, _)| names::admin_secret(name)).collect(),
         resources: match source {
-            // A follower of etcd needs scratch space, because it downloads a snapshot to its node.
+            // A follower whose source is etcd needs scratch space, because it downloads a snapshot to its node.
             SourceIntent::Etcd(_) => resources::for_data(&[cluster], replica.resources.as_ref()),
             _ => resources::for_streaming(cluster, replica.resources.as_ref()),
         },
@@ -75,11 +75,12 @@ pub fn render(cluster: &ValidatedCluster, template: &FollowerTemplate) -> Option
     Some(Pod { metadata, spec: Some(PodSpec { restart_policy: Some("Always".to_owned()), ..spec }), status: None })
 }
 
-/// The follower's command line. `--standby` prevents the follower from turning a primary into a replica, because the planner decides
-/// that.
+/// Returns the follower's command line. `--standby` prevents the follower from turning a primary into a replica, because only the
+/// planner may make that change.
 fn command(replica: &ReplicaIntent, template: &FollowerTemplate) -> impl Iterator<Item = String> {
     let is_etcd = matches!(replica.source, Some(SourceIntent::Etcd(_)));
-    // Copying the source again after a gap in its log loses nothing, except on a delayed replica, which keeps older data on purpose.
+    // `--reseed` lets the follower copy the whole source again after a gap in the source's log. This loses nothing, except on a delayed
+    // replica, which keeps older data on purpose. For an etcd source, the flag is set only if discarding the data was requested.
     let may_reseed = if is_etcd { template.discard_revision.is_some() } else { replica.delay_ms == 0 };
     let words = ["replica", "follow", "--standby"].into_iter().chain(may_reseed.then_some("--reseed"));
     words.map(str::to_owned).chain(flags([

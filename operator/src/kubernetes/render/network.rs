@@ -38,7 +38,7 @@ pub fn policy(cluster: &ValidatedCluster, home: &str, hash: &str) -> NetworkPoli
     }
     let monitoring = given(&network.monitoring_from)
         .unwrap_or_else(|| vec![pods(Some(BTreeMap::new()), Some(labels([(APP_NAME, PROMETHEUS)])))]);
-    // With client TLS, metrics use a separate port. During a migration, members may serve them on either port.
+    // With client TLS, metrics use a separate port. While the TLS mode is being changed, members may serve metrics on either port.
     let metrics: &[i32] = match cluster.tls.client.mode {
         TlsMode::Disabled if cluster.tls.admin() == TlsMode::Disabled => &[CLIENT_PORT],
         TlsMode::Disabled | TlsMode::Preferred => &[METRICS_PORT, CLIENT_PORT],
@@ -60,7 +60,8 @@ pub fn policy(cluster: &ValidatedCluster, home: &str, hash: &str) -> NetworkPoli
     }
 }
 
-/// The members of transaction partner clusters, which are admitted regardless of `allowFrom`.
+/// Returns the NetworkPolicy peers for the members of the other clusters that participate in transactions. These members are admitted
+/// regardless of `allowFrom`.
 fn participants(cluster: &ValidatedCluster) -> Vec<NetworkPolicyPeer> {
     let ours = (names::LABEL_MANAGED_BY, names::MANAGED_BY);
     let (clusters, namespaces) = cluster.transactions.callers();

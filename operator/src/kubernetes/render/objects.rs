@@ -30,7 +30,7 @@ pub const ADMIN_PORT: i32 = 2381;
 pub const METRICS_PORT: i32 = 2382;
 const VOTER: &str = "true";
 
-/// Labels of every object that has an owner.
+/// Returns the labels that are set on every object that has an owner reference.
 pub fn labels(identity: &ClusterIdentity) -> BTreeMap<String, String> {
     [
         ("app.kubernetes.io/name", "quorate"),
@@ -111,14 +111,15 @@ fn meta(identity: &ClusterIdentity, name: String) -> ObjectMeta {
     }
 }
 
-/// A member's DNS name. It refers to the member's own Service, whose address exists before the pod and outlives it.
+/// Returns a member's DNS name, which is the name of the member's own Service. The Service's address exists before the pod is created
+/// and remains after the pod is deleted.
 ///
 /// The pod's own DNS name is unsuitable, because DNS servers cache negative and outdated answers for 30 seconds.
 pub fn host(identity: &ClusterIdentity, record: &str) -> String {
     format!("{record}.{}.svc", identity.namespace)
 }
 
-/// Every name under which a client or another member may reach this one.
+/// Returns every name under which a client or another member may reach this member.
 pub fn certificate_names(identity: &ClusterIdentity, record: &str) -> Vec<String> {
     let cluster = &identity.name;
     let services = [names::client_service(cluster), names::leader_service(cluster), names::peer_service(cluster)];
@@ -176,7 +177,7 @@ pub struct RecordFacts<'a> {
     pub is_voter: bool,
     /// Other members from which a joining member can fetch the configuration.
     pub others: &'a [String],
-    /// The location of the member that this one replaces.
+    /// The zone or node of the member that the new member replaces.
     pub succeeds: Option<&'a Predecessor>,
 }
 
@@ -240,8 +241,8 @@ pub fn claim(cluster: &ValidatedCluster, record: &str, record_uid: &str) -> Pers
     }
 }
 
-/// Renders the shared Services, annotated with the hash of their inputs. The type is omitted unless the spec sets it, so that Kubernetes
-/// defaults to ClusterIP and a manual change is preserved.
+/// Renders the Services that all members share, annotated with the hash of their inputs. The Service type is omitted unless the spec
+/// sets it. Kubernetes then defaults to ClusterIP, and a manual change of the type is preserved.
 pub fn services(cluster: &ValidatedCluster, hash: &str) -> [Service; 3] {
     let identity = &cluster.identity;
     let stamped = |name: String| {
@@ -259,7 +260,7 @@ pub fn services(cluster: &ValidatedCluster, hash: &str) -> [Service; 3] {
             peer,
             ServiceSpec {
                 cluster_ip: Some("None".to_owned()),
-                // Members must reach each other in order to become ready.
+                // Publish unready addresses, because members must reach each other before they can become ready.
                 publish_not_ready_addresses: Some(true),
                 selector: Some(pod_selector(identity)),
                 ports: Some(service_ports(identity, &names::peer_service(&identity.name))),
@@ -292,7 +293,7 @@ fn client_service(cluster: &ValidatedCluster, mut metadata: ObjectMeta) -> Servi
     metadata.annotations = Some(beside(annotations, metadata.annotations.unwrap_or_default()));
     let port = ServicePort { node_port: *node_port, ..service_port("client", CLIENT_PORT) };
     let mut selector = pod_selector(&cluster.identity);
-    // Select by incarnation too, so that a member of an earlier incarnation receives no clients if it comes back.
+    // Also select by incarnation, so that a member from before the last restore receives no client traffic if it starts again.
     if cluster.identity.incarnation > names::FIRST_INCARNATION {
         selector.insert(names::LABEL_INCARNATION.to_owned(), cluster.identity.incarnation.to_string());
     }
@@ -328,12 +329,13 @@ pub fn member_service(identity: &ClusterIdentity, record: &str, record_uid: &str
     metadata.owner_references = Some(vec![record_owner(record, record_uid)]);
     let mut selector = pod_selector(identity);
     selector.insert(names::LABEL_MEMBER.to_owned(), record.to_owned());
-    // This label is not in the StatefulSet's selector, so removing it from a pod does not orphan the pod.
+    // The operator removes this label from a terminating pod to take the pod out of the Service. The label is not in the StatefulSet's
+    // selector, so removing it does not orphan the pod.
     selector.insert(names::LABEL_INCARNATION.to_owned(), identity.incarnation.to_string());
     Service {
         metadata,
         spec: Some(ServiceSpec {
-            // Members must reach each other in order to become ready.
+            // Publish unready addresses, because members must reach each other before they can become ready.
             publish_not_ready_addresses: Some(true),
             selector: Some(selector),
             ports: Some(service_ports(identity, record)),
@@ -419,7 +421,8 @@ fn leader_slice(identity: &ClusterIdentity, name: String, family: &str, endpoint
     }
 }
 
-/// Whether the existing EndpointSlices include the wanted slice. A wanted slice without endpoints does not have to exist.
+/// Returns whether the existing EndpointSlices in `now` already include the wanted slice. A missing slice counts as up to date if the
+/// wanted slice has no endpoints.
 pub fn is_there(now: &[impl Borrow<EndpointSlice>], wanted: &EndpointSlice) -> bool {
     match now.iter().map(Borrow::borrow).find(|slice| slice.metadata.name == wanted.metadata.name) {
         Some(there) => same_endpoints(there, wanted),
@@ -439,14 +442,15 @@ fn same_endpoints(a: &EndpointSlice, b: &EndpointSlice) -> bool {
     target(a) == target(b) && ports(a) == ports(b) && service(a) == service(b) && owner(a) == owner(b)
 }
 
-/// Renders the PodDisruptionBudget, which requires an absolute number of available voters.
+/// Renders the PodDisruptionBudget. It sets `minAvailable` to an absolute number of voters.
 pub fn budget(identity: &ClusterIdentity, min_available: u32) -> PodDisruptionBudget {
     PodDisruptionBudget {
         metadata: meta(identity, names::budget(&identity.name)),
         spec: Some(PodDisruptionBudgetSpec {
             min_available: Some(IntOrString::Int(i32::try_from(min_available).unwrap_or(i32::MAX))),
             selector: Some(voter_selector(identity)),
-            // Readiness depends on the quorum, so AlwaysAllow would let a drain evict every member while the quorum is lost.
+            // No pod is ready while the quorum is lost, so the policy AlwaysAllow would let a node drain evict every member during such
+            // an outage.
             unhealthy_pod_eviction_policy: Some("IfHealthyBudget".to_owned()),
             ..PodDisruptionBudgetSpec::default()
         }),

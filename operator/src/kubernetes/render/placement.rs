@@ -70,7 +70,8 @@ pub(crate) fn affinity(cluster: &ValidatedCluster, succeeds: Option<&Predecessor
     if cluster.domains.contains(&FailureDomainKey::Hostname) {
         let term = PodAffinityTerm {
             topology_key: FailureDomainKey::Hostname.as_str().to_owned(),
-            // Count only voters: with one node per member, a replacement can run only on the node of the member it replaces.
+            // Apply the anti-affinity only to voters. If there is only one node per member, a replacement can run only on the node of
+            // the member that it replaces.
             label_selector: Some(voter_selector(&cluster.identity)),
             ..PodAffinityTerm::default()
         };

@@ -24,11 +24,11 @@ use crate::flags;
 const USER: i64 = 65532;
 /// The termination grace period, which is ample for a member to transfer leadership, flush and exit.
 const GRACE_SECONDS: i64 = 30;
-/// A terminating member keeps serving for this long before it disconnects clients. By then no node routes new connections to it, so clients
-/// that reconnect through the Service reach another member.
+/// How long a terminating member keeps serving before it disconnects its clients. After this time, no node routes new connections to
+/// the member, so clients that reconnect through the Service reach another member.
 const LAME_DUCK_SECONDS: i64 = 3;
-/// The startup probe's failure threshold, which allows a day. Loading a large store from a slow disk is not a failure, and a restart
-/// would start over.
+/// The startup probe's failure threshold, which amounts to one day. Loading a large store from a slow disk can take long, and a restart
+/// would only begin the loading again.
 const STARTUP_TRIES: i32 = 28_800;
 const PROBE_SECONDS: i32 = 3;
 
@@ -132,7 +132,7 @@ fn secrets(cluster: &ValidatedCluster, record: &str) -> Vec<(&'static str, Strin
     std::iter::once((TLS, names::member_secret(record))).chain(given).collect()
 }
 
-/// The name of the externally managed Secret, or `None` if the operator issues the certificate.
+/// Returns the name of the externally managed Secret, or `None` if the operator issues the certificate.
 fn given(source: &CertificateSource, certificate: impl FnOnce() -> String) -> Option<String> {
     match source {
         CertificateSource::Operator => None,
@@ -321,8 +321,8 @@ fn arguments(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> Vec<String> 
     if facts.start == Some(StartAs::Seed) {
         arguments.push("--await-activation".to_owned());
     } else {
-        // The members listed above may all have been replaced by the time this pod restarts. The peer Service's DNS name resolves to
-        // the current members.
+        // Also pass the peer Service's DNS name, which resolves to the current members. All the members listed by name may have been
+        // replaced by the time this pod restarts.
         arguments.push(format!("--join-urls={peer_scheme}://{}:{PEER_PORT}", peers_host(identity)));
     }
     arguments.extend(tls_arguments(cluster));

@@ -37,8 +37,8 @@ pub(crate) fn render(cluster: &ValidatedCluster, task: &VolumeTask) -> Pod {
         containers: spec.containers.into_iter().map(|member| container(member, task)).collect(),
         restart_policy: Some(if is_restore { "OnFailure" } else { "Never" }.to_owned()),
         termination_grace_period_seconds: Some(1),
-        // Keep the member's affinity for a restore pod. That pod binds the first member's volume, so it must run on a node where that
-        // member can run.
+        // A restore pod keeps the member's affinity. The first member's volume is bound when this pod is scheduled, so the pod must run
+        // on a node where that member can also run.
         affinity: spec.affinity.filter(|_| is_restore),
         topology_spread_constraints: None,
         ..spec
@@ -72,7 +72,8 @@ pub(crate) fn render(cluster: &ValidatedCluster, task: &VolumeTask) -> Pod {
 
 /// Adds the container that downloads a backup. It is the only container of an inspection pod, and an init container of a restore pod.
 fn with_fetch(mut fetch: PodSpec, restore: Option<PodSpec>) -> PodSpec {
-    // Make the Secrets optional, so that the command fails and names the missing file. A failed mount would appear only in Events.
+    // Make the Secrets optional, so that a missing Secret causes a command error that names the missing file. A failed mount would be
+    // reported only in Events.
     for secret in fetch.volumes.iter_mut().flatten().filter_map(|volume| volume.secret.as_mut()) {
         secret.optional = Some(true);
     }
@@ -144,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn the_resources_of_a_backup_location_apply_to_the_download_and_the_restore() {
+    fn resource_limits_of_a_backup_location_apply_to_the_download_and_restore_containers() {
         let resources = json!({"limits": {"memory": "3Gi", "ephemeral-storage": "1Gi"}});
         let from_bucket = pod_spec(&json!({"repository": {"url": "s3://backups"}, "resources": resources}), true);
         let from_claim = pod_spec(&json!({"claimName": "backups", "resources": resources}), true);

@@ -1,7 +1,7 @@
 //! The ConsistentUser controller. It reconciles all users of a cluster together, independently of the cluster's reconcile loop.
 //!
-//! ConsistentUsers have no finalizer. Instead, a login without a ConsistentUser is revoked whenever it is found, which also covers
-//! logins that a restore brought back.
+//! ConsistentUsers have no finalizer. Instead, the controller revokes any login that it finds without a ConsistentUser. This also
+//! covers logins that a restore brought back.
 
 mod publish;
 mod quota;
@@ -31,7 +31,8 @@ const TICK: Duration = Duration::from_secs(1);
 /// Secrets are not watched, so they are read at this interval. Failures are retried at the same interval.
 const RESYNC: Duration = Duration::from_secs(15);
 
-/// The latest observation from the cluster's reconcile loop. Any change triggers a reconciliation of its users.
+/// The latest observation of a cluster by its reconcile loop. Any change to this observation triggers a reconciliation of the cluster's
+/// users.
 #[derive(Debug, Clone)]
 struct UserTarget {
     cluster: ValidatedCluster,
@@ -58,7 +59,7 @@ impl UserTargets {
     pub fn note(&self, intent: &Intent, seen: &ObservedCluster) {
         let observed = &seen.observation;
         let cluster = match intent {
-            // Skip an incomplete observation, because defaults such as the TLS mode depend on a complete one.
+            // Skip an incomplete observation, because defaults such as the TLS mode can be determined only from a complete observation.
             _ if !observed.unread.is_empty() => return,
             Intent::Run(cluster) => cluster,
             Intent::Refused(RefusedSpec { certified: Some(cluster), .. }) => cluster,

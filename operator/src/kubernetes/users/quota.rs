@@ -47,7 +47,7 @@ impl ClusterQuotas {
         let mut quotas = ClusterQuotas { client: QuotasClient::new(channel), observed: BTreeMap::new() };
         match quotas.list(String::new()).await {
             Ok(observed) => quotas.observed = observed,
-            // A member before release 0.4 has no quotas.
+            // Members older than release 0.4 do not support quotas.
             Err(UserProblem::QuotaUnsupported) => {}
             Err(problem) => return Err(problem),
         }

@@ -64,8 +64,8 @@ impl UserController {
         if target.is_replica {
             return self.reconcile_on_replica(key, target).await;
         }
-        // Read the cluster's logins before listing the ConsistentUsers. If a login's ConsistentUser is then missing from the list, it
-        // really was deleted.
+        // Read the cluster's logins before listing the ConsistentUsers. With this order, a ConsistentUser that has a login but is
+        // missing from the list must have been deleted, rather than just created.
         let mut session = self.open(target).await;
         let (users, declared) = self.list(key, Some(target)).await?;
         let maintained = match &session {
@@ -99,8 +99,8 @@ impl UserController {
         maintained
     }
 
-    /// Updates the status of the users whose cluster does not exist. A cluster that exists but has no `UserTarget` has not been
-    /// observed yet, or belongs to another operator.
+    /// Updates the status of the ConsistentUsers whose cluster does not exist. A missing `UserTarget` does not prove that: the cluster
+    /// may not have been observed yet, or may belong to another operator.
     async fn report_missing_cluster(&self, key: &ClusterKey) -> Result<(), UserProblem> {
         let api = Api::<ConsistentCluster>::namespaced(self.client.clone(), &key.namespace);
         let found = timed(api.get_metadata_opt(&key.name)).await.map_err(|e| api_failure("read the cluster", &e))?;
@@ -122,8 +122,8 @@ impl UserController {
         Ok(CatalogSession { administrator, catalog, quotas: ClusterQuotas::read(channel).await? })
     }
 
-    /// Lists the cluster's ConsistentUsers, and the user names that must not be revoked. Those names are unknown if the CRD is missing
-    /// or the operator may not list ConsistentUsers.
+    /// Returns the cluster's ConsistentUsers, and the names of the users whose logins must not be revoked. The set of names is `None`
+    /// if the CRD is missing or the operator lacks permission to list ConsistentUsers.
     pub(super) async fn list(
         &self,
         key: &ClusterKey,
@@ -139,14 +139,16 @@ impl UserController {
         let is_own = |user: &DeserializeGuard<ConsistentUser>| {
             !user.0.as_ref().is_ok_and(|user| user.spec.cluster_name != key.name)
         };
-        // A promoted replica has the logins of its former primary, whose ConsistentUsers may be in this namespace too.
+        // A promoted replica has the logins of its former primary, and the ConsistentUsers of that primary may also be in this
+        // namespace. A cluster with `spec.replica` therefore keeps the logins of all ConsistentUsers in the namespace.
         let has_peer = target.is_some_and(|target| target.cluster.replica.is_some());
         let declared = found.iter().filter(|user| has_peer || is_own(user)).map(ResourceExt::name_any).collect();
         found.retain(is_own);
         Ok((found.into_iter().filter_map(|user| user.0.ok()).collect(), Some(declared)))
     }
 
-    /// Revokes deleted users, deletes their quotas, and applies the grants to other clusters.
+    /// Revokes the logins of deleted users and deletes their quotas. Also applies the permissions that the spec grants to other
+    /// clusters.
     async fn maintain(
         &self,
         target: &UserTarget,
@@ -173,8 +175,9 @@ impl UserController {
         }
     }
 
-    /// Revokes the logins of an earlier ConsistentUser with the same name, if it was deleted and recreated between two passes. Those
-    /// logins must not get the new permissions, and must not stay valid while the new ConsistentUser cannot be reconciled.
+    /// Handles a ConsistentUser that was deleted and recreated between two passes, by revoking the logins of the deleted resource.
+    /// Those logins must not receive the new resource's permissions. They must also be revoked even if the new resource cannot be
+    /// reconciled.
     async fn revoke_predecessor(
         &self,
         resource: &ConsistentUser,
@@ -186,7 +189,7 @@ impl UserController {
         }
         if let Ok(user) = ValidatedUser::of(resource) {
             match UserSecret::read(&self.client, resource, &user).await {
-                // The Secret belongs to this resource, so only its status is missing.
+                // The Secret belongs to this ConsistentUser, so the resource was not recreated. Only its status is missing.
                 Ok((_, Some(_))) => return Ok(()),
                 Ok((_, None)) | Err(UserProblem::SecretConflict(_)) => {}
                 Err(unreadable) => return Err(unreadable),
@@ -201,8 +204,8 @@ impl UserController {
         Ok(())
     }
 
-    /// Reconciles one user. The order of steps keeps the Secret valid wherever the pass is interrupted: add the login, write the
-    /// Secret, delete old logins.
+    /// Reconciles one user. It first adds the new login, then writes the Secret, and finally deletes the old logins. With this order,
+    /// the Secret stays valid wherever the pass is interrupted.
     async fn reconcile_user(
         &self,
         resource: &ConsistentUser,
@@ -246,8 +249,8 @@ impl UserController {
         secret.render(resource, &record, entries)?;
         if cause.is_some() {
             secret.reset_password(method)?;
-            // Dry-run the write of the Secret first. If that write is always rejected, for example by a quota, every pass would
-            // otherwise leave an unused login behind.
+            // Dry-run the write of the Secret before creating the login. Otherwise, if the write is always rejected, for example by a
+            // quota, every pass would leave an unused login behind.
             secret.dry_run().await?;
         }
         session.apply(session.catalog.admit(&user, &record.login), secret.password()).await?;

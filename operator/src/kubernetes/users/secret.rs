@@ -16,11 +16,14 @@ use crate::kubernetes::client::request::{MANAGER, timed};
 
 const USERNAME: &str = "username";
 const PASSWORD: &str = "password";
-/// On a user's Secret: the current login and the replaced logins that are still valid, as JSON. See [`CredentialRecord`].
+/// The annotation on a user's Secret that lists, as JSON, the current login and the replaced logins that are still valid. See
+/// [`CredentialRecord`].
 const ANNOTATION_RECORD: &str = "quorate.dev/credentials";
-/// On a user's Secret: a digest of the password, to detect edits. The password has 192 random bits, so the digest does not reveal it.
+/// The annotation on a user's Secret that holds a digest of the password, which is used to detect edits. The password has 192 random
+/// bits, so the digest does not reveal it.
 const ANNOTATION_CHECKSUM: &str = "quorate.dev/password-checksum";
-/// On a user's Secret: the label and annotation keys that came from `spec.secretMetadata`, so that they can be removed again.
+/// The annotation on a user's Secret that lists the label and annotation keys copied from `spec.secretMetadata`, so that they can be
+/// removed later.
 const ANNOTATION_KEYS: &str = "quorate.dev/metadata-keys";
 
 pub(super) fn random<const N: usize>() -> Result<[u8; N], UserProblem> {
@@ -45,7 +48,8 @@ pub(super) struct UserSecret {
 }
 
 impl UserSecret {
-    /// Adopts this user's Secret if it has no owner, as after a restore by Velero.
+    /// Reads the user's Secret. A Secret without an owner reference, as after a restore by Velero, is adopted if its credential
+    /// annotation belongs to this user.
     pub async fn read(
         client: &Client,
         resource: &ConsistentUser,
@@ -68,7 +72,7 @@ impl UserSecret {
         Ok((UserSecret { api, stored, draft }, record))
     }
 
-    /// The generated password, unless it was edited or removed.
+    /// Returns the generated password, or `None` if it was edited or removed.
     pub fn password(&self) -> Option<&str> {
         let password = std::str::from_utf8(&self.draft.data.as_ref()?.get(PASSWORD)?.0).ok()?;
         (*self.draft.annotations().get(ANNOTATION_CHECKSUM)? == checksum(password)).then_some(password)

@@ -56,7 +56,8 @@ pub async fn failures(suite: &Cluster) -> Result<String> {
     Ok(writes)
 }
 
-/// Starts a backup with these repository fields. Its retention policy would delete the earlier backup if pruning ran.
+/// Starts a backup whose `spec.repository` is overridden by `fields`. The backup retains only one copy, so it would delete the earlier
+/// backup if pruning ran.
 async fn start(site: &BackupSite, name: &str, fields: Value) -> Result<String> {
     let [mut backup] = site.example("backups/once.yaml")?;
     backup["metadata"]["name"] = json!(name);

@@ -23,8 +23,8 @@ pub use undo::prefix_undone_online;
 const ORDERS: &str = "consistentclusters/orders";
 const SCHEDULE: &str = "consistentscheduledbackups/orders";
 
-/// Applies the same manifest twice. The first time, it starts an empty cluster. The second time, it restores the cluster, including a
-/// write that exists only in the log archive.
+/// Applies the same manifest twice. The first application starts an empty cluster. The second one, after the namespace was deleted,
+/// must restore the cluster, including a write that exists only in the log archive.
 pub async fn namespace_deleted(suite: &Cluster) -> Result<String> {
     let site = BackupSite::start(suite, "gitops").await?;
     let [mut cluster, schedule] = site.example("backups/gitops.yaml")?;
@@ -47,12 +47,15 @@ pub async fn namespace_deleted(suite: &Cluster) -> Result<String> {
     ensure!(values == ["after the backup"], "the restored cluster has {values:?}");
     let after = site.reason(SCHEDULE, "Ready", "Verified").await?;
     let history = "/lastVerifiedBackup/clusters/0/history";
-    ensure!(text(&after, history) != text(&before, history), "the restored cluster still archives to its old history");
+    ensure!(
+        text(&after, history) != text(&before, history),
+        "the restored cluster still archives under its old history ID"
+    );
     site.delete_namespace().await?;
     Ok(format!("serving {seconds} s after the apply"))
 }
 
-/// Restores a running cluster that has authentication enabled to the revision before a deletion.
+/// Restores a running cluster to the revision just before a deletion. The cluster has authentication enabled.
 pub async fn deletion_undone(suite: &Cluster) -> Result<String> {
     let site = BackupSite::start(suite, "undo").await?;
     let [mut cluster, schedule] = site.example("backups/gitops.yaml")?;
@@ -127,7 +130,7 @@ pub async fn undo_without_quota(suite: &Cluster) -> Result<String> {
     Ok(message)
 }
 
-/// Two clusters are backed up while cross-cluster transfers are running, and are then restored.
+/// Backs up two clusters while transactions transfer money between them, and then restores both clusters.
 pub async fn transfers_restored(suite: &Cluster) -> Result<String> {
     const NAMES: [&str; 2] = ["checking", "savings"];
     let site = BackupSite::start(suite, "cut").await?;

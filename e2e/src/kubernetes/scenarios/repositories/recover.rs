@@ -28,7 +28,7 @@ pub async fn volumes_lost(suite: &Cluster) -> Result<String> {
     let refusal =
         site.cluster.plugin(&["recover", "orders"]).await.err().context("the recovery proceeded without approval")?;
     ensure!(refusal.to_string().contains("not approved"), "{refusal}");
-    ensure!(!refusal.to_string().contains("--lost"), "a member was suspected of being lost: {refusal}");
+    ensure!(!refusal.to_string().contains("--lost"), "the plan suggests --lost for a member: {refusal}");
     let since = Instant::now();
     let plan = site.cluster.plugin(&["recover", "orders", "--to-revision", &revision.to_string(), "--yes"]).await?;
     let seconds = since.elapsed().as_secs();

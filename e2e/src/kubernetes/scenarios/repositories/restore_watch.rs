@@ -16,8 +16,8 @@ use crate::kubernetes::cluster::{condition, text};
 use crate::kubernetes::false_status::RestoreSample;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(10);
-/// Time limits for detecting a lost backup: the scan interval plus a minute for the scan and the reconciliation. The scan interval of
-/// unscheduled backups grows with their age, but no backup in a scenario gets old enough for that.
+/// Time limits for detecting a lost backup. Each limit is the scan interval plus one minute for the scan and the reconciliation. The
+/// scan interval of an unscheduled backup grows with its age, but no backup in a scenario is old enough to be affected.
 const ARCHIVER_LIMIT_MS: u64 = 120_000;
 const POD_LIMIT_MS: u64 = 360_000;
 

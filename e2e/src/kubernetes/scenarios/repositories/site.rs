@@ -130,7 +130,7 @@ impl BackupSite {
             .map(drop)
     }
 
-    /// Suspends Pod Security enforcement while one of the suite's client pods starts.
+    /// Lowers Pod Security enforcement to `baseline` while `start` launches one of the suite's client pods.
     pub async fn admit(&self, start: impl Future<Output = Result<()>>) -> Result<()> {
         let path = format!("/api/v1/namespaces/{}", self.cluster.args.namespace);
         let enforce = async |level: &str| {
@@ -183,7 +183,7 @@ impl BackupSite {
         .await
     }
 
-    /// Waits until a condition of the current generation has `wanted` as its reason or status.
+    /// Waits until the condition of type `kind` reflects the current generation, and its reason or its status equals `wanted`.
     pub async fn reason(&self, resource: &str, kind: &str, wanted: &str) -> Result<Value> {
         let holds = |found: &Value| {
             let conditions = found["status"]["conditions"].as_array().into_iter().flatten();

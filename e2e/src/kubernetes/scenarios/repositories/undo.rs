@@ -1,4 +1,4 @@
-//! `kubectl quorate history` and `undo` on a cluster that keeps serving.
+//! Tests `kubectl quorate history` and `kubectl quorate undo` on a cluster that keeps serving.
 
 use std::time::{Duration, Instant};
 
@@ -15,8 +15,8 @@ const KEYS_PER_TXN: usize = 2_500;
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 const WRITER: &str = "orders-writer";
 
-/// Finds and undoes a prefix deletion with two commands, while a writer and a lock holder use the same parent prefix. Then undoes a
-/// second deletion from the log archive, after a compaction.
+/// Finds the deletion of a prefix with `history` and reverts it with `undo`, while a writer and a lock holder use the same parent
+/// prefix. Then reverts a second deletion after a compaction, which requires the log archive.
 pub async fn prefix_undone_online(suite: &Cluster) -> Result<String> {
     let site = BackupSite::start(suite, "online").await?;
     let [mut cluster, schedule] = site.example("backups/gitops.yaml")?;

@@ -137,7 +137,7 @@ async fn fill_store(fixture: &UserFixture<'_>) -> Result<String> {
     .await
 }
 
-/// The user's status must track its quota usage even though the resource is not edited.
+/// The status of the ConsistentUser must track its quota usage even if the resource is not edited.
 async fn check_quota(fixture: &UserFixture<'_>) -> Result<()> {
     poll::until("the user's status to report quota usage", STEP_LIMIT, POLL, async || {
         let user = fixture.cluster.api.get(&fixture.path("consistentusers", USER)).await?;
@@ -170,7 +170,7 @@ async fn revoke_certificate(fixture: &UserFixture<'_>, member: &str) -> Result<(
     .await
 }
 
-/// The data of a revocation Secret, with at most one revoked certificate.
+/// Builds the data of a Secret that holds a certificate revocation list with at most one entry.
 fn revocation_list(issuer: &Issuer<'_, KeyPair>, serial_number: Option<Vec<u8>>) -> Result<Value> {
     let revoked = serial_number.map(|number| RevokedCertParams {
         serial_number: number.into(),
@@ -191,7 +191,7 @@ fn revocation_list(issuer: &Issuer<'_, KeyPair>, serial_number: Option<Vec<u8>>)
 
 /// Reads the serial number of the first certificate in PEM text.
 fn serial_number(pem: &str) -> Result<Vec<u8>> {
-    /// The DER encoding of the field "version 3", and the tag of the integer that follows it.
+    /// The DER bytes that precede the serial number: the field "version 3", followed by the INTEGER tag.
     const BEFORE_SERIAL: [u8; 6] = [0xa0, 3, 2, 1, 2, 2];
     let base64: String = pem.lines().skip(1).take_while(|line| !line.starts_with('-')).collect();
     let ByteString(der) = serde_json::from_value(Value::String(base64))?;

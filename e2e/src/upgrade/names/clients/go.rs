@@ -1,4 +1,4 @@
-//! The exported identifiers of a Go package, with the methods and fields of its types.
+//! Lists the exported identifiers of a Go package, with the methods and fields of its types.
 
 use super::{PublicNames, identifiers, leading_identifier, outline};
 
@@ -47,7 +47,7 @@ fn top_level(line: &str) -> Vec<Vec<&str>> {
     }
 }
 
-/// Returns the type's name, and its members if they are declared on the same line.
+/// Returns the name of the declared type. If the type's fields or methods are declared on the same line, they are returned too.
 fn type_declaration(text: &str) -> Vec<Vec<&str>> {
     let body = text.split_once("{ ").and_then(|(_, body)| body.strip_suffix(" }"));
     let members = body.into_iter().flat_map(|body| members(text, body));
@@ -62,7 +62,7 @@ fn members<'a>(owner: &'a str, line: &'a str) -> Vec<Vec<&'a str>> {
     names.into_iter().map(|name| vec![leading_identifier(owner), name]).collect()
 }
 
-/// The names at the start of a line such as `A, B string`.
+/// Returns the names that a line declares, for example `A` and `B` in `A, B string`.
 fn declared(line: &str) -> Vec<&str> {
     let count = line.split(' ').take_while(|word| word.strip_suffix(',') == Some(leading_identifier(word))).count();
     line.split(' ').take(count + 1).map(leading_identifier).collect()

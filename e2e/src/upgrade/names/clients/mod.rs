@@ -1,4 +1,4 @@
-//! The public API names of the client libraries.
+//! Collects the public API names of the client libraries.
 //!
 //! The sources are formatted by rustfmt, gofmt and ruff, so indentation shows what each declaration belongs to.
 
@@ -32,7 +32,7 @@ pub fn names(root: &Path) -> Result<PublicNames> {
     Ok(names)
 }
 
-/// The concatenated files of one directory whose names end with `suffix`, without tests.
+/// Concatenates the files in `dir` whose names end with `suffix`. Test files are skipped.
 fn sources(dir: &Path, suffix: &str) -> Result<String> {
     let mut text = String::new();
     for entry in std::fs::read_dir(dir)? {
@@ -45,7 +45,8 @@ fn sources(dir: &Path, suffix: &str) -> Result<String> {
     Ok(text)
 }
 
-/// Returns each line that is not blank or a comment, trimmed and preceded by the lines that enclose it, outermost first.
+/// Returns one list for each line of code. The list holds the lines that enclose it by indentation, outermost first, and then the line
+/// itself. All lines are trimmed. Blank lines and comments are skipped.
 fn outline<'a>(text: &'a str, comment: &str) -> Vec<Vec<&'a str>> {
     let (mut stack, mut paths) = (Vec::<(usize, &str)>::new(), Vec::new());
     for line in text.lines().filter(|line| !line.trim().is_empty() && !line.trim().starts_with(comment)) {

@@ -1,10 +1,11 @@
-//! The names in a Python module's `__all__`, with their bases, methods, attributes and parameters.
+//! Lists the names in a Python module's `__all__`, with their base classes, methods, attributes and parameters.
 
 use std::collections::BTreeSet;
 
 use super::{PublicNames, identifiers, leading_identifier, outline};
 
-/// Only the library can call a constructor that takes one of these types.
+/// Types that are internal to the library. A constructor that takes one of these types is not public API, because only the library can
+/// call it.
 const INTERNAL_TYPES: [&str; 2] = ["Session", "Connection"];
 
 pub fn names(module: &str, exports: &str, sources: &str) -> PublicNames {
@@ -73,7 +74,7 @@ fn function(declaration: &str) -> Vec<String> {
     names.filter(|_| is_public(name) && !is_internal).collect()
 }
 
-/// The identifier that begins each item in the first pair of parentheses.
+/// Returns the leading identifier of each comma-separated item in the first pair of parentheses.
 fn arguments(declaration: &str) -> Vec<&str> {
     let (mut depth, mut names) = (0, Vec::new());
     for (at, c) in declaration.char_indices() {

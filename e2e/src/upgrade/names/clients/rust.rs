@@ -1,10 +1,10 @@
-//! The items that the Rust library exports, with their methods, fields, variants and traits.
+//! Lists the items that the Rust library exports, with their methods, fields, variants and traits.
 
 use std::collections::BTreeSet;
 
 use super::{PublicNames, identifiers, leading_identifier, outline};
 
-/// The macro variable that stands for each enum that `wire_enum!` declares.
+/// The macro variable that holds the enum's name in the definition of `wire_enum!`.
 const MACRO_TYPE: &str = "$name";
 
 pub fn names(lib: &str, sources: &str) -> PublicNames {

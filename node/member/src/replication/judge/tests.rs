@@ -58,7 +58,7 @@ impl Drawn {
         policy.judge(&self.config, &domains, &state, may_degrade)
     }
 
-    /// Whether `ids` contains a voter of the voter set `half` that is in `domain`.
+    /// Whether `ids` contains a member that belongs to the voter set `half` and is in the failure domain `domain`.
     fn is_in(&self, half: &BTreeSet<MemberId>, domain: &str, ids: &BTreeSet<MemberId>) -> bool {
         self.domains.iter().any(|(id, of)| *of == domain && half.contains(id) && ids.contains(id))
     }

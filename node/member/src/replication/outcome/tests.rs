@@ -110,7 +110,7 @@ fn without_a_stored_response_the_write_effect_is_derived_from_the_request() {
 }
 
 #[test]
-fn a_txn_is_reevaluated_at_its_original_revision_only_if_its_branch_is_read_only() {
+fn a_txn_can_be_repeated_at_its_original_revision_only_if_the_executed_branch_is_read_only() {
     let command = guarded(conditional(vec![get(0), put()], vec![get(0), get(3)]));
     let reads = |succeeded| {
         let effect = WriteEffect::of(&command, &Response::NotKept { revision: REVISION, succeeded });
@@ -121,7 +121,7 @@ fn a_txn_is_reevaluated_at_its_original_revision_only_if_its_branch_is_read_only
 }
 
 #[test]
-fn an_applied_decision_completes_a_pending_write_unless_the_policy_requires_remote_apply() {
+fn a_pending_write_finishes_with_its_decision_unless_replicas_must_also_apply_it() {
     let command = Command::from(Put::default());
     let after = |outcome, held, needs_applied| {
         after_apply(&command, Some(&all(needs_applied)), Ok(decided(outcome, &report(held))))

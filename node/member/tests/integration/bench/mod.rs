@@ -202,7 +202,8 @@ impl Bench {
         self.append(from, term, commands.iter().map(payload).collect(), true)
     }
 
-    /// Applies the decision on a pending write without notifying the member, which learns of it only from a snapshot.
+    /// Applies the decision on a pending write directly to the state machine, without notifying the member. This simulates a decision
+    /// that the member learns of only from a snapshot.
     pub fn decide_unseen(&mut self, decision: &WriteDecision) {
         let mut changes = self.state.turn();
         let index = changes.machine().applied_index() + 1;
@@ -246,7 +247,7 @@ impl Bench {
     pub fn lead(&mut self) -> Term {
         let (term, matched) = (self.elect(), self.last.index);
         self.acknowledge(OTHER, term, matched);
-        // A peer must have answered a heartbeat to be a transfer target.
+        // Let a peer answer a heartbeat, because only a peer that has done so can be the target of a leadership transfer.
         self.answer_heartbeat(OTHER, term, matched);
         term
     }

@@ -24,7 +24,7 @@ pub struct Scope {
     pub name: &'static str,
     pub protocol: Protocol,
     pub participants: usize,
-    /// Maximum number of takeovers by participants.
+    /// Maximum number of times that a participant takes over from the coordinator.
     pub takeovers: usize,
     pub restores_of_participants: u8,
     pub restores_of_coordinator: u8,
@@ -142,11 +142,11 @@ type Set = u128;
 enum Act {
     Apply(u8),
     Hear(u8),
-    /// A participant takes over.
+    /// This participant takes over from the coordinator.
     TakeOverBy(u8),
     HearBallot(u8, u8),
     Forget,
-    /// A message arrives. The flag is the result of the participant's check.
+    /// A message arrives. For a prepare, the flag is whether the participant's check of the operations succeeds.
     Deliver(u8, bool),
     AskForFate(u8),
     /// A client writes the key outside any transaction, if the participant allows it.
@@ -331,8 +331,8 @@ impl Search<'_> {
             world.votes.clear();
         }
         for is_from_start in [true, false] {
-            // Model both the original leader and a new leader. Responses are delivered immediately. Acting on them is optional, so this
-            // also covers their loss.
+            // Model both the original leader and a new leader. Responses are delivered immediately. The leader need not act on a
+            // response, so the search also covers the loss of responses.
             let mut attempt = Attempt { is_from_start, votes: world.votes.clone(), ..Attempt::default() };
             for message in members(world.messages) {
                 match self.messages.get(message) {
@@ -349,7 +349,7 @@ impl Search<'_> {
                 }
             }
             if self.scope.protocol == Protocol::ThreePhase {
-                // A participant that has finished reports its outcome on every request.
+                // A participant that has finished the transaction answers every request with the outcome.
                 for (at, one) in world.participants.iter().enumerate().filter(|(_, one)| one.has_ended()) {
                     let commits = one.state() == Some(ParticipantState::Committed);
                     attempt.hear_acceptor(at, AcceptorAnswer::Decided(commits));
@@ -379,8 +379,8 @@ impl Search<'_> {
         }
     }
 
-    /// Drops messages that have no effect, or whose only effect is to prevent actions. The search already covers the loss of these
-    /// messages.
+    /// Drops messages that have no effect, or whose only effect is to prevent actions. No behavior is missed, because the search
+    /// already covers the schedules in which these messages are lost.
     fn forget_dead_messages(&self, world: &mut World) {
         let has_value = |ballot: Ballot| {
             let takeover = world.takeovers.iter().find(|takeover| takeover.ballot == ballot);
@@ -589,7 +589,7 @@ impl Search<'_> {
                 }
                 match committed {
                     Ok(revision) => Message::Done(at, revision),
-                    // This error needs manual resolution, so no response is sent.
+                    // An administrator must resolve this error manually, so the participant sends no response.
                     Err(_) => return Ok(()),
                 }
             }
@@ -613,8 +613,8 @@ impl Search<'_> {
             None => promise(cluster, addressed, ballot),
             Some(commits) => accept(cluster, addressed, ballot, commits),
         };
-        // Omit ballot rejections and decision responses. A proposer whose ballot is rejected only takes fewer actions, and `drive`
-        // already delivers decisions.
+        // Do not send responses that reject a ballot or report a decision. A rejection would only make the proposer take fewer actions,
+        // and `drive` already delivers decisions.
         let is_update =
             |answer: &AcceptorAnswer| !matches!(answer, AcceptorAnswer::Outbid(_) | AcceptorAnswer::Decided(_));
         let answer = answered.ok().filter(is_update);
@@ -664,7 +664,7 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Liveness check: without restores, every transaction must finish.
+    /// Checks liveness in a terminal state: the transaction must have finished, unless a cluster was restored.
     fn why_not_an_end(&self, world: &World) -> Result<(), String> {
         let is_restored = world.incarnation > 1 || world.participants.iter().any(|one| one.history.incarnation > 1);
         if is_restored || world.record.is_none() {

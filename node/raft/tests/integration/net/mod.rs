@@ -160,7 +160,7 @@ pub struct Flight {
     pub packet: Packet,
 }
 
-/// The global history of the Raft group, with which every later event must be consistent.
+/// The leaders, votes, entries and request outcomes of the Raft group so far. Every later event must be consistent with them.
 #[derive(Default, Debug)]
 pub struct Truth {
     leaders: BTreeMap<Term, MemberId>,
@@ -185,7 +185,7 @@ pub struct Net {
     /// Links that lose appends and deliver everything else.
     pub blocked: Vec<(MemberId, MemberId)>,
     pub truth: Truth,
-    /// The effects since the trace was last taken.
+    /// The effects that the members have produced since the test last read and cleared this list.
     pub trace: Vec<(MemberId, Effect)>,
     pub seed: u64,
     tokens: u64,
@@ -277,8 +277,8 @@ impl Net {
 
     // Simulation of crashes and restarts.
 
-    /// A power failure. The first `writes_kept` pending writes reach the disk, the state reverts to its checkpoint, and
-    /// unsent messages are lost.
+    /// Simulates a power failure. The first `writes_kept` pending writes reach the disk, the state machine reverts to its checkpoint,
+    /// and unsent messages are lost.
     pub fn crash(&mut self, id: MemberId, writes_kept: usize) {
         self.asked.retain(|_, asked| *asked != id);
         let member = self.member_mut(id);
@@ -312,7 +312,8 @@ impl Net {
         member.boots += 1;
         let meta = member.persisted.meta();
         let disk = &mut member.disk.recovered;
-        // After a crash between installing a snapshot and writing its snapshot mark, the mark is derived from the checkpoint.
+        // The member may have crashed after installing a snapshot but before writing the `SnapshotMark` record. In that case, derive
+        // the record from the checkpoint.
         let is_beyond = meta.index > disk.snapshot.index && !disk.holds(meta.index, meta.term);
         if is_beyond {
             disk.mark(meta.clone());
@@ -410,7 +411,7 @@ impl Net {
         }
     }
 
-    /// Checkpoints the applied state, if the local log is durable that far.
+    /// Checkpoints the applied state, if the local log is durable up to the applied index.
     pub fn persist(&mut self, id: MemberId) {
         let member = self.member_mut(id);
         let Some(node) = &member.node else { return };
@@ -566,7 +567,8 @@ impl Net {
         }
     }
 
-    /// A committed entry must be on the disks of a majority, of both halves if the configuration is joint.
+    /// Checks that a committed entry is on the disks of a majority. A joint configuration needs a majority of both the old and the new
+    /// voters.
     fn check_on_quorum(&self, id: MemberId, entry: &Entry) {
         let config = self.member(id).node().status().newest_config.config;
         let holds = |id: &&MemberId| {
@@ -600,8 +602,8 @@ impl Net {
         let first = *self.truth.leaders.entry(term).or_insert(id);
         assert_eq!(first, id, "two leaders in term {term}");
         let node = self.members[&id].node();
-        // A leader of an older term can be elected after a later term has committed entries. It need not have those entries, because it
-        // cannot commit anything.
+        // A candidate can win the election of an older term after a later term has committed entries. Such a leader need not have those
+        // entries, because it cannot commit anything.
         let before = self.truth.committed_in.iter().take_while(|committed_in| **committed_in < term).count();
         for entry in &self.truth.committed[..before] {
             if entry.index > node.status().compacted {
@@ -626,7 +628,8 @@ impl Net {
         assert_eq!(before, None, "{token:?} is resolved once");
     }
 
-    /// Checks that no refused proposal was committed. All proposals must have distinct bytes.
+    /// Checks that no refused proposal was committed. Proposals are matched by their contents, so the test must give each proposal
+    /// different contents.
     pub fn check_refused(&self) {
         let committed: BTreeSet<&Bytes> = self
             .truth

@@ -49,7 +49,7 @@ use crate::net::{self, Flight, Net, Packet, bootstrap, id};
 struct Script {
     net: Net,
     cuts: Vec<(MemberId, MemberId)>,
-    /// Messages that the script command `hold` has delayed.
+    /// Messages that the script command `hold` has taken off the network, so that they are delivered later.
     held: Vec<Flight>,
     is_traced: bool,
     text: String,
@@ -234,7 +234,8 @@ impl Script {
         self.net.settle(|from, to| cuts.contains(&(from, to)));
     }
 
-    /// Elects `id`: lets every election timeout pass and a partitioned leader step down, and then ticks `id` first.
+    /// Elects member `id`. Advances time past every election timeout, lets a partitioned leader step down, and then ticks `id` before
+    /// any other follower.
     fn elect(&mut self, id: MemberId) {
         self.settle();
         self.net.now = self.net.now.after(400_000);
@@ -282,13 +283,14 @@ impl Script {
         }
     }
 
-    /// Flushes and delivers until the leader has answered the change or appended its configuration.
+    /// Flushes disks and delivers messages until the leader has either answered the membership change or appended the new
+    /// configuration.
     fn pass_barrier(&mut self, leader: MemberId, token: Token) {
         let is_waiting = |net: &Net| {
             !net.truth.outcomes.contains_key(&token) && !net.member(leader).node().status().is_change_in_flight
         };
         while is_waiting(&self.net) {
-            // Flush the leader's disk last, so that all other members have finished when the configuration is appended.
+            // Flush the leader's disk last, so that all other members have finished their writes when the configuration is appended.
             self.net.up().into_iter().filter(|id| *id != leader).for_each(|id| self.net.flush(id, usize::MAX));
             let flights = &self.net.flights;
             match flights.iter().position(|flight| flight.to != leader).or((!flights.is_empty()).then_some(0)) {
@@ -342,7 +344,7 @@ impl Script {
     }
 }
 
-/// Effects that are printed only while tracing.
+/// Whether an effect is printed only while tracing is enabled.
 fn is_detail(effect: &Effect) -> bool {
     match effect {
         Effect::Write { .. } | Effect::Send { .. } | Effect::Commit { .. } | Effect::Acked { .. } => true,
@@ -479,7 +481,7 @@ fn progress(net: &Net, id: MemberId) -> String {
     text
 }
 
-/// Runs a script and returns it with its actual output.
+/// Runs a script, and returns the script's text with the actual output in place of the expected output.
 pub fn run(script: &str) -> String {
     let mut state = Script::new();
     let mut result = String::new();

@@ -1,6 +1,6 @@
 //! A seeded, single-threaded simulation of members, clients and a network, with faults in random order.
 //!
-//! A list of epochs stands in for the Raft log: entries commit in one sequence, and members learn of them late or never.
+//! A list of epochs replaces the Raft log. The epochs commit in one sequence, and a member may learn of an epoch late or never.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +18,8 @@ use quorate_register::{
 const KEYS: [&str; 2] = ["a", "b"];
 const CALLS_MAX: usize = 6;
 const CALL_US: u64 = 2_000_000;
-/// The number of handover attempts after faults stop. Without faults each attempt succeeds, but two epoch changes may be pending.
+/// The maximum number of attempts to copy the registers to new members after the faults stop. Each attempt then succeeds, but more than
+/// one is needed because two epoch changes may be pending.
 const HANDOVERS_MAX: usize = 3;
 const SKEW_US: u64 = 3_000_000;
 
@@ -42,7 +43,7 @@ enum Packet {
 
 enum Purpose {
     Client,
-    /// A task that belongs to the register handover with the given number.
+    /// A task that copies registers to new members. The number identifies the handover to which the task belongs.
     Handover(u64),
 }
 
@@ -52,7 +53,7 @@ struct Call {
     purpose: Purpose,
 }
 
-/// The history that clients observed.
+/// The register calls and results that the clients observed.
 #[derive(Default)]
 pub struct Seen {
     order: u64,
@@ -102,7 +103,7 @@ pub struct World {
     pub moves: usize,
     /// The number of writes that a fixed quorum applied to.
     pub fixed_writes: usize,
-    /// If a write was acknowledged by fewer members than its fixed quorum requires, this describes that write.
+    /// A description of a write that was acknowledged by fewer members than its fixed quorum requires, if there was such a write.
     too_few: Option<String>,
     /// Whether fault injection has stopped.
     is_calm: bool,
@@ -473,8 +474,8 @@ impl World {
         lost.map_or(Ok(()), |call| Err(format!("register {} cannot be read any more: {:?}", call.key, self.newest())))
     }
 
-    /// Replaces one voter and, before the handover, permanently loses a majority of the old members. The administrator
-    /// declares them lost. Fails if a value that a survivor stored is missing afterwards.
+    /// Replaces one voter, and permanently loses a majority of the old members before the registers are copied to the new members. The
+    /// administrator declares those members lost. Fails if a value that a survivor stored is missing afterwards.
     pub fn outlive_loss(&mut self) -> Result<(), String> {
         let voters: Vec<MemberId> = self.voters.iter().copied().collect();
         self.voters.remove(&voters[0]);

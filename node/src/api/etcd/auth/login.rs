@@ -10,8 +10,9 @@ use crate::auth::significant_part;
 use crate::features::transactions::unix_ms;
 
 impl Api {
-    /// Checks a password and issues a token. Without a quorum the member's local state is used, so that an administrator can still take
-    /// a backup. This is safe because a token for an outdated password is invalid on every member that has applied the password change.
+    /// Checks a password and issues a token. Without a quorum, the password is checked against this member's local state, so that an
+    /// administrator can still take a backup. This is safe even if the local password is outdated, because every member that has
+    /// applied the password change rejects the token.
     pub(super) async fn log_in(&self, name: &str, password: &str) -> Result<String, Status> {
         let latest = self.latest_overview().await.map(drop);
         if self.has_outdated_users() {

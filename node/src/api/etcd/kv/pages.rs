@@ -1,8 +1,8 @@
 //! Key counts for lists that are read in pages at a fixed revision.
 //!
-//! Every page reports how many keys remain. At an older revision, counting them requires a scan to the end of the range, which makes a
-//! paginated list take quadratic time. Past revisions never change, so the count for one page can be derived from the count for an
-//! earlier page.
+//! Every page reports how many keys remain. At an older revision, counting them requires a scan to the end of the range, so a paginated
+//! list would take quadratic time. To avoid this, the count for a page is derived from the count for an earlier page. That is correct
+//! because past revisions never change.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn derived_key_counts_of_pages_equal_scanned_counts_while_the_store_changes() {
+    fn key_counts_derived_from_earlier_pages_equal_a_full_scan_while_the_store_changes() {
         let (mut rng, mut machine, pages) = (fastrand::Rng::with_seed(1), Machine::new(), PageCounts::default());
         for index in 1..3_000 {
             let key = Bytes::from(vec![rng.u8(..40)]);

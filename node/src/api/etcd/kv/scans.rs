@@ -25,7 +25,7 @@ pub(crate) struct Scans {
 }
 
 impl Default for Scans {
-    /// Scans use at most half of the cores.
+    /// Allows long scans to use at most half of the cores.
     fn default() -> Scans {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Scans { threads: Arc::new(Semaphore::new((cores / 2).max(1))), pages: PageCounts::default() }
@@ -33,7 +33,7 @@ impl Default for Scans {
 }
 
 impl Api {
-    /// Runs `work` immediately if it is brief, and otherwise on a scan thread.
+    /// Runs `work` on the current thread if `is_brief` is true, and otherwise on a separate thread for long scans.
     pub(crate) async fn scan<T: Send + 'static>(
         &self,
         is_brief: bool,
@@ -67,8 +67,8 @@ impl Api {
         view.range_counted(range, Some(count)).map_err(status::of_state)
     }
 
-    /// Refuses a writing transaction whose result would be too large. The check must precede the proposal, because afterwards the write
-    /// may be applied.
+    /// Refuses a write transaction whose result would be too large. The check must run before the transaction is proposed, because a
+    /// proposed write can no longer be refused.
     pub(super) async fn admit_write(&self, txn: Txn, responder: KvResponder) -> Result<(Txn, KvResponder), Status> {
         if !txn.scans() {
             return Ok((txn, responder));
@@ -88,9 +88,11 @@ impl Api {
         self.scan(is_brief, admit).await
     }
 
-    /// Rebuilds the response of a retried `Txn` whose branch only read. Returns `None` if the revision is compacted.
+    /// Rebuilds the response of a retried `Txn` whose executed branch contains only reads, by repeating those reads at the original
+    /// revision. Returns `None` if that revision is compacted.
     ///
-    /// The retry was authorized when it was applied, and [`Api::admit_write`] has reserved the memory.
+    /// This function needs no permission check or memory reservation. The retry was authorized when it was applied, and
+    /// [`Api::admit_write`] has reserved the memory.
     pub(crate) async fn read_again(&self, command: &Command, effect: WriteEffect) -> Option<Response> {
         let (reads, revision, succeeded) = (effect.repeatable_reads(command)?, effect.revision, effect.succeeded?);
         let view = self.handle().view();

@@ -11,12 +11,12 @@ use crate::api::request::status;
 pub(super) struct WatchPermissions {
     /// The auth revision at which all watchers were last checked. `None` while authentication is disabled.
     pub checked_at: Option<u64>,
-    /// A create request that this member's local state denies. Later requests wait until the request has been checked against the
-    /// latest state.
+    /// A request to create a watcher that was denied based on this member's local state. Later requests wait until this request has
+    /// been checked again against the latest state.
     pub unconfirmed: Option<Box<pb::WatchCreateRequest>>,
 }
 
-/// etcd's clients recognize these exact strings.
+/// Formats the cancel reason for an authorization error. etcd's clients match on these exact strings.
 fn cancel_reason(error: AuthError) -> String {
     format!("rpc error: code = {:?} desc = {}", status::of_auth(error).code(), error.message())
 }
@@ -48,8 +48,8 @@ impl Session {
         Ok(())
     }
 
-    /// Cancels the watchers whose permission was revoked. This must run before events are sent. A state is published before its events,
-    /// so no event that follows a revocation is delivered.
+    /// Cancels the watchers whose permission was revoked. This must run before events are sent. Each new state becomes visible before
+    /// its events do, so this check sees a revocation before any later event is delivered.
     pub(super) fn cancel_revoked(&mut self) {
         let overview = self.api.handle().overview();
         let store = overview.catalog().auth();

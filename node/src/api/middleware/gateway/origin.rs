@@ -1,11 +1,12 @@
-//! Decides which web pages may call the gateway. Without this check, any site could use a member that its visitor can reach.
+//! Decides which web pages may call the gateway. Without this check, any website could send requests through a visitor's browser to a
+//! member that the visitor can reach.
 
 use http::{HeaderMap, HeaderValue, header};
 use tonic::Status;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum OriginTrust {
-    /// The caller is not a web page, or is a page that `--cors` names.
+    /// The caller is not a web page, or is a page whose origin is listed in `--cors`.
     Full,
     /// A page that is allowed only by `--cors=*`. Its requests must not be authenticated with the visitor's cookie.
     WithoutCookies,
@@ -17,8 +18,8 @@ pub(super) fn check(allowed: &[String], headers: &HeaderMap, is_websocket: bool)
     }
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let origin = text(header::ORIGIN);
-    // Some WebSocket libraries send the server's own address as the origin, which is allowed. From a browser, the same origin would
-    // indicate DNS rebinding, because a member serves no web pages. Browsers are recognized by the user agent, which a page cannot
+    // Some WebSocket libraries send the server's own address as the origin. That origin is allowed, except from a browser, where it
+    // would indicate DNS rebinding because a member serves no web pages. Browsers are recognized by the user agent, which a page cannot
     // change in a WebSocket handshake.
     let is_library = is_websocket
         && origin.split_once("://").is_some_and(|(_, host)| host.trim_end_matches('/') == text(header::HOST))

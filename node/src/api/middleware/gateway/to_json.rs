@@ -17,9 +17,9 @@ use crate::system::memory::budget::{BudgetKind, ClientAccount, Reservation};
 
 /// Messages shorter than this are converted on the service thread, without a memory reservation.
 const BRIEF_BYTES: usize = 64 << 10;
-/// Memory per byte of a message while it is converted.
+/// The memory that the conversion uses for each byte of a message.
 const CONVERSION_FACTOR: usize = 5;
-/// How long a stream waits for the memory to convert a message, and how often it checks.
+/// How long a stream waits for enough memory to convert a message. `CONVERSION_POLL` is how often it checks.
 const CONVERSION_WAIT: Duration = Duration::from_secs(10);
 const CONVERSION_POLL: Duration = Duration::from_millis(20);
 
@@ -32,8 +32,8 @@ pub(super) async fn in_json(kind: MessageDescriptor, bytes: Bytes) -> Result<Str
     writing.await.map_err(|error| Status::internal(error.to_string()))?
 }
 
-/// Converts a message to JSON with fields in declaration order, as etcd does. Repeated messages are decoded one element
-/// at a time, because decoding all at once would take many times their encoded size.
+/// Converts a message to JSON with fields in declaration order, as etcd does. A repeated message field is decoded one element at a
+/// time, because the decoded elements together would need many times the memory of their encoding.
 pub(crate) fn as_json(kind: &MessageDescriptor, mut bytes: Bytes) -> Result<String, Status> {
     let broken = |error: prost::DecodeError| Status::internal(error.to_string());
     let mut json = JsonObject::default();
@@ -116,8 +116,8 @@ fn write_message(kind: &MessageDescriptor, bytes: Bytes, out: &mut Vec<u8>) -> R
     written.map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Converts a gRPC response stream to JSON messages. Yields `None` periodically as a keepalive, because only a write
-/// detects a disconnected client. A final error carries the gRPC status.
+/// Converts a gRPC response stream to JSON messages. The stream periodically yields `None` as a keepalive, because a disconnected
+/// client is detected only by writing to it. If the call fails, the last item is an error with the gRPC status.
 pub(super) fn answers(
     body: Body,
     kind: MessageDescriptor,
@@ -157,7 +157,8 @@ pub(super) fn answers(
     })
 }
 
-/// Waits for conversion memory. One large value can reach many watchers at once, so they wait in turn instead of failing.
+/// Reserves the memory to convert a message, and waits if the budget is exhausted. One large value can reach many watchers at once, so
+/// they wait for each other instead of failing.
 async fn reserve_conversion(memory: &Reservation, length: usize) -> Result<(), Status> {
     let (bytes, started) = (length.saturating_sub(BRIEF_BYTES) * CONVERSION_FACTOR, Instant::now());
     while memory.bytes() < bytes && !memory.has_capacity_for(bytes) && started.elapsed() < CONVERSION_WAIT {
@@ -178,7 +179,7 @@ fn take_message(read: &mut BytesMut) -> Option<Bytes> {
     read.advance(PREFIX_BYTES);
     let message = read.split_to(length).freeze();
     if length > BRIEF_BYTES {
-        // Copy the remaining bytes, which would otherwise keep the large buffer alive.
+        // Copy the remaining bytes to a new buffer, so that the large buffer can be freed.
         *read = BytesMut::from(&read[..]);
     }
     Some(message)
@@ -193,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn incremental_conversion_equals_whole_message_conversion() {
+    fn converting_a_message_to_json_in_parts_equals_converting_it_at_once() {
         let kind = described("etcdserverpb.KV/Range").expect("the method exists").output();
         let kv = |key: &'static str| mvccpb::KeyValue { key: key.into(), version: 7, ..Default::default() };
         let header = Some(pb::ResponseHeader { revision: 5, ..Default::default() });

@@ -4,22 +4,23 @@
 pub(super) struct JsonCursor<'a>(pub &'a [u8]);
 
 impl<'a> JsonCursor<'a> {
-    /// The first byte of the next value or bracket. Skips white space, commas and colons.
+    /// Skips white space, commas and colons, and returns the next byte, which is a bracket or the start of a value.
     pub(super) fn peek(&mut self) -> u8 {
         let start = self.0.iter().position(|byte| !byte.is_ascii_whitespace() && !b",:".contains(byte));
         self.0 = &self.0[start.unwrap_or(self.0.len())..];
-        // Valid JSON never ends inside a container, but return a closing brace at the end anyway, so that every loop terminates.
+        // At the end of the text, return a closing brace so that every loop terminates. Valid JSON never ends inside an object or
+        // array, so this is only a safeguard.
         self.0.first().copied().unwrap_or(b'}')
     }
 
-    /// Enters the next value if it begins with `bracket`.
+    /// Moves the cursor into the next object or array if it begins with `bracket`, and returns whether it did.
     pub(super) fn enter(&mut self, bracket: u8) -> bool {
         let is_there = self.peek() == bracket;
         self.0 = &self.0[usize::from(is_there)..];
         is_there
     }
 
-    /// Whether the current object or array has another item. If it has none, the cursor leaves it.
+    /// Whether the current object or array has another item. If it has none, the cursor moves past the closing bracket.
     pub(super) fn has_item(&mut self) -> bool {
         let is_end = matches!(self.peek(), b'}' | b']');
         self.0 = self.0.get(usize::from(is_end)..).unwrap_or_default();

@@ -1,6 +1,6 @@
 //! Formats the record of a request as one line of JSON. `docs/operate/audit-logging.md` lists the fields.
 //!
-//! Error messages are left out, because they can quote values.
+//! Error messages are left out, because they can quote stored values.
 
 use std::fmt::Display;
 use std::io::Write;
@@ -17,8 +17,8 @@ use crate::system::clock::{push_digits, push_utc};
 
 /// Keys and names longer than this are truncated, so that a single request cannot fill a queue.
 pub(super) const TEXT_BYTES_MAX: usize = 1_024;
-/// Once a log line reaches this size, no further keys of a transaction are listed. Denials have a lower limit, because any client can
-/// repeat them.
+/// Once a log line reaches this size, no further keys of a transaction are listed. Denied requests have a lower limit, because any
+/// client can send them repeatedly.
 const LISTED_BYTES_MAX: usize = 256 << 10;
 const DENIED_LISTED_BYTES_MAX: usize = 2 << 10;
 
@@ -64,7 +64,8 @@ impl JsonLine {
         let _ = serde_json::to_writer(self.field(name), text);
     }
 
-    /// Adds nothing for empty bytes. Bytes that are not UTF-8 go into the field `NAME_base64`.
+    /// Adds a field with a byte string, unless the string is empty. Bytes that are not UTF-8 are Base64-encoded in the field
+    /// `NAME_base64`.
     fn bytes(&mut self, name: &str, bytes: &[u8]) {
         match std::str::from_utf8(bytes) {
             Ok("") => {}
@@ -88,7 +89,8 @@ impl JsonLine {
         self.bytes("range_end", used.range_end);
     }
 
-    /// Lists the writes first, so that reads and skipped operations cannot crowd them out.
+    /// Lists the keys of a transaction. Written keys come first, so that the size limit drops the keys of reads and skipped operations
+    /// before them.
     fn transaction_keys(&mut self, record: &RequestRecord, bytes_max: usize) {
         self.field("keys").push(b'[');
         let mut omitted = 0;
@@ -135,7 +137,7 @@ impl JsonLine {
         }
         match &record.outcome {
             Some(outcome) => self.bytes("outcome", outcome.as_bytes()),
-            // A change that was proposed is still applied after its call is canceled.
+            // The outcome of a canceled write is unknown, because a change that was already proposed can still be applied.
             None if record.code == Code::Cancelled && matches!(class, RequestClass::Admin | RequestClass::Write) => {
                 self.plain("outcome", "UNKNOWN");
             }

@@ -1,7 +1,7 @@
 //! Selects the fields of a request that are safe to log.
 //!
-//! Numbers, Booleans and enums are always safe. Text and bytes can be values, passwords or tokens, so they are logged only if their field
-//! is listed here. A new RPC therefore leaks nothing by default.
+//! Numbers, Booleans and enums are always safe. Text and bytes can be values, passwords or tokens, so they are logged only if their
+//! field is listed in this module. A new RPC therefore leaks nothing by default.
 
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 use serde_json::{Map, Value};
@@ -22,13 +22,13 @@ const DEPTH_MAX: usize = 2;
 
 /// Returns the loggable fields of the request as a JSON object, or `None` if it has none.
 pub(super) fn of(record: &RequestRecord) -> Option<Value> {
-    // Do not log the fields of a login, because the user name may be a password entered in the wrong field. The handler records the
-    // name if such a user exists.
+    // Do not log the fields of a login, because the user name may be a password entered in the wrong field. The login handler adds the
+    // name to the record if such a user exists.
     let kind = record.method.input.as_ref().filter(|_| record.method.class != RequestClass::Login)?;
     // Keys are not repeated here, because the log line has separate fields for them.
     let has_keys = record.method.keys != KeyLayout::None;
-    // Most writes consist only of keys and values, so protobuf reflection is skipped for them. A cross-cluster transaction is the
-    // exception, because its ID is logged.
+    // Most writes consist only of keys and values, so their fields are not examined through protobuf reflection. A cross-cluster
+    // transaction is the exception, because its ID is logged.
     let may_have_id = matches!(record.method.keys, KeyLayout::Shares(_));
     if has_keys && !may_have_id && fields(&record.message).all(|(_, value)| matches!(value, WireValue::Bytes(_))) {
         return None;
@@ -52,7 +52,7 @@ fn object(kind: &MessageDescriptor, message: &[u8], has_keys: bool, depth: usize
         match (value, object.get_mut(field.name())) {
             (None, _) => {}
             (Some(value), Some(Value::Array(items))) => items.push(value),
-            // The decoder merges repeated occurrences of a nested message.
+            // Merge repeated occurrences of a nested message, as the protobuf decoder does.
             (Some(Value::Object(more)), Some(Value::Object(known))) => known.extend(more),
             (Some(value), _) => {
                 _ = object.insert(field.name().to_owned(), if is_list { vec![value].into() } else { value })
@@ -63,7 +63,7 @@ fn object(kind: &MessageDescriptor, message: &[u8], has_keys: bool, depth: usize
 }
 
 fn scalar(kind: &Kind, number: u64) -> Option<Value> {
-    /// Integers above this value, such as member and lease IDs, are rounded by many JSON parsers.
+    /// Many JSON parsers round integers above this value. Member IDs and lease IDs can be that large.
     const EXACT_MAX: u64 = 1 << 53;
     Some(match kind {
         Kind::Bool => (number != 0).into(),

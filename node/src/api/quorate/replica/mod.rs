@@ -1,5 +1,5 @@
-//! `quorate.v1.Replica`: feeds a replica and changes the cluster's role. The state machine makes the decisions; see
-//! [`quorate_state::replica`].
+//! `quorate.v1.Replica`: receives the source's changes on a replica cluster, and changes the cluster's role. The state machine
+//! validates and applies these commands; see [`quorate_state::replica`].
 
 mod demote;
 mod push;
@@ -23,7 +23,8 @@ use crate::api::{Api, ForLearner};
 use crate::recovery;
 use demote::Demotion;
 
-/// The size limit of a request. One log entry or one revision of etcd must fit, whatever `--max-request-bytes` is.
+/// The size limit of a request. It does not depend on `--max-request-bytes`, because a request must be able to hold one log entry or
+/// one etcd revision of the source.
 pub(crate) const REQUEST_BYTES_MAX: usize = 20 << 20;
 const PART_BYTES_MAX: usize = 4 << 20;
 
@@ -46,8 +47,8 @@ fn rehearse(view: &View, command: ReplicaCommand) -> Result<Machine, Status> {
 }
 
 impl Api {
-    /// Returns the latest state. The operator makes a new cluster a replica before it activates the first member, so these calls do not
-    /// wait for the activation.
+    /// Admits a call of the Replica service, and returns the latest state. These calls are admitted before the cluster is activated,
+    /// because the operator makes a new cluster a replica before it activates the first member.
     async fn admit_replica_call(&self, metadata: &MetadataMap) -> Result<Arc<Overview>, Status> {
         if self.handle().status().is_activated {
             self.admit(metadata, ForLearner::Refused)?;
@@ -106,7 +107,8 @@ impl Replica for Api {
         let name = wire::shortened(source_name);
         let request = FollowRequest { source, name, replica_id: nonce()?, ticket, etcd_revision, discard_revision };
         let command = ReplicaCommand::Follow { request };
-        // Idle followers repeat this call, so it is proposed to the Raft log only if it has an effect.
+        // Try the command on a copy of the state, and propose it to the Raft log only if it has an effect. The processes that feed a
+        // replica repeat this call while they are idle.
         let view = self.handle().view();
         let copy = rehearse(&view, command.clone())?;
         if copy.catalog().site() == view.catalog().site() {
@@ -130,7 +132,7 @@ impl Replica for Api {
         let command = if install {
             ReplicaCommand::Install { source, upload, parts: number, reseed }
         } else {
-            // The uploaded copy replaces the existing data, so only the copy has to fit the quota.
+            // The uploaded copy of the source's data replaces this cluster's existing data, so only the upload has to fit in the quota.
             let staged = overview.catalog().site().followed().filter(|followed| followed.upload.id == upload);
             self.check_replica_space(staged.map_or(0, |followed| followed.upload.bytes) + data.len() as u64)?;
             ReplicaCommand::Stage { source, upload, number, reseed, part: data }
@@ -182,8 +184,8 @@ impl Replica for Api {
         if text.is_empty() {
             let cutover = nonce()?;
             let mut response = self.commit_replica_command(ReplicaCommand::BeginCutover { cutover }).await?;
-            // Return the number of this call's cutover. Another call may have begun a later cutover, whose number this caller must not
-            // receive.
+            // Return the ID of the cutover that this call began. The current status may already show a later cutover from another call,
+            // and this caller must not receive that ID.
             response.status.iter_mut().for_each(|status| status.cutover = cutover);
             return Ok(Response::new(response));
         }

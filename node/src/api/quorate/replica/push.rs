@@ -1,4 +1,4 @@
-//! `Replica.Apply`: proposes one log entry for each change of the source, many at a time.
+//! `Replica.Apply`: proposes one log entry for each change in the source cluster. Many entries are proposed concurrently.
 
 use quorate_member::PushPlan;
 use quorate_proto::quorate::v1 as pb;
@@ -14,8 +14,8 @@ use crate::api::request::details::ErrorDetails;
 use crate::api::request::status::of_call;
 use crate::replica::journal::unix_us;
 
-/// The maximum number of entries that one call has in flight. Entries in flight together need only one round of replication, regardless
-/// of their number.
+/// The maximum number of entries that one call has in flight. All entries that are in flight at the same time share one round of
+/// replication.
 const WINDOW_ENTRIES: usize = 2_048;
 
 fn plan_of(request: pb::ReplicaApplyRequest, own: &FollowedSource) -> Result<PushPlan, Status> {
@@ -47,7 +47,7 @@ fn plan_of(request: pb::ReplicaApplyRequest, own: &FollowedSource) -> Result<Pus
 }
 
 impl Api {
-    /// Returns whether the replica now has every change of the request.
+    /// Proposes the changes in the request, and returns whether the replica cluster now has all of them.
     pub(super) async fn push_changes(&self, request: pb::ReplicaApplyRequest) -> Result<bool, Status> {
         let followed = || self.handle().overview().catalog().site().followed().cloned();
         let Some(before) = followed() else { return Ok(false) };
@@ -69,13 +69,15 @@ impl Api {
         let Some(after) = followed().filter(|after| after.source == source && after.halt.is_none()) else {
             return Ok(false);
         };
-        // Another follower may have pushed the same entries. With an etcd source, the position does not show which changes were pushed.
+        // Another process that feeds this replica may already have pushed the same entries, which the replica's position shows. This
+        // check is skipped for an etcd source, because the position then does not show which changes were pushed.
         let has_passed =
             !after.follows_etcd() && after.position.zip(end).is_some_and(|(own, end)| own.index >= end.index);
         Ok(is_complete || has_passed)
     }
 
-    /// A replica may exceed its quota by an eighth, so that it can follow a source that has filled the same quota.
+    /// Fails if the replica cluster is out of space. A replica may exceed its storage quota by an eighth, so that it can keep following
+    /// a source that has filled a quota of the same size.
     pub(super) fn check_replica_space(&self, size_bytes: u64) -> Result<(), Status> {
         let quota_bytes = self.handle().memory().quota_bytes();
         let why = if size_bytes > quota_bytes.saturating_add(quota_bytes / 8) {

@@ -10,7 +10,7 @@ use crate::api::Api;
 use crate::replica::journal::unix_us;
 
 impl Api {
-    /// `None` below the cluster version that supports replicas.
+    /// Returns the cluster's role and replication status, or `None` if the cluster version does not support replica clusters.
     pub(crate) fn replica_status(&self) -> Option<pb::ReplicaStatus> {
         let view = self.handle().view();
         view.require(Feature::Replicas).ok()?;

@@ -67,9 +67,9 @@ fn naming(id: TransactionId, mut status: Status) -> Status {
     status
 }
 
-/// The error for a commit that a participant has not applied yet. It is not reported as a success, because each participant assigns its
-/// revision when it applies the commit, so a later write could be ordered before it. The code is `Unknown` because clients retry on
-/// `Unavailable`, which would execute the transaction twice if it has no client ID.
+/// The error for a commit that a participant has not applied yet. Such a commit is not reported as a success, because a later write
+/// could still be ordered before it: each participant assigns the revision only when it applies the commit. The code is `Unknown`
+/// because clients retry on `Unavailable`, and a retry would execute a transaction without a client-chosen ID twice.
 fn still_committing(id: TransactionId) -> Status {
     let message = format!(
         "etcdserver: transaction {id} is committed, but a participant has not applied it yet: do not repeat it; \
@@ -100,7 +100,8 @@ impl Api {
         let caller = self.authorize_shares(&shares).await?;
         let incarnation = overview.catalog().incarnation();
         let fence = self.guard(metadata)?.and_then(|guard| guard.fence);
-        // A retry gets the outcome even if the participants are gone or new transactions are refused.
+        // A retry of a transaction that has already begun gets its outcome, even if the participants are gone or new transactions are
+        // refused.
         if let Some(client_id) = client_id
             && let Some(number) = overview.catalog().begun(client_id, request_hash).map_err(status::of_state)?
         {
@@ -135,8 +136,8 @@ impl Api {
         self.report_outcome(&overview, number, partial).await
     }
 
-    /// Assigns a share (one participant's operations) without a participant name to this cluster, so that clients need not know the
-    /// cluster's name. If another share names this cluster, the unnamed share is appended to it.
+    /// A share holds one participant's operations. This assigns each share without a participant name to this cluster, so that clients
+    /// need not know the cluster's name. If another share names this cluster, the unnamed operations are appended to that share.
     async fn name_own_share(&self, mut shares: Vec<pb::Share>) -> Result<Vec<pb::Share>, Status> {
         let unnamed = shares.extract_if(.., |one| one.participant.is_empty()).reduce(|mut own, next| {
             append(&mut own, next);
@@ -187,7 +188,8 @@ impl Api {
         Ok(enlisted)
     }
 
-    /// `overview` must belong to the incarnation in which `number` was read.
+    /// Waits for the outcome of the transaction `number`, and builds the response. `overview` must be from the same cluster incarnation
+    /// as `number`.
     async fn report_outcome(
         &self,
         overview: &Overview,
@@ -199,8 +201,8 @@ impl Api {
         if record.decision() == Some(false)
             && record.cause.as_ref().is_none_or(|cause| aborts::may_follow_a_restore(cause.kind))
         {
-            // Discard the cached participant identities. The abort may mean that a participant was replaced or restored, which only the
-            // leader has noticed.
+            // Discard the cached identities of the participants. The abort may mean that a participant was replaced or restored, and
+            // only the leader may have noticed that so far.
             record.participants.iter().for_each(|one| self.transactions().links.forget_history(&one.name));
         }
         if record.decision() == Some(true) && !record.state.is_over() && !partial.is_allowed {
@@ -209,8 +211,8 @@ impl Api {
         Ok(summary(overview.catalog(), id, &record))
     }
 
-    /// Waits for the outcome. An abort is returned as soon as it is decided, and a commit when all participants have applied it or at
-    /// the deadline.
+    /// Waits for the outcome. An abort is returned as soon as it is decided. A commit is returned once all participants have applied
+    /// it, or at `report_by` if that comes first.
     async fn outcome(&self, id: TransactionId, report_by: Option<Instant>) -> Result<TransactionRecord, Status> {
         let mut notices = self.handle().transaction_notices();
         let limit = Instant::now() + PREPARE_TIMEOUT + self.handle().request_timeout();

@@ -13,11 +13,11 @@ use crate::api::request::convert;
 use crate::features::transactions::wire::history_of;
 use crate::features::transactions::{aborts, unix_ms};
 
-/// How far a client's clock may be ahead.
+/// How far the timestamp in a client-chosen transaction ID may be ahead of this member's clock.
 const CLOCKS_DIFFER_MS: u64 = 60_000;
 
-/// Parses a client-chosen transaction ID. It must be a version 7 UUID, whose timestamp lets the coordinator reject IDs that are older
-/// than its deduplication records.
+/// Parses a client-chosen transaction ID, which must be a version 7 UUID. The coordinator uses the UUID's timestamp to reject IDs that
+/// are too old for it to detect duplicates.
 pub(super) fn client_id(text: &str, now_ms: u64) -> Result<Option<u128>, Status> {
     if text.is_empty() {
         return Ok(None);
@@ -36,7 +36,7 @@ pub(super) fn client_id(text: &str, now_ms: u64) -> Result<Option<u128>, Status>
     Ok(Some(id))
 }
 
-/// Converts a participant's operations for its state machine.
+/// Converts one participant's operations from protobuf to a transaction of the state machine.
 pub(super) fn share(share: pb::Share) -> Result<Txn, Status> {
     let pb::Share { participant, compare, operations } = share;
     let refused = |why: &str| Status::invalid_argument(format!("shares of {participant:?}: {why}"));
@@ -106,7 +106,8 @@ pub(super) fn summary(catalog: &Catalog, id: TransactionId, record: &Transaction
         message: message.to_owned(),
         age_ms: unix_ms().saturating_sub(record.began_ms),
         participants: record.participants.iter().map(participant).collect(),
-        // A watch can report an earlier state together with the fields of a later state, so include the cause only for an abort.
+        // Include the abort cause only if the reported state is an abort. A watch can report an earlier state of a record that already
+        // has the cause.
         abort_cause: record.cause.as_deref().filter(|_| record.decision() == Some(false)).map(aborts::cause_to_wire),
         commit_decided: commits,
     }

@@ -18,7 +18,7 @@ use crate::api::request::details::ErrorDetails;
 use crate::api::request::status;
 use crate::config::settings::{REFUSED, TRANSACTIONS};
 
-/// The reason why new transactions are rejected, if they are.
+/// Returns the reason if this cluster currently rejects new transactions.
 fn why_refused(overview: &Overview) -> Option<&'static str> {
     (overview.catalog().setting(TRANSACTIONS) == Some(REFUSED))
         .then_some("this cluster is stopping and accepts no new transactions: retry after it has restarted")
@@ -34,7 +34,7 @@ impl Api {
         }
     }
 
-    /// The record of a transaction that this cluster coordinates or has restored.
+    /// Returns the record of a transaction that this cluster coordinates, including a record that was restored from a backup.
     fn record(&self, overview: &Overview, id: TransactionId) -> Result<TransactionRecord, Status> {
         let own = overview.catalog().own_history(self.transactions().cluster());
         overview.catalog().transaction_by_id(own.cluster, id).ok_or_else(|| {

@@ -25,7 +25,8 @@ use crate::features::transactions::wire::{
 };
 use crate::features::transactions::{aborts, unix_ms};
 
-/// The longest wait for replicas. It leaves time to report the missing replicas before the coordinator stops waiting for the vote.
+/// The maximum time for which a participant waits for its synchronous replicas. It is shorter than the coordinator's timeout for the
+/// vote, so that the participant can still report the missing replicas.
 const REPLICAS_TIMEOUT_MAX: Duration = Duration::from_millis(PREPARE_TIMEOUT_MS * 8 / 10);
 
 impl Api {
@@ -33,14 +34,15 @@ impl Api {
         let (id, to, cluster) = (id(text)?, history(to, "to")?, self.transactions().cluster());
         let mut own = self.transactions().own();
         if own != to {
-            // This member may not have applied a restore yet.
+            // The message is addressed to a different cluster ID or incarnation. Check the latest state, because this member may not
+            // have applied a restore yet.
             own = self.latest_overview().await?.catalog().own_history(cluster);
         }
         Ok(Addressed { id, to, own })
     }
 
-    /// Returns the latest state. Fails on a replica cluster, because its transaction records may lack a decision that its source has
-    /// made.
+    /// Returns the latest state. Fails on a replica cluster, because the replica's transaction records may lack a decision that the
+    /// source cluster has made.
     async fn transaction_records(&self) -> Result<Arc<Overview>, Status> {
         let overview = self.latest_overview().await?;
         match overview.catalog().site().followed() {
@@ -67,7 +69,7 @@ impl Api {
     }
 
     /// Returns a session token. A read with this token either sees the commit, or finds the prepared transaction and waits for it.
-    /// Members of release 0.1 do not wait, so no token is returned until all members are upgraded.
+    /// Members of release 0.1 do not wait for prepared transactions, so the token is empty until all members are upgraded.
     fn token_after_prepare(&self, own: ClusterHistory) -> String {
         let overview = self.handle().overview();
         let token =
@@ -80,8 +82,8 @@ impl Api {
         if let Some(why) = why_refused(overview) {
             return Some(AbortReason::new(AbortKind::Unavailable, why));
         }
-        // If the coordinator fails, the participants decide together. A participant that cannot reach the others would keep its locks
-        // indefinitely.
+        // Refuse the transaction if this cluster cannot reach another participant. If the coordinator fails, the participants must
+        // decide together, and a participant that cannot reach the others would keep its locks indefinitely.
         let own = self.transactions().own().cluster;
         for ClusterHistory { cluster, .. } in acceptors {
             if *cluster != own && self.transactions().links.name_of(*cluster).await.is_none() {
@@ -126,7 +128,7 @@ impl Participant for Api {
             )));
         }
         let acceptors: Vec<_> = acceptors.into_iter().map(history_of).collect();
-        // A member without a recent state fails the call, and the coordinator tries another member.
+        // If this member has no recent state, the call fails and the coordinator tries another member.
         let overview = self.current_overview().await?;
         if overview.catalog().participation(message.id).is_none()
             && let Some(why) = self.why_no_part(&overview, &acceptors).await
@@ -150,14 +152,15 @@ impl Participant for Api {
         };
         self.note(|record| {
             record.succeeded = Some(vote.is_ok());
-            // A permission denial is a no vote, not an error.
+            // A permission denial is returned as a no vote and not as an error, so set the code of the audit record here.
             if let Err(NoVote::Refused(why)) = &vote
                 && why.cause.as_ref().is_some_and(|cause| cause.kind == AbortKind::PermissionDenied)
             {
                 record.code = tonic::Code::PermissionDenied;
             }
         });
-        // After this no vote, the operations stay prepared until the coordinator aborts the transaction.
+        // Vote no if the prepare has not met the synchronous replication policy. The operations then stay prepared until the
+        // coordinator aborts the transaction.
         if writes
             && vote.is_ok()
             && let Some(reason) = self.unmet_policy().await?
@@ -234,7 +237,8 @@ impl Participant for Api {
         Ok(Response::new(evidence_to_wire(overview.catalog().evidence(self.transactions().cluster(), id))))
     }
 
-    /// The read is linearizable, because a lagging member would report a transaction that it has not seen yet as aborted.
+    /// Reports a transaction's outcome to a participant. The read must be linearizable, because a lagging member that has not seen the
+    /// transaction yet would report it as aborted.
     async fn fate(&self, request: Request<pb::FateRequest>) -> Result<Response<pb::FateResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let pb::FateRequest { id: text, participant } = request.into_inner();

@@ -27,14 +27,14 @@ pub(crate) struct TransactionWatch {
     notices: broadcast::Receiver<TransactionNotice>,
     /// The state that the watch began with.
     overview: Arc<Overview>,
-    /// The number from which to continue listing the initial records, or `None` when they have all been sent.
+    /// The transaction number at which the initial listing continues, or `None` once all initial records have been sent.
     next: Option<u64>,
     is_over: bool,
 }
 
 impl TransactionWatch {
     /// # Errors
-    /// Fails if the requested transaction is unknown.
+    /// Starts a watch on one transaction or on all transactions. Fails if the requested transaction is unknown.
     pub(crate) async fn begin(api: &Api, wanted: Option<TransactionId>) -> Result<TransactionStates, Status> {
         // Subscribe before reading the state, so that no change in between is missed.
         let notices = api.handle().transaction_notices();
@@ -70,7 +70,8 @@ impl TransactionWatch {
                 }
                 Ok(TransactionNotice::Changed { number, state, .. }) => {
                     let record = latest.catalog().transaction(number).map(|(record, _)| record);
-                    // The record was evicted. A watcher that keeps up has already seen its final state.
+                    // Skip a transaction whose record was evicted. A watcher that keeps up has already seen the transaction's final
+                    // state.
                     let Some(record) = record else { continue };
                     return Some(self.report_state(number, as_of(record, state)));
                 }
@@ -115,7 +116,7 @@ impl TransactionWatch {
     }
 }
 
-/// Reports the record with its state at the time of the event. Its other fields may be more recent.
+/// Returns the record with the state that the transaction had at the time of the event. The record's other fields may be more recent.
 fn as_of(record: TransactionRecord, state: TransactionState) -> TransactionRecord {
     TransactionRecord { state, ..record }
 }

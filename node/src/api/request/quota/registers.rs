@@ -1,4 +1,5 @@
-//! Applies quotas and shares to register writes. Registers are outside the log, so the receiving member measures its own replica.
+//! Applies quotas and per-user limits to register writes. Registers are not stored in the Raft log, so the member that receives a write
+//! measures the usage in its own copy of the registers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::features::registers::AdmittedWrite;
 use crate::system::clock;
 
 impl Api {
-    /// Delays or refuses an authorized register write. The write counts towards the limits until the result is dropped.
+    /// Delays or refuses an authorized register write. The write counts towards the limits until the returned value is dropped.
     pub(crate) async fn admit_register_write(&self, key: &Bytes, value: &Bytes) -> Result<Arc<AdmittedWrite>, Status> {
         let state = self.handle().overview();
         let assessed = self.tenants().meter().assess_register(clock::now().0, &state, self.caller(), (key, value));
@@ -30,7 +31,8 @@ impl Api {
         let (admitted, others) = self.registers().begin_write((key.clone(), bytes));
         let mut breaches = self.register_breaches(&quotas, &others, bytes).await;
         if !breaches.is_empty() {
-            // Only the growth of the register counts, because replacing a value is how a client frees space.
+            // Read the current value, because only the growth of the register counts against the limits. A client frees space by
+            // replacing a value, so that must remain possible.
             let (read, _) = self.call_register(Task::Read { key: key.clone() }).await?;
             let replaced = match read {
                 Done::Read { stamped, .. } if stamped.has_capacity_for(value) => return Ok(admitted),
@@ -49,7 +51,8 @@ impl Api {
         Ok(admitted)
     }
 
-    /// The limits that `growth` more bytes would exceed, counting the writes in progress as stored.
+    /// Returns the limits that would be exceeded if the registers grew by `growth` bytes. Writes in progress are counted as if they
+    /// were already stored.
     async fn register_breaches(
         &self,
         quotas: &[Arc<Quota>],
@@ -64,8 +67,8 @@ impl Api {
         }
         let limit = worker.client_bytes_max();
         let total = worker.size_bytes() + in_progress.iter().map(|(_, bytes)| bytes).sum::<u64>() + growth;
-        // Skip the per-user check if the write exceeds the total register limit, because it then fails with the error for full register
-        // storage. Also skip it if `total` is within one user's share, because no user can hold more than `total`.
+        // Skip the per-user check in two cases. If the write exceeds the limit for all registers, it fails later with the error for
+        // full register storage. If even `total` is within the per-user limit, no single user can exceed that limit.
         if worker.size_bytes() + growth > limit || is_within_share(total, limit.saturating_sub(total)) {
             return breaches;
         }

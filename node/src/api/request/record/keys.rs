@@ -33,7 +33,7 @@ pub(crate) struct KeyUse<'a> {
     pub range_end: &'a [u8],
     /// The branch of the outermost `Txn`: `success` or `failure`. Empty outside a branch.
     pub branch: &'static str,
-    /// The participant of a cross-cluster transaction that has the key.
+    /// In a cross-cluster transaction, the name of the participant to which the key belongs.
     pub participant: &'a [u8],
 }
 
@@ -67,7 +67,8 @@ type KeyVisitor<'a, 'v> = &'v mut dyn FnMut(KeyUse<'a>);
 impl KeyLayout {
     pub(super) fn of(message_name: &str) -> KeyLayout {
         match message_name {
-            // The record of a single watcher holds its range as a `RangeRequest`.
+            // `WatchRequest` has the layout of a `RangeRequest` here, because the record of a single watcher stores the watched range
+            // in that form.
             "RangeRequest" | "ChangesRequest" | "WatchRequest" => KeyLayout::Range(KeyAction::Get),
             "DeleteRangeRequest" => KeyLayout::Range(KeyAction::Delete),
             "LeaderRequest" | "ReadRegisterRequest" => KeyLayout::Key(KeyAction::Get),
@@ -95,7 +96,8 @@ impl KeyLayout {
                 visit(KeyUse { action, key: bytes_of(message, 1), range_end: bytes_of(message, 2), ..outer });
             }
             KeyLayout::Leader(action) => {
-                // The decoder merges repeated occurrences of a nested message.
+                // Use the last key in any occurrence of the `LeaderKey`, because the protobuf decoder merges repeated occurrences of a
+                // nested message.
                 let keys =
                     byte_fields(message).filter(|(number, _)| *number == 1).map(|(_, leader)| bytes_of(leader, 2));
                 visit(KeyUse { action, key: keys.filter(|key| !key.is_empty()).last().unwrap_or_default(), ..outer });
@@ -131,8 +133,9 @@ fn visit_compare<'a>(compare: &'a [u8], outer: KeyUse<'a>, visit: KeyVisitor<'a,
     visit(KeyUse { action: KeyAction::Compare, key: bytes_of(compare, 3), range_end: bytes_of(compare, 64), ..outer });
 }
 
-/// Handles repeated alternatives of a `RequestOp` as the decoder does, so that a client cannot hide its real key from the audit log: a
-/// different alternative replaces the earlier alternatives, and repetitions of one alternative are merged.
+/// Visits the keys of an encoded `RequestOp`. The encoding can set its `oneof` field more than once. As in the protobuf decoder, a
+/// different variant replaces the earlier variants, and repetitions of one variant are merged. Otherwise a client could hide its real
+/// key from the audit log.
 fn visit_operation<'a>(operation: &'a [u8], outer: KeyUse<'a>, visit: KeyVisitor<'a, '_>) {
     let alternatives = || byte_fields(operation).filter(|(number, _)| (1..=4).contains(number));
     let (mut kind, mut replaced) = (0, 0);
@@ -163,8 +166,8 @@ mod tests {
         let mut keys = Vec::new();
         KeyLayout::of("PutRequest")
             .visit(b"\x0a\x05decoy\x12\x01v\x0a\x04real", KeyUse::NONE, &mut |used| keys.push(used.key));
-        // A single `RequestOp` with four encoded alternatives: a delete of `a`, a put of key `b`, a put of key `real`, and a put with
-        // only a value. The puts replace the delete, and are merged into one put.
+        // This encodes a single `RequestOp` that sets its `oneof` field four times: a delete of `a`, a put of key `b`, a put of key
+        // `real`, and a put with only a value. The puts replace the delete, and are merged into one put.
         let txn = b"\x12\x17\x1a\x03\x0a\x01a\x12\x03\x0a\x01b\x12\x06\x0a\x04real\x12\x03\x12\x01v";
         KeyLayout::Txn.visit(txn, KeyUse::NONE, &mut |used| keys.push(used.key));
         assert_eq!(keys, [b"real"; 2]);

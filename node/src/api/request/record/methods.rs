@@ -53,7 +53,7 @@ const CLASSES: &[(&str, RequestClass, &[&str])] = &[
 pub(crate) struct RecordedMethod {
     /// The service and the method, as in `etcdserverpb.KV/Put`.
     pub operation: String,
-    /// The class before the request is read. See [`super::RequestRecord::class`].
+    /// The class that the method implies. The contents of a request can change it; see [`super::RequestRecord::class`].
     pub class: RequestClass,
     pub keys: KeyLayout,
     /// The type of the request, or `None` if the client sends a stream of requests.
@@ -67,7 +67,8 @@ pub(crate) struct RecordedMethod {
 }
 
 impl RecordedMethod {
-    /// Returns `None` for unknown methods, health checks and reflection.
+    /// Returns the method at a gRPC path. Returns `None` for methods that are never recorded: unknown methods, health checks and
+    /// reflection.
     pub(crate) fn at(path: &str) -> Option<&'static RecordedMethod> {
         static METHODS: LazyLock<HashMap<String, RecordedMethod>> = LazyLock::new(|| {
             let mut methods = HashMap::new();
@@ -92,7 +93,7 @@ impl RecordedMethod {
             input: Some(method.input()).filter(|_| !method.is_client_streaming()),
             is_stream,
             is_open_ended: is_open_ended(method) && name != "RangeStream",
-            // The administrative streams are backups and archives.
+            // Administrative streams count as load, because they are backups and archives.
             is_load: (matches!(class, Read | Write) || (class == Admin && is_stream))
                 && service != "etcdserverpb.Watch",
         }

@@ -35,7 +35,7 @@ pub enum Caller {
     Certificate {
         user: Bytes,
     },
-    /// The initiator of a cross-cluster transaction, represented by roles of this cluster.
+    /// The client that began a cross-cluster transaction in another cluster. It has the permissions of these local roles.
     Delegated {
         roles: BTreeSet<Bytes>,
     },
@@ -51,7 +51,7 @@ pub enum KeyAccess {
 }
 
 impl KeyAccess {
-    /// Accepts the numbers of etcd's `Permission.Type`, which the discriminants match.
+    /// Converts a value of etcd's `Permission.Type`. The discriminants of this enum have the same values.
     pub fn from_number(number: i32) -> Option<KeyAccess> {
         [KeyAccess::Read, KeyAccess::Write, KeyAccess::ReadWrite].into_iter().find(|access| *access as i32 == number)
     }
@@ -119,7 +119,7 @@ pub enum AuthCommand {
         role: Bytes,
         range: KeyRange,
     },
-    /// Publishes the key that verifies the tokens of one member process.
+    /// Publishes the public key that verifies the auth tokens issued by one member process.
     AddTokenKey {
         public_key: Bytes,
     },
@@ -129,7 +129,7 @@ pub enum AuthCommand {
 pub(crate) struct AuthHeader {
     pub is_enabled: bool,
     pub revision: u64,
-    /// The revision of the last restore or `Disable`. Older tokens are invalid.
+    /// The auth revision at which the cluster was last restored or authentication was last disabled. Older tokens are invalid.
     pub tokens_from: u64,
 }
 
@@ -142,7 +142,7 @@ impl Default for AuthHeader {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct AuthImage {
     pub is_enabled: bool,
-    /// The users by name. Their `tokens_from` is stored as 0, because no token survives a restore.
+    /// The users by name. Each user's `tokens_from` is stored as 0, because a restore invalidates all tokens.
     pub users: BTreeMap<Bytes, UserRecord>,
     pub roles: BTreeMap<Bytes, Vec<KeyPermission>>,
 }

@@ -1,4 +1,5 @@
-//! The encoding of a command in the log: one byte of format version, one of kind, then the fields in order.
+//! The encoding of a command in the log: one byte for the format version, one byte for the kind of command, and then the fields in
+//! order.
 //!
 //! Decoding bounds the nesting and rejects unknown tags and trailing bytes.
 
@@ -194,7 +195,7 @@ impl Command {
             REPLICA_KIND => ReplicaCommand::get(input)?.into(),
             AS_CALLER => {
                 let caller = StoredField::get(input)?;
-                // These commands can themselves contain a caller. Reject nesting them, which bounds the recursion.
+                // Reject the kinds of commands that can themselves contain a command with a caller. This bounds the recursion.
                 if let Some(&got @ (AS_CALLER | REPLICA_KIND | 15)) = input.first() {
                     return Err(DecodeError::Tag { field: "command with a caller", got });
                 }
@@ -205,7 +206,7 @@ impl Command {
     }
 }
 
-/// Decodes a command of a kind that may have a guard.
+/// Decodes a put, a delete or a transaction. Only these commands may have a guard.
 fn get_write(input: &mut Bytes, kind: u8) -> Result<Command> {
     match kind {
         1 => Ok(Command::Put(get_put(input)?)),

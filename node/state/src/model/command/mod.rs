@@ -44,9 +44,11 @@ pub enum Command {
     },
     /// A step of a restore.
     Restore(RestoreCommand),
-    /// Raises the cluster version to one that every member supports. A lower version has no effect.
+    /// Raises the cluster version to a version that every member supports. The command has no effect if the given version is lower than
+    /// the current version.
     ClusterVersion(ClusterVersion),
-    /// Raises or clears an administrator's NOSPACE alarm for `member`. While any is raised, writes that add data are rejected.
+    /// Raises or clears an administrator's NOSPACE alarm for `member`. While any such alarm is raised, writes that add data are
+    /// rejected.
     Alarm {
         member: u64,
         is_raised: bool,
@@ -56,22 +58,23 @@ pub enum Command {
         alarm: CorruptAlarm,
         is_raised: bool,
     },
-    /// Stores a pending write until it is decided.
+    /// Stores a write without executing it. A later `DecideWrite` command executes or discards the write.
     KeepWrite(PendingWrite),
     /// Executes or discards a pending write.
     DecideWrite(WriteDecision),
     /// Changes cluster settings atomically.
     Configure(Vec<SettingChange>),
-    /// Sets or deletes quotas. Each change has the name of a quota and its stored form.
+    /// Sets or deletes quotas. Each change has the name of a quota, and its limits in the text form that the catalog stores.
     SetQuotas(Vec<SettingChange>),
     /// A step of a transaction across clusters.
     Transaction(TransactionCommand),
-    /// Starts a register epoch if the current epoch is `follows`. The new epoch's number is the index of this entry.
+    /// Starts a register epoch, which lists the members that store the registers. The command takes effect only if the current epoch
+    /// has the number `follows`. The new epoch's number is the index of this log entry.
     RegisterEpoch {
         follows: u64,
         epoch: Bytes,
     },
-    /// The auditor's probe write, which it reads back through other members.
+    /// A test write by the consistency auditor, which then reads the value back through other members.
     Audit {
         round: u64,
     },
@@ -84,16 +87,17 @@ pub enum Command {
     LeaseRevoke {
         id: i64,
     },
-    /// Expires a lease that was not renewed in time, as measured by the leader of `term`. It is rejected in any other term,
-    /// because a new leader may have renewed the lease. `granted_at` identifies the lease, since IDs can be reused.
+    /// Expires a lease that was not renewed in time, as measured by the leader of `term`. The command is rejected in any other term,
+    /// because a new leader may have renewed the lease. `granted_at` is the log index of the grant, which identifies the lease even if
+    /// its ID is reused.
     LeaseExpire {
         id: i64,
         granted_at: u64,
         term: u64,
     },
-    /// Records the remaining TTL of leases, or that they were renewed.
+    /// Records the remaining TTL of leases, or clears the recorded TTL of leases that were renewed.
     LeaseRemainders(LeaseRemainders),
-    /// A put, a deletion or a transaction that is executed only if its guard holds.
+    /// A put, a delete or a transaction that is executed only if its lock fence and its request ID are valid.
     Guarded {
         guard: Guard,
         write: Box<Command>,
@@ -176,8 +180,8 @@ impl Command {
         }
     }
 
-    /// Whether the command touches only a few named keys and so applies in microseconds. Returning false is always safe, only
-    /// slower.
+    /// Whether the command touches only a few named keys and can therefore be applied in microseconds. Returning false is always safe,
+    /// and affects only performance.
     pub fn is_brief(&self) -> bool {
         match self {
             Command::As { command, .. } => command.is_brief(),

@@ -4,8 +4,8 @@
 //! lock and is invisible to reads. The second either executes the request against the state at that point or discards it. The
 //! value is therefore never visible before the second entry is committed, or at all if the write is discarded.
 //!
-//! Pending writes are stored in the catalog under the index of their first entry, so any leader can find and decide them. The
-//! leader, not the state machine, interprets the replication requirement and the timeout.
+//! Pending writes are stored in the catalog under the index of their first log entry, so any leader can find them and decide whether to
+//! execute them. The leader, not the state machine, interprets the replication requirement and the timeout.
 
 use bytes::{Bytes, BytesMut};
 
@@ -15,7 +15,7 @@ use crate::model::codec::{DecodeError, get_bytes, get_flags, get_u64, put_bytes,
 use crate::model::error::StateError;
 use crate::model::kv::validate::Limits;
 
-/// Limits on the number and total size of pending writes, which every checkpoint contains.
+/// The limits on the number and total size of pending writes. They are needed because every checkpoint contains all pending writes.
 pub const PENDING_WRITES_MAX: u64 = 4_096;
 pub const PENDING_BYTES_MAX: u64 = 32 << 20;
 /// Maximum length of an encoded replication requirement or replication report.
@@ -32,7 +32,7 @@ pub struct PendingWrite {
     pub token: u64,
     /// The write is valid only in this incarnation of the cluster, so it is not executed after a restore.
     pub incarnation: u64,
-    /// The replication requirement, in the encoding that members exchange.
+    /// The replication requirement, in the same encoding as in messages between members.
     pub demand: Bytes,
     pub timeout_us: u64,
     pub write: Box<Command>,
@@ -45,7 +45,7 @@ pub struct WriteDecision {
     pub index: u64,
     /// If false, the write is discarded.
     pub is_executed: bool,
-    /// The members that had stored the write at the time of the decision, in the encoding that members exchange.
+    /// The members that had stored the write at the time of the decision, in the same encoding as in messages between members.
     pub report: Bytes,
 }
 
@@ -86,7 +86,7 @@ impl PendingWrite {
         self.write.validate(limits)
     }
 
-    /// The size of the stored request. The data that the request adds is counted only when it is executed.
+    /// The size of the stored request. The keys and values that the write will add are counted only when the write is executed.
     pub(crate) fn growth(&self) -> u64 {
         let mut bytes = BytesMut::new();
         self.put(&mut bytes);

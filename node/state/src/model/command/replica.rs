@@ -1,6 +1,6 @@
 //! The commands that change a cluster's role, and the commands that apply a source's changes to a replica. See [`crate::replica`].
 //!
-//! Replica commands carry no caller, because a batch of them may change the credentials with which it was sent.
+//! Replica commands carry no caller. A batch of these commands may change the credentials that were used to send the batch.
 
 use std::collections::BTreeMap;
 
@@ -20,11 +20,13 @@ use crate::model::restore::RestoreCommand;
 pub enum ReplicaCommand {
     /// Makes the cluster a replica.
     Follow { request: FollowRequest },
-    /// Stores one part of a seed, which is a checkpoint of the source. Part 0 discards the parts of other uploads.
+    /// Stores one part of a checkpoint of the source cluster (a seed), which will become the replica's data. Part 0 discards the parts
+    /// of other uploads.
     Stage { source: SourceIdentity, upload: u64, number: u64, reseed: bool, part: Bytes },
-    /// Replaces the data with the seed in parts `0..parts`.
+    /// Replaces the replica's data with the checkpoint that was uploaded in parts `0..parts`.
     Install { source: SourceIdentity, upload: u64, parts: u64, reseed: bool },
-    /// Applies the entry of the source's log that follows `after`, and then verifies `check`. See [`ReplicaCommand::entry`].
+    /// Applies the entry that follows position `after` in the source's log, and then compares the replica's revision and data hash with
+    /// `check`. See [`ReplicaCommand::entry`].
     Entry {
         source: SourceIdentity,
         after: SourcePosition,
@@ -32,26 +34,30 @@ pub enum ReplicaCommand {
         check: Option<DataCheck>,
         command: Option<Box<Command>>,
     },
-    /// Applies the change of an etcd source that follows `after`. `term` becomes the term of the position.
+    /// Applies the change from an etcd source that follows position `after`. The replica's new position gets the term `term`.
     Etcd { source: SourceIdentity, after: SourcePosition, term: u64, change: EtcdChange },
-    /// Records what a follower knows about the source.
+    /// Records the source's status as reported by the follower process, which copies the source's changes to this replica.
     Report { report: FollowerReport },
-    /// Demotes a primary so that it stops accepting writes. This succeeds only if `register_epoch` is still the number of the epoch in
-    /// which the proposer closed the registers. The other fields are copied into the [`HandoverToken`].
+    /// Demotes a primary so that it stops accepting writes. Before it proposes this command, the proposer closes the registers.
+    /// `register_epoch` is the number of the epoch in which it did so, and the command succeeds only if that epoch is still current.
+    /// The other fields are copied into the [`HandoverToken`].
     Demote { nonce: u64, successor: u64, cluster_id: u64, register_epoch: u64 },
     /// Makes a demoted cluster the primary again. The caller has ensured that the successor will not use the handover token.
     Resume { token: HandoverToken },
-    /// Turns a replica back into a primary, provided that it was empty and has not installed a copy of its source.
+    /// Turns a replica back into a primary, provided that the cluster was empty when it became a replica and has not installed a copy
+    /// of its source.
     Abandon,
-    /// Promotes the successor that the handover token names to primary.
+    /// Promotes this cluster to primary. The handover token must name this cluster as the successor.
     Promote { token: HandoverToken },
     /// Records that the successor will never use the handover token.
     Decline { token: HandoverToken },
-    /// Begins a cutover from etcd, which cancels all earlier cutovers.
+    /// Begins a cutover, which moves the primary role from etcd to this cluster. All earlier cutovers are cancelled.
     BeginCutover { cutover: u64 },
-    /// Makes a replica of etcd the primary, if it is at `revision` and `cutover` is the latest.
+    /// Makes a replica of etcd the primary, provided that the replica is at `revision` and `cutover` identifies the most recently begun
+    /// cutover.
     FinishCutover { cutover: u64, revision: i64 },
-    /// Makes a replica the primary of a new incarnation, if it is at `revision`. `cluster_id` is the replica's own cluster ID.
+    /// Makes a replica the primary and begins a new incarnation of the data, provided that the replica is at `revision`. `cluster_id`
+    /// is the replica's own cluster ID.
     Failover { revision: i64, cluster_id: u64, stamp: RestoreStamp },
 }
 
@@ -63,19 +69,20 @@ pub struct FollowRequest {
     /// The replica ID to assign if the cluster does not have one yet. It must not be 0.
     pub replica_id: u64,
     pub ticket: Option<RejoinTicket>,
-    /// The revision at which the etcd source has the same data as this demoted cluster.
+    /// For a demoted cluster that starts to follow etcd, the revision at which etcd has the same data as this cluster.
     pub etcd_revision: i64,
-    /// Permits discarding the data if the cluster is at this revision.
+    /// Permits the cluster to discard its existing data, provided that it is at this revision.
     pub discard_revision: Option<i64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct FollowerReport {
-    /// The source that the report is about. Unless the replica has this source and position, only `problem` is recorded.
+    /// The source that the report is about. If the replica has a different source or position than the report, only the report's
+    /// `problem` is recorded.
     pub source: Option<SourceIdentity>,
     pub position: Option<SourcePosition>,
     pub check: Option<DataCheck>,
-    /// The follower's progress. `source_revision` is 0 if the follower could not reach the source.
+    /// The progress of the follower process. `source_revision` is 0 if that process could not reach the source.
     pub progress: SourceProgress,
     pub halt: Option<ReplicaHalt>,
     pub problem: Bytes,
@@ -86,7 +93,7 @@ pub struct FollowerReport {
 pub struct EtcdChange {
     /// TTLs in seconds, by lease ID.
     pub granted_leases: BTreeMap<i64, i64>,
-    /// The revision that `events` make up. It is ignored if there are no events.
+    /// The etcd revision to which `events` belong. It is ignored if there are no events.
     pub revision: i64,
     pub events: Vec<EtcdEvent>,
     pub ended_leases: Vec<i64>,
@@ -108,8 +115,9 @@ pub struct EtcdEvent {
 impl ReplicaCommand {
     /// Wraps an entry of the source's log.
     ///
-    /// Replica commands in the source's log are dropped, except for role changes of a primary or a demoted cluster. A replica never
-    /// follows another replica, so the dropped commands were rejected by the source or did not affect its data.
+    /// If the entry is itself a replica command, the command is dropped unless it is `Follow`, `Demote` or `Resume`. These three change
+    /// the role of a primary or a demoted cluster. A replica never follows another replica, so the source has either rejected any other
+    /// replica command or applied it without changing its data.
     pub fn entry(
         source: SourceIdentity,
         after: SourcePosition,
@@ -153,7 +161,8 @@ impl From<ReplicaCommand> for Command {
 }
 
 impl Command {
-    /// Returns the source's command if this command wraps a replicated entry, and otherwise this command itself.
+    /// If this command wraps an entry from the source cluster's log, returns the command in that entry. Otherwise returns this command
+    /// itself.
     pub fn as_on_primary(&self) -> &Command {
         match self {
             Command::Replica(wrapper) => match &**wrapper {
@@ -175,7 +184,8 @@ impl Command {
         }
     }
 
-    /// Whether the command changes only state that replicas do not copy, such as settings, so that a cluster accepts it in every role.
+    /// Whether the command changes only state that replicas do not copy, such as settings. A cluster accepts such a command in every
+    /// role.
     pub(crate) fn is_site_local(&self) -> bool {
         matches!(
             self.without_caller(),
@@ -186,8 +196,8 @@ impl Command {
                 | Command::RegisterEpoch { .. }
                 | Command::Audit { .. }
                 | Command::Auth(AuthCommand::AddTokenKey { .. })
-                // The dataset ID is replicated data. However, a demoted cluster and a replica of a Quorate cluster already have a
-                // dataset ID, and this command never changes an existing ID.
+                // This command is an exception, because the dataset ID that it sets is copied to replicas. It is still safe: a demoted
+                // cluster and a replica of a Quorate cluster already have a dataset ID, and this command never changes an existing ID.
                 | Command::Restore(RestoreCommand::Identify { .. })
         )
     }

@@ -1,5 +1,5 @@
-//! Validation that needs no state. The API layer runs it before proposing a command. Apply runs it again, because a log may contain
-//! commands from another version or a buggy peer.
+//! Validation that needs no state. The API layer validates a command before proposing it. The state machine validates it again, because
+//! a log may contain commands from another version or a buggy peer.
 
 use super::Command;
 use crate::model::error::StateError;
@@ -12,7 +12,7 @@ pub const REGISTER_EPOCH_BYTES_MAX: usize = 8 << 10;
 
 impl Command {
     /// # Errors
-    /// Returns a [`StateError`] with etcd's message if the command is invalid. It must then not be proposed.
+    /// Returns a [`StateError`] with etcd's message if the command is invalid. An invalid command must not be proposed.
     pub fn validate(&self, limits: Limits) -> Result<(), StateError> {
         match self {
             Command::As { command, .. } => command.validate(limits),

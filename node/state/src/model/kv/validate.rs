@@ -64,8 +64,9 @@ impl Txn {
 
     /// If `ops` begins with a delete that has no upper bound, returns the plain puts that directly follow the delete.
     ///
-    /// etcd accepts this overlap, and clients use it to replace all keys at once. No operation can observe the state between the
-    /// delete and these puts, so a replaced key needs no tombstone and keeps one version per revision.
+    /// etcd allows these puts to overlap the delete, and clients use this pattern to replace all keys at once. No operation can observe
+    /// the state between the delete and the puts. A replaced key therefore needs no tombstone, and still has only one version per
+    /// revision.
     pub fn replacing_puts(ops: &[TxnOp]) -> impl Iterator<Item = &Put> {
         let following = match ops {
             [TxnOp::DeleteRange(delete), rest @ ..] if delete.range.range_end == FROM_KEY => rest,
@@ -99,14 +100,16 @@ impl Txn {
 
 /// The keys that a list of operations may put or delete.
 ///
-/// Two operations in one list must not put the same key, or put and delete the same key, in any order or at any depth. The two
-/// branches of a nested transaction are mutually exclusive, so they may overlap. etcd accepts a nested put followed by a nested
-/// delete; rejecting it preserves the invariant of one version per key and main revision.
+/// Two operations in one list must not put the same key, and must not put and delete the same key, in any order or at any depth. The
+/// two branches of a nested transaction are mutually exclusive, so they may overlap. Unlike etcd, this check also rejects a nested put
+/// that is followed by a nested delete of the same key, because each key may have only one version per main revision.
 #[derive(Default)]
 struct Changes<'a> {
-    /// Each put's key, the position of its operation in the list, and its group.
+    /// For each put: its key, the position of its operation in the list, and its group number. The group number is the same position,
+    /// except that a put which replaces a just-deleted key has the position of that delete.
     puts: Vec<(&'a Bytes, usize, usize)>,
-    /// Each delete's range and group. A delete may overlap only the puts of its own group.
+    /// For each delete: its range and its group number, which is the position of its operation in the list. A delete may overlap only
+    /// the puts that have the same group number.
     deletes: Vec<(&'a KeyRange, usize)>,
 }
 
@@ -151,8 +154,8 @@ impl<'a> Changes<'a> {
         let group_starts: Vec<usize> =
             (1..self.puts.len()).filter(|at| self.puts[*at].2 != self.puts[at - 1].2).collect();
         self.deletes.iter().any(|(range, group)| {
-            // There is a conflict if the first put in the range, or the next put of a different group, does not belong to the delete's
-            // group.
+            // Check two puts: the first put in the deleted range, and the next put whose group differs from that of the first. If
+            // either is in the range and does not belong to the delete's group, there is a conflict.
             let first = self.puts.partition_point(|(key, ..)| **key < range.key);
             let next = group_starts.get(group_starts.partition_point(|start| *start <= first));
             let mut candidates = std::iter::once(&first).chain(next).filter_map(|at| self.puts.get(*at));

@@ -1,8 +1,8 @@
-//! The role of a cluster: primary, fenced, or replica of a source.
+//! The role of a cluster: a primary, a demoted (fenced) primary, or a replica of a source cluster.
 //!
 //! The state has two parts. The *data* is what a replica copies: keys, leases, sessions, users and so on. The rest is local to the
-//! cluster, and is called the *site* state: settings, alarms, token keys and the [`ClusterSite`] record itself. Only a primary lets
-//! clients change its data.
+//! cluster, and is called the *site* state: settings, alarms, the keys that verify auth tokens, and the [`ClusterSite`] record itself.
+//! Only a primary lets clients change its data.
 //!
 //! A replica of a Quorate cluster applies each entry of the source's log as the source did, with the source's index, term and
 //! [`ApplyConditions`]. Both clusters then have the same data hash. A replica of etcd stores etcd's revisions unchanged.
@@ -21,7 +21,8 @@ pub(crate) use super::replica_refusal::ReplicaRefusal;
 use super::version::KeyValue;
 pub use token::HandoverToken;
 
-/// A replica counts as cut off from its source if no follower has reported contact for this long.
+/// A replica counts as cut off from its source if the follower process, which copies the source's changes, has not reported contact
+/// with the source for this long.
 const CUT_OFF_AFTER_US: u64 = 5_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,15 +40,15 @@ pub struct SourceIdentity {
     pub dataset_id: u64,
 }
 
-/// The position of an entry in the source's log. For etcd, `index` counts the applied changes and `term` identifies the request that
-/// made the last change.
+/// The position of an entry in the source's log. For an etcd source, `index` counts the applied changes, and `term` identifies the
+/// request that applied the last change.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct SourcePosition {
     pub index: u64,
     pub term: u64,
 }
 
-/// The revision and data hash that the source had at one position.
+/// The revision and data hash that the source cluster had at one position in its log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DataCheck {
     pub revision: i64,
@@ -55,13 +56,14 @@ pub struct DataCheck {
     pub data_hash: u64,
 }
 
-/// The cluster-local state that affects the results of log entries. A replica tracks its source's values, because its own may differ.
+/// The cluster-local state that affects the results of log entries. A replica records the source's values and applies the source's
+/// entries with them, because its own values may differ.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ApplyConditions {
     pub cluster_version: ClusterVersion,
     pub no_space_alarms: BTreeSet<u64>,
     pub corrupt_alarms: Vec<CorruptAlarm>,
-    /// The number of the register epoch, which decides whether a demotion succeeds.
+    /// The number of the current register epoch. A demotion succeeds only if it names this number.
     pub register_epoch: u64,
 }
 
@@ -74,7 +76,7 @@ impl ApplyConditions {
 /// Why a replica has stopped following. The discriminants are the numbers of `ReplicaStatus.Halt` in the Replica service.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReplicaHalt {
-    /// The source no longer has the next change.
+    /// The next change that the replica needs is no longer available on the source.
     Gap = 1,
     /// The replica's data differs from the source's. Only installing a new copy of the source clears this state.
     Diverged = 2,
@@ -84,7 +86,8 @@ pub enum ReplicaHalt {
     SourceNewer = 4,
 }
 
-/// What a follower last reported about the source. Times are Unix microseconds, or 0 if unknown.
+/// The source's status as last reported by the follower process, which copies the source's changes. Times are Unix microseconds, or 0
+/// if unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct SourceProgress {
     pub source_revision: i64,
@@ -100,32 +103,32 @@ pub struct SeedUpload {
     /// The ID of the upload whose parts are stored, or 0 if there is no upload.
     pub id: u64,
     pub bytes: u64,
-    /// The upload that was installed last, so that a retry can be recognized.
+    /// The ID of the upload that was installed last. It is kept so that a retried installation can be recognized.
     pub installed: u64,
 }
 
 /// What a replica records about its source.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct FollowedSource {
-    /// The source's identity, or `None` until a follower names the source.
+    /// The source's identity, or `None` until the follower process has reported which cluster is the source.
     pub source: Option<SourceIdentity>,
     pub name: Bytes,
     /// The last applied position in the source's log, or `None` until the initial copy is installed.
     pub position: Option<SourcePosition>,
     pub conditions: ApplyConditions,
-    /// The source's handover token, if the source is demoted as of `position`.
+    /// The handover token of the source, if the source was in the demoted state at the log position `position`.
     pub fence: Option<HandoverToken>,
     pub progress: SourceProgress,
     pub halt: Option<ReplicaHalt>,
-    /// The explanation for `halt`, or otherwise the follower's latest error.
+    /// If the replica has halted, the explanation for `halt`. Otherwise, the latest error of the follower process.
     pub problem: Bytes,
     pub upload: SeedUpload,
-    /// Whether an administrator allowed the source's copy to replace existing data. Such a cluster cannot become a primary again until
-    /// that copy is installed.
+    /// Whether an administrator allowed a copy of the source to replace this cluster's existing data. If so, the cluster cannot become
+    /// a primary again until that copy is installed.
     pub discards_data: bool,
     /// The etcd auth revision at which the stored users and roles were copied.
     pub auth_revision: u64,
-    /// The ID of the only cutover that may promote a replica of etcd, or 0 if no cutover has begun.
+    /// The ID of the latest cutover from etcd, or 0 if no cutover has begun. Only that cutover may promote this replica.
     pub cutover: u64,
 }
 
@@ -138,7 +141,8 @@ impl FollowedSource {
         self.halt == Some(ReplicaHalt::Diverged)
     }
 
-    /// The age of the newest write that the replica is known to have, or `None` if no follower has reported a write.
+    /// Returns the replication lag: the time since the last moment at which the replica is known to have had all of the source's
+    /// writes. Returns `None` if the follower process has not reported such a moment.
     pub fn lag_us(&self, now_us: u64) -> Option<u64> {
         (self.progress.complete_us > 0).then(|| now_us.saturating_sub(self.progress.complete_us))
     }
@@ -149,7 +153,7 @@ impl FollowedSource {
 pub enum ClusterRole {
     #[default]
     Primary,
-    /// A demoted primary. Its data does not change until it resumes or follows its successor.
+    /// A demoted primary. Its data does not change until it becomes the primary again or starts to follow its successor.
     Fenced {
         token: HandoverToken,
     },
@@ -158,12 +162,12 @@ pub enum ClusterRole {
     },
 }
 
-/// Describes a promotion that used a handover token. A cluster whose data matches that token can follow the promoted cluster without
-/// copying its data again.
+/// Describes a promotion that used a handover token. A cluster whose data still matches that token can become a replica of the promoted
+/// cluster without copying all data again.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RejoinTicket {
     pub token: HandoverToken,
-    /// The promotion's entry in the log of the promoted cluster.
+    /// The position of the promotion in the log of the promoted cluster.
     pub position: SourcePosition,
     pub conditions: ApplyConditions,
     /// The data hash after the promotion.
@@ -185,12 +189,13 @@ impl RejoinTicket {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ClusterSite {
     pub role: ClusterRole,
-    /// A random number by which a demotion names this cluster as its successor. 0 if the cluster has never been a replica.
+    /// A random number that identifies this cluster when a demotion names it as the successor. It is 0 if the cluster has never been a
+    /// replica.
     pub replica_id: u64,
     /// The ID of the cluster that this cluster follows or last followed.
     pub peer_cluster_id: u64,
-    /// The number of times that a new copy of the source replaced this cluster's revisions instead of continuing them. Existing
-    /// watchers must then restart.
+    /// How often a new copy of the source has replaced this cluster's revision history instead of extending it. Existing watchers must
+    /// restart whenever this number increases.
     pub replaced_histories: u64,
     /// Describes the last promotion with a handover token. It is kept until the cluster becomes a replica again.
     pub ticket: Option<RejoinTicket>,
@@ -220,7 +225,7 @@ impl ClusterSite {
     }
 
     /// # Errors
-    /// Fails if the cluster is not the primary and must therefore reject writes, lease renewals and reads that have to be current.
+    /// Fails if the cluster is not the primary. Such a cluster must reject writes, lease renewals and reads that require current data.
     pub fn require_primary(&self) -> Result<(), ReplicaRefusal> {
         match &self.role {
             ClusterRole::Primary => Ok(()),
@@ -230,22 +235,23 @@ impl ClusterSite {
     }
 
     /// # Errors
-    /// Fails if the cluster is a replica without a copy of its source, which must reject even reads that may be stale.
+    /// Fails if the cluster is a replica that has not yet installed a copy of its source. Such a replica must reject all reads,
+    /// including reads that accept stale data.
     pub fn require_data(&self) -> Result<(), ReplicaRefusal> {
         let awaits_seed = self.followed().is_some_and(|followed| followed.position.is_none());
         if awaits_seed { Err(ReplicaRefusal::AwaitsSeed) } else { Ok(()) }
     }
 
     /// # Errors
-    /// Fails if new writes do not reach this cluster, so that a watcher that must not miss writes can switch to another cluster.
+    /// Fails if new writes no longer reach this cluster. The error lets a watcher that must not miss writes switch to another cluster.
     pub fn require_updates(&self, now_us: u64) -> Result<(), ReplicaRefusal> {
         let Some(followed) = self.followed() else { return self.require_primary() };
         let has_contact = now_us.saturating_sub(followed.progress.contact_us) < CUT_OFF_AFTER_US;
         if has_contact && followed.halt.is_none() { Ok(()) } else { Err(ReplicaRefusal::IsCutOff) }
     }
 
-    /// Whether the cluster's own log entries advance compaction. They must not if the data has to stay identical to another cluster's
-    /// data.
+    /// Whether the cluster frees compacted versions when it applies its own log entries. A demoted cluster and a replica of a Quorate
+    /// cluster must not do so, because their data has to stay identical to another cluster's data.
     pub fn frees_compacted_versions(&self) -> bool {
         self.is_primary() || self.followed().is_some_and(FollowedSource::follows_etcd)
     }

@@ -1,4 +1,4 @@
-//! The encoding of restore commands in the log and of staged parts in the catalog.
+//! The encoding of restore commands in the log, and of the uploaded parts of a backup in the catalog.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -14,10 +14,10 @@ const STAGE: u8 = 2;
 const INSTALL: u8 = 3;
 const OPEN: u8 = 4;
 
-/// Users and roles are stored as a setting whose name no real setting can have, so that parts without users and roles keep the format
-/// of version 0.2.
+/// The setting name under which users and roles are encoded. No real setting can have this name. Encoding them as a setting means that
+/// a part without users and roles keeps the format of version 0.2.
 const AUTH_SETTING: &[u8] = b"";
-/// The source label is also stored under a name that no setting can have.
+/// The setting name under which the description of the backup is encoded. No real setting can have this name.
 const LABEL_SETTING: &[u8] = b"\0label";
 
 impl SourceLabel {

@@ -1,7 +1,7 @@
-//! Restore: a backup becomes the state in one step, and a new [incarnation](crate::history) begins.
+//! Restoring a backup. The backup replaces the state in one atomic step, which begins a new [incarnation](crate::history).
 //!
-//! A new member starts from [`crate::Machine::restored`]. A running cluster receives the backup through the log in
-//! parts, which stay invisible in the catalog until one entry installs them all. The parts belong to a lease, so an
+//! A new member starts from [`crate::Machine::restored`]. A running cluster instead receives the backup in parts through the log. The
+//! parts are stored in the catalog and stay invisible until one entry installs them all. They are attached to a lease, so an
 //! interrupted upload changes nothing and disappears when the lease expires.
 
 mod codec;
@@ -18,7 +18,8 @@ use super::version::{KeyValue, VERSION_OVERHEAD_BYTES};
 pub enum RestoreCommand {
     /// Sets the [dataset ID](crate::Catalog::dataset_id) unless the cluster already has one.
     Identify { dataset_id: u64 },
-    /// Grants the lease `upload` unless it exists. Unlike an ordinary grant, it is permitted under the CORRUPT alarm.
+    /// Grants the lease with the ID `upload`, unless that lease exists. Unlike an ordinary grant, this command is permitted while the
+    /// CORRUPT alarm is raised.
     Open { upload: i64, ttl: i64 },
     /// Stores an encoded [`RestoreImage`] under the lease `upload`. Part 0 discards the parts of other uploads.
     Stage { upload: i64, number: u64, part: Bytes },
@@ -30,7 +31,8 @@ pub enum RestoreCommand {
 pub struct RestorePlan {
     pub source: ImageSource,
     pub stamp: RestoreStamp,
-    /// The minimum increase of the revision over the backup's. `Some(0)` continues directly after the backup's revision.
+    /// The minimum amount by which the restored revision exceeds the backup's revision. With `Some(0)`, the cluster continues directly
+    /// after the backup's revision.
     pub bump: Option<u64>,
     /// Whether the cluster may already have keys. Existing keys that are not in the backup are kept.
     pub overwrite: bool,
@@ -42,7 +44,7 @@ impl RestoreCommand {
             RestoreCommand::Identify { .. } => 0,
             RestoreCommand::Open { .. } => LEASE_BYTES,
             RestoreCommand::Stage { part, .. } => part.len() as u64 + VERSION_OVERHEAD_BYTES,
-            // The keys and values were counted when they were staged.
+            // Count only the overhead per key, because the keys and values were counted when their parts were uploaded.
             RestoreCommand::Install { keys, .. } => keys.saturating_mul(VERSION_OVERHEAD_BYTES),
         }
     }
@@ -79,7 +81,7 @@ pub struct LastRestore {
     pub time_us: u64,
 }
 
-/// The contents of a backup without older key versions, or one part of those contents.
+/// The contents of a backup, or one part of those contents. It includes only the newest version of each key.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct RestoreImage {
     pub keys: Vec<KeyValue>,
@@ -90,7 +92,8 @@ pub struct RestoreImage {
     pub transactions: Vec<u8>,
     /// The users and roles, from [`crate::auth::AuthImage::encode`]. If the image has several parts, their bytes are concatenated.
     pub auth: Vec<u8>,
-    /// A staged part may have a label only with [`crate::Feature::RecordedRestores`].
+    /// The description of the backup. An uploaded part may include it only if the cluster supports
+    /// [`crate::Feature::RecordedRestores`].
     pub label: Option<SourceLabel>,
 }
 
@@ -109,7 +112,8 @@ pub fn is_trust_setting(name: &str) -> bool {
     name.starts_with(PARTICIPANT_TLS) || name.starts_with(PARTICIPANT_SECRET)
 }
 
-/// Renames each `participant/NAME` to `unconfirmed-participant/NAME`, so that a copy cannot write to the original's participants.
+/// Renames each `participant/NAME` setting to `unconfirmed-participant/NAME`, so that a restored copy of a cluster cannot write to the
+/// transaction participants of the original cluster.
 pub fn unconfirm_participants(settings: &mut BTreeMap<Bytes, Bytes>) {
     let rename = |(name, value): (Bytes, Bytes)| match name.strip_prefix(PARTICIPANT.as_bytes()) {
         Some(participant) => ([UNCONFIRMED_PARTICIPANT.as_bytes(), participant].concat().into(), value),
@@ -130,8 +134,8 @@ pub fn unconfirmed_warning<'a>(settings: impl Iterator<Item = &'a str>) -> Optio
     })
 }
 
-/// Whether a setting still applies to a cluster with different members. The setting `transactions` does not, because it only marks a
-/// shutdown in progress.
+/// Whether a setting remains meaningful in a cluster with different members. The setting `transactions` is also excluded, because it
+/// only marks a shutdown in progress.
 pub fn is_portable_setting(name: &str) -> bool {
     !name.starts_with("failure-domain/") && !name.starts_with("registers-lost/") && name != "transactions"
 }

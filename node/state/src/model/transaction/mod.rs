@@ -1,7 +1,8 @@
 //! The commands with which a cluster coordinates transactions across clusters and takes part in them.
 //!
-//! The rules are in [`quorate_patterns`]. A participant's prepared operations (its *share*) are stored only in the catalog, so readers
-//! and watchers cannot see them. Their commit creates one revision.
+//! The protocol rules are in [`quorate_patterns`]. A participant's operations in a transaction are called its *share*. While the
+//! transaction is prepared, they are stored only in the catalog, so readers and watchers cannot see them. Committing them creates one
+//! revision.
 
 pub(crate) mod codec;
 
@@ -21,7 +22,8 @@ use super::version::KeyValue;
 
 /// The maximum number of open transactions that this cluster coordinates. The same limit applies separately to prepared transactions.
 pub const TRANSACTIONS_MAX: u64 = 4_096;
-/// The limit on the total size of open transactions' operations. It applies separately to coordinated and to prepared transactions.
+/// The limit on the total size of the operations in open transactions. It applies separately to the transactions that this cluster
+/// coordinates and to the transactions that it has prepared.
 pub const TRANSACTION_BYTES_MAX: u64 = 32 << 20;
 /// The maximum number of participants in one transaction.
 pub const PARTICIPANTS_MAX: usize = 64;
@@ -31,14 +33,14 @@ pub const PARTICIPANTS_MAX: usize = 64;
 pub enum TransactionCommand {
     /// Begins a transaction. Its number is derived from the index of this entry.
     Begin(BeginTransaction),
-    /// Begins a transaction that commits only if `fence` still holds when all participants have voted.
+    /// Begins a transaction that commits only if the lock in `fence` is still held when all participants have voted.
     BeginFenced {
         begin: BeginTransaction,
         fence: Fence,
         incarnation: u64,
     },
-    /// Advances a transaction's record in a restored cluster, because [`TransactionCommand::Step`] is valid only in the first
-    /// incarnation.
+    /// Advances the record of a transaction in a cluster that has been restored. Such a cluster cannot use
+    /// [`TransactionCommand::Step`], which is valid only before the first restore.
     StepAfterRestore {
         incarnation: u64,
         number: u64,
@@ -49,7 +51,7 @@ pub enum TransactionCommand {
         number: u64,
         step: CoordinatorStep,
     },
-    /// Asks this cluster to prepare and vote on `share`, which lists its compares, reads and writes.
+    /// Asks this cluster to prepare its part of the transaction and to vote. `share` lists the compares, reads and writes of that part.
     Prepare {
         message: Addressed,
         now_ms: u64,
@@ -63,7 +65,7 @@ pub enum TransactionCommand {
     },
     Commit(Addressed),
     Abort(Addressed),
-    /// Starts finishing a three-phase transaction among the participants, because the coordinator is unreachable.
+    /// Starts an attempt by the participants to decide a three-phase transaction without its coordinator, which is unreachable.
     TakeOver(Addressed),
     /// Paxos phase 1: asks this cluster to reject lower ballots.
     Promise {
@@ -80,10 +82,10 @@ pub enum TransactionCommand {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BeginTransaction {
-    /// The idempotency key. Its upper 48 bits are its creation time in milliseconds. An unknown ID that is older than the newest
-    /// evicted ID is rejected, so no transaction is executed twice.
+    /// The idempotency key. Its upper 48 bits are its creation time in milliseconds. An unknown key is rejected if it is older than the
+    /// newest key that has been evicted, so no transaction is executed twice.
     pub client_id: Option<u128>,
-    /// Detects the reuse of an ID for a different request.
+    /// A hash of the request. It detects the reuse of a client ID for a different request.
     pub request_hash: u64,
     pub now_ms: u64,
     pub lock_wait_ms: u64,
@@ -98,13 +100,14 @@ pub enum TransactionAnswer {
     Begun {
         number: u64,
     },
-    /// The record's current state, or `None` if there is no record.
+    /// The current state of the transaction's record, or `None` if there is no record.
     Stepped(Option<TransactionState>),
-    /// This cluster's vote, with the keys it was asked to read.
+    /// This cluster's vote. A vote to commit includes the keys that the cluster was asked to read.
     Voted(Result<Vec<KeyValue>, NoVote>),
-    /// The decision was applied. For a commit, the value is its revision.
+    /// The result of applying the decision. After a commit, the value is the revision of the commit.
     Ended(Result<i64, Unresolvable>),
-    /// The takeover's ballot. `None` if there is nothing to take over.
+    /// The Paxos ballot with which this cluster tries to decide the transaction in place of its coordinator. `None` if there is no such
+    /// transaction to decide.
     TakenOver(Option<Ballot>),
     Acceptor(Result<AcceptorAnswer, Unresolvable>),
 }
@@ -119,7 +122,8 @@ impl TransactionCommand {
         }
     }
 
-    /// Like [`TransactionCommand::step`], but omits the cause of an abort if members of `version` could not decode it.
+    /// Like [`TransactionCommand::step`], but omits the cause of an abort if members at the cluster version `version` could not decode
+    /// the cause.
     pub fn step_for(
         version: ClusterVersion,
         incarnation: u64,
@@ -189,7 +193,8 @@ impl TransactionCommand {
         }
     }
 
-    /// Only new work may be refused for lack of space. A prepared transaction must be able to finish.
+    /// Whether the command may be refused for lack of space. Only commands that start new work may be refused, because a prepared
+    /// transaction must be able to finish.
     pub(crate) fn grows(&self) -> bool {
         match self {
             TransactionCommand::Begin(_)
@@ -205,7 +210,8 @@ impl TransactionCommand {
         }
     }
 
-    /// A participant's operations count twice: as stored intents now, and as key versions once they are committed.
+    /// An upper bound on the bytes that the command adds to the state. A participant's operations count twice: they are stored when the
+    /// transaction is prepared, and they create key versions when it commits.
     pub(crate) fn growth(&self, value_bytes: &dyn Fn(&[u8]) -> u64) -> u64 {
         match self {
             TransactionCommand::Begin(begin) | TransactionCommand::BeginFenced { begin, .. } => {

@@ -17,8 +17,8 @@ use crate::storage::store::Store;
 const NAME_BYTES_MAX: usize = 1_024;
 /// The size limit for users and roles. They are exempt from the storage quota, so that an administrator can log in to free space.
 const STORE_BYTES_MAX: u64 = 16 << 20;
-/// The maximum number of token verification keys. Each start of a member adds at most one. If a key is dropped, clients with its tokens
-/// must log in again.
+/// The maximum number of public keys that verify auth tokens. Each start of a member adds at most one key. If a key is dropped, the
+/// clients whose tokens it verified must log in again.
 const TOKEN_KEYS_MAX: usize = 64;
 
 fn ensure(holds: bool, otherwise: AuthError) -> Result<(), AuthError> {
@@ -34,7 +34,7 @@ impl AuthStore {
         self.role(name).map(<[_]>::to_vec).ok_or(AuthError::RoleNotFound)
     }
 
-    /// `used_bytes` is the size that counts toward [`STORE_BYTES_MAX`].
+    /// Checks whether a change of users or roles is allowed. `used_bytes` is the current size that counts toward [`STORE_BYTES_MAX`].
     fn check_change(&self, command: &AuthCommand, used_bytes: u64) -> Result<(), AuthError> {
         let has_capacity = ensure(used_bytes < STORE_BYTES_MAX, AuthError::StoreFull);
         let keeps_root = |is_root: bool| ensure(!(self.is_enabled() && is_root), AuthError::InvalidManagement);
@@ -75,8 +75,8 @@ impl<S: Store> State<S> {
     pub(crate) fn manage_auth(&mut self, command: &AuthCommand) -> Result<Response, StateError> {
         self.require(Feature::Authentication)?;
         let before = self.catalog.auth().clone();
-        // Exclude the token keys from the size. A replica cluster has different token keys than its source, but must reach the same
-        // result.
+        // Exclude the keys that verify auth tokens from the size. These keys differ between a replica cluster and its source, but the
+        // command must have the same result in both clusters.
         let exempt_bytes = if self.require(Feature::Replicas).is_ok() { before.token_key_bytes } else { 0 };
         before.check_change(command, before.size_bytes - exempt_bytes)?;
         if let Some(header) = self.change_auth(&before, command)? {
@@ -85,7 +85,7 @@ impl<S: Store> State<S> {
         Ok(Response::Nothing { revision: self.revision })
     }
 
-    /// Applies a change to users or roles, and returns the new auth header if it changes.
+    /// Applies a change to users or roles. Returns the new `AuthHeader`, or `None` if the header stays the same.
     fn change_auth(&mut self, before: &AuthStore, command: &AuthCommand) -> Result<Option<AuthHeader>, AuthError> {
         let revision = before.revision() + 1;
         match command {
@@ -184,8 +184,8 @@ impl<S: Store> State<S> {
         for (name, role) in image.roles.iter().filter(|(name, _)| !own.is_enabled() || own.role(name).is_none()) {
             self.put_auth(ROLE, name, role);
         }
-        // The incarnation is derived from the clock, so it exceeds every auth revision that the original cluster reached after the
-        // backup.
+        // Use at least the incarnation number as the new auth revision. The incarnation is derived from the clock, so it exceeds every
+        // auth revision that the original cluster reached after the backup.
         let revision = self.catalog.incarnation().max(own.revision() + 1);
         let is_enabled = own.is_enabled() || image.is_enabled;
         self.put_auth(HEADER, b"", &AuthHeader { is_enabled, revision, tokens_from: revision });

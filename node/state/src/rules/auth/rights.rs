@@ -45,9 +45,9 @@ impl<S> State<S> {
         Ok(Rights { store, leases: &self.leases, roles: roles.filter(|roles| !roles.contains(ROOT)) })
     }
 
-    /// Checks that the caller may read the keys in a response. Authorizing the request is not enough, because a retry finds its stored
-    /// response by a hash of the request, and a caller can construct a hash collision. The response of a newly executed command always
-    /// passes.
+    /// Checks that the caller may read the keys in a response. Authorizing the request is not enough. A retry finds its stored response
+    /// by a hash of the request, so a caller could construct a hash collision and get the response to a different request. The response
+    /// of a newly executed command always passes this check.
     pub(crate) fn disclose(&self, command: &Command, response: Response) -> Result<Response, StateError> {
         if let Command::As { caller, command } = command
             && matches!(**command, Command::Guarded { .. })
@@ -81,8 +81,8 @@ impl<S> State<S> {
             Command::Transaction(TransactionCommand::BeginFenced { fence, .. }) => {
                 rights()?.key(KeyAccess::Read, &fence.lock_key)
             }
-            // Members propose these commands on their own, and no revocation may block them. Where an RPC also leads to such a command,
-            // its handler authorizes the caller before it proposes.
+            // These commands need no permission, because members propose them on their own and a revoked permission must not block
+            // them. If an RPC also proposes such a command, the RPC's handler authorizes the caller first.
             Command::Auth(AuthCommand::AddTokenKey { .. })
             | Command::Restore(RestoreCommand::Identify { .. })
             | Command::Transaction(_)
@@ -127,7 +127,7 @@ impl Rights<'_> {
         permit(self.covers(access, key, &|_| true))
     }
 
-    /// The caller's permissions together must cover the whole range, whichever keys exist.
+    /// Checks that the caller's permissions together cover the whole range, regardless of which keys exist.
     pub fn range(self, access: KeyAccess, range: &KeyRange) -> Result<(), AuthError> {
         permit(self.covers(access, &range.key, &|end| range.range_end != FROM_KEY && *end >= range.range_end))
     }
@@ -137,7 +137,8 @@ impl Rights<'_> {
         if id == 0 || self.roles.is_none() {
             return Ok(());
         }
-        // Skip whole permitted intervals, so that the check stays cheap for a lease with many keys.
+        // After a permitted key, skip all other keys in the same permitted interval. This keeps the check cheap for a lease with many
+        // keys.
         let mut next = self.leases.keys(id).next();
         while let Some(key) = next {
             next = match self.reach(access, key).ok_or(AuthError::PermissionDenied)? {
@@ -181,7 +182,7 @@ impl Rights<'_> {
         self.all_except(KeyAccess::Read)
     }
 
-    /// The keys of the caller's permissions, except those that grant only the access `excluded`.
+    /// The keys that the caller's permissions cover. Permissions that grant only the kind of access `excluded` are ignored.
     fn all_except(self, excluded: KeyAccess) -> KeyIntervals {
         let Some(names) = self.roles else { return KeyIntervals::everything() };
         let permissions = names.iter().filter_map(|name| self.store.roles.get(name)).flat_map(|role| &role.permissions);
@@ -208,7 +209,7 @@ impl Rights<'_> {
         }
     }
 
-    /// The end of a permitted interval that contains `key`.
+    /// Returns the end of an interval that contains `key` and to which the caller has `access`, or `None` if there is no such interval.
     fn reach(&self, access: KeyAccess, key: &[u8]) -> Option<&IntervalEnd> {
         let Some(names) = self.roles else { return Some(&IntervalEnd::Unbounded) };
         let roles = names.iter().filter_map(|name| self.store.roles.get(name));

@@ -1,4 +1,4 @@
-//! Reads and stores the record of the cluster's role, and compares the data with the source's.
+//! Reads and stores the record of the cluster's role, and compares a replica's data with the data of its source.
 
 use bytes::Bytes;
 
@@ -55,7 +55,8 @@ impl<S: Store> State<S> {
     }
 
     pub(super) fn store_followed(&mut self, mut followed: FollowedSource) {
-        // A new halt may need an administrator's decision, so discard any upload of a copy of the source that began before the halt.
+        // If replication has halted for a new reason, discard any copy of the source whose upload began earlier. The new problem may
+        // need an administrator's decision.
         if followed.halt.is_some() && self.catalog.site().followed().is_some_and(|stored| stored.halt != followed.halt)
         {
             self.discard_seed_parts(&mut followed);
@@ -63,7 +64,8 @@ impl<S: Store> State<S> {
         self.update_site(|site| site.role = ClusterRole::Replica { followed });
     }
 
-    /// Returns a copy of the replica's record, to be changed and passed to [`State::store_followed`].
+    /// Returns a copy of what this replica records about its source. To change the record, modify the copy and pass it to
+    /// [`State::store_followed`].
     pub(super) fn followed(&self) -> Result<FollowedSource, ReplicaRefusal> {
         self.catalog.site().followed().cloned().ok_or(ReplicaRefusal::NotReplica)
     }
@@ -73,8 +75,8 @@ impl<S: Store> State<S> {
         ensure(followed.source == Some(source), ReplicaRefusal::OtherSource).map(|()| followed)
     }
 
-    /// Checks that the replica is at the expected source position, so that duplicate and stale followers are harmless. Returns the
-    /// record and the next index.
+    /// Checks that the replica is at the expected position in the source's log, so that commands from a duplicate or outdated follower
+    /// process have no effect. Returns the record of the source and the next index.
     pub(super) fn followed_at(
         &self,
         source: SourceIdentity,
@@ -93,7 +95,8 @@ impl<S: Store> State<S> {
         }
     }
 
-    /// Records that replication works again, and discards any copy of the source that was being uploaded because of a halt.
+    /// Records that replication works again. Also discards any copy of the source that was being uploaded to recover from the
+    /// interruption.
     pub(super) fn clear_halt(&mut self, followed: &mut FollowedSource) {
         if followed.halt.take().is_some() {
             self.discard_seed_parts(followed);
@@ -101,7 +104,7 @@ impl<S: Store> State<S> {
         followed.problem = Bytes::new();
     }
 
-    /// Halts the replica if its data is not what the source had at the same position.
+    /// Stops replication if the replica's revision or data hash differs from what the source had at the same log position.
     pub(super) fn verify(&self, followed: &mut FollowedSource, DataCheck { revision, data_hash }: DataCheck) {
         let (own_revision, own_hash) = (self.revision, self.data_hash());
         if revision != own_revision || (data_hash != 0 && data_hash != own_hash) {
@@ -122,7 +125,8 @@ impl<S: Store> State<S> {
         let has_reached_source = report.progress.source_revision > 0;
         ensure(is_current || (report.halt.is_none() && !has_reached_source), ReplicaRefusal::OtherPosition)?;
         if is_current && has_reached_source {
-            // Limit the reported time, so that a follower whose clock is ahead cannot hide later lag.
+            // Limit `complete_us` to the time of the last contact with the source. Otherwise a follower process whose clock is ahead
+            // could hide later replication lag.
             let complete_us =
                 report.progress.complete_us.min(report.progress.contact_us).max(followed.progress.complete_us);
             followed.progress = SourceProgress { complete_us, ..report.progress };

@@ -1,4 +1,4 @@
-//! Stages a checkpoint of the source in the catalog, and installs it as the replica's data in one step.
+//! Stores an uploaded checkpoint of the source cluster in the catalog, and then installs it as the replica's data in one atomic step.
 
 use bytes::Bytes;
 
@@ -101,7 +101,8 @@ impl<S: Store> State<S> {
         if source.kind == ReplicaSourceKind::Etcd {
             let converted = site.followed().filter(|converted| converted.source.is_none());
             let auth_revision = converted.ok_or(ReplicaRefusal::SeedInvalid)?.auth_revision;
-            // At most one change is applied per entry, so this index is above every earlier position.
+            // Use this cluster's applied index as the position in the etcd source. It is higher than every earlier position, because
+            // each log entry advances the position by at most one.
             let position = Some(SourcePosition { index: self.applied_index, term: 0 });
             return Ok(FollowedSource { position, auth_revision, ..followed });
         }
@@ -116,7 +117,8 @@ impl<S: Store> State<S> {
 
     /// Replaces the data with the source's copy. The cluster-local state is kept, except for the uploaded parts.
     fn replace_data(&mut self, mut seed: State<TreeStore>, kind: ReplicaSourceKind) {
-        // etcd's users are merged into this cluster's table, so that tokens stay valid as long as their users' passwords are unchanged.
+        // Merge etcd's users into this cluster's table instead of replacing the table, so that a token stays valid if its user's
+        // password is unchanged.
         let etcd_users = (kind == ReplicaSourceKind::Etcd).then(|| seed.catalog.auth().image());
         let whole_auth_table = etcd_users.as_ref().map(|_| (Table::Auth, &b""[..]));
         for (table, prefix) in SITE_ENTRIES.into_iter().chain(whole_auth_table) {

@@ -8,7 +8,7 @@ use super::key_intervals::KeyIntervals;
 use crate::model::auth::{AuthHeader, AuthImage, FIRST_REVISION, KeyAccess, KeyPermission, UserRecord};
 use crate::model::layout::StoredField;
 
-/// The first byte of an entry's key within the table.
+/// The first byte of a key in the `Auth` table identifies the kind of entry. These constants are its possible values.
 pub(crate) const HEADER: u8 = 0;
 
 pub(crate) const USER: u8 = 1;
@@ -37,7 +37,7 @@ pub struct AuthStore {
     pub(crate) header: AuthHeader,
     pub(crate) users: OrdMap<Bytes, UserRecord>,
     pub(crate) roles: OrdMap<Bytes, RoleRecord>,
-    /// Public keys by the big-endian log index that added them.
+    /// The public keys that verify auth tokens. Each is stored under the big-endian index of the log entry that added it.
     pub(crate) token_keys: OrdMap<Bytes, Bytes>,
     pub(crate) size_bytes: u64,
     /// The part of `size_bytes` that the token keys take.
@@ -75,7 +75,7 @@ impl AuthStore {
         self.roles.keys()
     }
 
-    /// The public key that the log entry at `index` added.
+    /// Returns the public key for verifying auth tokens that was added by the log entry at `index`.
     pub fn token_key(&self, index: u64) -> Option<&Bytes> {
         self.token_keys.get(&index.to_be_bytes()[..])
     }

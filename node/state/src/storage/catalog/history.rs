@@ -21,30 +21,32 @@ impl Catalog {
         self.history_number(INCARNATION).unwrap_or(FIRST_INCARNATION)
     }
 
-    /// A random number that identifies the data across restores. It is generated at the first backup. Cluster IDs are unsuitable
-    /// because they are derived from flags, so a cluster that is recreated empty after losing its data has the same ID as before.
+    /// A random number that identifies the data across restores. It is generated at the first backup. The cluster ID cannot serve this
+    /// purpose, because it is derived from flags. A cluster that loses its data and is recreated empty has the same cluster ID as
+    /// before.
     pub fn dataset_id(&self) -> Option<u64> {
         self.history_number(DATASET_ID)
     }
 
-    /// The cluster ID of the source at the first promotion. `None` if no cluster was ever promoted with this data.
+    /// The ID of the cluster that served this data before a replica was first promoted. Returns `None` if no replica was ever promoted
+    /// with this data.
     pub(crate) fn recorded_origin(&self) -> Option<u64> {
         self.history_number(ORIGIN)
     }
 
-    /// Whether the lease was granted in an earlier incarnation. Such a lease lasts until it expires but cannot be renewed, because its
+    /// Whether the lease was granted before the latest restore. Such a lease lasts until it expires but cannot be renewed, because its
     /// owner may rely on a lock or a write that the restore lost.
     pub fn is_inherited(&self, lease: Lease) -> bool {
         self.history_number(RESTORED_INDEX).is_some_and(|index| lease.granted_at <= index)
     }
 
-    /// Whether a revision belongs to an earlier incarnation. A lock key from such a revision no longer grants the lock, because another
-    /// client may have acquired it after the backup.
+    /// Whether a revision was created before the latest restore. A lock key from such a revision no longer grants the lock, because
+    /// another client may have acquired the lock after the backup was taken.
     pub fn predates_restore(&self, revision: i64) -> bool {
         self.history_number(RESTORED_REVISION).is_some_and(|restored| revision <= restored.cast_signed())
     }
 
-    /// `None` unless the cluster was restored at cluster version 0.4 or later.
+    /// Describes the latest restore. Returns `None` unless the cluster was restored at cluster version 0.4 or later.
     pub fn last_restore(&self) -> Option<LastRestore> {
         Some(LastRestore {
             label: SourceLabel::decode(self.get(Table::History, SOURCE_LABEL)?)?,

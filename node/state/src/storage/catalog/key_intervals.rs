@@ -43,7 +43,7 @@ impl KeyIntervals {
         self.0.iter()
     }
 
-    /// The end of the interval that contains `key`.
+    /// Returns the end of the interval that contains `key`, or `None` if no interval contains it.
     pub fn end_after(&self, key: &[u8]) -> Option<&IntervalEnd> {
         let (_, end) = &self.0[self.0.partition_point(|(start, _)| &start[..] <= key).checked_sub(1)?];
         match end {

@@ -1,8 +1,8 @@
 //! Internal metadata that is stored alongside user keys: settings, and the state of requests that span several log entries.
 //!
-//! The catalog is replicated, hashed and checkpointed like the rest of the state. It has no revisions, history or watchers, so a
-//! store without user writes stays at revision 1. Each table's encoding belongs to one module, which must keep the table small
-//! because every checkpoint contains the whole catalog.
+//! The catalog is replicated, hashed and checkpointed like the rest of the state. It has no revisions, history or watchers, so a store
+//! without user writes stays at revision 1. Each table is encoded by a single module. That module must keep the table small, because
+//! every checkpoint contains the whole catalog.
 
 pub(crate) mod auth;
 pub(crate) mod history;
@@ -24,14 +24,14 @@ use auth::AuthStore;
 use site::SiteIndex;
 use tenants::TenantIndex;
 
-/// Bytes that an entry costs besides its key and value: an estimate, but the same on every member.
+/// The estimated overhead of an entry in addition to its key and value. The estimate is the same on every member.
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
 
-/// The table of an entry. The discriminant is the first byte of the stored key, so it must never change.
+/// Identifies a table of the catalog. The discriminant is the first byte of each stored key, so it must never change.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
 pub enum Table {
-    /// Request defaults, and information about members from the operator.
+    /// Cluster settings, such as the defaults for requests and the information about members that the operator provides.
     Settings = 1,
     /// Writes that are waiting until enough members have stored them.
     PendingWrites = 2,
@@ -43,19 +43,19 @@ pub enum Table {
     Prepared = 5,
     /// Keys that are locked by transactions.
     TransactionLocks = 6,
-    /// The keys that the auditor writes and reads.
+    /// The test values that the consistency auditor writes and reads.
     Audit = 7,
     /// The current register epoch, which determines the members that store the registers.
     Registers = 8,
-    /// The remaining TTL of leases that have not been renewed.
+    /// The recorded remaining TTL of each lease. An entry is removed when its lease is renewed.
     LeaseRemainders = 9,
-    /// The incarnation that the latest restore began.
+    /// The dataset ID, the current incarnation, and the record of the latest restore.
     History = 10,
     /// Parts of a backup that is being uploaded.
     RestoreParts = 11,
     /// The quotas of users and prefixes.
     Quotas = 13,
-    /// The user that holds each lease, session, pending write and transaction.
+    /// The user that owns each lease, session, pending write and transaction.
     Holdings = 14,
     /// The role of this cluster, and the handover tokens that it has used or declined.
     Site = 15,
@@ -67,7 +67,7 @@ pub enum Table {
     Auth = 40,
 }
 
-/// All entries at one applied index. A clone is O(1).
+/// All catalog entries at one applied index. Cloning takes O(1).
 #[derive(Clone, Default)]
 pub struct Catalog {
     entries: OrdMap<Bytes, Bytes>,
@@ -84,7 +84,7 @@ impl fmt::Debug for Catalog {
     }
 }
 
-/// Prefixes `key` with its table.
+/// Returns `key` prefixed with the byte that identifies its table.
 fn key_of(table: Table, key: &[u8]) -> Bytes {
     let mut whole = BytesMut::with_capacity(1 + key.len());
     whole.put_u8(table as u8);
@@ -111,7 +111,7 @@ impl Catalog {
         self.entries.get(&*whole)
     }
 
-    /// The entries of a table from `key` on, ascending.
+    /// Returns the entries of a table in ascending order, starting at `key`.
     pub fn scan<'a>(&'a self, table: Table, key: &[u8]) -> impl Iterator<Item = (&'a [u8], &'a Bytes)> + use<'a> {
         let from = Bound::Included(key_of(table, key));
         let entries = self.entries.range((from, Bound::Unbounded));
@@ -144,7 +144,7 @@ impl Catalog {
         (key, before)
     }
 
-    /// Returns the entry after the prefixed `key`, or the first entry if `key` is `None`.
+    /// Returns the entry that follows `key`, or the first entry if `key` is `None`. `key` includes the table's prefix.
     pub(crate) fn next_after(&self, key: Option<&Bytes>) -> Option<(&Bytes, &Bytes)> {
         let from = key.map_or(Bound::Unbounded, |key| Bound::Excluded(key.clone()));
         self.entries.range((from, Bound::Unbounded)).next()

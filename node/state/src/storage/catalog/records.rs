@@ -1,6 +1,7 @@
-//! Readers of the small tables: the auditor's probe write, CORRUPT alarms, remaining lease times, settings and the register epoch.
+//! Functions that read the catalog's small tables: the auditor's probe write, CORRUPT alarms, remaining lease times, settings and the
+//! register epoch.
 //!
-//! The register epoch is opaque here; `quorate-register` decodes it.
+//! This module treats the register epoch as opaque bytes. The crate `quorate-register` decodes them.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -13,12 +14,12 @@ pub(crate) const EPOCH_KEY: &[u8] = b"epoch";
 /// Length of the log index that precedes the encoded epoch.
 pub(crate) const EPOCH_INDEX_BYTES: usize = 8;
 
-/// The auditor's latest probe write.
+/// The latest test write of the consistency auditor.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct AuditMark {
     /// The index of the log entry that contained the probe write.
     pub index: u64,
-    /// The audit round that was written.
+    /// The number of the audit round in which the probe was written.
     pub round: u64,
 }
 
@@ -53,8 +54,8 @@ impl Catalog {
         self.corrupt_alarms().any(|alarm| alarm == CorruptAlarm { member, origin: AlarmOrigin::Auditor })
     }
 
-    /// The last recorded remaining TTL of a lease, in the stored form that `LeaseRemainder::to_micros` decodes. `None` means the full
-    /// TTL.
+    /// Returns the last recorded remaining TTL of a lease, in the stored form that `LeaseRemainder::to_micros` decodes. `None` means
+    /// that the lease has its full TTL.
     pub fn lease_remainder(&self, id: i64) -> Option<u64> {
         number_of(self.get(Table::LeaseRemainders, &id.to_be_bytes()))
     }
@@ -64,7 +65,7 @@ impl Catalog {
         std::str::from_utf8(self.get(Table::Settings, name.as_bytes())?).ok()
     }
 
-    /// All settings that are set and whose name begins with `prefix`, ascending.
+    /// Returns the settings whose names begin with `prefix`, in ascending order of name. Unset settings are omitted.
     pub fn settings(&self, prefix: &str) -> impl Iterator<Item = (&str, &str)> {
         let texts = |(name, value)| Some((std::str::from_utf8(name).ok()?, std::str::from_utf8(value).ok()?));
         self.scan(Table::Settings, prefix.as_bytes())
@@ -72,7 +73,8 @@ impl Catalog {
             .filter_map(move |(name, value)| texts((name, &value[..])))
     }
 
-    /// The current register epoch and its number, which is the index of its log entry. `None` before the first epoch.
+    /// Returns the number and the encoded contents of the current register epoch. The number is the index of the log entry that started
+    /// the epoch. Returns `None` before the first epoch.
     pub fn register_epoch(&self) -> Option<(u64, &[u8])> {
         let (index, epoch) = self.get(Table::Registers, EPOCH_KEY)?.split_at_checked(EPOCH_INDEX_BYTES)?;
         Some((u64::from_le_bytes(index.try_into().ok()?), epoch))
@@ -83,7 +85,8 @@ fn number_of(entry: Option<&Bytes>) -> Option<u64> {
     entry.and_then(|bytes| (&bytes[..]).try_get_u64_le().ok())
 }
 
-/// The term and number of the latest command that cleared a lease's remaining TTL. They are stored under the empty key.
+/// Returns the term and sequence number of the latest command that cleared the recorded remaining TTL of a lease. Both values are
+/// stored under the empty key.
 pub(crate) fn newest_taken_back(catalog: &Catalog) -> (u64, u64) {
     let Some((term, number)) = catalog.get(Table::LeaseRemainders, b"").and_then(|bytes| bytes.split_at_checked(8))
     else {

@@ -1,4 +1,5 @@
-//! The table that stores the cluster's role, and the division of the catalog into data that replicas copy and cluster-local entries.
+//! The table that stores the cluster's role. This module also defines which catalog entries replicas copy and which entries are local
+//! to the cluster.
 
 use std::sync::Arc;
 
@@ -14,8 +15,8 @@ use crate::model::replica::ClusterSite;
 /// The key of the [`ClusterSite`] record. The table's other keys are the nonces of handover tokens that were used or declined.
 pub(crate) const SITE_KEY: &[u8] = b"";
 
-/// The entries that replicas do not copy, as tables and key prefixes. No rule may let them affect the data, except through
-/// [`crate::replica::ApplyConditions`].
+/// The catalog entries that replicas do not copy, listed by table and key prefix. These entries must not affect how a command changes
+/// the copied data, except through [`crate::replica::ApplyConditions`].
 pub(crate) const SITE_ENTRIES: [(Table, &[u8]); 7] = [
     (Table::Settings, b""),
     (Table::Audit, b""),
@@ -35,7 +36,8 @@ pub(super) struct SiteIndex {
 }
 
 impl SiteIndex {
-    /// Updates the derived values. It must be called before an entry of `entries` is set to `after`. `key` includes the table's prefix.
+    /// Updates the derived values for a change that sets the entry `key` to `after`. Call this before making the change in `entries`.
+    /// `key` includes the table's prefix.
     pub(super) fn update(&mut self, entries: &OrdMap<Bytes, Bytes>, key: &Bytes, after: Option<&Bytes>) {
         let Some((&table, rest)) = key.split_first() else { return };
         if !SITE_ENTRIES.iter().any(|(local, prefix)| *local as u8 == table && rest.starts_with(prefix)) {
@@ -64,7 +66,8 @@ impl Catalog {
         self.site.hash
     }
 
-    /// Whether an administrator's CORRUPT alarm blocks changes of the data. On a replica, the source's alarm decides.
+    /// Whether an administrator's CORRUPT alarm blocks changes of the data. A replica uses the alarm of its source cluster instead of
+    /// its own alarm.
     pub(crate) fn is_data_protected(&self) -> bool {
         match self.site().followed() {
             Some(followed) => followed.conditions.is_write_protected(),

@@ -1,4 +1,5 @@
-//! Indexes of the quotas and of the users that hold entries of the shared tables. The catalog updates them whenever an entry changes.
+//! Indexes over the quotas, and over the users that own entries in the tables that all users share. The catalog updates the indexes
+//! whenever an entry changes.
 
 use std::sync::Arc;
 
@@ -9,10 +10,10 @@ use super::{Catalog, Table};
 use crate::model::auth::{Caller, ROOT};
 use crate::model::quota::{DELEGATED_NAME_BYTES_MAX, QUOTA_SETTING, Quota, QuotaName, Resource, tenant_name};
 
-/// The kind of an entry of [`Table::Holdings`]. It is the first byte of the key, so the numbers must never change.
+/// The kind of resource whose owner an entry of [`Table::Holdings`] records. The kind is the first byte of the key, so the numbers must
+/// never change.
 ///
-/// The rest of the key identifies the held resource. The value contains the resource's size as eight bytes, followed by the holder's
-/// name.
+/// The rest of the key identifies the resource. The value contains the resource's size as eight bytes, followed by the owner's name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum HoldingKind {
     Lease = 0,
@@ -24,16 +25,16 @@ pub(crate) enum HoldingKind {
     Prepared = 4,
     /// A transaction that waits for locks in this cluster.
     Waiting = 5,
-    /// The bytes that a prepared transaction will add under a quota. The holder is the quota.
+    /// The bytes that a prepared transaction will add under a quota. The entry names the quota as its owner.
     Reservation = 6,
-    /// A lease whose session was closed because its user was deleted. It has no holder.
+    /// A lease whose session was closed because its user was deleted. The entry has no owner.
     ClosedSession = 7,
 }
 
 const HOLDING_KINDS: usize = 8;
 
 impl HoldingKind {
-    /// The kind that stores `resource`, or `None` if the resource is not a replicated table.
+    /// Returns the kind of entry that records the owners of `resource`, or `None` if the resource is not stored in a replicated table.
     pub(crate) fn of(resource: Resource) -> Option<HoldingKind> {
         match resource {
             Resource::Leases => Some(HoldingKind::Lease),
@@ -69,12 +70,12 @@ pub(crate) struct TableAmount {
     pub bytes: u64,
 }
 
-/// An authenticated caller, as identified for quotas and for shares of tables.
+/// An authenticated caller, as identified for quotas and for the per-user limits on shared tables.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Tenant {
     /// See [`tenant_name`].
     pub name: Bytes,
-    /// Whether the caller has the root role, which exempts it from per-user shares of tables but not from quotas.
+    /// Whether the caller has the root role. The root role is exempt from the per-user limits on shared tables, but not from quotas.
     pub is_root: bool,
 }
 
@@ -110,14 +111,15 @@ impl QuotaIndex {
         !self.by_prefix.is_empty()
     }
 
-    /// The quotas that name a tenant.
+    /// Returns the quotas that list this tenant among their users.
     pub fn of_user(&self, tenant: &[u8]) -> &[Arc<Quota>] {
         self.by_user.get(tenant).map_or(&[], Vec::as_slice)
     }
 
-    /// The quotas that cover a key. The cost depends on how deeply the prefixes are nested, and only logarithmically on their number.
+    /// Returns the quotas whose prefixes cover `key`. The cost depends on how deeply the quotas' prefixes are nested, and grows only
+    /// logarithmically with the number of prefixes.
     pub fn of_key<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = &'a Arc<Quota>> {
-        // Every prefix of `key` that has not been returned yet is a prefix of `rest`.
+        // Loop invariant: every stored prefix of `key` that has not been returned yet is also a prefix of `rest`.
         let mut rest = Some(key);
         let found = std::iter::from_fn(move || {
             loop {
@@ -151,8 +153,8 @@ impl QuotaIndex {
         let Some(new) = text.and_then(|text| Quota::parse(name.as_str(), text).ok()).map(Arc::new) else { return };
         for (index, keys) in [(&mut self.by_user, &new.users), (&mut self.by_prefix, &new.prefixes)] {
             for key in keys {
-                // Keep the quotas sorted. Their order decides which quota an error names, so it must not depend on whether a checkpoint
-                // was loaded.
+                // Keep the quotas sorted. Their order decides which quota an error names, so the order must be the same on a member
+                // that has loaded a checkpoint.
                 let quotas = index.entry(key.clone()).or_default();
                 quotas.insert(quotas.partition_point(|quota| quota.name < name), new.clone());
             }
@@ -165,12 +167,13 @@ impl QuotaIndex {
 #[derive(Clone, Default, Debug)]
 pub(super) struct TenantIndex {
     quotas: Arc<QuotaIndex>,
-    /// For each [`HoldingKind`], the total usage of each holder.
+    /// For each [`HoldingKind`], the number and total size of the entries that each owner has.
     held: Arc<[OrdMap<Bytes, TableAmount>; HOLDING_KINDS]>,
 }
 
 impl TenantIndex {
-    /// Updates the derived values. It must be called before an entry of `entries` is set to `after`. `key` includes the table's prefix.
+    /// Updates the derived values for a change that sets the entry `key` to `after`. Call this before making the change in `entries`.
+    /// `key` includes the table's prefix.
     pub(super) fn update(&mut self, entries: &OrdMap<Bytes, Bytes>, key: &Bytes, after: Option<&Bytes>) {
         match &key[..] {
             [table, name @ ..] if *table == Table::Quotas as u8 => Arc::make_mut(&mut self.quotas).update(name, after),
@@ -201,7 +204,7 @@ impl Catalog {
         self.quotas().iter().map(|quota| (format!("{QUOTA_SETTING}{}", quota.name.as_str()), quota.to_string()))
     }
 
-    /// Returns `None` if authentication is disabled or the caller is not a user.
+    /// Returns the tenant that the caller belongs to, or `None` if authentication is disabled or the caller is not a user.
     pub fn tenant(&self, caller: &Caller) -> Option<Tenant> {
         let store = Some(self.auth()).filter(|store| store.is_enabled())?;
         match caller {
@@ -227,7 +230,7 @@ impl Catalog {
         self.tenants.held[kind as usize].get(holder).copied().unwrap_or_default()
     }
 
-    /// The number of entries that the users of a quota hold together.
+    /// The total number of entries of this kind that the users of a quota own.
     pub(crate) fn held_under(&self, kind: HoldingKind, quota: &Quota) -> u64 {
         quota.users.iter().map(|user| self.held(kind, user).count).sum()
     }
@@ -244,7 +247,7 @@ impl Catalog {
         self.has_holders(kind).then(|| self.get(Table::Holdings, &kind.key(id))?.get(8..))?
     }
 
-    /// The ID and holder of each entry of this kind whose ID begins with `prefix`.
+    /// Returns the resource ID and the owner of each entry of this kind whose resource ID begins with `prefix`.
     pub(crate) fn holdings(&self, kind: HoldingKind, prefix: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> + use<'_> {
         let from = kind.key(prefix);
         let entries = self.scan(Table::Holdings, &from).take_while(move |(key, _)| key.starts_with(&from));

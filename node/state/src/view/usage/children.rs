@@ -27,7 +27,8 @@ impl ChildRule<'_> {
             ChildRule::NextByte => (!rest.is_empty()).then_some(1),
             ChildRule::Resource => {
                 let first = segment_end(rest, 0, b"/")?;
-                // Custom resources are stored under their API group, and Services and Endpoints under `services/`.
+                // The keys of custom resources start with their API group, and the keys of Services and Endpoints start with
+                // `services/`. In both cases, the resource also includes the second segment.
                 let is_group = rest[..first].contains(&b'.') || &rest[..first] == b"services/";
                 if is_group { segment_end(rest, first, b"/") } else { Some(first) }
             }
@@ -42,7 +43,7 @@ fn segment_end(key: &[u8], from: usize, separator: &[u8]) -> Option<usize> {
     Some(from + position + separator.len())
 }
 
-/// A prefix or a single key.
+/// A group of keys: either all keys with one prefix, or a single key.
 #[derive(Clone, Debug)]
 pub(super) struct KeyGroup {
     pub name: Bytes,
@@ -81,8 +82,9 @@ impl Children<'_> {
         }
     }
 
-    /// Returns the first `steps` children. If there are more, also returns the children at `steps` evenly spaced points of the running
-    /// sum of `measure`. This finds every child that is at least as large as the distance between two points.
+    /// Returns the first `steps` children. If there are more, samples the rest at `steps` evenly spaced offsets in the running sum of
+    /// `measure`, and also returns the child at each offset. The sampling finds every child that is at least as large as the distance
+    /// between two offsets.
     pub fn search(mut self, measure: Measure, steps: usize) -> FoundChildren {
         let mut children: Vec<KeyGroup> = self.by_ref().take(steps).collect();
         let (mut offset, end) = (measure(self.rest.start), measure(self.rest.end));

@@ -20,17 +20,17 @@ use children::{ChildRule, Children, KeyGroup};
 use readable::{KeySpan, Measure, ReadableKeys};
 pub use tables::TableUsage;
 
-/// The search budget. A prefix with at most this many children is ranked exactly. Prefixes at deeper levels share the budget in
-/// proportion to their size.
+/// The number of steps that a search for children may take. A prefix with at most this many children is ranked exactly. Prefixes at
+/// deeper levels share these steps in proportion to their size.
 const SEARCH_STEPS: usize = 1_024;
-/// A report stops expanding prefixes before it exceeds this many entries.
+/// The maximum number of entries in a report. A prefix is not expanded if its children could exceed this limit.
 pub const REPORT_ENTRIES_MAX: usize = 2_000;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum UsageGrouping {
-    /// A child ends with the next occurrence of this separator, which must not be empty.
+    /// A child's prefix ends with the next occurrence of this separator. The separator must not be empty.
     Separator(Bytes),
-    /// A child is the longest prefix that its keys share.
+    /// Groups keys by the first byte in which they differ. Each child is named after the longest prefix that its keys share.
     CommonPrefix,
     /// Groups keys by Kubernetes resource, then by namespace, then by object.
     KubernetesResource,
@@ -66,7 +66,7 @@ pub struct UsageQuery {
     /// The maximum number of children that are listed for each prefix. It must be at least 1.
     pub limit: usize,
     pub depth: u32,
-    /// With [`UsageOrder::Name`], the key at which the first level starts.
+    /// With [`UsageOrder::Name`], the key at which the listing of top-level entries starts.
     pub start: Bytes,
 }
 
@@ -90,7 +90,8 @@ pub struct UsageReport {
     pub unlisted: KeyUsage,
     /// With [`UsageOrder::Name`], the start of the next page.
     pub next_start: Option<Bytes>,
-    /// If nonzero, the ranking is approximate: children up to this size may be missing even though smaller children are listed.
+    /// If this is nonzero, the ranking is approximate. A child of up to this size may be missing from the report, even though smaller
+    /// children are listed.
     pub resolution: u64,
 }
 
@@ -138,7 +139,7 @@ fn usage_of(groups: &[KeyGroup]) -> KeyUsage {
 }
 
 impl<'a> ReportBuilder<'a> {
-    /// Adds the children of `parent` and their descendants. Returns the usage of the children that it did not list.
+    /// Adds the children of `parent` and their descendants to the report. Returns the usage of the children that were left out.
     fn add_children(&mut self, parent: &KeyGroup, depth: u32) -> KeyUsage {
         let mut children = self.select_children(parent, depth);
         if self.query.grouping == UsageGrouping::CommonPrefix {
@@ -203,7 +204,8 @@ impl<'a> ReportBuilder<'a> {
         usize::try_from(share).unwrap_or(SEARCH_STEPS).max(least)
     }
 
-    /// Keeps the largest items, and records whether an item of size `missing_max` that the search missed would have been among them.
+    /// Keeps the `limit` largest items. `missing_max` is the largest size of an item that the search may have missed. If an item of
+    /// that size would have been kept, raises the report's `resolution` to that size.
     fn keep_largest<T>(&mut self, mut items: Vec<T>, usage: fn(&T) -> KeyUsage, missing_max: u64) -> Vec<T> {
         let measure = self.measure;
         items.sort_by_key(|item| Reverse((measure(usage(item)), usage(item).total_bytes())));

@@ -13,7 +13,7 @@ pub struct TableUsage {
     pub bytes: u64,
 }
 
-/// The names under which users see the catalog's tables. The remaining tables are small, and are reported together.
+/// The user-visible names of the catalog's tables. Tables that are not listed here are small, and are reported together.
 const NAMES: &[(Table, &str)] = &[
     (Table::Settings, "settings"),
     (Table::PendingWrites, "pending writes"),

@@ -1,4 +1,4 @@
-//! Generates random commands over a few keys, so that they conflict. Some are deliberately invalid.
+//! Generates random commands that use only a few keys, so that the commands conflict. Some commands are deliberately invalid.
 
 use bytes::Bytes;
 use quorate_state::{
@@ -121,7 +121,8 @@ fn op(rng: &mut Rng, current: i64, depth: usize) -> TxnOp {
     }
 }
 
-/// Generates a guarded write. It uses only a few locks and request IDs, so that they collide.
+/// Generates a write that may have a fence and a request ID. The lock keys and request IDs come from small sets, so that different
+/// writes use the same values.
 fn guarded(rng: &mut Rng, current: i64) -> Command {
     let fence = Fence { lock_key: key(rng), token: revision(rng, current) };
     let request = RequestId { session: lease(rng), number: rng.below(6) };
@@ -148,7 +149,7 @@ pub fn command(rng: &mut Rng, current: i64) -> Command {
         11 => Command::Compact { revision: revision(rng, current) - 3 },
         12 if rng.one_in(3) => Command::Compact { revision: revision(rng, current) },
         13 => Command::ClusterVersion(ClusterVersion::new(0, u16::from(rng.one_in(2)))),
-        // Clear alarms more often than raising them, or most writes would be rejected.
+        // Clear alarms more often than they are raised. Otherwise, most writes would be rejected.
         14 if rng.one_in(4) => Command::Alarm { member: rng.below(2), is_raised: rng.one_in(4) },
         18 | 19 => guarded(rng, current),
         20 | 21 => Command::LeaseGrant { id: lease(rng), ttl: if rng.one_in(9) { i64::MAX } else { 60 } },

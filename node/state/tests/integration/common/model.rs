@@ -23,7 +23,7 @@ pub struct Model {
     pub cluster_version: ClusterVersion,
     pub alarms: Vec<u64>,
     pub leases: BTreeMap<i64, Lease>,
-    /// The remaining TTL of each lease, and the number of the latest command that cleared a remaining TTL.
+    /// The remaining TTL of each lease, and the sequence number of the latest command that cleared a remaining TTL.
     pub remainders: (BTreeMap<i64, u64>, u64),
     pub settings: BTreeMap<Bytes, Bytes>,
     pub register_epoch: (u64, Bytes),
@@ -31,7 +31,7 @@ pub struct Model {
     pub requests: BTreeMap<(i64, u64), (Command, Result<Response, StateError>)>,
     pub pending: BTreeMap<u64, PendingWrite>,
     pub audit_mark: Option<AuditMark>,
-    /// The number of applied entries, including rejected ones. All have term 1.
+    /// The number of applied log entries, including entries whose command was rejected. Every entry has term 1.
     pub applied: u64,
 }
 
@@ -173,7 +173,7 @@ impl Model {
             }
             Command::BumpRevision { revision } => {
                 let is_new = self.revision == 1 && (1..=i64::MAX / 2).contains(revision);
-                // A repeated bump succeeds if nothing was written in between.
+                // Repeating a revision bump succeeds if nothing has been written since that bump.
                 let is_done =
                     self.revision == *revision && self.compact_revision == *revision && self.bumped == *revision;
                 if !is_new && !is_done {

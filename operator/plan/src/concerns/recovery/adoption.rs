@@ -68,8 +68,8 @@ fn settle_identity(cluster: &ValidatedCluster, observed: &Observation) -> Next {
     }
 }
 
-/// Derives the cluster's identity from the objects that it owns. The identity annotation can be wrong: `kubectl replace` removes it,
-/// and applying an exported manifest restores an old value.
+/// Finds the cluster's actual identity from the objects that the cluster owns, if the identity annotation is outdated. That can happen
+/// because `kubectl replace` removes the annotation, and applying an exported manifest restores an old value.
 fn forgotten_group<'a>(cluster: &ValidatedCluster, inventory: &'a NamespaceInventory) -> Option<&'a ObjectGroup> {
     let identity = &cluster.identity;
     let records = inventory.records.iter().map(|found| (found.owner, &found.group));
@@ -87,8 +87,8 @@ fn forgotten_group<'a>(cluster: &ValidatedCluster, inventory: &'a NamespaceInven
         .max_by_key(|group| group.incarnation)
 }
 
-/// Whether the cluster has never served a client. It may already have a bootstrap member, because a backup tool may restore the
-/// ConsistentCluster before its volumes.
+/// Whether the cluster has never served a client. Such a cluster may already have a bootstrap member, because a backup tool may restore
+/// the ConsistentCluster before it restores the volumes.
 fn is_new(cluster: &ValidatedCluster, observed: &Observation) -> bool {
     matches!(cluster.identity.origin, DataOrigin::Spec | DataOrigin::Empty)
         && observed.objects.bootstrapped.is_none()
@@ -98,8 +98,8 @@ fn is_new(cluster: &ValidatedCluster, observed: &Observation) -> bool {
 
 fn adopt_volumes(cluster: &ValidatedCluster, inventory: &NamespaceInventory, claims: &[&FoundClaim]) -> Next {
     let lineage = &claims.first()?.group.lineage;
-    // If a StatefulSet that is being deleted were adopted, the operator would take the deletion as a request to replace the member and
-    // delete its volume.
+    // Do not adopt a StatefulSet that is being deleted. The operator would treat the deletion as a request to replace the member, and
+    // would delete the member's volume.
     let mut records = inventory.records.iter().filter(|found| found.group.lineage == *lineage);
     if let Some(found) =
         records.find(|found| found.owner == ObjectOwner::Previous || found.deletion == Deletion::Requested)

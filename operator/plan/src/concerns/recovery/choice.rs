@@ -1,4 +1,4 @@
-//! Chooses the copy of the data to rebuild the cluster from, and describes which writes may be lost.
+//! Chooses the volume or backup from which to rebuild the cluster, and describes which writes may be lost.
 
 use std::cmp::Reverse;
 
@@ -26,8 +26,8 @@ pub(super) struct ChosenCopy {
     pub is_complete: bool,
 }
 
-/// Sorts the copies of the data, best first. A backup that the user requested comes first. Volumes are ordered by which log would win a
-/// Raft election.
+/// Sorts the inspected volumes and backups, best first. A backup that the user requested comes first. Volumes are ordered by how up to
+/// date their logs are, as in a Raft election.
 pub(super) fn rank(copies: &mut [CandidateCopy]) {
     copies.sort_by_key(|copy| {
         let position = copy.contents.as_ref().ok().map(|c| (c.incarnation, c.last_term, c.last_index));
@@ -35,7 +35,8 @@ pub(super) fn rank(copies: &mut [CandidateCopy]) {
     });
 }
 
-/// Plans the recovery from the first of the `ranked` copies, whose contents are `best`.
+/// Plans the recovery from the first entry of `ranked`, the sorted list of inspected volumes and backups. `best` describes the contents
+/// of that entry.
 pub(super) fn choose(
     ranked: &[CandidateCopy],
     best: &CopyContents,
@@ -101,12 +102,13 @@ fn backup_loss(
     loss
 }
 
-/// Returns the possible data loss, and whether `best` is known to contain every write. `are_copies` means that the volumes are copies,
-/// which may predate the last write.
+/// Returns descriptions of the possible data loss, and whether `best` is known to contain every write. `are_copies` means that the
+/// volumes may be copies of the original volumes, made before the last write.
 fn volume_loss(best: &CopyContents, volumes: &[ReadVolume<'_>], are_copies: bool) -> (Vec<String>, bool) {
     let (same, others): (Vec<&ReadVolume<'_>>, Vec<_>) =
         volumes.iter().partition(|(_, volume)| volume.cluster_id == best.cluster_id);
-    // The unreadable part of a damaged log may hold acknowledged writes that no other volume has.
+    // Do not count a volume with a damaged log as read. The unreadable part of its log may hold acknowledged writes that no other
+    // volume has.
     let read = same.iter().filter(|(member, c)| best.voters.contains(member) && c.log_damage.is_none()).count();
     let (voters, revision) = (best.voters.len(), best.revision);
     let how = if same.iter().any(|(_, volume)| volume.log_damage.is_some()) { " to their end" } else { "" };

@@ -1,4 +1,4 @@
-//! Rebuilds a cluster from a surviving copy of its data.
+//! Rebuilds a cluster from a surviving volume or a backup.
 //!
 //! ```text
 //! adoption   a new resource finds retained objects ─> SetIdentity ─> resume the members, or rebuild if the volumes are copies
@@ -7,9 +7,9 @@
 //! restore    delete superseded members ─> restore the seed's volume ─> ordinary bootstrap ─> release old volumes
 //! ```
 //!
-//! The `SetIdentity` step is the only commit point of a recovery. Before it, members may be stopped but are not changed, and deleting
-//! the ConsistentRecovery restarts them. After it, every step is derived from the stored identity. No step writes to or deletes an old
-//! volume.
+//! The `SetIdentity` step is the only commit point of a recovery. Before that step, members may be stopped but are not otherwise
+//! changed, and deleting the ConsistentRecovery restarts them. After that step, all further steps are derived from the stored identity.
+//! No step writes to or deletes an old volume.
 
 pub(crate) mod adoption;
 mod choice;

@@ -31,7 +31,7 @@ impl BackupProvenance {
         }
     }
 
-    /// Returns the warning that the recovery plan adds to its description of the possible data loss.
+    /// Returns a warning about the backup's origin, which the recovery plan adds to its description of the possible data loss.
     pub fn remark(self) -> Option<String> {
         match self {
             BackupProvenance::Own => None,

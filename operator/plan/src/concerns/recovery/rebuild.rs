@@ -1,7 +1,8 @@
-//! Runs a recovery up to its commit point: stops the members, inspects the surviving copies of the data, and waits for approval.
+//! Runs a recovery up to its commit point: stops the members, inspects the surviving volumes and backups, and waits for approval.
 //!
-//! Adopting copies of volumes follows the same steps without a ConsistentRecovery, and needs no approval if the copies are complete.
-//! With `spec.replaceData`, only the backup is inspected, so the members stop after the approval instead of before the inspection.
+//! The same steps run without a ConsistentRecovery when the cluster finds volumes that may be copies of the original volumes. That case
+//! needs no approval if the copies are known to contain every write. With `spec.replaceData`, only the backup is inspected, so the
+//! members are stopped after the approval instead of before the inspection.
 
 use quorate_api::{
     BackupLocation, ConsistentRecoverySpec, DataOrigin, RecoveryPhase, RecoveryStatus, RestoredData, StoredIdentity,
@@ -51,8 +52,8 @@ pub(crate) fn rebuild(pass: &mut Pass<'_>) -> Next {
         set_status(pass, request, RecoveryStatus { message, ..status });
     }
     if keeps_serving {
-        // Return only executable steps, so that repairs are not blocked by a pending approval or by an inspection pod that Kubernetes
-        // rejects.
+        // The cluster is still serving. Return the decision only if it is a step that can run now, so that repairs are not blocked by a
+        // pending approval or by an inspection pod that Kubernetes rejects.
         return Some(decision).filter(|decision| matches!(decision, Decision::Act(step) if !pass.is_put_off(step)));
     }
     pass.operate(Operation::Recover, None);
@@ -148,7 +149,7 @@ impl RebuildAttempt<'_> {
         }
         let restoring = self.inventory.pods.iter().find(|pod| pod.is_initializing && self.request_uid.is_none())?;
         Some(waiting(format!(
-            "the pod of {} is initializing, so a restore of its files may still be running; otherwise run `kubectl quorate recover`",
+            "the pod of {} is initializing, so its files may still be being restored; if not, run `kubectl quorate recover`",
             restoring.member
         )))
     }

@@ -1,4 +1,4 @@
-//! Starts a new incarnation of the cluster from a copy of the data, and removes the members of earlier incarnations.
+//! Starts a new incarnation of the cluster from an old volume or a backup, and removes the members of earlier incarnations.
 
 use quorate_api::recovery::NoBackupPolicy;
 use quorate_api::{BackupLocation, DataOrigin, RestoredData, StoredIdentity, names};
@@ -46,7 +46,8 @@ pub(crate) fn restored_data(cluster: &ValidatedCluster, observed: &Observation) 
 /// The lowest cluster version at which a member can restore a backup.
 const RESTORE_VERSION_MIN: (u16, u16) = (0, 3);
 
-/// Reports a `spec.maxClusterVersion` below what a restore needs. `source` is the cluster version of the data, if it is known.
+/// Returns an error message if `spec.maxClusterVersion` is too low for a restore. `source` is the cluster version of the data to
+/// restore, if it is known.
 pub(super) fn version_problem(cluster: &ValidatedCluster, source: Option<&str>) -> Option<String> {
     let held = parse_cluster_version(cluster.max_cluster_version.as_deref()?)?;
     let needed @ (major, minor) = source.and_then(parse_cluster_version).unwrap_or_default().max(RESTORE_VERSION_MIN);
@@ -76,7 +77,8 @@ pub(crate) fn restore_seed(pass: &Pass<'_>, volume: &Volume) -> Next {
     let start_empty = || {
         act(RecoveryStep::SetIdentity(StoredIdentity { origin: DataOrigin::Empty, ..pass.cluster.identity.stored() }))
     };
-    // An approved recovery has already found data in the source, so it must never fall back to an empty cluster.
+    // Only a new cluster may start empty if the source has no data. An approved recovery has already found data in the source, so it
+    // must never fall back to an empty cluster.
     let is_new = pass.cluster.identity.origin == DataOrigin::Spec;
     let is_optional = is_new && source.if_no_backup == Some(NoBackupPolicy::StartEmpty);
     delete_tasks(inventory, |found| found.name != task.name).or_else(|| match task.state(inventory) {
@@ -121,14 +123,14 @@ pub(crate) fn delete_superseded(pass: &mut Pass<'_>) -> Next {
     act(RecoveryStep::DeletePod { name: names::pod(&pod.member), uid: pod.uid.clone() })
 }
 
-/// Marks the restore as finished. This runs before the bootstrap member is activated, so that old data is never adopted or restored
-/// again after a client has written.
+/// Marks the restore as finished. This runs before the bootstrap member starts serving clients, so that the operator never adopts or
+/// restores the old data again after a client has written new data.
 pub(crate) fn finish_restore(pass: &mut Pass<'_>) -> Next {
     let inventory = pass.view.observed.inventory.as_ref()?;
     pass.view.observed.objects.bootstrapped?;
     let identity = &pass.cluster.identity;
-    // Release the volumes of earlier incarnations only after a rebuild, which has inspected them. In any other case those volumes
-    // appeared after the bootstrap, so they remain available for adoption.
+    // Release the volumes of earlier incarnations only after a rebuild, because the rebuild has inspected them. Without a rebuild, such
+    // volumes must have appeared after the bootstrap. They are then left in place so that they can still be adopted.
     let is_rebuilt = matches!(identity.origin, DataOrigin::Restore(_));
     let mut claims = inventory.claims.iter().filter(|claim| is_rebuilt && claim.group.lineage == identity.lineage);
     if let Some(claim) = claims.find(|claim| claim.group.incarnation < identity.incarnation) {

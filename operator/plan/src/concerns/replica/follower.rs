@@ -1,5 +1,5 @@
-//! Keeps one follower pod running for a cluster that has a replication source. The pod copies the source's data. It has no state, so
-//! running two at once is harmless.
+//! Keeps one follower pod running for a cluster that has a replication source. The follower pod copies the source's data into this
+//! cluster. It has no state of its own, so running two follower pods at once is harmless.
 
 use quorate_api::{TlsMode, names};
 use serde_json::json;
@@ -16,7 +16,8 @@ use crate::model::step::ObjectStep;
 use crate::pass::{Next, Pass, act};
 use crate::view::ConfirmedLeader;
 
-/// Age at which a pod whose repository credentials are rejected is replaced, because a pod reads them only at startup.
+/// A pod whose repository credentials are rejected is replaced when it reaches this age, because a pod reads its credentials only at
+/// startup.
 const RELOAD_AFTER_MS: u64 = 300_000;
 
 /// Deletes the follower pods of a cluster that has no replication source or no members. This needs no leader.
@@ -35,7 +36,7 @@ pub(crate) fn keep_follower(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) ->
         return act(deletion(live_pods(observed).next()?));
     }
     let local_source = match source {
-        // Keep the existing pod while the source is unknown, as it is after a restart of the operator.
+        // Keep the existing pod while the source cluster's endpoints are unknown, for example just after the operator has restarted.
         SourceIntent::Local(_) => Some(observed.followers.local_source.clone()?),
         SourceIntent::Quorate(_) | SourceIntent::Etcd(_) | SourceIntent::Repository { .. } => None,
     };
@@ -111,8 +112,8 @@ fn is_usable(pod: &FollowerPod, wanted: &FollowerTemplate, source: &SourceIntent
     (pod.hash == wanted.hash || is_copying) && !pod.is_lost && !needs_reload
 }
 
-/// Returns the follower pod that matches the current spec. Reports from a follower of an earlier source must not authorize a role
-/// change.
+/// Returns the follower pod that matches the current spec. Other follower pods are ignored, because a report about an earlier source
+/// must not authorize a role change.
 pub(crate) fn current_follower<'a>(cluster: &ValidatedCluster, observed: &'a Observation) -> Option<&'a FollowerPod> {
     let settings = settings_hash(cluster, observed);
     live_pods(observed).find(|pod| has_settings(pod, &settings))

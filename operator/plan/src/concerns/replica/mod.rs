@@ -1,8 +1,9 @@
-//! Applies `spec.replica`: `role` changes the role that the members store, and `follower` runs the pod that copies the source.
+//! Applies `spec.replica`. The `role` module changes the cluster's role (primary or replica), which the members store. The `follower`
+//! module runs the pod that copies the source.
 //!
-//! The operator calls only the members of its own cluster. It learns about the source from the follower pod, which therefore runs on
-//! the primary too. The token that authorizes a switchover is passed through the replicated log, so no spec or status has to contain
-//! it.
+//! The operator calls only the members of the cluster that it is reconciling. It learns the state of the source from the follower pod,
+//! so a follower pod runs for the primary too. The token that authorizes a switchover is passed through the replicated log, so it does
+//! not have to appear in any spec or status.
 
 pub(crate) mod follower;
 mod requests;

@@ -1,7 +1,9 @@
-//! The two replica requests that can lose data: a failover and a reseed. Each is an annotation whose value is a token from the status.
+//! Handles the two requests on a replica that can lose data: a failover, and a reseed, which discards the replica's data and copies the
+//! source again. The user makes each request by setting an annotation to a token from the status.
 //!
-//! A token depends on the generation of the spec and on the state of the data. It therefore changes when the request is executed, and
-//! whenever the source responds. A leftover annotation thus has no later effect and blocks nothing.
+//! A token is derived from the generation of the spec and from the state of the data. It therefore changes when the request is
+//! executed, and whenever the source responds. An annotation that is left behind no longer matches the token, so it has no effect and
+//! blocks nothing.
 
 use quorate_api::replica::ReplicaRole;
 

@@ -28,7 +28,7 @@ use crate::view::ConfirmedLeader;
 /// A primary is demoted only if its replica's lag is at most this long. Writes pause until the replica has caught up, so a larger lag
 /// would mean a long outage.
 const SWITCHOVER_LAG_MS_MAX: u64 = 2_000;
-/// The source is considered alive if the replica was last caught up with it less than this long ago.
+/// The source is considered alive if the replica was fully caught up with the source within this period.
 const SOURCE_SILENT_MS_MIN: u64 = 10_000;
 
 enum RoleVerdict {
@@ -54,7 +54,8 @@ struct RoleFacts<'a> {
     other: String,
 }
 
-/// Returns the role change that is due, if any. Waiting is left to [`await_role`], so that it never delays a repair.
+/// Returns the role change that is due, if any. This rule never waits. The separate rule [`await_role`] does the waiting, so that a
+/// pending role change never delays a repair.
 pub(crate) fn change_role(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let verdict = verdict(pass, leader);
     matches!(verdict, RoleVerdict::Change(_)).then(|| decide(pass, leader, verdict))?
@@ -65,8 +66,8 @@ pub(crate) fn await_role(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Ne
     (!matches!(verdict, RoleVerdict::Change(_))).then(|| decide(pass, leader, verdict))?
 }
 
-/// Delays the activation of a new or recovered cluster that should be a replica, so that no client connects before the cluster rejects
-/// writes.
+/// Keeps a new or recovered cluster from serving clients while it still has to become a replica. Clients can then connect only after
+/// the cluster has started to reject writes.
 pub(crate) fn hold_activation(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let is_new = leader.voters().count() == 1 && !leader.report.activated;
     if !is_new || pass.cluster.replica.as_ref()?.role != ReplicaRole::Replica || !is_primary(leader.report) {
@@ -74,7 +75,8 @@ pub(crate) fn hold_activation(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) 
     }
     let verdict = verdict(pass, leader);
     match decide(pass, leader, verdict)? {
-        // Wait while the step is postponed, because later planner rules would otherwise add members to the cluster.
+        // If the role change failed recently and is waiting for a retry, return a wait. Otherwise, later planner rules would add
+        // members to the cluster.
         Decision::Act(step) if pass.is_put_off(&step) => pass.aside.last().cloned().map(Decision::Wait),
         // While waiting, still update the member's pod template, because a newer image may be what the role change needs.
         waiting @ Decision::Wait(_) => {
@@ -84,12 +86,13 @@ pub(crate) fn hold_activation(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) 
     }
 }
 
-/// Whether a demotion waits for cross-cluster transactions, so that members must refuse new ones.
+/// Whether a demotion is waiting for cross-cluster transactions to finish. If so, the members must refuse new transactions.
 pub(crate) fn awaits_transactions(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
     matches!(verdict(pass, leader), RoleVerdict::Drain(_))
 }
 
-/// Whether the cluster is still a replica although its spec asks for the primary role, and its source may be demoted at any moment.
+/// Whether this replica is waiting for its source to hand over. That is the case if the spec requests the primary role, the source is
+/// alive, and the source's demotion has not arrived yet.
 pub(crate) fn awaits_handover(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
     RoleFacts::of(pass, leader).is_some_and(|facts| {
         (facts.wanted.role, facts.state.role) == (ReplicaRole::Primary, ObservedRole::Replica)
@@ -107,7 +110,8 @@ pub(crate) fn failover_token(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Op
 /// Returns the reseed token if the cluster cannot follow its source without a new copy of the data.
 pub(crate) fn reseed_token(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<String> {
     let facts = RoleFacts::of(pass, leader)?;
-    // A follower pod that starts after the source cluster was replaced reports that as an error, without halting the replica.
+    // If the source cluster was replaced before the follower pod started, the pod reports the error `SourceChanged` but does not halt
+    // the replica. Check for that error too.
     let is_replaced =
         follower_error(facts.cluster, facts.observed).is_some_and(|error| error.reason == "SourceChanged");
     let has_stopped =
@@ -138,7 +142,7 @@ pub(crate) fn switchover_obstacle(
 ) -> Option<String> {
     let Some(source) = source_report(cluster, observed) else {
         let cause = follower_error(cluster, observed).map(|error| error.message);
-        return Some(cause.unwrap_or_else(|| "the follower has not reached that cluster yet".to_owned()));
+        return Some(cause.unwrap_or_else(|| "the follower pod has not reached that cluster yet".to_owned()));
     };
     match source.lag_ms {
         _ if source.role != SourceRole::Replica || source.source_cluster_id != leader.cluster_id.0 => {
@@ -233,7 +237,8 @@ impl<'a> RoleFacts<'a> {
 
     fn stop_writing(&self) -> RoleVerdict {
         let RoleFacts { other, state, .. } = self;
-        // A cluster that has a dataset ID may have a replica, which must be promoted first.
+        // Only an empty cluster without a dataset ID becomes a replica directly. A cluster with a dataset ID may already have a replica
+        // of its own, which must be promoted first.
         if state.is_empty && self.leader.dataset_id == 0 {
             return RoleVerdict::Change(RoleChange::BecomeReplica { discard_revision: None });
         }
@@ -255,8 +260,8 @@ impl<'a> RoleFacts<'a> {
         let demote = |source: &SourceReport| {
             RoleVerdict::Change(RoleChange::Demote {
                 successor: source.replica_id,
-                // If a failover has replaced this primary, quorum registers must not block its demotion. Otherwise two primaries would
-                // keep accepting writes.
+                // If this primary's replica has already been promoted by a failover, demote this primary even if it has quorum
+                // registers. Otherwise, two primaries would keep accepting writes.
                 leave_registers: self.wanted.leave_registers || self.is_superseded(),
                 primary_since: state.primary_since,
             })
@@ -321,8 +326,8 @@ impl<'a> RoleFacts<'a> {
         }
     }
 
-    /// Decides whether a demoted cluster may accept writes again. Its successor may be promoted at any time, so the demotion is undone
-    /// only on request, and only if the successor does not respond.
+    /// Decides whether a demoted cluster may accept writes again. The replica that it named as its successor may be promoted at any
+    /// time. The demotion is therefore undone only if the user requests it and the successor does not respond.
     fn resume(&self) -> RoleVerdict {
         if self.may_fail_over() {
             return RoleVerdict::Change(RoleChange::Resume { token: self.state.token.clone() });

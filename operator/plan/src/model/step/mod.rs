@@ -1,7 +1,8 @@
 //! The steps that the operator executes. A step contains all of its inputs, so the code that executes it makes no decisions.
 //!
-//! Each step is one mutating call with its preconditions: the UID and resource version of a member record (StatefulSet), a pod's or
-//! volume's UID, a member ID or the committed configuration. A failed precondition is not an error: the operator simply observes again.
+//! Each step is one mutating call with its preconditions. A precondition can be the UID and resource version of a member record
+//! (StatefulSet), the UID of a pod or volume, a member ID, or the committed Raft configuration. A failed precondition is not an error.
+//! The operator just observes the cluster again.
 
 pub(crate) mod recovery;
 
@@ -21,7 +22,8 @@ pub enum RecordFor {
     Seed,
     /// A member to be added.
     Joiner,
-    /// A member that will replace the given member. The given member stays until it is replaced.
+    /// A new member that will replace the member with the given ID. The old member stays in the cluster until the replacement is
+    /// complete.
     Successor(MemberId),
     /// A member of the committed configuration whose StatefulSet has disappeared. It keeps its name, its ID and its volume.
     Returning(MemberId),
@@ -41,7 +43,7 @@ pub enum Step {
 pub enum MemberStep {
     /// Adds a member as a learner. The UID of its member record (StatefulSet) is the idempotency key. The request is sent to `leader`.
     AddLearner { record: RecordRef, leader: MemberId, expect: ConfigId },
-    /// Makes a learner a voter. The leader refuses a lag above `lag_max`.
+    /// Makes a learner a voter. The leader refuses the promotion if the learner is more than `lag_max` log entries behind.
     Promote { record: String, member_id: MemberId, leader: MemberId, expect: ConfigId, lag_max: u64 },
     /// Replaces the old voter with the learner in one joint configuration change.
     SwapVoter { record: String, new: MemberId, old: MemberId, leader: MemberId, expect: ConfigId, lag_max: u64 },
@@ -53,10 +55,10 @@ pub enum MemberStep {
     Configure { member_id: MemberId, settings: BTreeMap<String, String> },
     /// Enables or disables client authentication.
     SetAuthentication { member_id: MemberId, enabled: bool },
-    /// Lets the first member serve clients, once the bootstrap marker is durable.
+    /// Lets the first member serve clients. This step follows `RecordBootstrap`, which durably records that the cluster exists.
     Activate { record: String, member_id: MemberId, cluster_id: ClusterId },
-    /// Makes the cluster a replica or the primary. The step includes the spec's `generation`, so that successive switchovers are not
-    /// mistaken for one step that another actor keeps undoing.
+    /// Makes the cluster a replica or the primary. The step includes the spec's `generation`, so that the steps of successive
+    /// switchovers differ. Otherwise, the operator would mistake them for a single step that another actor keeps undoing.
     ChangeRole { member_id: MemberId, generation: i64, change: RoleChange },
 }
 
@@ -71,15 +73,17 @@ pub enum ObjectStep {
     SetBudget { min_available: Option<u32> },
     /// Durably records that the cluster has been bootstrapped, by annotating an object that the cluster owns.
     RecordBootstrap { cluster_id: ClusterId },
-    /// Creates a member record (StatefulSet) with `replicas: 0`. An existing record of that name is a conflict. The record has no
-    /// removal mark. Its `start` is unset, except that a returning member gets `StartAs::Member`.
+    /// Creates a member record (StatefulSet) with `replicas: 0`. The step fails with a conflict if a record of that name exists. The
+    /// new record is not marked for removal. Its `start` field is unset, except for `RecordFor::Returning`, which sets it to
+    /// `StartAs::Member`.
     CreateMember { name: String, template_hash: String, purpose: RecordFor },
     /// Stores the member's ID from the committed configuration on its member record (StatefulSet).
     RecordMemberId { record: RecordRef, member_id: MemberId },
-    /// Renders the template with `start` and sets `replicas: 1`. With `StartAs::Member`, the member ID is known.
+    /// Starts a member by rendering its pod template for the start mode `start` and setting `replicas: 1`. If `start` is
+    /// `StartAs::Member`, `member_id` is set.
     StartMember { record: RecordRef, start: StartAs, member_id: Option<MemberId>, template_hash: String },
-    /// Gives the first member a regular member's pod template, so that it never bootstraps a cluster again, even on an empty disk. This
-    /// step restarts nothing.
+    /// Gives the first member the pod template of a regular member, so that it never bootstraps a cluster again, even on an empty disk.
+    /// This step does not restart the pod.
     SealSeed { record: RecordRef, member_id: MemberId, template_hash: String },
     /// Updates the pod template of a member record (StatefulSet). This step restarts nothing, because a pod is replaced only when it is
     /// deleted.
@@ -88,18 +92,19 @@ pub enum ObjectStep {
     /// keeps rejecting the eviction, the pod is deleted instead, which is safe because the planner has checked the quorum. A member
     /// that is down is deleted directly. The pod's UID is the precondition.
     RestartMember { record: RecordRef, pod_uid: String, evict: Eviction },
-    /// Marks the member for removal, and removes its voter label.
+    /// Marks the member for removal, and removes its voter label, so that the disruption budget no longer covers the member.
     MarkRetiring { record: RecordRef, member_id: Option<MemberId>, config_at: ConfigId, reason: RetireReason },
     /// Stops the member by setting `replicas: 0` on its StatefulSet.
     StopMember { record: RecordRef },
-    /// Deletes a pod by UID. Used when the StatefulSet controller no longer stops the pod.
+    /// Deletes a pod by UID. This step is used when the StatefulSet controller will not stop the pod.
     DeletePod { record: RecordRef, pod_uid: String },
     /// Removes the finalizer from a member record (StatefulSet) and deletes the record.
     DeleteRecord { record: RecordRef },
     /// Creates a member's volume, marked with the cluster UID, the incarnation and the UID of the member record (StatefulSet).
     CreateVolume { record: RecordRef },
-    /// Assigns an existing volume to a recreated member record (StatefulSet) by writing the record's UID to the volume. The volume has
-    /// the record's name and this cluster's UID and incarnation. The member checks the identity on the volume before it starts.
+    /// Assigns an existing volume to a recreated member record (StatefulSet) by writing the record's UID to the volume. The volume must
+    /// already belong to a record of the same name, and to this cluster's UID and incarnation. The member verifies the identity that is
+    /// stored on the volume before it starts.
     AdoptVolume { record: RecordRef, volume: VolumeRef },
     /// Raises the requested size of a volume claim.
     GrowVolume { volume: VolumeRef, size: String },
@@ -119,7 +124,7 @@ pub enum ObjectStep {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Eviction {
-    /// The member is running, so its restart counts against the same disruption budget as node drains.
+    /// The pod is evicted. The member is running, so its restart counts against the same disruption budget as node drains.
     Evict,
     /// The pod is deleted without an eviction. Either the member is already down, or the cluster is too small to tolerate a failure and
     /// the user requested the change.
@@ -259,7 +264,7 @@ impl Step {
         }
     }
 
-    /// Returns the step without its resource versions, so that a repeated step compares equal to the first attempt.
+    /// Returns the step without its resource versions, so that a retry of the step compares equal to the first attempt.
     #[must_use]
     pub fn without_versions(&self) -> Step {
         match self {
@@ -268,7 +273,7 @@ impl Step {
         }
     }
 
-    /// Whether this step may be postponed if it is refused. That is the case if no other step depends on it.
+    /// Whether this step may be postponed if it is refused. A step may be postponed if no other step depends on it.
     pub fn may_be_put_off(&self) -> bool {
         match self {
             Step::Member(step) => matches!(

@@ -25,12 +25,13 @@ pub enum RecoveryStep {
 /// A pod that inspects or restores one copy of the data, which is a volume or a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeTask {
-    /// The pod's name. It is derived from all of the task's inputs, so that a result is never attributed to different inputs.
+    /// The pod's name. It is derived from all of the task's inputs, so that the result of one pod is never used for a task with
+    /// different inputs.
     pub name: String,
     pub source: Box<BackupLocation>,
     /// The container image that reads a backup repository. It is the operator's image, if that is known.
     pub fetch_image: String,
-    /// The first member, whose volume receives the data. If `None`, the source is only inspected.
+    /// The name of the cluster's first member, whose volume receives the data. If `None`, the source is only inspected.
     pub restore_into: Option<String>,
 }
 

@@ -1,7 +1,7 @@
 //! Simulates a backup repository that loses data, running the same sequence of decisions as the controllers.
 //!
-//! Every tick checks two invariants. A lost backup or restore window is not reported as restorable for longer than one scan interval,
-//! and no intact backup is reported as lost.
+//! Every tick checks two invariants. First, a lost backup or restore window is reported as restorable for at most one scan interval.
+//! Second, an intact backup is never reported as lost.
 
 use std::collections::BTreeMap;
 
@@ -97,7 +97,8 @@ impl RepositoryWorld {
         }
     }
 
-    /// A Job stores its backup and applies retention in one tick, and ends in the next.
+    /// Advances the Job of the latest backup. A Job stores its backup and applies retention in one tick, and completes in the next
+    /// tick.
     fn run_job(&mut self) {
         let (now_ms, Some(backup)) = (self.rig.now_ms, self.rig.backups.last().cloned()) else { return };
         let clusters = || backup.spec.settings.cluster_names();
@@ -308,7 +309,7 @@ fn a_backup_whose_backup_history_was_pruned_is_reported_as_expired() {
 }
 
 #[test]
-fn lost_backup_stays_reported_until_it_is_replaced_or_reappears() {
+fn a_lost_backup_is_reported_until_it_is_replaced_or_reappears() {
     for is_suspended in [true, false] {
         let mut world = RepositoryWorld::new(ArchiverMode::Off, json!({}));
         world.rig.now_ms += 7 * DAY * 1_000;
@@ -350,7 +351,7 @@ fn backups_removed_by_retention_cause_no_warning_and_no_extra_backup() {
 }
 
 #[test]
-fn unscheduled_backups_are_scanned_by_one_pod_per_hour() {
+fn backups_without_a_schedule_are_scanned_by_one_pod_per_hour() {
     let mut world = RepositoryWorld::new(ArchiverMode::Off, json!({}));
     world.rig.now_ms += 7 * DAY * 1_000;
     world.run(MINUTE);
@@ -370,7 +371,7 @@ fn no_scan_pod_is_created_while_the_archiver_works() {
 }
 
 #[test]
-fn storage_that_loses_every_backup_gets_new_backups_with_backoff() {
+fn new_backups_start_with_backoff_if_the_storage_loses_every_backup() {
     let mut world = RepositoryWorld::new(ArchiverMode::Running, json!({}));
     for _ in 0..3 * HOUR / TICK {
         world.set_state("", ScannedState::Missing);

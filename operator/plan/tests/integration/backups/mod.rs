@@ -1,4 +1,4 @@
-//! Decisions about backups, schedules and archivers.
+//! Tests the decisions about backups, schedules and archivers.
 
 mod lost;
 
@@ -58,7 +58,7 @@ impl ScheduleRig {
         }
     }
 
-    /// A schedule whose first backup is in the state `job`.
+    /// Returns a schedule whose first backup has started, with that backup's Job in the state `job`.
     fn started(job: BackupJob) -> ScheduleRig {
         let mut rig = ScheduleRig::new(Value::Null);
         assert!(rig.starts_after(0));
@@ -248,7 +248,7 @@ fn errors_for_invalid_backup_specs_name_the_field() {
 }
 
 #[test]
-fn second_schedule_for_the_same_folder_is_rejected() {
+fn a_second_schedule_for_the_same_repository_folder_is_rejected() {
     let first = ScheduleRig::new(Value::Null).schedule;
     let mut second = ScheduleRig::new(json!({"repository": {"url": "s3://backups/"}})).schedule;
     second.metadata.name = Some("weekly".to_owned());

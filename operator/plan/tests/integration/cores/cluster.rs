@@ -229,7 +229,8 @@ impl Cluster {
             (None, Some(StartAs::Member), Some(id)) if !self.data.values().any(|other| *other == core_id(id)) => {
                 core_id(id)
             }
-            // A member refuses to start on an empty disk if it or the cluster has run before.
+            // A member refuses to start on an empty disk if it has run before. A bootstrap member also refuses if the cluster has run
+            // before.
             _ => return Ok(()),
         };
         self.data.insert(volume, id);

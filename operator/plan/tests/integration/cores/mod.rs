@@ -1,7 +1,7 @@
 //! Runs the planner against members with the real Raft and log code, in a seeded simulation.
 //!
-//! Under any edits and faults, the simulator's invariants must hold and no step may destroy a member that is still needed. Once the
-//! faults end, the cluster must converge to the last spec, keep serving meanwhile, and have lost nothing.
+//! Under any sequence of edits and faults, the simulator's invariants must hold, and no step may destroy a member that is still needed.
+//! After the faults end, the cluster must converge to the last spec and keep serving while it does so. No data may be lost.
 //!
 //! `SEEDS=1000 START=5000 cargo test -p quorate-plan --test integration cores` runs more seeds.
 
@@ -27,8 +27,8 @@ const TICK_US: u64 = 250_000;
 const PASSES_MAX: u64 = 600;
 /// The longest allowed gap between acknowledged writes when there are no faults: ten election timeouts plus one client timeout.
 const OUTAGE_US: u64 = 5_000_000;
-/// The operator is paused for this long after a disk is permanently lost, because no planner could undo a step that it decided just
-/// before the loss.
+/// How long the operator is paused after a disk is permanently lost. No planner could undo a step that it decided just before the loss,
+/// so the simulation avoids that case.
 const HOLD_AFTER_LOSS_US: u64 = 2_000_000;
 const CONVERGE_US: u64 = 20_000_000;
 
@@ -135,7 +135,7 @@ impl Story {
         Ok(())
     }
 
-    /// Connects or disconnects a member from all peers and the operator.
+    /// Connects a member to all its peers and the operator if `whole` is true, and disconnects it otherwise.
     fn reach(&mut self, id: MemberId, whole: bool) {
         let others: Vec<MemberId> = self.cluster.world.ids().into_iter().filter(|other| *other != id).collect();
         for other in others {

@@ -1,4 +1,5 @@
-//! Runs scripts that describe a cluster and record the planner's decision and the status. `UPDATE=1` rewrites the results.
+//! Runs test scripts. A script describes a cluster, and stores the expected planner decision and status as its results. `UPDATE=1`
+//! rewrites the stored results.
 //!
 //! Members have one-letter names. `cluster b c d leader=b` creates three caught-up voters on the current template, and each further
 //! line changes one thing. `plan` shows the decision and the steps that would follow, `status` shows all conditions, and `conditions
@@ -43,7 +44,7 @@ pub fn all() -> Vec<Script> {
     paths.iter().map(|p| Script { name: named(p), text: std::fs::read_to_string(p).unwrap() }).collect()
 }
 
-/// Returns the script with its current results.
+/// Runs the script, and returns its text with the stored results replaced by the new results.
 pub fn run(text: &str) -> String {
     let mut stage = Stage::new();
     let mut out = String::new();
@@ -163,7 +164,7 @@ impl Stage {
                 self.neighbours();
             }
             ["allow", namespace] => self.spec.transactions.allowed_namespaces.push(namespace.to_owned()),
-            // TLS on both listeners, with certificates from the operator.
+            // Enable TLS on both listeners, with certificates that the operator issues.
             ["speaks-tls"] => self.neighbours().own = Some(access("TLS")),
             ["other", name, ref rest @ ..] => self.other(name, rest),
             ["transactions", ref rest @ ..] => {
@@ -225,8 +226,8 @@ impl Stage {
                 self.observed.volumes.iter_mut().find(|v| v.record == full(name))?.deletion = Deletion::Requested;
             }
             ["fault", name, what] => self.report(Some(&full(name)))?.fault = what.to_owned(),
-            // The remaining words are the failure domains that the replication policy lacks, preceded by `degraded` if writes proceed
-            // without them.
+            // The remaining words name the failure domains that the replication policy requires but that are missing. If the first of
+            // these words is `degraded`, writes proceed without those domains.
             ["policy", policy, ref words @ ..] => {
                 let is_degraded = words.first() == Some(&"degraded");
                 let missing: Vec<_> =
@@ -270,7 +271,7 @@ impl Stage {
             ["namespace-ends"] => self.observed.objects.namespace_ends = true,
             ["services-incomplete"] => self.observed.objects.applied_hash = None,
             ["no-service", name] => self.observed.objects.unserved.push(full(name)),
-            // Simulates a recent rejection of the next step.
+            // Simulate that the planner's next step was recently attempted and rejected.
             [kind @ ("put-off" | "not-expandable"), ref words @ ..] => {
                 let plan = plan(&self.intent(), &self.observed, NOW_MS, names::seed("c1"));
                 let Decision::Act(step) = plan.next else { return None };
@@ -280,7 +281,7 @@ impl Stage {
                     is_not_expandable: kind == "not-expandable",
                 });
             }
-            // An injected container crashes, and the member keeps running.
+            // Simulate the crash of an injected sidecar container. The member keeps running, but its pod is not ready.
             ["sidecar-crashes", name] => self.get(&full(name))?.pod.as_mut()?.readiness = PodReadiness::NotReady,
             ["crashes", name] => {
                 let pod = self.get(&full(name))?.pod.as_mut()?;
@@ -613,7 +614,7 @@ impl Stage {
         self.report(None)?.progress.iter_mut().find(|p| p.member_id == id)
     }
 
-    /// Makes the member unresponsive to both the operator and the leader.
+    /// Makes the member stop responding to the operator and to the leader.
     fn silent(&mut self, name: &str) {
         self.observed.reports.retain(|w| w.record != name);
         if let Some(progress) = self.progress(name) {
@@ -654,8 +655,8 @@ impl Stage {
         self.observed.probe = Some(Probe { age_ms: 0, outcome: Err("no leader".to_owned()) });
     }
 
-    /// Sets a member's pod template. With `old`, both the StatefulSet and the pod have the old template. With `applied`, only the
-    /// StatefulSet has the new template. With `taken-back`, only the pod has the new template.
+    /// Sets a member's pod template according to `which`. With `old`, both the StatefulSet and the pod have the old template. With
+    /// `applied`, only the StatefulSet has the new template. With `taken-back`, only the pod has the new template.
     fn template(&mut self, name: &str, which: &str) -> Option<()> {
         let wanted = self.template_hash();
         let record = self.get(name)?;

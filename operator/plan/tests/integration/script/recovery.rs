@@ -128,7 +128,7 @@ impl Stage {
                 let created_ms = NOW_MS - seconds.parse::<u64>().ok()? * 1_000;
                 self.inventory().tasks.iter_mut().for_each(|task| task.created_ms = created_ms);
             }
-            // The restore pod has downloaded this state, and has installed it.
+            // Simulate that the restore pod has downloaded and installed a backup. `output` describes the download as JSON.
             ["downloaded", output] => {
                 let task = self.inventory().tasks.last_mut()?;
                 (task.download, task.state) =

@@ -1,4 +1,4 @@
-//! Script lines for replica clusters: `spec.replica`, the role that members report, and what the follower reports.
+//! Script commands for replica clusters. They set `spec.replica`, the role that the members report, and the report of the follower pod.
 
 use quorate_api::names;
 use quorate_plan::replica::{FollowerError, FollowerPod, FollowerResponse, HaltCause, ReplicaReport, SourceReport};
@@ -19,7 +19,7 @@ impl Stage {
                 let source = (!words.contains(&"no-source")).then(|| json!({kind: {"endpoints": ["https://west"]}}));
                 self.spec.replica = from_value(json!({"role": role, "source": source})).ok()?;
             }
-            // The role that the members have stored. Lags are in seconds.
+            // Set the cluster role that the members have stored. Lag options are given in seconds.
             ["role", role, ..] => {
                 let halt = words.contains(&"diverged").then_some(HaltCause::Diverged);
                 let state = ReplicaReport {
@@ -89,8 +89,8 @@ impl Stage {
                 self.observed.followers.pods.first_mut()?.report =
                     Ok(FollowerResponse { error, ..FollowerResponse::default() });
             }
-            // Sets the source's role as the follower pod reports it. `ours` means that the source follows this cluster, or did so
-            // before its promotion.
+            // Set the source cluster's role, as the follower pod reports it. The option `ours` means that the source is a replica of
+            // this cluster, or was one before the source was promoted.
             ["source", role, ..] => {
                 let related = if words.contains(&"ours") { OWN_ID } else { 0 };
                 let source = SourceReport {

@@ -1,4 +1,4 @@
-//! Script lines for the states in which members refuse or delay writes.
+//! Script commands that simulate states in which members refuse or delay writes.
 
 use quorate_plan::{AlarmReport, PrefixSize};
 
@@ -13,7 +13,7 @@ impl Stage {
 
     pub(super) fn change_writes(&mut self, words: &[&str]) -> Option<()> {
         match *words {
-            // Only the named member has the alarm, as when it is short of memory.
+            // Raise the NOSPACE alarm only on the named member, as happens when that member is short of memory.
             ["nospace", name, mebibytes] => {
                 let alarms = self.report(Some(&full(name)))?.alarms.as_mut()?;
                 alarms.no_space.push(id_of(name));

@@ -12,14 +12,14 @@ use quorate_plan::MemberId;
 use super::{TICK_MS, World};
 
 const FAILING_WRITES_MS_MAX: u64 = 15_000;
-/// Extra time that is added to the liveness limits. It allows for an operator that is down for some ticks, and for the status being
-/// built only at every tenth tick.
+/// Extra time that is added to the liveness limits. It is needed because the operator may be down for some ticks, and because the
+/// status is built only at every tenth tick.
 const SLACK_MS: u64 = 30_000;
-/// Maximum downtime of a voter that is stopped to free its node for its replacement. The learner gets two minutes to start on that
-/// node.
+/// The maximum downtime of a voter that was stopped so that its replacement can use its node. The replacement, which is a learner, has
+/// two minutes to start on that node.
 const VOTER_DOWN_MS_MAX: u64 = 120_000 + 2 * SLACK_MS;
 
-/// A state and when it began.
+/// A state that may persist over several ticks, together with the time at which it began.
 #[derive(Debug, Clone)]
 struct Lasting<T>(Option<(T, u64)>);
 
@@ -43,7 +43,7 @@ impl<T: PartialEq> Lasting<T> {
 #[derive(Debug, Clone, Default)]
 pub(super) struct LastingStates {
     failing_writes: Lasting<()>,
-    /// How long the cluster has lacked a voter, together with the set of voters that it has had during that time.
+    /// How long the cluster has had too few voters. The value is the set of voters, so the timer restarts when that set changes.
     missing_voter: Lasting<Vec<MemberId>>,
     voter_down: Lasting<String>,
     drain_blocked: Lasting<()>,

@@ -1,6 +1,6 @@
-//! A model of the planner's environment: versioned API objects, pods that take time to start, disks, and a Raft cluster that elects,
-//! commits and catches up. Steps are executed as the operator would, preconditions first. A broken invariant is recorded as a violation
-//! immediately.
+//! A model of the planner's environment. It has versioned API objects, pods that take time to start, disks, and a Raft cluster with
+//! elections, commits and catch-up. The model executes each step as the operator would, checking the preconditions first. A broken
+//! invariant is immediately recorded as a violation.
 
 #![allow(clippy::unwrap_used, reason = "a broken model or script is a failed test")]
 
@@ -24,9 +24,9 @@ use quorate_plan::{
 
 pub const TICK_MS: u64 = 1_000;
 const START_MS: u64 = 1_760_000_000_000;
-/// Entries that clients write each tick while the cluster serves.
+/// The number of entries that clients write per tick while the cluster is available.
 const WRITES_PER_TICK: u64 = 400;
-/// A member that just started needs this many ticks to catch up from nothing.
+/// The number of ticks that a newly started member with an empty log needs to catch up.
 const CATCH_UP_TICKS: u64 = 4;
 /// The number of entries per tick by which a slow learner reduces its lag. Such a learner needs more than ten minutes to catch up.
 const CRAWL_PER_TICK: u64 = 20;
@@ -74,7 +74,7 @@ pub struct World {
     pub generation: i64,
     /// The annotations of the resource.
     pub asked: BTreeMap<String, String>,
-    /// Members that were fenced at any time. A delayed planner step may still stop them.
+    /// The members that have been fenced at any time during the run. A planner step that is applied late may still stop them.
     pub was_fenced: BTreeSet<String>,
     /// Whether the cluster was scaled to zero at any time. If so, a delayed planner step may still stop a member.
     pub was_zero: bool,
@@ -90,16 +90,16 @@ pub struct World {
     pub bad_images: BTreeSet<String>,
     /// Images whose pods the API server refuses to create.
     pub refused_images: BTreeSet<String>,
-    /// The leader sends no entries to learners.
+    /// If true, the leader sends no entries to learners.
     pub learners_starve: bool,
-    /// Learners receive entries only slightly faster than clients write them.
+    /// If true, learners receive entries only slightly faster than clients write them.
     pub learners_crawl: bool,
     /// The names of the members whose node is dead, so that their pods never start again.
     pub dead: BTreeSet<String>,
     /// Partitioned members. Their processes keep running, and their pods never finish terminating.
     pub cut_off: BTreeSet<String>,
-    /// The zones that have capacity, or an empty set if nodes have no zone. A pod goes to its volume's zone, or else to the emptiest
-    /// zone.
+    /// The zones that have capacity. The set is empty if nodes have no zone. A pod is scheduled in the zone of its volume if there is
+    /// one, and otherwise in the emptiest zone.
     pub zones: BTreeSet<String>,
     pub placed: BTreeMap<String, String>,
     /// The Kubernetes nodes. Each can run one member and has node-local volumes. If the set is empty, every pod can be scheduled.
@@ -108,13 +108,13 @@ pub struct World {
     reserved_for: Option<String>,
     /// The node of each member's volume.
     volume_nodes: BTreeMap<String, String>,
-    /// A ResourceQuota on the number of claims.
+    /// The maximum number of PersistentVolumeClaims, as a ResourceQuota would set it.
     pub claims_max: Option<usize>,
     /// The steps that the ResourceQuota has rejected.
     over_quota: Vec<PutOff>,
-    /// Why writes fail although a leader serves, and since when.
+    /// The fault that makes writes fail although there is a leader, and the time at which the fault began.
     write_fault: Option<(writes::WriteFault, u64)>,
-    /// The role of this cluster, and the other site. None unless the scenario has replicas.
+    /// The role of this cluster, and the state of the other cluster. `None` unless the scenario has a replica cluster.
     sites: Option<replica::Sites>,
     lasting: liveness::LastingStates,
     images: BTreeMap<String, String>,
@@ -225,8 +225,8 @@ impl World {
         self.raft.members.iter().filter(|m| !m.is_learner).collect()
     }
 
-    /// Returns the member record whose process runs with this member ID. A terminating pod keeps serving until the next tick, to test
-    /// that the planner does not rely on such a pod.
+    /// Returns the member record whose running process has this member ID. A terminating pod counts as running until the next tick,
+    /// which tests that the planner does not rely on such a pod.
     pub fn alive(&self, id: MemberId) -> Option<&MemberRecord> {
         self.records.values().find(|r| {
             let runs = r.pod.as_ref().is_some_and(|p| p.phase == PodPhase::Running && p.waiting_reason.is_none());
@@ -264,7 +264,7 @@ impl World {
 
     // ---- time ------------------------------------------------------------------------------------------------------------
 
-    /// Advances everything but the operator by one second.
+    /// Advances the whole model by one second, without running the operator.
     pub fn tick(&mut self) {
         self.now_ms += TICK_MS;
         self.schedule();
@@ -979,8 +979,9 @@ impl World {
         }
     }
 
-    /// Checks that no more voters are marked for removal than the quorum can spare, because a marked voter leaves the disruption budget
-    /// but still votes. If the quorum can spare several, a pass with a stale observation is allowed to mark a second voter.
+    /// Checks that no more voters are marked for removal than the cluster can lose while keeping its quorum. A marked voter still
+    /// votes, but the disruption budget no longer protects it. If the cluster can lose several voters, a pass with a stale observation
+    /// is allowed to mark a second voter.
     fn check_budget_holds(&mut self) {
         let serves = |r: &&MemberRecord| {
             let votes = |id| self.voters().iter().any(|m| m.id == id) && self.is_caught_up(id);
@@ -1132,13 +1133,13 @@ impl World {
         self.records.get_mut(name).unwrap().pod = None;
     }
 
-    /// Deletes the claim and its pod, as the loss of a node with a local disk does.
+    /// Deletes the member's PersistentVolumeClaim and pod, to simulate the loss of a node with a local disk.
     pub fn lose_volume(&mut self, name: &str) {
         self.disks.remove(name);
         self.lose_pod(name);
     }
 
-    /// Deletes every claim. Each disappears when no pod uses it.
+    /// Requests the deletion of every PersistentVolumeClaim. Each claim disappears once no pod uses it.
     pub fn delete_claims(&mut self) {
         self.disks.values_mut().for_each(|disk| disk.volume.deletion = Deletion::Requested);
     }
@@ -1177,7 +1178,7 @@ impl World {
         self.generation += 1;
     }
 
-    /// The number of requests that are not fulfilled.
+    /// Returns the number of user requests, made through annotations, that have not been fulfilled yet.
     fn open_requests(&self) -> usize {
         let asked = quorate_api::Requests::of(Some(&self.asked));
         let pod = |name: &str| self.records.get(name)?.pod.as_ref().map(|p| p.uid.clone());

@@ -1,6 +1,7 @@
 //! Models a second cluster and the follower pod that connects the two clusters, and defines the scenarios in which they exchange roles.
 //!
-//! The model's members execute every role change that real members accept, so it is up to the planner to maintain these invariants:
+//! The modeled members execute every role change that real members would accept. The planner alone must therefore maintain these
+//! invariants:
 //!
 //! - Both clusters accept writes only if the scenario has requested a failover. This covers a new replica too.
 //! - A replica becomes the primary with every write of the other cluster, unless the scenario has requested a failover.
@@ -28,7 +29,8 @@ pub(super) struct Sites {
     pub incarnation: u64,
     other: OtherSite,
     pods: Vec<FollowerPod>,
-    /// Whether the scenario has requested a failover that has not been resolved.
+    /// Whether the scenario has requested a failover whose effects are not resolved yet. While this is true, both clusters may accept
+    /// writes.
     may_split: bool,
     demotions: u32,
 }
@@ -249,12 +251,12 @@ fn fail_over_there(world: &mut World) {
 fn planned(world: &World) -> Report {
     quorate_plan::plan(&world.intent(), &world.observe(), world.now_ms, names::seed("c1")).report
 }
-/// Sets the failover annotation in a situation in which the scenario does not allow a failover.
+/// Sets the failover annotation without setting `may_split`, so a resulting failover would be a violation.
 fn annotate_failover(world: &mut World) {
     let token = planned(world).failover_token.unwrap();
     world.asked.insert(names::ANNOTATION_FAILOVER.to_owned(), token);
 }
-/// Requests a failover, and makes the source respond again immediately afterward.
+/// Sets the failover annotation, and makes the source respond again immediately afterward.
 fn annotate_too_late(world: &mut World) {
     annotate_failover(world);
     find_other_site(world);

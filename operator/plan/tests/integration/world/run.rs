@@ -1,4 +1,4 @@
-//! Runs a scenario once without faults, and again with a fault around each step.
+//! Runs a scenario once without faults, and then again with a fault injected at each planner step.
 
 use quorate_api::ConsistentClusterStatus;
 use quorate_plan::{Decision, Observation, Plan, StatusInput, Step, plan, status};
@@ -15,7 +15,7 @@ pub enum Phase {
     Do(fn(&mut World)),
     /// Runs until this many steps have been executed.
     Steps(usize),
-    /// Runs until the planner is steady.
+    /// Runs until the planner has nothing left to do.
     Settle,
     /// Runs until the planner is blocked for this reason.
     Blocked(&'static str),
@@ -29,7 +29,7 @@ pub struct Scenario {
     pub phases: Vec<Phase>,
 }
 
-/// A fault that is injected around one step.
+/// A fault that is injected at one planner step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     CrashBefore,
@@ -88,15 +88,15 @@ struct Runner {
     trace: Vec<String>,
 }
 
-/// Runs a scenario, with a fault around its n-th mutating step if one is given.
+/// Runs a scenario. If `fault` is `Some((n, fault))`, the fault is injected at the n-th mutating step.
 ///
 /// # Errors
-/// Fails with the first violation or the phase that did not converge, together with the trace.
+/// Fails if an invariant is violated or a phase does not converge. The error names the first such problem and includes the trace.
 pub fn run(scenario: &Scenario, fault: Option<(usize, Fault)>) -> Result<Outcome, String> {
     run_with(scenario, fault, None)
 }
 
-/// Runs a scenario with two operators, the second of which always acts on the previous observation.
+/// Runs a scenario with two operators. The second operator always acts on the observation of the previous pass.
 ///
 /// # Errors
 /// Fails in the same cases as `run`.
@@ -287,7 +287,7 @@ impl Runner {
     }
 }
 
-/// Runs a scenario without faults, and then with faults around each of its steps. Returns the number of runs and the failures.
+/// Runs a scenario without faults, and then with faults injected at its steps. Returns the number of runs and the failures.
 ///
 /// With `ALL_FAULTS` set, every fault is injected at each step. Otherwise every fourth step gets one fault, chosen in rotation.
 pub fn enumerate(scenario: &Scenario) -> (usize, Vec<String>) {

@@ -332,7 +332,7 @@ fn lose_other_follower_pod(w: &mut World) {
     w.excuse(60);
     w.lose_pod(&name);
 }
-/// Replaces a member whose node accepts no other member, as if the node were reserved for another workload.
+/// Requests the replacement of a member, and reserves that member's node so that no other member can run on it.
 fn replace_on_a_reserved_node(w: &mut World) {
     let name = w.followers()[0].clone();
     w.reserved_for = Some(name.clone());

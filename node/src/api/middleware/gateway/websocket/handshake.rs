@@ -1,4 +1,4 @@
-//! The opening handshake, and the ways in which a browser can pass a token in it.
+//! The WebSocket opening handshake, and the ways in which a browser can pass an authentication token in it.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
 use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body;
@@ -13,7 +13,8 @@ pub(crate) fn is_requested(headers: &HeaderMap) -> bool {
     headers.get(header::UPGRADE).is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
-/// Builds the response, and copies a token from the subprotocol list or the cookie to `Authorization`.
+/// Builds the handshake response. If the subprotocol list or the cookie contains a token, copies the token to the request's
+/// `Authorization` header.
 pub(super) fn accept(request: &mut Request<Body>, trust: OriginTrust) -> Result<Response<Body>, Status> {
     let mut response = create_response_with_body(request, Body::empty)
         .map_err(|error| Status::invalid_argument(format!("invalid WebSocket handshake: {error}")))?;

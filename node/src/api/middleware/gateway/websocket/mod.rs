@@ -75,7 +75,8 @@ async fn serve(connection: &mut TokioIo<Upgraded>, call: GatewayCall, buffers: R
     let _ = timeout(CLOSE_TIMEOUT, closing).await;
 }
 
-/// Flushes the close frame. Dropping a connection with unread input would reset it, and the client could lose the last message.
+/// Flushes the close frame, and then discards the remaining input. Dropping a connection with unread input would reset the connection,
+/// and the client could lose the last message.
 async fn disconnect(mut connection: TokioIo<Upgraded>) -> std::io::Result<u64> {
     connection.shutdown().await?;
     tokio::io::copy(&mut connection, &mut tokio::io::sink()).await
@@ -116,7 +117,7 @@ async fn respond(
     while let Some(frame) = with_pings(writer, pings, body.frame()).await? {
         let mut json = frame?.into_data().unwrap_or_default();
         if is_stream {
-            // Each frame is one line. An empty line is a keepalive for plain HTTP.
+            // Each frame is one line, so remove the line break. An empty line is a keepalive, which only plain HTTP needs.
             json.truncate(json.trim_ascii_end().len());
             if !json.is_empty() {
                 writer.send(json, true).await?;
@@ -130,8 +131,8 @@ async fn respond(
     if is_stream { Ok(()) } else { writer.send(Bytes::new(), true).await }
 }
 
-/// Sends periodic pings. The member closes a connection on which it receives nothing, so a client that only listens must be prompted to
-/// send pongs.
+/// Sends periodic pings, which make even a client that only listens send pongs. This is needed because the member closes a connection
+/// on which it receives nothing.
 async fn with_pings<T>(
     writer: &mut SocketWriter<'_>,
     pings: &mut Interval,

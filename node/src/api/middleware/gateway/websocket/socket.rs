@@ -1,4 +1,4 @@
-//! A WebSocket whose buffers are small or charged to the client's budget.
+//! A WebSocket with bounded memory use. Each of its buffers is either small or charged to the client's memory budget.
 
 use std::io;
 use std::pin::Pin;
@@ -21,7 +21,7 @@ use tonic::{Code, Status};
 use crate::system::memory::budget::{BudgetExhausted, Reservation};
 
 const READ_BYTES: usize = 2 << 10;
-/// Longer messages are fragmented, so that the library never holds a copy of a whole response.
+/// Messages longer than this are fragmented, so that the WebSocket library never holds a copy of a whole response.
 const FRAGMENT_BYTES: usize = 16 << 10;
 /// The memory that an idle socket is charged for.
 pub(super) const BUFFER_BYTES: usize = 2 * FRAGMENT_BYTES;
@@ -36,7 +36,8 @@ pub(super) struct SocketWriter<'a> {
     is_inside_message: bool,
 }
 
-/// Opens the socket. The reservation `memory` grows with the largest message received, as the library's buffer does.
+/// Opens the socket. The WebSocket library's buffer grows to the size of the largest message received, so the reservation `memory`
+/// grows with it.
 pub(super) async fn open(
     connection: &mut TokioIo<Upgraded>,
     message_bytes_max: usize,

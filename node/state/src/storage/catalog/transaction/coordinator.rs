@@ -15,7 +15,7 @@ pub(crate) const OPEN: u8 = 1;
 
 pub(crate) const OVER: u8 = 2;
 
-/// Maps a client ID to its transaction number.
+/// The kind of entry that maps a client ID, which is a transaction's idempotency key, to the transaction's number.
 const CLIENT_ID: u8 = 3;
 
 /// The creation time of the newest client ID that has been evicted.
@@ -24,13 +24,13 @@ pub(crate) const FORGOTTEN: u8 = 4;
 /// The earlier cluster identities that this cluster was restored from; see [`super::lineage`].
 pub(crate) const LINEAGE: u8 = 5;
 
-/// The fence of a transaction, until its votes are counted.
+/// The lock fence of a transaction. It is stored until the transaction's votes have been counted.
 pub(crate) const FENCE: u8 = 6;
 
-/// The highest number of a transaction that was committed without one of its participants.
+/// The highest number among the transactions that were committed although one of their participants was abandoned.
 pub(crate) const ABANDONED: u8 = 7;
 
-/// For transactions that are still open in a restored backup, the outcomes that this cluster knew before the restore.
+/// The outcomes that this cluster knew before a restore, for transactions that are still open in the restored backup.
 pub(crate) const REPLACED_OUTCOME: u8 = 8;
 
 pub(crate) fn client_key(id: u128) -> Vec<u8> {
@@ -52,7 +52,8 @@ impl Catalog {
         [OPEN, OVER].into_iter().any(|kind| self.get(Table::Transactions, &table_key(kind, [number])).is_some())
     }
 
-    /// The finished (`is_over`) or open transactions in ascending order, starting at `number`.
+    /// Returns the finished transactions if `is_over` is true, and otherwise the open transactions. They are in ascending order,
+    /// starting at `number`.
     pub fn transactions(&self, is_over: bool, number: u64) -> impl Iterator<Item = (u64, TransactionRecord)> {
         let kind = if is_over { OVER } else { OPEN };
         let entries = self.scan(Table::Transactions, &table_key(kind, [number]));
@@ -89,8 +90,9 @@ impl Catalog {
         }
     }
 
-    /// The highest number of a transaction that was committed without one of its participants. Up to this number, a missing record does
-    /// not prove an abort, because the abandoned participant may return.
+    /// The highest number among the transactions that were committed although one of their participants was abandoned. The abandoned
+    /// participant may return and ask for the outcome. For a transaction up to this number, a missing record therefore does not prove
+    /// that it was aborted.
     pub(crate) fn highest_abandoned(&self) -> u64 {
         let value = self.get(Table::Transactions, &[ABANDONED]);
         value.map_or(0, |value| read(value, |input| get_u64(input, "transaction")))

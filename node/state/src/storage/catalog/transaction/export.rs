@@ -1,7 +1,8 @@
 //! Transactions in a backup.
 //!
-//! A backup contains the coordinator's records, and the participant's prepared transactions and tombstones. Locks, counters and the
-//! index of client IDs are rebuilt from this data. Transactions that are waiting for locks have not voted and are omitted.
+//! A backup contains the records of the transactions that this cluster coordinates. It also contains the transactions that this cluster
+//! has prepared as a participant, and the tombstones of finished transactions. Locks, counters and the index of client IDs are rebuilt
+//! from this data. Transactions that are waiting for locks are omitted, because this cluster has not voted on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,14 +26,14 @@ const NUMBER_MAX: u64 = u64::MAX / 2;
 
 #[derive(Default)]
 pub(crate) struct ExportedTransactions {
-    /// The cluster's past identities, ending with the identity at the time of the backup.
+    /// The cluster IDs and incarnations that the cluster has had, ending with those at the time of the backup.
     pub lineage: Vec<PastHistory>,
     /// Unknown client IDs that were created up to this time are rejected.
     pub forgotten_ms: u64,
     /// The coordinator's records by transaction number, each with the hash of its request.
     pub records: BTreeMap<u64, (TransactionRecord, u64)>,
     pub shares: BTreeMap<TransactionId, Participation>,
-    /// For each coordinator, the transaction number up to which tombstones have been evicted.
+    /// For each coordinator, the transaction number up to which this participant has evicted the tombstones of finished transactions.
     pub coordinators: BTreeMap<ClusterHistory, u64>,
 }
 
@@ -160,10 +161,11 @@ impl Catalog {
         if exported.records.is_empty() && exported.shares.is_empty() && exported.coordinators.is_empty() {
             return Bytes::new();
         }
-        // A backup must also be restorable by members of release 0.3, which cannot decode the cause of an abort.
+        // Omit the causes of aborts. Members of release 0.3 cannot decode them, and must also be able to restore the backup.
         exported.records.values_mut().for_each(|(record, _)| record.cause = None);
         let last_number = exported.records.keys().copied().fold(self.last_restored_number(), u64::max);
-        // The transaction records on a replica cluster were created by its source, so participants know them under the source's ID.
+        // On a replica cluster, export the transactions under the ID of the source cluster. The source created the records, so
+        // participants know the transactions under that ID.
         let source = self.site().followed().and_then(|followed| followed.position.and(followed.source));
         let cluster = source.map_or(own.cluster, |source| source.cluster_id);
         exported.lineage.push(PastHistory { history: ClusterHistory { cluster, ..own }, last_number });

@@ -1,7 +1,8 @@
-//! Keeps transaction IDs stable across restores, and reports what this cluster has recorded about an ID.
+//! Keeps transaction IDs stable across restores, and reports what this cluster has recorded about a given transaction.
 //!
 //! Restored transaction records keep their numbers, and new numbers continue above them regardless of the log index. Each range of
-//! numbers therefore belongs to one cluster history, which is a cluster ID and an incarnation. The lineage lists those ranges.
+//! numbers was therefore issued under one cluster identity, which consists of a cluster ID and an incarnation. The list of these ranges
+//! is called the lineage.
 
 use bytes::{Bytes, BytesMut};
 use quorate_patterns::resolution::{ShareStatus, TransactionEvidence};
@@ -13,8 +14,8 @@ use crate::model::codec::{DecodeError, get_u64, put_u64};
 use crate::model::transaction::codec::{get_history, get_list, put_history, put_list, read};
 use crate::storage::catalog::{Catalog, Table};
 
-/// The identity of a cluster that this cluster was restored from. That cluster issued the transaction numbers above the previous
-/// entry's `last_number`.
+/// The identity of a cluster that this cluster was restored from. That cluster issued the transaction numbers up to `last_number`,
+/// starting after the `last_number` of the previous entry in the lineage.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PastHistory {
     pub history: ClusterHistory,
@@ -34,7 +35,8 @@ pub(super) fn get_lineage(input: &mut Bytes) -> Result<Vec<PastHistory>, DecodeE
     })
 }
 
-/// The past cluster history in which the transaction with this number began.
+/// Returns the earlier cluster identity under which the transaction with this number began, or `None` if it began under the current
+/// identity.
 pub(super) fn issuer(lineage: &[PastHistory], number: u64) -> Option<ClusterHistory> {
     lineage.get(lineage.partition_point(|past| past.last_number < number)).map(|past| past.history)
 }
@@ -54,7 +56,7 @@ impl Catalog {
         self.last_restored_number() + index
     }
 
-    /// Returns the current identity of this cluster: its ID `cluster` and its incarnation.
+    /// Returns the current identity of this cluster, which consists of the cluster ID `cluster` and the current incarnation.
     pub fn own_history(&self, cluster: u64) -> ClusterHistory {
         ClusterHistory { cluster, incarnation: self.incarnation() }
     }
@@ -65,14 +67,14 @@ impl Catalog {
         TransactionId { coordinator, number }
     }
 
-    /// The record with exactly this ID.
+    /// Returns the transaction record whose ID matches `id` in all parts, including the coordinator's cluster ID and incarnation.
     pub fn transaction_by_id(&self, cluster: u64, id: TransactionId) -> Option<TransactionRecord> {
         let (record, _) = self.transaction(id.number)?;
         (self.transaction_id(cluster, id.number) == id).then_some(record)
     }
 
-    /// Whether the transaction record comes from a backup that was taken before the votes were counted. The transaction may have been
-    /// committed or aborted after the backup.
+    /// Whether the transaction record comes from a backup that was taken before the votes were counted. The outcome of such a
+    /// transaction is unknown, because it may have been committed or aborted after the backup.
     pub fn is_orphaned(&self, number: u64, record: &TransactionRecord) -> bool {
         record.is_voting() && number <= self.last_restored_number()
     }
