@@ -3,10 +3,11 @@
 use std::cmp::Reverse;
 use std::io::{Read, Seek};
 use std::process::{Command, Stdio};
-use std::time::Instant;
+use std::time::{Instant, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 
+use super::passed;
 use crate::build::{BuildProfile, CargoExecutable};
 use crate::cmd;
 
@@ -26,14 +27,21 @@ const PURE_PACKAGES: [&str; 11] = [
 ];
 /// The package with the most tests that start members. Its run time determines how long the integration tests take.
 const MEMBER_PACKAGE: &str = "quorate-node";
+/// The only pure package whose tests read files outside its directory: the CRDs, the chart and the manual.
+const API_PACKAGE: &str = "quorate-api";
 const CONCURRENT_PROGRAMS: usize = 3;
 /// The time limit of one test program, which is reached only if a test hangs. The output then names the tests that were still running.
 const PROGRAM_LIMIT: &str = "40m";
 
 /// The tests of the pure crates, and the examples in all documentation comments.
-pub fn unit_tests() -> Result<()> {
+pub fn unit_tests(skips_unchanged: bool) -> Result<()> {
     let mut programs = test_programs()?;
     programs.retain(|program| PURE_PACKAGES.contains(&program.package.as_str()));
+    if skips_unchanged {
+        let total = programs.len();
+        programs.retain(|program| program.package == API_PACKAGE || !passed::is_current(program));
+        println!("skipping {} test programs that are unchanged since they passed", total - programs.len());
+    }
     programs.sort_by_key(|program| PURE_PACKAGES.iter().position(|package| *package == program.package));
     std::thread::scope(|scope| {
         let examples = scope.spawn(|| cmd::run(BuildProfile::Test.cargo("test")?.args(["--doc", "--quiet"])));
@@ -60,8 +68,10 @@ fn run_all(programs: Vec<CargoExecutable>, threads: impl Fn(&CargoExecutable) ->
     ensure!(!programs.is_empty(), "Cargo reported no test program");
     let results = cmd::in_parallel(CONCURRENT_PROGRAMS, programs, |program| {
         let name = format!("{} ({})", program.package, program.target);
-        let started = Instant::now();
+        let (started, started_at) = (Instant::now(), SystemTime::now());
         let (has_passed, output) = run(&program, threads(&program)).with_context(|| format!("cannot run {name}"))?;
+        passed::record(&program, started_at, has_passed)
+            .with_context(|| format!("cannot record the result of {name}"))?;
         println!("--- {name}, {} s{output}", started.elapsed().as_secs());
         Ok((!has_passed).then_some(name))
     })?;

@@ -2,6 +2,7 @@
 
 mod cargo;
 mod parts;
+mod passed;
 mod prerequisites;
 
 use std::fs::{self, File};
@@ -21,7 +22,7 @@ use parts::{Lane, Needs, PARTS, TestPart, TestRun, Tier};
 pub struct TestArgs {
     /// Run only these parts
     parts: Vec<String>,
-    /// Skip the tests on kind, the upgrade tests, the Go and Python clients, and most simulation seeds
+    /// Skip kind, upgrades, the Go and Python clients, most simulation seeds, and unchanged unit tests that have passed
     #[arg(long, conflicts_with = "full")]
     fast: bool,
     /// Also run the long suites, which take hours

@@ -91,7 +91,7 @@ pub static PARTS: &[TestPart] = {
     &[
         part("format", Fast, Background, &[Rustfmt], |_| chores::check_format()),
         part("lints", Fast, Background, &[Build], |_| chores::lints()),
-        part("unit", Fast, Background, &[Build], |_| super::cargo::unit_tests()),
+        part("unit", Fast, Background, &[Build], |run| super::cargo::unit_tests(run.tier == Tier::Fast)),
         part("simulation", Fast, Background, &[Build], simulation),
         part("console-lints", Default, Background, &[Browser], |_| console::lint()),
         part("local", Fast, Foreground, &[Build, Go], |run| suite::local_suite(&run.programs()?)),
